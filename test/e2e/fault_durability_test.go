@@ -4,7 +4,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // How much is asked of Redis before a claim counts.
@@ -14,7 +13,7 @@ func TestFaultAClaimWaitsForReplicas(t *testing.T) {
 	t.Parallel()
 	master := startProcess(t)
 	replica := replicaOf(t, master)
-	s := redisVia(master.addr(), 2*time.Second, "wait_replicas: 1")
+	s := redisVia(master.addr(), storeTimeout, "wait_replicas: 1")
 	up, p := startWire(t, s, created201, payments)
 	done, req := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	recorded := p.twice(t, done, 201)
@@ -58,11 +57,11 @@ func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 	t.Parallel()
 	master := startProcess(t)
 	replica := replicaOf(t, master)
-	s := redisVia(master.addr(), 2*time.Second, "wait_replicas: 1")
+	s := redisVia(master.addr(), storeTimeout, "wait_replicas: 1")
 	up := newWireUpstream(t, created201)
 	conf := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, lease: 2s}`}
 	p := start(t, conf)
-	conf.store, conf.unready = s.via(replica.addr(), 2*time.Second), true
+	conf.store, conf.unready = s.via(replica.addr(), storeTimeout), true
 	other := start(t, conf)
 	runs, ended := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	_, g1 := running(t, p, up, runs)
@@ -84,7 +83,7 @@ func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 func TestFaultRedisWantsReplicas(t *testing.T) {
 	t.Parallel()
 	master := startProcess(t)
-	up, p := startWire(t, redisVia(master.addr(), time.Second), created201, payments)
+	up, p := startWire(t, redisVia(master.addr(), storeTimeout), created201, payments)
 	req, lost := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	d, g := running(t, p, up, req)
 	master.do("config", "set", "min-replicas-to-write", "1")
@@ -103,7 +102,7 @@ func TestFaultRedisWantsReplicas(t *testing.T) {
 func TestFaultAnEvictingRedisIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "volatile-ttl")
-	_, p := startWire(t, redisVia(server.addr(), time.Second), created201, payments)
+	_, p := startWire(t, redisVia(server.addr(), storeTimeout), created201, payments)
 	p.logged(t, `"level":"warn"`, "REDIS MAY EVICT CLAIMS", "volatile-ttl")
 	p.twice(t, request{key: newKey()}, 201) // it serves all the same
 
@@ -120,7 +119,7 @@ func TestFaultNoevictionIsRequired(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "allkeys-lru")
 	up := newWireUpstream(t, created201)
-	s := redisVia(server.addr(), time.Second, "require_noeviction: true")
+	s := redisVia(server.addr(), storeTimeout, "require_noeviction: true")
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
 	write(t, file, setup{store: s, upstream: up.url, routes: payments}.yaml(local(freePort()), local(freePort())))
 	exit, _, stderr := once(t, "serve", "--config", file)
@@ -140,11 +139,11 @@ func TestFaultTheEvictionPolicyIsForbiddenToKnow(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t)
 	up := newWireUpstream(t, created201)
-	s := redisVia(server.addr(), time.Second)
+	s := redisVia(server.addr(), storeTimeout)
 	server.do("acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~"+s.prefix+"*",
 		"+get", "+set", "+getrange", "+strlen", "+pttl", "+pexpire", "+del", "+evalsha", "+eval")
 	with := func(more ...string) storage {
-		return s.via(server.addr(), time.Second, append(more, "username: sidecar", "password: correct-horse-battery")...)
+		return s.via(server.addr(), storeTimeout, append(more, "username: sidecar", "password: correct-horse-battery")...)
 	}
 	p := start(t, setup{store: with(), upstream: up.url, routes: payments})
 	p.logged(t, `"level":"warn"`, "does not report its maxmemory-policy", "NOPERM")

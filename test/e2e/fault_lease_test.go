@@ -199,7 +199,7 @@ func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
 		k := newShim(t, s.addr)
 		g := newGate(t)
 		up := newWireUpstream(t, gated(g, created201))
-		owner := start(t, setup{store: s.via(k.addr, time.Second), upstream: up.url, routes: bothOutcomes(brief)})
+		owner := start(t, setup{store: s.via(k.addr, storeTimeout), upstream: up.url, routes: bothOutcomes(brief)})
 		other := start(t, setup{store: s, upstream: up.url, routes: bothOutcomes(brief)})
 		hold, release := request{target: "/hold", key: newKey(), body: "x"}, request{target: "/release", key: newKey(), body: "x"}
 		lateHold, lateRelease := owner.begin(hold), owner.begin(release)
@@ -232,7 +232,7 @@ func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
 func TestFaultALeaseSurvivesLostRenewals(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: bothOutcomes(9 * time.Second)})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(9 * time.Second)})
 		p.twice(t, request{target: "/hold", key: newKey()}, 201)
 		req := request{target: "/release", key: newKey(), body: "x"}
 		d, g := running(t, p, up, req)

@@ -29,7 +29,7 @@ func running(t *testing.T, p *proxy, up *wireUpstream, req request) (pending, *g
 func TestFaultRedisIsLoading(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
-	up, p := startWire(t, redisVia(server.addr(), time.Second), created201, payments)
+	up, p := startWire(t, redisVia(server.addr(), storeTimeout), created201, payments)
 	req, next := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	first := p.twice(t, req, 201)
 	client := server.client()
@@ -66,7 +66,7 @@ func TestFaultAFailoverToAReplica(t *testing.T) {
 	old := startProcess(t)
 	replica := replicaOf(t, old)
 	k := newShim(t, old.addr())
-	up, p := startWire(t, redisVia(k.addr, time.Second), created201, payments)
+	up, p := startWire(t, redisVia(k.addr, storeTimeout), created201, payments)
 	done, req := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	recorded := p.twice(t, done, 201)
 	d, g := running(t, p, up, req)
@@ -91,7 +91,7 @@ func TestFaultAFailoverToAReplica(t *testing.T) {
 func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "noeviction")
-	up, p := startWire(t, redisVia(server.addr(), time.Second), created201, payments)
+	up, p := startWire(t, redisVia(server.addr(), storeTimeout), created201, payments)
 	done := request{key: newKey(), body: "done"}
 	recorded := p.twice(t, done, 201)
 	large := strings.Repeat("0123456789abcdef", 50_000)
@@ -161,7 +161,7 @@ func (d pending) cached(t *testing.T) *response {
 func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "allkeys-lru")
-	up, p := startWire(t, redisVia(server.addr(), time.Second), created201, payments)
+	up, p := startWire(t, redisVia(server.addr(), storeTimeout), created201, payments)
 	for name, lose := range map[string]func(){
 		"restarted without persistence": func() { server.kill(); server.start() },
 		"evicted": func() {

@@ -10,7 +10,7 @@ import (
 // The server of the store is killed between claim and completion, and starts again with what it has on disk.
 // The client gets its response at once, the record is written when it is back.
 func TestFaultTheServerIsKilledBetweenClaimAndCompletion(t *testing.T) {
-	eachServer(t, time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		up := newWireUpstream(t, created201)
 		conf := setup{store: s, upstream: up.url, routes: payments}
 		p, other := start(t, conf), start(t, conf)
@@ -40,7 +40,7 @@ func TestFaultTheServerIsKilledBetweenClaimAndCompletion(t *testing.T) {
 // The same, but the server comes back after the lease. What was done is recorded late, or is
 // unknown; it is not executed again.
 func TestFaultTheServerIsAwayUntilTheLeaseIsOver(t *testing.T) {
-	eachServer(t, time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		up := newWireUpstream(t, created201)
 		conf := setup{store: s, upstream: up.url, routes: bothOutcomes(brief)}
 		p, other := start(t, conf), start(t, conf)
@@ -65,7 +65,7 @@ func TestFaultTheServerIsAwayUntilTheLeaseIsOver(t *testing.T) {
 
 // The processes of the server are stopped for a while: the kernel accepts, nobody responds.
 func TestFaultTheServerIsPaused(t *testing.T) {
-	eachServer(t, 500*time.Millisecond, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		up, p := startWire(t, s, created201, payments+"\n  - {name: pass, path: /pass, on_store_failure: pass-through}")
 		req, next := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 		p.twice(t, request{key: newKey()}, 201)
@@ -95,7 +95,7 @@ func TestFaultAFailoverOfPostgres(t *testing.T) {
 	primary := startPostgresProcess(t)
 	standby := standbyOf(t, primary)
 	k := newShim(t, primary.addr())
-	up, p := startWire(t, postgresVia(primary, time.Second).via(k.addr, time.Second), created201, payments)
+	up, p := startWire(t, postgresVia(primary, storeTimeout).via(k.addr, storeTimeout), created201, payments)
 	done, req := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	recorded := p.twice(t, done, 201)
 	d, g := running(t, p, up, req)

@@ -5,7 +5,6 @@ import (
 	"net"
 	"syscall"
 	"testing"
-	"time"
 )
 
 // A process that is told to end.
@@ -56,7 +55,7 @@ func TestFaultStopLetsRequestsEnd(t *testing.T) {
 func TestFaultStopWaitsForTheRecord(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, server: "shutdown_grace: 20s", routes: payments})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 20s", routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
 		req := request{key: newKey(), body: "x"}
 		d, g := running(t, p, up, req)
@@ -78,7 +77,7 @@ func TestFaultStopWaitsForTheRecord(t *testing.T) {
 func TestFaultStopWaitsForNoWithdrawal(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, _ := throughShim(t, s, time.Second, setup{upstream: up.url, server: "shutdown_grace: 1h", routes: payments})
+		k, p, _ := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 1h", routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
 		k.hold()
 		p.send(t, request{key: newKey()}).refused(t, 503, "store_unavailable")

@@ -14,10 +14,10 @@ import (
 
 // throughShim starts two proxies on one store, the first by way of a shim and with more settings
 // of the store, with a request behind them: the scripts are known to Redis then.
-func throughShim(t *testing.T, s storage, timeout time.Duration, conf setup, more ...string) (k *shim, p, direct *proxy) {
+func throughShim(t *testing.T, s storage, conf setup, more ...string) (k *shim, p, direct *proxy) {
 	t.Helper()
 	k = newShim(t, s.addr)
-	conf.store = s.via(k.addr, timeout, more...)
+	conf.store = s.via(k.addr, storeTimeout, more...)
 	p = start(t, conf)
 	conf.store = s
 	direct = start(t, conf)
@@ -29,7 +29,7 @@ func throughShim(t *testing.T, s storage, timeout time.Duration, conf setup, mor
 func TestFaultTheReplyOfAClaimIsLost(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, 5*time.Second, setup{upstream: up.url, routes: bothOutcomes(30 * time.Second)})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(30 * time.Second)})
 		for _, target := range []string{"/hold", "/release"} {
 			p.twice(t, request{target: target, key: newKey()}, 201)
 			req := request{target: target, key: newKey(), body: "x"}
@@ -50,7 +50,7 @@ func TestFaultTheReplyOfAClaimIsLost(t *testing.T) {
 func TestFaultTheReplyOfAClaimNeverComes(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: payments})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
 		req := request{key: newKey(), body: "x"}
 		lost := k.lose(true)
@@ -69,7 +69,7 @@ func TestFaultTheReplyOfAClaimNeverComes(t *testing.T) {
 func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: payments})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
 		done := map[*response]request{}
 		for _, stall := range []bool{false, true} {
@@ -99,7 +99,7 @@ func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
 func TestFaultTheReplyOfAnotherEndIsLost(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: bothOutcomes(30 * time.Second)})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(30 * time.Second)})
 		p.twice(t, request{target: "/hold", key: newKey()}, 201)
 		successors := map[*response]request{}
 		for _, stall := range []bool{false, true} {
@@ -152,8 +152,7 @@ func TestFaultTheStoreAcceptsAndNeverResponds(t *testing.T) {
 func neverResponds(t *testing.T, s storage, more ...string) {
 	t.Helper()
 	up := newWireUpstream(t, created201)
-	const timeout = 500 * time.Millisecond
-	k, p, direct := throughShim(t, s, timeout, setup{upstream: up.url, routes: bothOutcomes(brief)}, more...)
+	k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(brief)}, more...)
 	p.settled(t, request{target: "/hold", key: newKey()}).fresh(t, 201)
 	k.hold()
 	var reqs []request
@@ -201,7 +200,7 @@ func neverResponds(t *testing.T, s storage, more ...string) {
 func TestFaultTheConnectionsAreCutAgainAndAgain(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: `  - {name: payments, path: /pay, lease: 5m}`})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: `  - {name: payments, path: /pay, lease: 5m}`})
 		firsts := map[string]*response{}
 		reqs := make([]request, 60)
 		for i := range reqs {
@@ -251,7 +250,7 @@ func TestFaultAFollowerLosesItsStore(t *testing.T) {
 		const size = 3_000_000
 		g := newGate(t)
 		up := newUpstream(t, halves(size, g))
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: resumable})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: resumable})
 		client, req := bothClients(t)["HTTP/1.1"], request{target: "/pay", key: newKey(), body: stream}
 		first, follower := direct.begun(t, client, req), p.begun(t, client, req)
 		k.redirect("127.0.0.1:1")

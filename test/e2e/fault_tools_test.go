@@ -18,9 +18,13 @@ import (
 // Leases. A brief one is waited for; a steady one must not end while it is renewed, on a
 // busy machine either. Where nothing is waited for it is the default of 30 s.
 const (
-	brief  = 600 * time.Millisecond
-	steady = 2 * time.Second
+	brief  = 2 * time.Second
+	steady = 4 * time.Second
 )
+
+// storeTimeout is the store.timeout of tests in which the store fails. They wait for it, but they also
+// expect a healthy store to reply within it. On a busy machine a new connection alone may take a second.
+const storeTimeout = 5 * time.Second
 
 // A shim is the way from proxies to their store. Unlike a link it looks at what passes: it can
 // lose the reply to a command that was applied, and lead elsewhere.

@@ -10,7 +10,7 @@ import (
 // The store is away for longer than the lease. All responses are recorded when it is back, and
 // until then a retry is told that its request is in progress: never that nobody knows.
 func TestFaultResponsesOutliveTheirLease(t *testing.T) {
-	eachServer(t, time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		g := newGate(t)
 		up := newWireUpstream(t, gated(g, created201))
 		conf := setup{store: s, upstream: up.url, routes: bothOutcomes(brief)}
@@ -46,7 +46,7 @@ func TestFaultResponsesOutliveTheirLease(t *testing.T) {
 
 // A replica that must stop before the store is back says which responses are lost.
 func TestFaultStopNamesWhatWasNeverRecorded(t *testing.T) {
-	eachServer(t, time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		up := newWireUpstream(t, created201)
 		p := start(t, setup{store: s, upstream: up.url, server: "shutdown_grace: 300ms", routes: payments})
 		req := request{key: newKey(), body: "x"}

@@ -131,7 +131,7 @@ func TestFaultAReusedConnectionDiesWhileTheStoreIsAway(t *testing.T) {
 	t.Parallel()
 	up := newWireUpstream(t, created201)
 	p := start(t, setup{
-		store: redisVia(local(freePort()), time.Second), upstream: up.url, unready: true,
+		store: redisVia(local(freePort()), storeTimeout), upstream: up.url, unready: true,
 		routes: `  - {name: pass, path: /pass, on_store_failure: pass-through}`,
 	})
 	for _, body := range []string{"", `{"amount":100}`} {

@@ -6,7 +6,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 )
 
 // These tests are about mode: observe.
@@ -154,7 +153,7 @@ func TestObserveWithoutAStore(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
 	for name, addr := range map[string]string{"refused": local(1), "silent": silent(t)} {
-		s := redisVia(addr, time.Second)
+		s := redisVia(addr, storeTimeout)
 		p := start(t, setup{store: s, upstream: up.url, unready: true, routes: observing})
 		p.send(t, request{key: newKey(), body: name, header: account()}).fresh(t, 201)
 		up.executed(t, name, 1)

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -327,17 +326,17 @@ type server interface {
 
 // eachServer runs a test on every store that has a server, with a server of its own that
 // forgets nothing when it is killed.
-func eachServer(t *testing.T, timeout time.Duration, test func(t *testing.T, s storage, srv server)) {
+func eachServer(t *testing.T, test func(t *testing.T, s storage, srv server)) {
 	t.Helper()
 	t.Parallel()
 	t.Run("redis", func(t *testing.T) {
 		t.Parallel()
 		srv := startProcess(t, durable...)
-		test(t, redisVia(srv.addr(), timeout), srv)
+		test(t, redisVia(srv.addr(), storeTimeout), srv)
 	})
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
 		srv := startPostgresProcess(t)
-		test(t, postgresVia(srv, timeout), srv)
+		test(t, postgresVia(srv, storeTimeout), srv)
 	})
 }

@@ -89,7 +89,7 @@ func TestRedisClusterBehindOneAddress(t *testing.T) {
 			return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, "cluster_slots_assigned:16384")
 		})
 	}
-	up, p := startBoth(t, redisVia(nodes[0].addr(), 5*time.Second), created, payments)
+	up, p := startBoth(t, redisVia(nodes[0].addr(), storeTimeout), created, payments)
 	for range 20 {
 		req := request{key: newKey(), body: newKey()}
 		p.twice(t, req, 201)

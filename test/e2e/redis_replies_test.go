@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 )
 
 // What a server in the place of Redis says, and what the proxy makes of it.
@@ -63,7 +62,7 @@ func TestAnErrorThatIsNotOfRedis(t *testing.T) {
 			}
 			return b
 		})
-		up, p := startWire(t, redisVia(addr, 5*time.Second), created201, "  - {name: payments, path: /pay, lease: 1s}")
+		up, p := startWire(t, redisVia(addr, storeTimeout), created201, "  - {name: payments, path: /pay, lease: 1s}")
 		req := request{key: newKey(), body: "x"}
 		fails.Store(true)
 		p.send(t, req).refused(t, 503, "store_unavailable")
@@ -89,10 +88,10 @@ func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "volatile-lru")
 	addr := replying(t, server.addr(), instead(t, "maxmemory_policy", "maxmemory_secret"))
-	up, p := startWire(t, redisVia(addr, 5*time.Second), created201, payments)
+	up, p := startWire(t, redisVia(addr, storeTimeout), created201, payments)
 	p.logged(t, `"level":"warn"`, "does not report its maxmemory-policy", "store.redis.eviction_policy")
 	strict := start(t, setup{
-		store:    redisVia(addr, 5*time.Second, "require_noeviction: true, eviction_policy: noeviction"),
+		store:    redisVia(addr, storeTimeout, "require_noeviction: true, eviction_policy: noeviction"),
 		upstream: up.url, routes: payments,
 	})
 	if log := strict.log.String(); strings.Contains(log, "maxmemory-policy") {
@@ -118,7 +117,7 @@ func TestSeveralMasters(t *testing.T) {
 	t.Parallel()
 	addr := replying(t, startProcess(t).addr(), instead(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	write(t, file, setup{store: redisVia(addr, 5*time.Second), upstream: "http://" + addr, routes: payments}.yaml(local(freePort()), local(freePort())))
+	write(t, file, setup{store: redisVia(addr, storeTimeout), upstream: "http://" + addr, routes: payments}.yaml(local(freePort()), local(freePort())))
 	exit, _, stderr := once(t, "serve", "--config", file)
 	if exit != 1 || !strings.Contains(stderr, "active-replica") {
 		t.Errorf("exit %d:\n%s", exit, stderr)
@@ -130,7 +129,7 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--rename-command", "wait", "")
 	up := newWireUpstream(t, created201)
-	p := start(t, setup{store: redisVia(server.addr(), 5*time.Second, "wait_replicas: 1"), upstream: up.url, routes: payments, unready: true})
+	p := start(t, setup{store: redisVia(server.addr(), storeTimeout, "wait_replicas: 1"), upstream: up.url, routes: payments, unready: true})
 	if ready := p.probe("/readyz"); ready != 503 {
 		t.Errorf("readyz %d although no claim can succeed", ready)
 	}
@@ -145,10 +144,10 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 func TestReadyMeansServed(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t)
-	s := redisVia(server.addr(), 5*time.Second)
+	s := redisVia(server.addr(), storeTimeout)
 	rights := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
 	server.do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.prefix + "*"}, rights...)...)
-	s = s.via(server.addr(), 5*time.Second, "username: sidecar", "password: correct-horse-battery")
+	s = s.via(server.addr(), storeTimeout, "username: sidecar", "password: correct-horse-battery")
 	up, p := startWire(t, s, created201, payments)
 	unready := 0
 	for _, right := range rights {

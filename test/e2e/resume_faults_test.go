@@ -131,7 +131,7 @@ func TestNobodySeesTheEndOfABrokenResponse(t *testing.T) {
 // retry if the store is back in time. Otherwise it learns why there is no response.
 func TestTheStoreStopsInTheMiddleOfAResponse(t *testing.T) {
 	const size, brief = 2_500_000, 2 * time.Second
-	eachServer(t, brief, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		for _, fault := range []struct {
 			what, body     string
 			timeout        time.Duration // of the store
@@ -266,7 +266,7 @@ func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
 func TestLargeResponsesOnABadLineToTheStore(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newUpstream(t, halves(size))
-		k, p, direct := throughShim(t, s, time.Second, setup{upstream: up.url, routes: resumable})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: resumable})
 		client := bothClients(t)["h2c"]
 		for n := 1; n <= 4; n++ {
 			req := request{target: "/pay", key: newKey(), body: []string{stream, download}[n%2]}

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"testing"
-	"time"
 )
 
 // These tests spoil the store.
@@ -12,7 +11,7 @@ const bothPolicies = `
   - {name: pass, path: /pass, on_store_failure: pass-through}`
 
 func TestTheStoreIsDownAndComesBack(t *testing.T) {
-	eachServer(t, 5*time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		up, p := startBoth(t, s, created, bothPolicies)
 		req := request{target: "/reject", key: newKey(), body: "x"}
 		p.twice(t, req, 201)
@@ -47,7 +46,7 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 }
 
 func TestTheStoreIsDownAtTheStart(t *testing.T) {
-	eachServer(t, 5*time.Second, func(t *testing.T, s storage, srv server) {
+	eachServer(t, func(t *testing.T, s storage, srv server) {
 		srv.kill()
 		up := newUpstream(t, created)
 		p := start(t, setup{store: s, upstream: up.url, routes: bothPolicies, unready: true})
@@ -69,7 +68,7 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 func TestReadyWithoutTheStore(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
-	start(t, setup{store: redisVia(local(freePort()), 5*time.Second), upstream: up.url, admin: "ready_requires_store: false", routes: bothPolicies})
+	start(t, setup{store: redisVia(local(freePort()), storeTimeout), upstream: up.url, admin: "ready_requires_store: false", routes: bothPolicies})
 }
 
 // A full store refuses what is new. It forgets nothing that lives.
@@ -112,7 +111,7 @@ func TestRedisForgetsScriptsAndConnections(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t)
 	up := newUpstream(t, created)
-	p := start(t, setup{store: redisVia(server.addr(), 5*time.Second), upstream: up.url, routes: payments})
+	p := start(t, setup{store: redisVia(server.addr(), storeTimeout), upstream: up.url, routes: payments})
 	for i := range 5 {
 		server.do("script", "flush")
 		p.twice(t, request{key: newKey(), body: "x"}, 201)

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 )
 
 // These tests have rules with in_flight: wait.
@@ -282,7 +281,7 @@ func TestWaitersSurviveTheirRedis(t *testing.T) {
 			server := startProcess(t, durable...)
 			g := newGate(t)
 			up := newUpstream(t, held(g, created))
-			cfg := setup{store: redisVia(server.addr(), 5*time.Second), upstream: up.url, routes: waiting}
+			cfg := setup{store: redisVia(server.addr(), storeTimeout), upstream: up.url, routes: waiting}
 			a, b := start(t, cfg), start(t, cfg)
 			req := request{key: newKey(), body: "x"}
 			owner := a.begin(req)

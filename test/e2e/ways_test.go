@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/redis/go-redis/v9"
@@ -120,7 +119,7 @@ func TestPostgresOfTwoHosts(t *testing.T) {
 	t.Parallel()
 	primary := startPostgresProcess(t)
 	standby := standbyOf(t, primary)
-	s := postgresVia(primary, time.Second).via(primary.addr()+","+standby.addr(), time.Second)
+	s := postgresVia(primary, storeTimeout).via(primary.addr()+","+standby.addr(), storeTimeout)
 	up, p := startBoth(t, s, created, payments)
 	req := request{key: newKey(), body: "x"}
 	first := p.twice(t, req, 201)
