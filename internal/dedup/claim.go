@@ -18,6 +18,7 @@ type Claim struct {
 	began     time.Time
 	takenOver bool
 	inDoubt   bool  // the store may have it: it is withdrawn if nothing is executed
+	stuck     bool  // there was no room to withdraw it
 	counted   int64 // ms since 1970: until when it counts among the live keys of its scope; see countKey
 
 	mu       sync.Mutex // guards what follows
@@ -34,9 +35,7 @@ var ErrFenced = errors.New("the claim belongs to another holder by now")
 // take asks for the claim. It returns what is in the way; nothing, if the claim is taken.
 func (c *Claim) take(ctx context.Context) (Entry, error) {
 	c.began = time.Now()
-	if !c.inDoubt { // otherwise the lease began with an earlier attempt
-		c.leaseEnd = c.began.Add(c.rule.Lease)
-	}
+	c.leaseEnd = c.began.Add(c.rule.Lease)
 	data := c.encode(&Record{Time: c.began, Lease: c.rule.Lease})
 	next := Entry{State: Claimed, Token: c.token, Lease: c.rule.Lease, TTL: c.op.TTL, Data: data}
 	for seen := (Version{}); ; {
@@ -44,7 +43,7 @@ func (c *Claim) take(ctx context.Context) (Entry, error) {
 		found.State = c.ledger.stateOf(found)
 		switch {
 		case err != nil:
-			c.inDoubt = c.inDoubt || !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrUnreadable)
+			c.inDoubt = !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrUnreadable)
 			return Entry{}, fmt.Errorf("claim key: %w", err)
 		case swapped:
 			c.takenOver = seen != Version{}
@@ -68,10 +67,26 @@ func (c *Claim) encode(r *Record) []byte {
 // withdrawn returns a decision about the claim. The claim is withdrawn if nothing is executed, and
 // the store may have it all the same.
 func (c *Claim) withdrawn(d Decision) Decision {
-	if d.Claim == nil && c.inDoubt {
-		d.Stuck = !c.ledger.withdraw(c.op.ID, c.token)
+	if d.Claim == nil {
+		c.withdraw()
+		d.Stuck = c.stuck
 	}
 	return d
+}
+
+// withdraw releases the claim in the background, if the store may have it.
+func (c *Claim) withdraw() {
+	if c.inDoubt && !c.ledger.withdraw(c.op.ID, c.token) {
+		c.stuck = true
+	}
+	c.inDoubt = false
+}
+
+// reset prepares another attempt after take has failed. That needs a new token: a release of the old
+// one may be on its way to the store, and would free the key while the request runs.
+func (c *Claim) reset() {
+	c.withdraw()
+	c.token = NewToken()
 }
 
 // stateOf is the state of an entry. A claim whose end this replica is still telling the store is

@@ -23,7 +23,7 @@ type Ledger struct {
 	waiting     waiting
 	keyChanges  keyChanges
 	withdrawals withdrawals
-	// ending has the tokens of claims whose end the store has not taken yet; see Claim.Persist.
+	// ending has the tokens of claims whose end the store has not taken yet; see Claim.Persist and withdrawals.
 	ending  sync.Map
 	replies sync.Map // *reply by replyKey; see Recording.look
 }

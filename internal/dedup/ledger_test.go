@@ -343,6 +343,25 @@ func TestAClaimThatComesLate(t *testing.T) {
 	})
 }
 
+// TestAClaimThatComesAMinuteLate is withdrawn.
+func TestAClaimThatComesAMinuteLate(t *testing.T) {
+	for _, late := range []time.Duration{2 * time.Second, 25 * time.Second, time.Minute} {
+		bubble(t, func(t *testing.T, store dedup.Store) {
+			f := &faulty{Store: store}
+			r := brief(t)
+			op := operation(t, r, "key", "")
+			f.fail.Store(1)
+			dedup.NewLedger(f, "a").Claim(t.Context(), r, op)
+			time.Sleep(late)
+			f.late()
+			time.Sleep(lease)
+			if d := dedup.NewLedger(store, "b").Claim(t.Context(), r, op); said(d) != "claimed" {
+				t.Errorf("%v late: the retry is told %s", late, said(d))
+			}
+		})
+	}
+}
+
 // TestARecordIsPersisted: a store that fails at the end of a request gets the record later, also
 // after the lease.
 func TestARecordIsPersisted(t *testing.T) {
@@ -403,7 +422,8 @@ func TestALateClaim(t *testing.T) {
 		if said(d) != "store_unavailable" || d.Stuck {
 			t.Errorf("it is %s", said(d))
 		}
-		time.Sleep(3 * lease) // until it has been withdrawn
+		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
+		time.Sleep(3 * lease)       // until it has been withdrawn
 		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != dedup.Free {
 			t.Errorf("afterwards there is state %d, %v", e.State, err)
 		}
@@ -510,7 +530,8 @@ func TestWhoLeavesDuringItsClaim(t *testing.T) {
 		if d := dedup.NewLedger(&faulty{Store: store, slow: 2 * time.Second}, "a").Wait(ctx, r, op); said(d) != "in_progress" {
 			t.Errorf("who left is told %s", said(d))
 		}
-		time.Sleep(lease / 2) // until it has been withdrawn
+		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
+		time.Sleep(lease / 2)       // until it has been withdrawn
 		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != dedup.Free {
 			t.Errorf("afterwards there is state %d, %v", e.State, err)
 		}

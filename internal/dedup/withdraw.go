@@ -10,12 +10,14 @@ import (
 const (
 	maxWithdrawals = 1 << 16 // at a time, of 300 bytes each
 	maxWithdrawers = 8
+	// longestPause is the last pause between two releases. All pauses together are 63 seconds.
+	longestPause = 32 * time.Second
 )
 
-// withdrawals are claims in doubt: the store may have taken them although no reply came. A
-// store that hung applies what it was sent as soon as it goes on, also long after the lease, and
-// then nobody would execute the key until its TTL. So each is released until the store replies,
-// and again a second later.
+// withdrawals are claims in doubt: the store may have taken them although no reply came, or may
+// still take them. A store that hung applies what it was sent when it goes on, and a network may
+// deliver a claim long after its sender gave up. Then nobody would execute the key until its TTL
+// ends. So each is released until the store replies, and again after pauses of 1, 2, 4 … seconds.
 type withdrawals struct {
 	most    int // maxWithdrawals
 	mu      sync.Mutex
@@ -27,7 +29,7 @@ type withdrawals struct {
 type withdrawal struct {
 	id    ID
 	token Token
-	again bool // it was released a second ago
+	pause time.Duration // since it was released last; 0 if it never was
 }
 
 // withdraw releases a claim in doubt in the background. It reports whether there is room for it.
@@ -39,6 +41,7 @@ func (l *Ledger) withdraw(id ID, token Token) bool {
 		return false
 	}
 	w.count++
+	l.ending.Store(token, nil)
 	l.enqueue(withdrawal{id: id, token: token})
 	return true
 }
@@ -70,13 +73,16 @@ func (l *Ledger) releaseQueue() {
 		if err == nil {
 			l.waiting.wake(next.id)
 		}
+		if !failed && next.pause > 0 { // not earlier: a request may have seen the claim just before its release
+			l.ending.Delete(next.token)
+		}
 		w.mu.Lock()
 		switch {
 		case failed:
 			l.enqueue(next)
-		case err == nil && !next.again:
-			next.again = true
-			time.AfterFunc(time.Second, func() {
+		case next.pause == 0, next.pause < longestPause && w.count <= w.most/2: // new ones need the room more
+			next.pause = max(time.Second, 2*next.pause)
+			time.AfterFunc(next.pause, func() {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				l.enqueue(next)

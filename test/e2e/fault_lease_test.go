@@ -38,7 +38,7 @@ func everywhere(t *testing.T, r request, replicas ...*proxy) (responses []*respo
 func TestFaultALeaseIsRenewedWhileTheRequestRuns(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		conf := setup{store: s, upstream: up.url, routes: strings.ReplaceAll(bothOutcomes(steady), ", lease", ", ttl: 3s, lease")}
+		conf := setup{store: s, upstream: up.url, routes: strings.ReplaceAll(bothOutcomes(steady), ", lease", ", ttl: 5s, lease")}
 		p := start(t, conf)
 		other := p
 		if s.shared {

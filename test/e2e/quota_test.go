@@ -156,7 +156,7 @@ func TestQuotaAcrossReplicas(t *testing.T) {
 	s := sharedRedis(t)
 	g := newGate(t)
 	up := newUpstream(t, held(g, created))
-	cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, max_live_keys_per_scope: 2, lease: 1s}`}
+	cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, max_live_keys_per_scope: 2, lease: 2s}`}
 	a, b := start(t, cfg), start(t, cfg)
 	lost := request{key: newKey()}
 	a.begin(lost)

@@ -62,7 +62,7 @@ func TestAnErrorThatIsNotOfRedis(t *testing.T) {
 			}
 			return b
 		})
-		up, p := startWire(t, redisVia(addr, storeTimeout), created201, "  - {name: payments, path: /pay, lease: 1s}")
+		up, p := startWire(t, redisVia(addr, storeTimeout), created201, payments)
 		req := request{key: newKey(), body: "x"}
 		fails.Store(true)
 		p.send(t, req).refused(t, 503, "store_unavailable")

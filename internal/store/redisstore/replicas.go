@@ -12,12 +12,13 @@ import (
 
 // awaitReplicas waits until enough replicas have a claim that was just made. If they don't it
 // takes the claim back, and returns an error, which wraps dedup.ErrNotApplied if the claim is
-// certainly gone again.
+// certainly gone for good.
 func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry, args []any) error {
 	n, err := s.replicasWith(ctx, id, args)
 	if n >= s.waitReplicas {
 		return nil
 	}
+	mayArrive := err != nil && !refused(err) // the claim that replicasWith has sent
 	if err == nil {
 		err = fmt.Errorf("%d of %d replicas have the claim", n, s.waitReplicas)
 	}
@@ -31,7 +32,10 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Versi
 		// %v: that this was not applied does not mean that the claim was not.
 		return fmt.Errorf("%w; taking the claim back failed: %v", err, failed)
 	}
-	return entry.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
+	if err = fmt.Errorf("%w; the claim was taken back", err); mayArrive {
+		return err
+	}
+	return entry.NotApplied(err)
 }
 
 // replicasWith returns how many replicas have a claim, after half of the timeout at most: the
