@@ -13,130 +13,158 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // An attempt is one request of a client, and what the client got. Times are in ns since 1970.
 type attempt struct {
-	key, number, client int
-	replica             int
-	begin, end          int64
-	status              int    // 0: no complete response
-	code                string // of a refusal
-	replay              bool
-	digest              uint64 // of a response of the upstream
-	header              uint64 // digest of all its headers
+	key        int // numbers the pairs of scope and key
+	number     int
+	replica    int
+	otherBody  bool // than that of the key's first request
+	begin, end int64
+	status     int    // 0: no complete response
+	code       string // of a refusal
+	retryAfter time.Duration
+	replay     bool
+	digest     uint64 // of a response of the upstream
+	header     uint64 // digest of all its headers
 }
 
 // settled reports whether a client need not ask again.
-func (a *attempt) settled() bool { return a.delivered() || a.refused() }
+func (a attempt) settled() bool { return a.delivered() || a.refused() }
 
 // refused reports whether the key is refused until its ttl ends.
-func (a *attempt) refused() bool {
+func (a attempt) refused() bool {
 	return a.code == "outcome_unknown" || a.code == "response_not_stored"
 }
 
 // delivered reports whether the client got the response of an execution.
-func (a *attempt) delivered() bool { return a.status == http.StatusCreated }
+func (a attempt) delivered() bool { return a.status == http.StatusCreated }
+
+// unknown reports whether the client was told that the request was sent, and nothing of its outcome.
+func (a attempt) unknown() bool {
+	return a.code == "upstream_failed" || a.code == "upstream_timeout" || a.code == "" && a.status == http.StatusServiceUnavailable
+}
+
+func (a attempt) String() string {
+	switch {
+	case a.code != "":
+		return a.code
+	case a.status == 0:
+		return "no complete response"
+	default:
+		return fmt.Sprintf("%d %x, replay %v, other body %v", a.status, a.digest, a.replay, a.otherBody)
+	}
+}
 
 // clients send requests, and note all attempts.
 type clients struct {
-	replicas []*replica
-	http     *http.Client
+	replicas  []*replica
+	reuseKeys bool // for other requests
+	http      *http.Client
+	sent      atomic.Int64
 
 	mu       sync.Mutex
-	attempts []attempt
-	keys     int
-	sent     int
+	attempts [][]attempt // of each key
 }
 
-// begun is how many keys have been sent.
-func (c *clients) begun() int {
+// keyCount is how many keys have been sent.
+func (c *clients) keyCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.keys
+	return len(c.attempts)
 }
 
-func newClients(replicas []*replica) *clients {
-	return &clients{replicas: replicas, http: &http.Client{Transport: &http.Transport{
+func newClients(replicas []*replica, reuseKeys bool) *clients {
+	return &clients{replicas: replicas, reuseKeys: reuseKeys, http: &http.Client{Transport: &http.Transport{
 		MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second,
 	}}}
 }
 
 // operate sends one operation after the other, each with a key of its own, until the context ends.
-func (c *clients) operate(ctx context.Context, client int, random *rand.Rand) {
+func (c *clients) operate(ctx context.Context, random *rand.Rand) {
 	for ctx.Err() == nil {
 		c.mu.Lock()
-		key := c.keys
-		c.keys++
+		key := len(c.attempts)
+		c.attempts = append(c.attempts, nil)
 		c.mu.Unlock()
 		if random.IntN(10) > 0 {
-			c.retry(ctx, key, client, random)
+			c.retry(ctx, key, random)
 			continue
 		}
 		var both sync.WaitGroup // a double click
 		for range 2 {
 			random := rand.New(rand.NewPCG(random.Uint64(), 0))
-			both.Go(func() { c.retry(ctx, key, client, random) })
+			both.Go(func() { c.retry(ctx, key, random) })
 		}
 		both.Wait()
 	}
 }
 
-// retry does what SDKs do: it gives up soon. Some clients ask again although they have a response.
-func (c *clients) retry(ctx context.Context, key, client int, random *rand.Rand) {
-	for try := range 4 {
-		timeout := time.Second + time.Duration(random.Int64N(int64(responseTimeout)))
+// retry does what SDKs do: it gives up soon. Some clients ask again although they have a response, and
+// some use the key for another request then.
+func (c *clients) retry(ctx context.Context, key int, random *rand.Rand) {
+	otherBody := false
+	for try := range 1 + random.IntN(4) {
+		timeout := time.Second + upTo(random, responseTimeout)
 		if random.IntN(20) == 0 {
-			timeout = time.Duration(random.IntN(20_000)) * time.Microsecond
+			timeout = upTo(random, 20*time.Millisecond)
 		}
-		a, after := c.send(key, client, random.IntN(len(c.replicas)), timeout)
-		if a.settled() && random.IntN(10) > 0 {
+		a := c.send(attempt{key: key, replica: random.IntN(len(c.replicas)), otherBody: otherBody}, timeout)
+		if otherBody || a.settled() && random.IntN(5) > 0 {
 			return
 		}
-		backoff := time.Duration(float64(10*time.Millisecond<<(2*try)) * (0.5 + random.Float64()))
-		wait(ctx, max(after, backoff))
+		otherBody = c.reuseKeys && a.delivered() && random.IntN(3) == 0
+		backoff := 10 * time.Millisecond << (2 * try)
+		wait(ctx, max(a.retryAfter, backoff/2+upTo(random, backoff)))
 	}
 }
 
-// send sends one request. It returns what became of it, and how long the proxy asks to wait.
-func (c *clients) send(key, client, replica int, timeout time.Duration) (attempt, time.Duration) {
-	c.mu.Lock()
-	a := attempt{key: key, number: c.sent, client: client, replica: replica}
-	c.sent++
-	c.mu.Unlock()
+// send makes an attempt, and notes what became of it.
+func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+	a.number = int(c.sent.Add(1))
+	a.begin = time.Now().UnixNano()
+	c.exchange(c.request(ctx, a), &a)
+	a.end = time.Now().UnixNano()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.attempts[a.key] = append(c.attempts[a.key], a)
+	return a
+}
+
+// request is that of an attempt. Two accounts send the same requests with the same Idempotency-Key.
+func (c *clients) request(ctx context.Context, a attempt) *http.Request {
+	key, account := a.key/2, a.key%2
 	path := "/reject"
 	if key%4 == 0 {
 		path = "/wait"
 	}
 	// A body without GetBody: the transport can't send it a second time.
-	body := struct{ io.Reader }{strings.NewReader(strconv.Itoa(key))}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[replica].addr+path, body)
+	body := struct{ io.Reader }{strings.NewReader(fmt.Sprint(key, a.otherBody))}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[a.replica].addr+path, body)
 	if err != nil {
 		panic(err) // our own address
 	}
 	req.Header.Set("Idempotency-Key", strconv.Itoa(key))
+	req.Header.Set("X-Account", strconv.Itoa(account))
+	req.Header.Set("X-Key", strconv.Itoa(a.key)) // these two are for the upstream's log
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
-	a.begin = time.Now().UnixNano()
-	after := c.exchange(req, &a)
-	a.end = time.Now().UnixNano()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.attempts = append(c.attempts, a)
-	return a, after
+	return req
 }
 
-func (c *clients) exchange(req *http.Request, a *attempt) (after time.Duration) {
+func (c *clients) exchange(req *http.Request, a *attempt) {
 	res, err := c.http.Do(req)
 	if err != nil {
-		return 0
+		return
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
 	if err != nil {
-		return 0
+		return
 	}
 	a.status, a.replay = res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 	if res.Header.Get("Content-Type") == "application/problem+json" {
@@ -147,7 +175,7 @@ func (c *clients) exchange(req *http.Request, a *attempt) (after time.Duration) 
 		a.digest, a.header = digest(res.StatusCode, res.Header.Get("X-Execution"), body), headerDigest(res.Header)
 	}
 	ms, _ := strconv.Atoi(res.Header.Get("Retry-After-Ms"))
-	return time.Duration(ms) * time.Millisecond
+	a.retryAfter = time.Duration(ms) * time.Millisecond
 }
 
 // headerDigest is that of all headers that a replay has to repeat.

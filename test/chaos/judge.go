@@ -2,10 +2,10 @@ package main
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -29,139 +29,79 @@ func readLog(name string) (all []execution, err error) {
 		return nil, err
 	}
 	defer file.Close()
-	for lines := bufio.NewScanner(file); lines.Scan(); {
+	lines := bufio.NewScanner(file)
+	for lines.Scan() {
 		var e execution
 		if _, err := fmt.Sscanf(lines.Text(), "%d %d %d %x %s", &e.key, &e.attempt, &e.at, &e.digest, &e.stage); err != nil {
 			return nil, fmt.Errorf("read the upstream's log: %w", err)
 		}
 		all = append(all, e)
 	}
-	return all, nil
+	return all, lines.Err()
 }
 
-// A history is all that is known of a key. Attempts are in the order in which they were sent.
-type history struct {
-	attempts   []attempt
-	executions []execution
-	trouble    *nemesis
+// A verdict is what the judge found in a run on a store.
+type verdict struct {
+	options
+	took                           time.Duration
+	keyCount, requests, faultCount int
+	refused                        int            // keys that can have no response until their ttl ends
+	injected                       map[string]int // faults of the nemesis
+	stages                         map[string]int // requests that the upstream failed by itself
+	found                          [anomalyCount]int
+	kept                           int // histories
 }
 
-// judge reads the histories of all keys.
-func judge(o options, c *clients, n *nemesis, log []execution) (*verdict, error) {
-	v := &verdict{options: o, keys: c.keys, requests: len(c.attempts), faults: n.faults}
-	histories := make([]history, c.keys)
+// judge reads the histories of all keys. It keeps some of those that fail the run.
+func (r *run) judge(attempts [][]attempt, events []event) (*verdict, error) {
+	log, err := readLog(r.executionLog())
+	if err != nil {
+		return nil, err
+	}
+	v := r.newVerdict(events)
+	executions := make([][]execution, len(attempts))
 	for _, e := range log {
 		if e.stage != stageDone && e.stage != stageStream {
-			v.faults["upstream: "+strings.ReplaceAll(e.stage, "-", " ")]++
+			v.stages[strings.ReplaceAll(e.stage, "-", " ")]++
 		}
 		if e.acted() {
-			v.executions++
-			histories[e.key].executions = append(histories[e.key].executions, e)
+			executions[e.key] = append(executions[e.key], e)
 		}
 	}
-	for _, a := range c.attempts {
-		histories[a.key].attempts = append(histories[a.key].attempts, a)
-	}
-	for key := range histories {
-		h := &histories[key]
-		h.trouble = n
-		wrong := h.wrong()
-		for _, fault := range wrong {
-			v.found[fault]++
-		}
-		if h.last().refused() {
-			v.refused++
-		}
-		if slices.ContainsFunc(wrong, n.fails) {
-			if err := v.keep(key, h, wrong); err != nil {
-				return nil, err
-			}
+	for key := range attempts {
+		if err := v.add(key, &history{attempts[key], executions[key], events}); err != nil {
+			return nil, err
 		}
 	}
-	return v, nil
+	return v, r.keepLogs(v)
 }
 
-// What can be wrong with a key.
-type wrong int
-
-const (
-	executedTwice wrong = iota
-	changed
-	stuck
-	forgotten
-	contradictory
-	wrongs
-)
-
-func (w wrong) String() string {
-	return [...]string{"executed twice", "changed", "stuck", "forgotten", "contradictory"}[w]
-}
-
-// wrong returns everything that is wrong with a key.
-func (h *history) wrong() (all []wrong) {
-	add := func(w wrong, is bool) {
-		if is {
-			all = append(all, w)
+func (r *run) newVerdict(events []event) *verdict {
+	v := &verdict{options: r.options, took: time.Since(r.began), faultCount: len(events), injected: map[string]int{}, stages: map[string]int{}}
+	for _, e := range events {
+		v.injected[e.name]++
+	}
+	for _, s := range r.servers {
+		if n := s.failovers(); n > 0 {
+			v.injected["failovers that the faults caused"] = n
 		}
 	}
-	last := h.last()
-	add(executedTwice, len(h.executions) > 1)
-	add(changed, h.changed())
-	add(stuck, !last.settled())
-	add(forgotten, last.refused() && h.recorded())
-	add(contradictory, porcupine.CheckOperationsTimeout(model(), h.operations(), time.Minute) != porcupine.Ok)
-	return all
+	return v
 }
 
-// last is the last attempt: that of the sweep.
-func (h *history) last() *attempt {
-	last := &h.attempts[0]
-	for i := range h.attempts {
-		if h.attempts[i].number > last.number {
-			last = &h.attempts[i]
-		}
+// add judges a key.
+func (v *verdict) add(key int, h *history) error {
+	v.keyCount++
+	v.requests += len(h.attempts)
+	if h.last().refused() {
+		v.refused++
 	}
-	return last
-}
-
-// changed reports whether clients got two different responses, or one that no execution gave.
-func (h *history) changed() bool {
-	var first *attempt
-	for i := range h.attempts {
-		a := &h.attempts[i]
-		if !a.delivered() {
-			continue
-		}
-		if first == nil {
-			first = a
-		}
-		given := slices.ContainsFunc(h.executions, func(e execution) bool { return e.digest == a.digest })
-		if !given || a.digest != first.digest || a.header != first.header {
-			return true
-		}
+	anomalies, keep := h.anomalies(), false
+	for _, a := range anomalies {
+		v.found[a]++
+		keep = keep || v.fails(a) && v.found[a] <= 10
 	}
-	return false
-}
-
-// recorded reports whether the response of the key was recorded for certain.
-func (h *history) recorded() bool {
-	for i := range h.attempts {
-		a := &h.attempts[i]
-		if a.replay {
-			return true
-		}
-		for _, e := range h.executions {
-			if _, must := h.recordedBy(a, e.at); must && e.attempt == a.number {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// keep writes the history of a key that is wrong, and its drawing, to a folder.
-func (v *verdict) keep(key int, h *history, wrong []wrong) error {
-	if v.kept == 20 {
+	if !keep {
 		return nil
 	}
 	v.kept++
@@ -169,20 +109,49 @@ func (v *verdict) keep(key int, h *history, wrong []wrong) error {
 		return err
 	}
 	name := filepath.Join(v.folder(), fmt.Sprintf("key-%d", key))
-	text := fmt.Sprintf("key %d: %v\n", key, wrong)
-	start := h.attempts[0].begin
-	ms := func(t int64) float64 { return float64(t-start) / 1e6 }
-	for i := range h.attempts {
-		a := &h.attempts[i]
-		text += fmt.Sprintf("%9.1f to %9.1f ms  attempt %d, client %d, replica %d: %s, replay %v\n",
-			ms(a.begin), ms(a.end), a.number, a.client, a.replica, a.describe(), a.replay)
-	}
-	for _, e := range h.executions {
-		text += fmt.Sprintf("%9.1f ms  executed attempt %d: %x, %s\n", ms(e.at), e.attempt, e.digest, e.stage)
-	}
-	if err := os.WriteFile(name+".txt", []byte(text), 0o600); err != nil {
-		return err
-	}
+	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	_, info := porcupine.CheckOperationsVerbose(model(), h.operations(), time.Minute)
-	return porcupine.VisualizePath(model(), info, name+".html")
+	return errors.Join(os.WriteFile(name+".txt", text, 0o600), porcupine.VisualizePath(model(), info, name+".html"))
+}
+
+// keepLogs puts the logs of all processes beside the histories, if any were kept.
+func (r *run) keepLogs(v *verdict) (err error) {
+	if v.kept == 0 {
+		return nil
+	}
+	for _, p := range r.processes {
+		err = errors.Join(err, os.WriteFile(filepath.Join(v.folder(), p.name+".log"), []byte(p.log()), 0o600))
+	}
+	return err
+}
+
+// folder is where histories are kept.
+func (v *verdict) folder() string {
+	return filepath.Join(".cache", "chaos", fmt.Sprintf("%s-%d", v.name, v.seed))
+}
+
+func (v *verdict) String() string {
+	var found []string
+	for a := range anomalyCount {
+		text := fmt.Sprintf("%d %v", v.found[a], a)
+		if v.found[a] > 0 && !v.fails(a) {
+			text += " (expected here)"
+		}
+		found = append(found, text)
+	}
+	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome), %d requests, %d faults in %v:\n  %s",
+		v.name, v.keyCount, v.refused, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
+}
+
+// err says why the run has failed, if it has.
+func (v *verdict) err() (err error) {
+	if v.refused == v.keyCount || v.faultCount == 0 {
+		return errors.New("the run shows nothing, since it had no response or no fault: give it more -time")
+	}
+	for a := range anomalyCount {
+		if v.found[a] > 0 && v.fails(a) {
+			err = errors.Join(err, fmt.Errorf("%d keys are %v: see histories, drawings and logs in %s", v.found[a], a, v.folder()))
+		}
+	}
+	return err
 }

@@ -11,13 +11,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -40,11 +40,12 @@ func command(ctx context.Context, args []string) error {
 	}
 	o := options{program: os.Getenv("TEST_PROGRAM")}
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	stores := flags.String("store", "memory,file,redis,postgres", "the stores to run on, four at a time")
+	names := flags.String("store", "memory,file,redis,postgres", "the stores to run on, four at a time; or all")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
-	flags.IntVar(&o.keys, "keys", 0, "how many keys each store gets at least, however long that takes")
+	flags.IntVar(&o.keys, "keys", 0, "how many keys each store that keeps the guarantee gets at least, however long that takes")
+	flags.IntVar(&o.faults, "faults", 0, "how many faults it gets at least")
 	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "what the faults are drawn from")
-	write := flags.Bool("write", false, "write the table of "+page)
+	write := flags.Bool("write", false, "write the figures to docs/chaos.md and docs/guarantees.md")
 	selftest := flags.Bool("selftest", false, "test the judge, with programs that have faults")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -52,16 +53,16 @@ func command(ctx context.Context, args []string) error {
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	for store := range strings.SplitSeq(*stores, ",") {
-		if _, known := storages()[store]; !known {
-			return fmt.Errorf("-store: no %q; there are %v", store, slices.Sorted(maps.Keys(storages())))
-		}
+	stores, err := storagesNamed(*names)
+	if err != nil {
+		return err
 	}
 	dir, err := os.MkdirTemp("", "idemproxy-chaos-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+	fmt.Println("The seed is", o.seed)
 	if *selftest {
 		return o.selftest(ctx, dir)
 	}
@@ -71,36 +72,69 @@ func command(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	return o.runAll(ctx, strings.Split(*stores, ","), *write)
+	return o.runAll(ctx, stores, *write)
 }
 
-// runAll runs on four stores at a time, since most of a run is waiting, and reports all in the end.
-func (o options) runAll(ctx context.Context, stores []string, write bool) error {
+// storagesNamed returns those of a list with commas.
+func storagesNamed(list string) (named []storage, err error) {
+	all := storages()
+	if list == "all" {
+		return all, nil
+	}
+	var names []string
+	for _, s := range all {
+		names = append(names, s.name)
+	}
+	for name := range strings.SplitSeq(list, ",") {
+		i := slices.Index(names, name)
+		if i < 0 {
+			return nil, fmt.Errorf("-store: no %q; there are %s", name, strings.Join(names, ", "))
+		}
+		named = append(named, all[i])
+	}
+	return named, nil
+}
+
+// runAll runs on each store, and reports each verdict when it is there.
+func (o options) runAll(ctx context.Context, stores []storage, write bool) error {
 	commit, err := headCommit()
 	if err != nil && write {
 		return err
 	}
-	r := make(report, len(stores))
-	runs, ctx := errgroup.WithContext(ctx)
-	runs.SetLimit(4)
-	for i, store := range stores {
+	var writing sync.Mutex
+	return fourAtATime(stores, func(s storage) error {
 		o := o
-		o.store = store
-		runs.Go(func() (err error) {
-			if r[i], err = o.run(ctx); err == nil {
-				fmt.Println(r[i])
+		if o.storage = s; !s.atMostOnce() { // -time is enough to count what such a store costs
+			o.keys, o.faults = 0, 0
+		}
+		v, err := o.run(ctx)
+		if err == nil {
+			writing.Lock()
+			defer writing.Unlock()
+			fmt.Println(v)
+			if err = v.err(); write {
+				err = errors.Join(err, v.write(commit))
 			}
-			return err
+		}
+		if err != nil {
+			fmt.Printf("%s FAILED: %v\n", s.name, err)
+			return fmt.Errorf("%s failed with seed %d", s.name, o.seed)
+		}
+		return nil
+	})
+}
+
+// fourAtATime does several runs at once, since most of a run is waiting. One that fails ends no other.
+func fourAtATime[T any](all []T, do func(T) error) error {
+	errs := make([]error, len(all))
+	var runs errgroup.Group
+	runs.SetLimit(4)
+	for i, one := range all {
+		runs.Go(func() error {
+			errs[i] = do(one)
+			return nil
 		})
 	}
-	if err := runs.Wait(); err != nil {
-		return err
-	}
-	fmt.Print("\n" + r.String())
-	if write {
-		if err := r.write(commit); err != nil {
-			return err
-		}
-	}
-	return r.err()
+	_ = runs.Wait()
+	return errors.Join(errs...)
 }

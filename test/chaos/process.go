@@ -31,8 +31,7 @@ type process struct {
 
 	cmd    *exec.Cmd
 	done   chan struct{}
-	asked  atomic.Bool  // to end
-	diedAt atomic.Int64 // when it was asked last, in ns since 1970
+	mayEnd atomic.Bool
 }
 
 // start runs the command, and waits until it is ready.
@@ -45,18 +44,18 @@ func (p *process) start() error {
 
 // await waits until the process is as it should be.
 func (p *process) await(is func() error) error {
-	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+	for began := time.Now(); ; time.Sleep(25 * time.Millisecond) {
 		err := is()
 		if err == nil {
 			return nil
 		}
 		select {
 		case <-p.done:
-			return p.fault(errors.New("it ended at once"))
+			return p.withLog(errors.New("it ended at once"))
 		default:
 		}
 		if time.Since(began) > patience {
-			return p.fault(err)
+			return p.withLog(err)
 		}
 	}
 }
@@ -76,33 +75,71 @@ func (p *process) run() error {
 	}
 	done := make(chan struct{})
 	p.cmd, p.done = cmd, done
-	p.asked.Store(false)
+	p.mayEnd.Store(false)
 	go func() {
 		err := cmd.Wait()
-		if !p.asked.Load() {
-			p.failed(p.fault(fmt.Errorf("it ended by itself: %v", err)))
+		if !p.mayEnd.Load() {
+			p.failed(p.withLog(fmt.Errorf("it ended by itself: %v", err)))
 		}
 		close(done)
 	}()
 	return nil
 }
 
-// fault is an error with the end of what the process wrote.
-func (p *process) fault(err error) error {
-	text, _ := os.ReadFile(filepath.Join(p.dir, "log")) // without its log the error is still one
+// log is what the process wrote, if that can be read.
+func (p *process) log() string {
+	text, _ := os.ReadFile(filepath.Join(p.dir, "log"))
+	return string(text)
+}
+
+// withLog is an error with the end of what the process wrote.
+func (p *process) withLog(err error) error {
+	text := p.log()
 	return fmt.Errorf("%s: %w; the end of its log:\n%s", p.name, err, text[max(0, len(text)-2000):])
 }
 
-// signal sends a signal to the process and its children. PostgreSQL has one for each connection.
-func (p *process) signal(s syscall.Signal) {
-	pid := p.cmd.Process.Pid
-	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
-	_ = p.cmd.Process.Signal(s)
+// pids are those of the process and its children, if it runs. PostgreSQL has a child for each connection.
+func (p *process) pids() []int {
+	select {
+	case <-p.done:
+		return nil
+	default:
+	}
+	pids := []int{p.cmd.Process.Pid}
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pids[0]))
 	for child := range strings.FieldsSeq(string(children)) {
 		if pid, err := strconv.Atoi(child); err == nil {
-			_ = syscall.Kill(pid, s)
+			pids = append(pids, pid)
 		}
 	}
+	return pids
+}
+
+// signal sends a signal to the process and its children.
+func (p *process) signal(s syscall.Signal) {
+	for _, pid := range p.pids() {
+		_ = syscall.Kill(pid, s)
+	}
+}
+
+// refuseWrites lets each write to a file fail for some time, as a full disk does. It needs no root.
+func (p *process) refuseWrites(ctx context.Context, d time.Duration) error {
+	limit := func(size string) (first error) {
+		for i, pid := range p.pids() {
+			cmd := exec.Command("prlimit", "--pid", strconv.Itoa(pid), "--fsize="+size+":")
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.as}
+			if err := cmd.Run(); i == 0 { // a child may have ended meanwhile
+				first = err
+			}
+		}
+		return first
+	}
+	if err := limit("0"); err != nil {
+		return fmt.Errorf("run prlimit, of util-linux: %w", err)
+	}
+	wait(ctx, d)
+	_ = limit("unlimited") // it may have ended of that
+	return nil
 }
 
 // kill ends the process at once, as a crash does.
@@ -110,7 +147,7 @@ func (p *process) kill() {
 	if p.cmd == nil {
 		return
 	}
-	p.end()
+	p.mayEnd.Store(true)
 	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // or it has new children meanwhile
 	p.signal(syscall.SIGKILL)
 	<-p.done
@@ -118,15 +155,15 @@ func (p *process) kill() {
 
 // drain ends the process by SIGTERM, which must succeed.
 func (p *process) drain() error {
-	p.end()
+	p.mayEnd.Store(true)
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.done:
 	case <-time.After(patience):
-		return p.fault(errors.New("it does not end after SIGTERM"))
+		return p.withLog(errors.New("it does not end after SIGTERM"))
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-		return p.fault(fmt.Errorf("it ended with %d after SIGTERM", code))
+		return p.withLog(fmt.Errorf("it ended with %d after SIGTERM", code))
 	}
 	return nil
 }
@@ -181,8 +218,7 @@ var given = struct {
 	addresses map[string]bool
 }{addresses: map[string]bool{}}
 
-// end notes that the process is asked to end.
-func (p *process) end() {
-	p.asked.Store(true)
-	p.diedAt.Store(time.Now().UnixNano())
+func port(addr string) string {
+	_, port, _ := net.SplitHostPort(addr)
+	return port
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -21,7 +22,7 @@ admin: {listen: "ADMIN"}
 upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: 1s, response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
-defaults: {ttl: 24h, lease: LEASE RULE}
+defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE RULE}
 routes:
   - {name: reject, path: /reject}
   - {name: wait, path: /wait, in_flight: wait, wait_timeout: 2s}
@@ -30,42 +31,55 @@ routes:
 // A replica is a process of the program, with a shim to its store and one to the upstream.
 type replica struct {
 	process
+	file     string // of its configuration
 	admin    string
-	store    *shim // nil if there is no server
+	store    *shim // nil unless the store has just one server
 	upstream *shim
 }
 
-// newReplica makes a replica that has not been started.
-func (r *run) newReplica(number int) (*replica, error) {
-	dir, err := r.folder(fmt.Sprintf("replica-%d", number))
-	if err != nil {
-		return nil, err
+// startReplica starts one more replica.
+func (r *run) startReplica() (err error) {
+	number, p := len(r.replicas), &replica{admin: freeAddress()}
+	if err := r.adopt(&p.process, fmt.Sprintf("replica-%d", number)); err != nil {
+		return err
 	}
-	p := &replica{admin: freeAddress()}
-	if p.upstream, err = newShim(r.upstream.addr); err != nil {
-		return nil, err
+	if p.upstream, err = r.newShim(r.upstream.addr); err != nil {
+		return err
 	}
-	server := ""
-	if n := len(r.servers); n > 0 {
-		if p.store, err = newShim(r.servers[n-1].addr); err != nil {
-			return nil, err
+	var server string
+	if n := len(r.servers); n > 1 {
+		server = r.servers[n-1].shim.addr
+	} else if n == 1 {
+		if p.store, err = r.newShim(r.servers[0].addr); err != nil {
+			return err
 		}
 		server = p.store.addr
 	}
 	protocol := []string{"http", "h2c"}[number%2]
-	addr := freeAddress()
-	text := strings.NewReplacer("LISTEN", addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.addr, "SERVER", server, "DIR", dir,
+	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.addr, "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), " RULE", r.rule).
 		Replace(strings.Replace(configuration, "SECTION", r.section, 1))
-	file := filepath.Join(dir, "idemproxy.yaml")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		return nil, err
+	p.file = filepath.Join(p.dir, "idemproxy.yaml")
+	if err := os.WriteFile(p.file, []byte(text), 0o600); err != nil {
+		return err
 	}
-	p.process = process{
-		name: filepath.Base(dir), dir: dir, addr: addr, command: []string{r.program, "serve", "--config", file}, failed: r.fail,
-		ready: func() error { return p.is("/healthz") }, // the store may be away
+	p.command = []string{r.program, "serve", "--config", p.file}
+	p.ready = func() error { return p.is("/healthz") } // the store may be away
+	r.replicas = append(r.replicas, p)
+	return p.start()
+}
+
+// reload changes a rule, and has the replica apply it.
+func (p *replica) reload() error {
+	text, err := os.ReadFile(p.file)
+	if err != nil {
+		return err
 	}
-	return p, nil
+	other := strings.NewReplacer("ttl: 24h", "ttl: 25h", "ttl: 25h", "ttl: 24h").Replace(string(text))
+	if err := os.WriteFile(p.file, []byte(other), 0o600); err != nil {
+		return err
+	}
+	return p.cmd.Process.Signal(syscall.SIGHUP)
 }
 
 // is asks the replica whether it is alive, or ready.

@@ -1,132 +1,77 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
 
-// page is what -write changes, from the root of the repository: what stands between these lines.
-const (
-	page  = "docs/chaos.md"
-	begin = "<!-- make soak writes what follows -->\n"
-	end   = "<!-- until here -->\n"
-)
-
-// A verdict is what the judge found in a run on a store.
-type verdict struct {
-	options
-	keys, requests, executions int
-	refused                    int // keys that can have no response until their ttl ends
-	faults                     map[string]int
-	found                      [wrongs]int
-	kept                       int
-}
-
-// folder is where the histories of wrong keys are kept.
-func (v *verdict) folder() string {
-	return filepath.Join(".cache", "chaos", fmt.Sprintf("%s-%d", v.store, v.seed))
-}
-
-func (v *verdict) String() string {
-	var found []string
-	for w, n := range v.found {
-		found = append(found, fmt.Sprintf("%d %v", n, wrong(w)))
+// write puts the verdict into the tables of the documents. Rows of other stores stay as they are.
+func (v *verdict) write(commit string) error {
+	found := []any{v.keyCount, v.faultCount}
+	for _, n := range v.found {
+		found = append(found, n)
 	}
-	return fmt.Sprintf("%s: %d keys, %d requests, %d faults: %s", v.store, v.keys, v.requests, v.total(), strings.Join(found, ", "))
-}
-
-func (v *verdict) total() (n int) {
-	for _, count := range v.faults {
-		n += count
-	}
-	return n
-}
-
-// A report is about all stores.
-type report []*verdict
-
-// String is a table in Markdown.
-func (r report) String() string {
-	var b strings.Builder
-	row := func(title string, cell func(*verdict) string) {
-		b.WriteString("| " + title)
-		for _, v := range r {
-			b.WriteString(" | " + cell(v))
-		}
-		b.WriteString(" |\n")
-	}
-	number := func(title string, n func(*verdict) int) {
-		row(title, func(v *verdict) string { return strconv.Itoa(n(v)) })
-	}
-	row("", func(v *verdict) string { return v.store })
-	row("---", func(*verdict) string { return "---" })
-	number("keys", func(v *verdict) int { return v.keys })
-	number("requests of clients", func(v *verdict) int { return v.requests })
-	number("executions", func(v *verdict) int { return v.executions })
-	for w := range wrongs {
-		number("**"+w.String()+"**", func(v *verdict) int { return v.found[w] })
-	}
-	number("refused for good", func(v *verdict) int { return v.refused })
-	number("faults", (*verdict).total)
-	kinds := map[string]bool{}
-	for _, v := range r {
-		for kind := range v.faults {
-			kinds[kind] = true
+	command := fmt.Sprintf("`make chaos CHAOS='-store %s -time %v -keys %d -faults %d -seed %d'`", v.name, v.time, v.keys, v.faults, v.seed)
+	machine := fmt.Sprintf("%s, %d processors", runtime.GOOS, runtime.NumCPU())
+	for _, t := range []struct {
+		page, table string
+		cells       []any
+	}{
+		{"docs/chaos.md", "verdicts", append(found, v.refused)},
+		{"docs/chaos.md", "runs", []any{time.Now().Format(time.DateOnly), commit, machine, v.took.Round(time.Second), v.requests, command}},
+		{"docs/chaos.md", "faults", []any{list(v.injected), list(v.stages)}},
+		{"docs/guarantees.md", "double executions", []any{v.about, v.keyCount, v.found[executedTwice]}},
+	} {
+		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {
+			return err
 		}
 	}
-	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
-		number(kind, func(v *verdict) int { return v.faults[kind] })
-	}
-	return b.String()
+	return nil
 }
 
-// write writes the table, and how to have it again, to the page.
-func (r report) write(commit string) error {
+// setRow replaces the row of a store in a table of a page. A comment before the table names it.
+func setRow(page, table, store string, cells []any) error {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		return fmt.Errorf("run this in the root of the repository: %w", err)
 	}
-	before, rest, found1 := strings.Cut(string(text), begin)
-	_, after, found2 := strings.Cut(rest, end)
-	if !found1 || !found2 {
-		return fmt.Errorf("%s has lost the lines between which the table stands", page)
+	marker, row := "<!-- make soak writes the "+table+" -->\n\n", "\n| `"+store+"` |"
+	before, rest, _ := strings.Cut(string(text), marker)
+	above, rest, found := strings.Cut(rest, row)
+	if !found || strings.Contains(above, "\n\n") {
+		return fmt.Errorf("%s: add a row for `%s` to the table after %s", page, store, strings.TrimSpace(marker))
 	}
-	o := r[0].options
-	var stores []string
-	for _, v := range r {
-		stores = append(stores, v.store)
+	for _, cell := range cells {
+		row += fmt.Sprintf(" %v |", cell)
 	}
-	conditions := fmt.Sprintf("\n%s, commit %s, %s with %d processors:\n`go run ./test/chaos -store %s -time %v -keys %d -seed %d`\n\n",
-		time.Now().Format(time.DateOnly), commit, runtime.GOOS, runtime.NumCPU(), strings.Join(stores, ","), o.time, o.keys, o.seed)
-	return os.WriteFile(page, []byte(before+begin+"\n"+r.String()+conditions+end+after), 0o644)
+	_, below, _ := strings.Cut(rest, "\n")
+	return os.WriteFile(page, []byte(before+marker+above+row+"\n"+below), 0o644)
 }
 
-// headCommit is the commit that is checked out.
+// list tells how often each thing happened.
+func list(counts map[string]int) string {
+	var all []string
+	for _, what := range slices.Sorted(maps.Keys(counts)) {
+		all = append(all, fmt.Sprintf("%s (%d)", what, counts[what]))
+	}
+	return strings.Join(all, ", ")
+}
+
+// headCommit is the commit that is checked out. It is marked if more than documents has changed since.
 func headCommit() (string, error) {
-	commit, err := exec.Command("git", "describe", "--always", "--dirty").Output()
+	out, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
 	if err != nil {
 		return "", fmt.Errorf("ask git for the commit: %w", err)
 	}
-	return strings.TrimSpace(string(commit)), nil
-}
-
-func (r report) err() error {
-	var all []error
-	for _, v := range r {
-		for w, n := range v.found {
-			if n > 0 && storages()[v.store].fails(wrong(w)) {
-				all = append(all, fmt.Errorf("%s: %d keys are %v: see histories and drawings in %s", v.store, n, wrong(w), v.folder()))
-			}
-		}
+	commit := strings.TrimSpace(string(out))
+	if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":!docs").Run() != nil {
+		commit += "-dirty"
 	}
-	return errors.Join(all...)
+	return commit, nil
 }

@@ -2,22 +2,25 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
 )
 
+// options are those of one run. It lasts until time, keys and faults are all reached.
 type options struct {
-	store   string
-	time    time.Duration
-	keys    int
-	seed    uint64
-	program string
+	storage
+	time         time.Duration
+	keys, faults int
+	seed         uint64
+	program      string
 }
 
 // clientCount is how many clients send at a time. Many of them wait for something most of the time.
@@ -26,46 +29,48 @@ const clientCount = 256
 // A run is one run on one store.
 type run struct {
 	options
-	storage
-	dir      string
-	fail     context.CancelCauseFunc
-	servers  []*process // of the store
-	upstream *process
-	replicas []*replica
+	began     time.Time
+	dir       string
+	fail      context.CancelCauseFunc
+	servers   []*server // of the store
+	upstream  process
+	replicas  []*replica
+	processes []*process // all of the above
+	shims     []*shim
 }
 
 // run starts everything, has clients and nemesis work, and judges.
 func (o options) run(ctx context.Context) (*verdict, error) {
+	if err := context.Cause(ctx); err != nil {
+		return nil, err
+	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	r := &run{options: o, storage: storages()[o.store], fail: fail}
+	r := &run{options: o, began: time.Now(), fail: fail}
 	defer r.stop()
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	fmt.Printf("%s: %v, seed %d\n", o.store, o.time, o.seed)
-	c := newClients(r.replicas)
-	n := r.trouble(ctx, c)
+	// If a store forgets a key, another request would take it, and the first one would never be settled.
+	c, n := newClients(r.replicas, r.atMostOnce()), &nemesis{run: r}
+	r.work(ctx, c, n)
+	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
+		wait(ctx, 100*time.Millisecond)
+	}
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	for _, p := range r.replicas {
-		if err := p.await(func() error { return p.is("/readyz") }); err != nil {
-			return nil, fmt.Errorf("everything is repaired: %w", err)
-		}
+	if err := r.awaitReplicas(); err != nil {
+		return nil, fmt.Errorf("everything is repaired: %w", err)
 	}
-	r.sweep(ctx, c)
+	c.settleAll(ctx, n.events)
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	executions, err := readLog(r.log())
-	if err != nil {
-		return nil, err
-	}
-	return judge(r.options, c, n, executions)
+	return r.judge(c.attempts, n.events)
 }
 
-func (r *run) log() string { return filepath.Join(r.dir, "executions") }
+func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }
 
 // start starts the upstream, the servers of the store and the replicas.
 func (r *run) start() (err error) {
@@ -75,73 +80,83 @@ func (r *run) start() (err error) {
 	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user
 		return err
 	}
-	if err := r.startServers(); err != nil {
+	if err := errors.Join(r.startUpstream(), r.startStore()); err != nil {
 		return err
 	}
-	for i := range r.storage.replicas {
-		p, err := r.newReplica(i)
-		if err != nil {
-			return err
-		}
-		if err := p.start(); err != nil {
-			return err
-		}
-		r.replicas = append(r.replicas, p)
+	replicas := 3
+	if r.servers == nil { // they could not share the store
+		replicas = 1
 	}
-	return nil
+	for range replicas {
+		if err := r.startReplica(); err != nil {
+			return err
+		}
+	}
+	return r.awaitReplicas()
 }
 
-func (r *run) startServers() error {
+func (r *run) startUpstream() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	dir, err := r.folder("upstream")
-	if err != nil {
+	p := &r.upstream
+	if err := r.adopt(p, "upstream"); err != nil {
 		return err
 	}
-	upstreamAddr := freeAddress()
-	r.upstream = &process{
-		name: "upstream", dir: dir, addr: upstreamAddr, ready: listens(upstreamAddr), failed: r.fail,
-		command: []string{self, "upstream", upstreamAddr, r.log(), strconv.FormatUint(r.seed, 10)},
-	}
-	if err := r.upstream.start(); err != nil {
-		return err
-	}
-	var master string
-	for i, newServer := range r.storage.servers {
-		dir, err := r.folder(fmt.Sprintf("server-%d", i))
-		if err != nil {
-			return err
-		}
-		p, err := newServer(dir, freeAddress(), master)
-		if err != nil {
-			return err
-		}
-		p.failed = r.fail
-		if err := p.start(); err != nil {
-			return err
-		}
-		r.servers = append(r.servers, p)
-		master = r.servers[0].addr
-	}
-	return nil
+	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10)}, listens(p.addr)
+	return p.start()
 }
 
-func (r *run) folder(name string) (string, error) {
-	dir := filepath.Join(r.dir, name)
-	return dir, os.Mkdir(dir, 0o711)
+func (r *run) startStore() (err error) {
+	for i, setUp := range r.setups {
+		s := &server{}
+		r.servers = append(r.servers, s)
+		if err := r.adopt(&s.process, fmt.Sprintf("server-%d", i)); err != nil {
+			return err
+		}
+		if len(r.setups) > 1 {
+			if s.shim, err = r.newShim(s.addr); err != nil {
+				return err
+			}
+		}
+		if err := setUp(s, r.servers[0]); err != nil {
+			return err
+		}
+		if err := s.start(); err != nil {
+			return err
+		}
+	}
+	return r.awaitStore()
+}
+
+// adopt gives a process a name, a folder and an address. It ends with the run.
+func (r *run) adopt(p *process, name string) error {
+	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), freeAddress(), r.fail
+	r.processes = append(r.processes, p)
+	return os.Mkdir(p.dir, 0o711)
+}
+
+// awaitStore waits until the servers of the store work together.
+func (r *run) awaitStore() error {
+	if r.healthy == nil {
+		return nil
+	}
+	return r.servers[len(r.servers)-1].await(func() error { return r.healthy(r.servers) })
+}
+
+// awaitReplicas waits until all are ready.
+func (r *run) awaitReplicas() (err error) {
+	for _, p := range r.replicas {
+		err = errors.Join(err, p.await(func() error { return p.is("/readyz") }))
+	}
+	return err
 }
 
 // stop ends what was started, and removes its files.
 func (r *run) stop() {
-	for _, p := range r.replicas {
+	for _, p := range slices.Backward(r.processes) {
 		p.kill()
-	}
-	for _, p := range append(r.servers, r.upstream) {
-		if p != nil {
-			p.kill()
-		}
 	}
 	_ = os.RemoveAll(r.dir)
 }
@@ -157,49 +172,20 @@ func build(ctx context.Context, program string, args ...string) error {
 	return nil
 }
 
-// trouble has clients send new keys while the nemesis works.
-func (r *run) trouble(ctx context.Context, c *clients) *nemesis {
+// work has clients send new keys while the nemesis injects faults.
+func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	var all sync.WaitGroup
-	all.Go(func() {
-		for wait(ctx, r.time); ctx.Err() == nil && c.begun() < r.keys; {
-			wait(ctx, time.Second)
+	for i := range clientCount {
+		all.Go(func() { c.operate(ctx, rand.New(rand.NewPCG(r.seed, uint64(i)))) })
+	}
+	all.Go(func() { n.inject(ctx) })
+	for passed := time.Duration(0); ctx.Err() == nil && (passed < r.time || c.keyCount() < r.keys || n.count() < r.faults); passed += time.Second {
+		if passed > 0 && passed%time.Minute == 0 {
+			fmt.Printf("%s: %d keys and %d faults so far\n", r.name, c.keyCount(), n.count())
 		}
-		cancel()
-	})
-	for i := range clientCount {
-		all.Go(func() { c.operate(ctx, i, rand.New(rand.NewPCG(r.seed, uint64(i)))) })
+		wait(ctx, time.Second)
 	}
-	n := r.unleash(ctx)
-	all.Wait()
-	return n
-}
-
-// settleTime is how long a key may be refused after the faults have ended. It has to be longer than
-// the response timeout, the lease, and the replicas' patience with a store that is back.
-const settleTime = time.Minute
-
-// sweep asks for each key until it is settled, or its time is over.
-func (r *run) sweep(ctx context.Context, c *clients) {
-	keys := make(chan int)
-	var all sync.WaitGroup
-	for i := range clientCount {
-		all.Go(func() {
-			for key := range keys {
-				for began := time.Now(); ctx.Err() == nil; {
-					a, after := c.send(key, clientCount+i, key%len(r.replicas), 2*responseTimeout)
-					if a.settled() || time.Since(began) > settleTime {
-						break
-					}
-					wait(ctx, max(after, 10*time.Millisecond))
-				}
-			}
-		})
-	}
-	for key := range c.keys {
-		keys <- key
-	}
-	close(keys)
+	cancel()
 	all.Wait()
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -9,29 +10,32 @@ import (
 	"time"
 )
 
-// A weather is what a shim does to some of what passes.
-type weather struct {
-	oneIn int           // how much is some: 1 is everything, 0 nothing
-	delay time.Duration // holds it back
-	late  time.Duration // holds back requests, and delivers them even if their sender has left
-	deaf  bool          // loses replies, and what follows on their connection
+// An impairment is what a shim does to some of what passes.
+type impairment struct {
+	oneIn         int           // how much is some: 1 is everything, 0 nothing
+	delay         time.Duration // holds it back
+	late          time.Duration // holds back requests, and delivers them even if their sender has left
+	losesRequests bool          // and what follows on their connection
+	losesReplies  bool          // likewise
 }
 
-func (w *weather) hits() bool { return w.oneIn > 0 && rand.IntN(w.oneIn) == 0 }
+func (w *impairment) hits() bool { return w.oneIn > 0 && rand.IntN(w.oneIn) == 0 }
 
 // A shim is a TCP proxy that does to connections what networks do.
 type shim struct {
-	addr     string
-	listener net.Listener
-	target   string
-	weather  atomic.Pointer[weather]
-	mu       sync.Mutex
-	conns    map[net.Conn]bool
+	addr       string
+	listener   net.Listener
+	target     string
+	impairment atomic.Pointer[impairment]
+	holding    atomic.Int64 // requests that are still to be delivered
+	mu         sync.Mutex
+	conns      map[net.Conn]bool
 }
 
-func newShim(target string) (*shim, error) {
+func (r *run) newShim(target string) (*shim, error) {
 	s := &shim{addr: freeAddress(), target: target, conns: map[net.Conn]bool{}}
-	s.weather.Store(&weather{})
+	s.impairment.Store(&impairment{})
+	r.shims = append(r.shims, s)
 	return s, s.open()
 }
 
@@ -87,14 +91,24 @@ func (s *shim) requests(server io.Writer, client io.Reader) {
 		if err != nil {
 			return
 		}
-		if w := s.weather.Load(); w.hits() {
+		if w := s.impairment.Load(); w.hits() && !ofSentinel(buf[:n]) {
+			if w.losesRequests {
+				_, _ = io.Copy(io.Discard, client)
+				return
+			}
+			s.holding.Add(1)
 			time.Sleep(w.delay + w.late)
+			s.holding.Add(-1)
 		}
 		if _, err := server.Write(buf[:n]); err != nil {
 			return
 		}
 	}
 }
+
+// ofSentinel reports whether a request is a Sentinel's order to change roles. If that came late, Redis would
+// throw its data away, and nothing is promised then.
+func ofSentinel(request []byte) bool { return bytes.Contains(request, []byte("SLAVEOF")) }
 
 func (s *shim) replies(client io.Writer, server io.Reader) {
 	buf := make([]byte, 32<<10)
@@ -103,8 +117,8 @@ func (s *shim) replies(client io.Writer, server io.Reader) {
 		if err != nil {
 			return
 		}
-		if w := s.weather.Load(); w.hits() {
-			if w.deaf {
+		if w := s.impairment.Load(); w.hits() {
+			if w.losesReplies {
 				_, _ = io.Copy(io.Discard, server)
 				return
 			}

@@ -68,7 +68,7 @@ func stageOf(seed, attempt string) string {
 
 // serveUpstream serves HTTP/1.1 and HTTP/2 until the process is killed, or ends the polite way.
 func serveUpstream(ctx context.Context, addr, log, seed string) error {
-	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // no buffer: each line survives kill -9
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Two executions have different bodies, also if one attempt is executed twice, by two processes.
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.acted.Add(1))
 	body := id + "\n" + strings.Repeat(id, len(id)*int(u.acted.Load()%40)) + "\n"
-	line := fmt.Sprintf("%s %s %d %x %s\n", r.Header.Get("Idempotency-Key"), attempt, time.Now().UnixNano(),
+	line := fmt.Sprintf("%s %s %d %x %s\n", r.Header.Get("X-Key"), attempt, time.Now().UnixNano(),
 		digest(http.StatusCreated, id, []byte(body)), stage)
 	if _, err := u.log.WriteString(line); err != nil {
 		panic(err) // without its log the upstream must not act
@@ -129,6 +129,7 @@ func respond(w http.ResponseWriter, stage, id, body string) {
 		_, _ = io.WriteString(w, body[:len(body)/2])
 		_ = http.NewResponseController(w).Flush()
 		body = body[len(body)/2:]
+		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // so that it has parts, and others follow it
 	}
 	if stage == stageHalf {
 		panic(http.ErrAbortHandler)

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+)
+
+// A history is all that is known of a key in one scope.
+type history struct {
+	attempts   []attempt // in the order in which they ended
+	executions []execution
+	events     []event // of the whole run
+}
+
+// An anomaly is what can be wrong with a key. docs/chaos.md says what each means.
+type anomaly int
+
+const (
+	executedTwice anomaly = iota
+	changed
+	stuck
+	refusedWithoutCause
+	forgotten
+	contradictory
+	anomalyCount
+)
+
+func (a anomaly) String() string {
+	return [...]string{"executed twice", "changed", "stuck", "refused without cause", "forgotten", "contradictory"}[a]
+}
+
+// anomalies returns everything that is wrong with a key.
+func (h *history) anomalies() (all []anomaly) {
+	last := h.last()
+	for a, found := range [anomalyCount]bool{
+		executedTwice:       len(h.executions) > 1,
+		changed:             h.changed(),
+		stuck:               !last.settled(),
+		refusedWithoutCause: last.refused() && !h.mustBeRecorded() && !h.mayBeUnknown(),
+		forgotten:           last.refused() && h.mustBeRecorded(),
+		contradictory:       porcupine.CheckOperationsTimeout(model(), h.operations(), time.Minute) != porcupine.Ok,
+	} {
+		if found {
+			all = append(all, anomaly(a))
+		}
+	}
+	return all
+}
+
+// last is the attempt that settled the key after all faults, or failed to.
+func (h *history) last() attempt { return h.attempts[len(h.attempts)-1] }
+
+// changed reports whether clients got two different responses, one that no execution gave, or one to another request.
+func (h *history) changed() bool {
+	first := slices.IndexFunc(h.attempts, attempt.delivered)
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
+		given := slices.ContainsFunc(h.executions, func(e execution) bool { return e.digest == a.digest })
+		return a.delivered() && (!given || a.otherBody || a.digest != h.attempts[first].digest || a.header != h.attempts[first].header)
+	})
+}
+
+// mayBeUnknown reports whether the outcome may be unknown by right: a client was told so about its own
+// request, or got no response, or a replica that may have had a claim has ended.
+func (h *history) mayBeUnknown() bool {
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.unknown() || a.status == 0 || endedAfter(h.events, a) })
+}
+
+// mustBeRecorded reports whether the key must have a record in the end: a client got the response, and
+// it was recorded by then, or its replica has lived on.
+func (h *history) mustBeRecorded() bool {
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
+		return a.delivered() && (a.replay || h.recordedAtOnce(a) || !endedAfter(h.events, a))
+	})
+}
+
+// recordedAtOnce reports whether an attempt was executed, and nothing kept its response from being recorded
+// before it was delivered. A slow one is excused: on a busy machine a store times out without any fault.
+func (h *history) recordedAtOnce(a attempt) bool {
+	fast := slices.ContainsFunc(h.executions, func(e execution) bool {
+		return e.attempt == a.number && time.Duration(a.end-e.at) < storeTimeout/2
+	})
+	return fast && a.delivered() && !cutOff(h.events, a)
+}
+
+// String tells what happened to the key, and the faults around its first attempt.
+func (h *history) String() string {
+	var b strings.Builder
+	ms := func(t int64) float64 { return float64(t-h.attempts[0].begin) / 1e6 }
+	for _, a := range h.attempts {
+		fmt.Fprintf(&b, "%9.1f to %9.1f ms  attempt %d at replica %d: %v\n", ms(a.begin), ms(a.end), a.number, a.replica, a)
+	}
+	for _, e := range h.executions {
+		fmt.Fprintf(&b, "%22.1f ms  executed attempt %d: %x, %s\n", ms(e.at), e.attempt, e.digest, e.stage)
+	}
+	for _, e := range h.events {
+		if ms(e.to) > -10_000 && ms(e.from) < 10_000 {
+			fmt.Fprintf(&b, "%9.1f to %9.1f ms  %s (replica %d)\n", ms(e.from), ms(e.to), e.name, e.replica)
+		}
+	}
+	return b.String()
+}
