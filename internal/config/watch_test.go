@@ -30,6 +30,7 @@ func TestWatch(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		changed := Watch(ctx, file)
+		time.Sleep(time.Second / 2) // so that changes come between two readings, and none is missed by chance
 		for _, step := range []struct {
 			name   string
 			change func()
