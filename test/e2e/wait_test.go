@@ -333,6 +333,28 @@ func TestWaitersLeaveRoom(t *testing.T) {
 	up.executed(t, req.body, 1)
 }
 
+// Who has waited counts no longer: together these bodies are more than half of the memory.
+func TestWaitersGiveTheirRoomBack(t *testing.T) {
+	t.Parallel()
+	gates := map[byte]*gate{'a': newGate(t), 'b': newGate(t)}
+	up := newUpstream(t, func(w http.ResponseWriter, r *received) { held(gates[r.body[0]], created)(w, r) })
+	p := start(t, setup{store: memory(), upstream: up.url, routes: limited(strings.ReplaceAll(waiting, "path: /pay", "path: /pay, max_request_body: 64KiB"), "max_buffered_bytes: 256KiB")})
+	var replayed float64
+	for letter, g := range gates {
+		req := request{key: newKey(), body: strings.Repeat(string(letter), 30<<10)}
+		owner := p.begin(req)
+		g.arrived(t)
+		waiters := p.wait(t, 3, req)
+		g.open()
+		first := owner.wait(t).fresh(t, 201)
+		for _, d := range waiters {
+			d.wait(t).replays(t, first)
+			replayed++
+		}
+		p.waited(t, map[string]float64{"replayed": replayed})
+	}
+}
+
 // Who has sent its body may wait for longer than a body may take.
 func TestWaitersHaveSentTheirBody(t *testing.T) {
 	t.Parallel()
