@@ -113,9 +113,12 @@ func (l *Ledger) shortenLease(ctx context.Context, id ID, found Entry) Entry {
 	return found
 }
 
+// smallBody is the size of a page on a disk. To give up a smaller body would hardly make room.
+const smallBody = 4 << 10
+
 // Complete records the response of the operation, once the steps before it have succeeded: they store the
-// last parts. If the store has no room, a small record says so in its place, so that the key never runs
-// again: r.NotStored tells that.
+// last parts. If the store has no room for a large response, a small record says so in its place, so that
+// the key never runs again: r.NotStored tells that. A small response fails, and can wait for room.
 func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
 	var err error
 	for i := 0; i < len(before) && err == nil; i++ {
@@ -124,7 +127,7 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	if err == nil {
 		err = c.end(ctx, Entry{State: Recorded, TTL: c.op.TTL, Data: c.encode(r)})
 	}
-	if errors.Is(err, ErrFull) && !r.NotStored {
+	if errors.Is(err, ErrFull) && !r.NotStored && (len(r.Body) > smallBody || r.Parts.Count > 0) {
 		err = c.end(ctx, Entry{State: Recorded, TTL: c.op.TTL, Data: c.encode(r.notStored("no room in the store"))})
 		r.NotStored = err == nil
 	}

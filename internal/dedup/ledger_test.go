@@ -362,6 +362,26 @@ func TestAClaimThatComesAMinuteLate(t *testing.T) {
 	}
 }
 
+// TestASmallResponseWaitsForRoom: a store that is full for a moment does not cost a client its response.
+func TestASmallResponseWaitsForRoom(t *testing.T) {
+	bubble(t, func(t *testing.T, store dedup.Store) {
+		f := &faulty{Store: store, room: 500}
+		ledger, r := dedup.NewLedger(f, "a"), brief(t)
+		op := operation(t, r, "key", "")
+		c, record := ledger.Claim(t.Context(), r, op).Claim, &dedup.Record{Status: 201, Body: make([]byte, 1000)}
+		if err := c.Complete(t.Context(), record); !errors.Is(err, dedup.ErrFull) {
+			t.Fatalf("without room: %v", err)
+		}
+		f.room = 0
+		if err := c.Complete(t.Context(), record); err != nil {
+			t.Fatal(err)
+		}
+		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil || len(d.Replay.Body) != 1000 {
+			t.Errorf("the retry is told %s", said(d))
+		}
+	})
+}
+
 // TestARecordIsPersisted: a store that fails at the end of a request gets the record later, also
 // after the lease.
 func TestARecordIsPersisted(t *testing.T) {
@@ -436,7 +456,7 @@ func TestARecordThatDoesNotFit(t *testing.T) {
 	bubble(t, func(t *testing.T, store dedup.Store) {
 		ledger, r := dedup.NewLedger(&faulty{Store: store, room: 500}, "a"), brief(t)
 		op := operation(t, r, "key", "")
-		record := &dedup.Record{Status: 201, Body: make([]byte, 1000)}
+		record := &dedup.Record{Status: 201, Body: make([]byte, 10_000)}
 		if err := ledger.Claim(t.Context(), r, op).Claim.Complete(t.Context(), record); err != nil || !record.NotStored {
 			t.Fatalf("%v, not stored: %v", err, record.NotStored)
 		}
