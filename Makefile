@@ -75,17 +75,16 @@ bench: .cache/caddy-$(CADDY)/caddy ## measure it beside other proxies, in six mi
 
 CHAOS ?= -time 2m
 
-chaos: ## break everything around the program on each store, and judge what it did, with CHAOS (-time 2m; takes four minutes)
+chaos: ## break everything around the program on each store, and judge what it did, with CHAOS (-time 2m; takes three minutes)
 	@$(BREAK) $(CHAOS)
 
-SOAK   ?= -time 10m -keys 200000 -write
-STORES := memory,file,redis,postgres,postgres-async,redis-sentinel,redis-cluster,redis-release,redis-failover,redis-evicts,redis-forgets
+SOAK ?= -time 5m -keys 200000 -faults 500 -write
 
-soak: ## the same on more kinds of stores and for longer, with SOAK (-time 10m -keys 200000 -write), and write docs/chaos.md
-	@$(BREAK) -store $(STORES) $(SOAK)
+soak: ## the same on all kinds of stores for about an hour, with SOAK (-time 5m -keys 200000 -faults 500 -write), and write docs/chaos.md
+	@$(BREAK) -store all $(SOAK)
 
-chaos-selftest: ## test the judge of make chaos: it must find the faults of four broken copies of the program
-	@$(BREAK) -selftest -time 1m
+chaos-selftest: ## test the judge of make chaos: it must find the faults of broken copies of the program
+	@$(BREAK) -selftest -time 90s
 
 BREAK = services=$$(scripts/services.sh bench); PATH="$$PATH$${services:+:$$services}" go run ./test/chaos
 

@@ -85,11 +85,11 @@ func (a attempt) step() step {
 	switch {
 	case a.unknown():
 		return stepSent
-	case a.replay, a.otherBody && a.code == "key_reuse":
+	case a.replay, a.code == "response_not_stored", a.otherBody && a.code == "key_reuse":
 		return stepFoundRecord
 	case a.status == http.StatusTooManyRequests, a.code == "upstream_unreachable":
 		return stepNotProcessed
-	case a.code == "in_progress", a.refused():
+	case a.code == "in_progress", a.code == "outcome_unknown":
 		return stepRefused
 	default:
 		return stepUnexpected

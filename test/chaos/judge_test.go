@@ -1,0 +1,82 @@
+package main
+
+import (
+	"os"
+	"slices"
+	"testing"
+)
+
+// make chaos-selftest takes minutes. This says at once that a change of the program has broken it.
+func TestMutantsFitTheSource(t *testing.T) {
+	t.Chdir("../..")
+	var found [anomalyCount]bool
+	for _, m := range mutants() {
+		found[m.finds] = true
+		if _, err := m.source(); err != nil {
+			t.Error(err)
+		}
+	}
+	if i := slices.Index(found[:], false); i >= 0 {
+		t.Errorf("no mutant shows that the judge finds keys that are %v", anomaly(i))
+	}
+}
+
+// make soak must not find out after an hour that it can't write its figures.
+func TestEachStoreHasItsRows(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(dir)
+	for _, s := range storages() {
+		if err := (&verdict{options: options{storage: s}}).write("commit"); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestAnomalies(t *testing.T) {
+	var (
+		fresh       = attempt{status: 201, digest: 1}
+		replay      = attempt{status: 201, digest: 1, replay: true}
+		running     = attempt{status: 409, code: "in_progress"}
+		unknown     = attempt{status: 409, code: "outcome_unknown"}
+		unavailable = attempt{status: 503, code: "store_unavailable"}
+		timeout     = attempt{status: 504, code: "upstream_timeout"}
+	)
+	for name, c := range map[string]struct {
+		attempts []attempt // one after the other
+		executed []int     // which of them
+		faults   []effect  // during all of them
+		want     []anomaly
+	}{
+		"a replay":                      {[]attempt{unavailable, fresh, replay}, []int{1}, nil, nil},
+		"a client that left":            {[]attempt{{}, running, replay}, []int{0}, nil, nil},
+		"a time-out":                    {[]attempt{timeout, unknown}, []int{0}, nil, nil},
+		"executed after a time-out":     {[]attempt{timeout, fresh}, []int{0, 1}, nil, []anomaly{executedTwice, contradictory}},
+		"executed despite a 503":        {[]attempt{unavailable, replay}, []int{0}, nil, []anomaly{contradictory}},
+		"a response without execution":  {[]attempt{replay}, nil, nil, []anomaly{changed, contradictory}},
+		"in progress for ever":          {[]attempt{timeout, running}, []int{0}, nil, []anomaly{stuck}},
+		"a claim that stayed":           {[]attempt{unavailable, unknown}, nil, nil, []anomaly{refusedWithoutCause}},
+		"the claim of a dead replica":   {[]attempt{unavailable, unknown}, nil, []effect{endsReplica}, nil},
+		"recorded late":                 {[]attempt{fresh, running, replay}, []int{0}, nil, []anomaly{contradictory}},
+		"recorded late without a store": {[]attempt{fresh, running, replay}, []int{0}, []effect{cutsOffAll}, nil},
+		"never recorded":                {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll}, []anomaly{forgotten}},
+		"died before it could record":   {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll, endsReplica}, nil},
+	} {
+		var h history
+		for i, a := range c.attempts {
+			a.number, a.begin, a.end = i, int64(10*i), int64(10*i+5)
+			h.attempts = append(h.attempts, a)
+		}
+		for _, i := range c.executed {
+			h.executions = append(h.executions, execution{attempt: i, at: int64(10*i + 2), digest: 1})
+		}
+		for _, e := range c.faults {
+			h.events = append(h.events, event{fault: fault{effect: e}, to: 100})
+		}
+		if got := h.anomalies(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: the judge finds %q, want %q", name, got, c.want)
+		}
+	}
+}
