@@ -19,6 +19,7 @@ type Claim struct {
 	takenOver bool
 	inDoubt   bool  // the store may have it: it is withdrawn if nothing is executed
 	stuck     bool  // there was no room to withdraw it
+	mayBeFree bool  // a release got no reply: a retry may have claimed the key since
 	counted   int64 // ms since 1970: until when it counts among the live keys of its scope; see countKey
 
 	mu       sync.Mutex // guards what follows
@@ -150,8 +151,10 @@ func (c *Claim) Unknown(ctx context.Context, cause string) error {
 // Release frees the key of an operation that was provably not executed.
 func (c *Claim) Release(ctx context.Context) error {
 	err := c.end(ctx, Entry{})
-	if err == nil {
+	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.ledger.uncountKey(ctx, c)
+	} else if !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrFenced) {
+		c.mayBeFree = true
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package dedup
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -164,6 +165,9 @@ func (l *Ledger) countKey(ctx context.Context, c *Claim) *Decision {
 	}
 	change := &keyChange{until: time.Now().Add(c.op.TTL).UnixMilli(), ttl: c.op.TTL, limit: c.rule.MaxLiveKeysPerScope}
 	err := l.changeLiveKeys(ctx, c.op.liveKeys, change)
+	if errors.Is(err, errInDoubt) { // a key that is refused now might count until its TTL ends
+		err = nil
+	}
 	switch {
 	case err != nil && c.rule.OnStoreFailure == StorePassThrough:
 		return nil // uncounted, and guarded

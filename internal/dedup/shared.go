@@ -11,6 +11,9 @@ import (
 // errBusy says that others kept changing an entry at the same time.
 var errBusy = errors.New("too many changes by others at the same time")
 
+// errInDoubt says that a change may have been written, or may still be.
+var errInDoubt = errors.New("in doubt")
+
 // update changes the Data of an entry that all replicas write. change may be called several
 // times; nothing is written if it returns nil. The entry lives for ttl from now, but never less
 // than it would have.
@@ -26,6 +29,9 @@ func update(ctx context.Context, store Store, id ID, ttl time.Duration, change f
 		}
 		next := Entry{State: Recorded, Token: NewToken(), TTL: max(ttl, old.TTL), Data: data}
 		if _, swapped, err := store.Swap(ctx, id, old.Version(), next); err != nil {
+			if !errors.Is(err, ErrNotApplied) {
+				err = fmt.Errorf("%w: %w", errInDoubt, err)
+			}
 			return fmt.Errorf("write what replicas share: %w", err)
 		} else if swapped {
 			return nil
