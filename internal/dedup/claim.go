@@ -70,7 +70,7 @@ func (c *Claim) encode(r *Record) []byte {
 func (c *Claim) withdrawn(d Decision) Decision {
 	if d.Claim == nil {
 		c.withdraw()
-		d.Stuck = c.stuck
+		d.Stuck = c.stuck && d.Replay == nil
 	}
 	return d
 }

@@ -345,7 +345,7 @@ func TestAClaimThatComesLate(t *testing.T) {
 
 // TestAClaimThatComesAMinuteLate is withdrawn.
 func TestAClaimThatComesAMinuteLate(t *testing.T) {
-	for _, late := range []time.Duration{2 * time.Second, 25 * time.Second, time.Minute} {
+	for _, late := range []time.Duration{2 * time.Second, 25 * time.Second, 32 * time.Second, time.Minute} {
 		bubble(t, func(t *testing.T, store dedup.Store) {
 			f := &faulty{Store: store}
 			r := brief(t)

@@ -10,14 +10,17 @@ import (
 const (
 	maxWithdrawals = 1 << 16 // at a time, of 300 bytes each
 	maxWithdrawers = 8
-	// longestPause is the last pause between two releases. All pauses together are 63 seconds.
-	longestPause = 32 * time.Second
+	// withdrawalTime is how late a claim may reach the store, and still be withdrawn.
+	withdrawalTime = time.Minute
+	// maxWithdrawalPause is below the default lease: a late claim is gone before it looks like an unknown outcome.
+	maxWithdrawalPause = 16 * time.Second
 )
 
 // withdrawals are claims in doubt: the store may have taken them although no reply came, or may
 // still take them. A store that hung applies what it was sent when it goes on, and a network may
 // deliver a claim long after its sender gave up. Then nobody would execute the key until its TTL
 // ends. So each is released until the store replies, and again after pauses of 1, 2, 4 … seconds.
+// While more than half of the room is used, each is released only twice.
 type withdrawals struct {
 	most    int // maxWithdrawals
 	mu      sync.Mutex
@@ -29,7 +32,7 @@ type withdrawals struct {
 type withdrawal struct {
 	id    ID
 	token Token
-	pause time.Duration // since it was released last; 0 if it never was
+	age   time.Duration // the sum of its pauses
 }
 
 // withdraw releases a claim in doubt in the background. It reports whether there is room for it.
@@ -73,16 +76,17 @@ func (l *Ledger) releaseQueue() {
 		if err == nil {
 			l.waiting.wake(next.id)
 		}
-		if !failed && next.pause > 0 { // not earlier: a request may have seen the claim just before its release
+		if !failed && next.age > 0 { // not earlier: a request may have seen the claim just before its release
 			l.ending.Delete(next.token)
 		}
 		w.mu.Lock()
 		switch {
 		case failed:
 			l.enqueue(next)
-		case next.pause == 0, next.pause < longestPause && w.count <= w.most/2: // new ones need the room more
-			next.pause = max(time.Second, 2*next.pause)
-			time.AfterFunc(next.pause, func() {
+		case next.age == 0, next.age < withdrawalTime && w.count <= w.most/2:
+			pause := min(next.age+time.Second, maxWithdrawalPause)
+			next.age += pause
+			time.AfterFunc(pause, func() {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				l.enqueue(next)

@@ -33,12 +33,8 @@ func TestTheReplyOfACountIsLost(t *testing.T) {
 	bubble(t, func(t *testing.T, store dedup.Store) {
 		l, r := dedup.NewLedger(&losingCount{Store: store}, "a"), oneKey(t)
 		op := operation(t, r, "key", "")
-		if d := l.Claim(t.Context(), r, op); d.Claim != nil {
-			return
-		}
-		time.Sleep(23 * time.Hour)
 		if d := l.Claim(t.Context(), r, op); said(d) != "claimed" {
-			t.Errorf("nothing was executed, and the retry is told %s", said(d))
+			t.Errorf("the key has taken the only place, and its request is told %s", said(d))
 		}
 	})
 }
