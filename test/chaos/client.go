@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -24,6 +26,7 @@ type attempt struct {
 	replica    int
 	otherBody  bool // than that of the key's first request
 	begin, end int64
+	unsent     bool   // the replica refused the connection
 	status     int    // 0: no complete response
 	code       string // of a refusal
 	retryAfter time.Duration
@@ -138,18 +141,18 @@ func (c *clients) send(a attempt, timeout time.Duration) attempt {
 
 // request is that of an attempt. Two accounts send the same requests with the same Idempotency-Key.
 func (c *clients) request(ctx context.Context, a attempt) *http.Request {
-	key, account := a.key/2, a.key%2
+	shared, account := a.key/2, a.key%2
 	path := "/reject"
-	if key%4 == 0 {
+	if shared%4 == 0 {
 		path = "/wait"
 	}
 	// A body without GetBody: the transport can't send it a second time.
-	body := struct{ io.Reader }{strings.NewReader(fmt.Sprint(key, a.otherBody))}
+	body := struct{ io.Reader }{strings.NewReader(fmt.Sprint(shared, a.otherBody))}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[a.replica].addr+path, body)
 	if err != nil {
 		panic(err) // our own address
 	}
-	req.Header.Set("Idempotency-Key", strconv.Itoa(key))
+	req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
 	req.Header.Set("X-Account", strconv.Itoa(account))
 	req.Header.Set("X-Key", strconv.Itoa(a.key)) // these two are for the upstream's log
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
@@ -159,6 +162,7 @@ func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 func (c *clients) exchange(req *http.Request, a *attempt) {
 	res, err := c.http.Do(req)
 	if err != nil {
+		a.unsent = errors.Is(err, syscall.ECONNREFUSED)
 		return
 	}
 	defer res.Body.Close()

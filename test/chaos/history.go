@@ -14,6 +14,7 @@ type history struct {
 	attempts   []attempt // in the order in which they ended
 	executions []execution
 	events     []event // of the whole run
+	releases   bool    // on_unknown_outcome is release
 }
 
 // An anomaly is what can be wrong with a key. docs/chaos.md says what each means.
@@ -35,14 +36,14 @@ func (a anomaly) String() string {
 
 // anomalies returns everything that is wrong with a key.
 func (h *history) anomalies() (all []anomaly) {
-	last := h.last()
+	last, operations := h.last(), h.operations()
 	for a, found := range [anomalyCount]bool{
 		executedTwice:       len(h.executions) > 1,
-		changed:             h.changed(),
-		stuck:               !last.settled(),
+		changed:             h.changed() || slices.ContainsFunc(operations, func(o porcupine.Operation) bool { return o.Input == stepUnexpected }),
+		stuck:               !last.settled() || h.releases && last.code == "outcome_unknown",
 		refusedWithoutCause: last.refused() && !h.mustBeRecorded() && !h.mayBeUnknown(),
 		forgotten:           last.refused() && h.mustBeRecorded(),
-		contradictory:       porcupine.CheckOperationsTimeout(model(), h.operations(), time.Minute) != porcupine.Ok,
+		contradictory:       !porcupine.CheckOperations(model(), operations),
 	} {
 		if found {
 			all = append(all, anomaly(a))
@@ -66,15 +67,23 @@ func (h *history) changed() bool {
 // mayBeUnknown reports whether the outcome may be unknown by right: a client was told so about its own
 // request, or got no response, or a replica that may have had a claim has ended.
 func (h *history) mayBeUnknown() bool {
-	return slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.unknown() || a.status == 0 || endedAfter(h.events, a) })
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
+		return !a.unsent && (a.unknown() || a.status == 0 || endedAfter(h.events, a) || h.stoodStill(a))
+	})
 }
 
 // mustBeRecorded reports whether the key must have a record in the end: a client got the response, and
 // it was recorded by then, or its replica has lived on.
 func (h *history) mustBeRecorded() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
-		return a.delivered() && (a.replay || h.recordedAtOnce(a) || !endedAfter(h.events, a))
+		return a.delivered() && (a.replay || h.recordedAtOnce(a) || !endedAfter(h.events, a) && !h.stoodStill(a))
 	})
+}
+
+// stoodStill reports whether the response to an attempt is not kept, and took so long that this may be
+// right. To a replica that was paused, a stream has stood still.
+func (h *history) stoodStill(a attempt) bool {
+	return h.last().code == "response_not_stored" && a.delivered() && time.Duration(a.end-a.begin) >= responseTimeout
 }
 
 // recordedAtOnce reports whether an attempt was executed, and nothing kept its response from being recorded

@@ -20,7 +20,7 @@ type execution struct {
 	stage        string
 }
 
-// acted reports whether the upstream acted on the request, or only says so.
+// acted reports whether the upstream acted on the request.
 func (e *execution) acted() bool { return e.stage != stageBefore && e.stage != stageBusy }
 
 func readLog(name string) (all []execution, err error) {
@@ -69,11 +69,14 @@ func (r *run) judge(attempts [][]attempt, events []event) (*verdict, error) {
 		}
 	}
 	for key := range attempts {
-		if err := v.add(key, &history{attempts[key], executions[key], events}); err != nil {
+		if err := v.add(key, &history{attempts[key], executions[key], events, r.releases}); err != nil {
 			return nil, err
 		}
 	}
-	return v, r.keepLogs(v)
+	if v.kept > 0 {
+		err = r.keepLogs()
+	}
+	return v, err
 }
 
 func (r *run) newVerdict(events []event) *verdict {
@@ -114,20 +117,18 @@ func (v *verdict) add(key int, h *history) error {
 	return errors.Join(os.WriteFile(name+".txt", text, 0o600), porcupine.VisualizePath(model(), info, name+".html"))
 }
 
-// keepLogs puts the logs of all processes beside the histories, if any were kept.
-func (r *run) keepLogs(v *verdict) (err error) {
-	if v.kept == 0 {
-		return nil
-	}
+// keepLogs keeps the logs of all processes.
+func (r *run) keepLogs() error {
+	err := os.MkdirAll(r.folder(), 0o755)
 	for _, p := range r.processes {
-		err = errors.Join(err, os.WriteFile(filepath.Join(v.folder(), p.name+".log"), []byte(p.log()), 0o600))
+		err = errors.Join(err, os.WriteFile(filepath.Join(r.folder(), p.name+".log"), []byte(p.log()), 0o600))
 	}
 	return err
 }
 
-// folder is where histories are kept.
-func (v *verdict) folder() string {
-	return filepath.Join(".cache", "chaos", fmt.Sprintf("%s-%d", v.name, v.seed))
+// folder is where histories and logs of a run that failed are kept.
+func (o options) folder() string {
+	return filepath.Join(".cache", "chaos", fmt.Sprintf("%s-%d", o.name, o.seed))
 }
 
 func (v *verdict) String() string {

@@ -54,7 +54,7 @@ func TestAnomalies(t *testing.T) {
 		"a client that left":            {[]attempt{{}, running, replay}, []int{0}, nil, nil},
 		"a time-out":                    {[]attempt{timeout, unknown}, []int{0}, nil, nil},
 		"executed after a time-out":     {[]attempt{timeout, fresh}, []int{0, 1}, nil, []anomaly{executedTwice, contradictory}},
-		"executed despite a 503":        {[]attempt{unavailable, replay}, []int{0}, nil, []anomaly{contradictory}},
+		"executed despite a 503":        {[]attempt{unavailable, replay}, []int{0}, nil, []anomaly{changed, contradictory}},
 		"a response without execution":  {[]attempt{replay}, nil, nil, []anomaly{changed, contradictory}},
 		"in progress for ever":          {[]attempt{timeout, running}, []int{0}, nil, []anomaly{stuck}},
 		"a claim that stayed":           {[]attempt{unavailable, unknown}, nil, nil, []anomaly{refusedWithoutCause}},

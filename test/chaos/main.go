@@ -24,6 +24,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+const defaultStores = "memory,file,redis,postgres"
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := command(ctx, os.Args[1:])
@@ -38,13 +40,13 @@ func command(ctx context.Context, args []string) error {
 	if len(args) == 4 && args[0] == "upstream" { // what this program starts itself as
 		return serveUpstream(ctx, args[1], args[2], args[3])
 	}
-	o := options{program: os.Getenv("TEST_PROGRAM")}
+	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", "memory,file,redis,postgres", "the stores to run on, four at a time; or all")
+	names := flags.String("store", defaultStores, "the stores to run on, four at a time; or all")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
 	flags.IntVar(&o.keys, "keys", 0, "how many keys each store that keeps the guarantee gets at least, however long that takes")
 	flags.IntVar(&o.faults, "faults", 0, "how many faults it gets at least")
-	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "what the faults are drawn from")
+	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "fixes the order and length of faults, but not which requests they hit")
 	write := flags.Bool("write", false, "write the figures to docs/chaos.md and docs/guarantees.md")
 	selftest := flags.Bool("selftest", false, "test the judge, with programs that have faults")
 	if err := flags.Parse(args); err != nil {
@@ -52,6 +54,9 @@ func command(ctx context.Context, args []string) error {
 	}
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	}
+	if *selftest && (*write || *names != defaultStores) {
+		return errors.New("-selftest chooses its stores and writes nothing: leave out -store and -write")
 	}
 	stores, err := storagesNamed(*names)
 	if err != nil {
@@ -66,11 +71,9 @@ func command(ctx context.Context, args []string) error {
 	if *selftest {
 		return o.selftest(ctx, dir)
 	}
-	if o.program == "" {
-		o.program = filepath.Join(dir, "idemproxy")
-		if err := build(ctx, o.program); err != nil {
-			return err
-		}
+	o.program = filepath.Join(dir, "idemproxy")
+	if err := build(ctx, o.program); err != nil {
+		return err
 	}
 	return o.runAll(ctx, stores, *write)
 }
@@ -104,7 +107,8 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	var writing sync.Mutex
 	return fourAtATime(stores, func(s storage) error {
 		o := o
-		if o.storage = s; !s.atMostOnce() { // -time is enough to count what such a store costs
+		if o.storage = s; !s.atMostOnce() && o.keys+o.faults > 0 {
+			fmt.Printf("%s gives up the guarantee: it runs for -time, whatever -keys and -faults say\n", s.name)
 			o.keys, o.faults = 0, 0
 		}
 		v, err := o.run(ctx)

@@ -195,7 +195,7 @@ func listens(addr string) func() error {
 }
 
 // freeAddress is a loopback address on which nobody listens. It is below the ports that systems give to
-// outgoing connections: one that is killed finds it free again.
+// outgoing connections, so a process that is started again finds its port free.
 func freeAddress() string {
 	given.Lock()
 	defer given.Unlock()

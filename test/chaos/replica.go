@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -22,7 +23,7 @@ admin: {listen: "ADMIN"}
 upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: 1s, response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
-defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE RULE}
+defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
 routes:
   - {name: reject, path: /reject}
   - {name: wait, path: /wait, in_flight: wait, wait_timeout: 2s}
@@ -56,8 +57,12 @@ func (r *run) startReplica() (err error) {
 		server = p.store.addr
 	}
 	protocol := []string{"http", "h2c"}[number%2]
+	policy := "hold"
+	if r.releases {
+		policy = "release"
+	}
 	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.addr, "SERVER", server, "DIR", p.dir,
-		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), " RULE", r.rule).
+		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy).
 		Replace(strings.Replace(configuration, "SECTION", r.section, 1))
 	p.file = filepath.Join(p.dir, "idemproxy.yaml")
 	if err := os.WriteFile(p.file, []byte(text), 0o600); err != nil {
@@ -76,10 +81,17 @@ func (p *replica) reload() error {
 		return err
 	}
 	other := strings.NewReplacer("ttl: 24h", "ttl: 25h", "ttl: 25h", "ttl: 24h").Replace(string(text))
+	logged := len(p.log())
 	if err := os.WriteFile(p.file, []byte(other), 0o600); err != nil {
 		return err
 	}
-	return p.cmd.Process.Signal(syscall.SIGHUP)
+	p.signal(syscall.SIGHUP)
+	return p.await(func() error {
+		if !strings.Contains(p.log()[logged:], "routes[0].ttl") {
+			return errors.New("its log does not say that it has applied the new ttl")
+		}
+		return nil
+	})
 }
 
 // is asks the replica whether it is alive, or ready.

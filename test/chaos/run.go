@@ -39,7 +39,7 @@ type run struct {
 	shims     []*shim
 }
 
-// run starts everything, has clients and nemesis work, and judges.
+// run makes a run, and cleans up after it.
 func (o options) run(ctx context.Context) (*verdict, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
@@ -48,10 +48,19 @@ func (o options) run(ctx context.Context) (*verdict, error) {
 	defer fail(nil)
 	r := &run{options: o, began: time.Now(), fail: fail}
 	defer r.stop()
+	v, err := r.perform(ctx)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%w\nall logs are in %s", err, r.folder()), r.keepLogs())
+	}
+	return v, nil
+}
+
+// perform starts everything, has clients and nemesis work, settles the keys, and judges.
+func (r *run) perform(ctx context.Context) (*verdict, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	// If a store forgets a key, another request would take it, and the first one would never be settled.
+	// Clients send other bodies only where keys are never lost: otherwise the other body could take the key.
 	c, n := newClients(r.replicas, r.atMostOnce()), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
@@ -157,6 +166,10 @@ func (r *run) awaitReplicas() (err error) {
 func (r *run) stop() {
 	for _, p := range slices.Backward(r.processes) {
 		p.kill()
+	}
+	for _, s := range r.shims {
+		s.close()
+		s.cut()
 	}
 	_ = os.RemoveAll(r.dir)
 }

@@ -49,7 +49,7 @@ func mutants() []mutant {
 		{
 			name: "renews a claim for ever after a time-out", store: "memory", finds: stuck,
 			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == UnknownRelease {\n\t\treturn c.Release(ctx)",
-			new: "if cause == \"timeout\" {\n\t\treturn nil",
+			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // not all: each takes long to settle
 		},
 		{
 			name: "records no Date", store: "memory", finds: changed,

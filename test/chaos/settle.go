@@ -30,16 +30,19 @@ func (c *clients) settleAll(ctx context.Context, events []event) {
 	_ = all.Wait()
 }
 
+// settle asks until it gets a replay, or a refusal that will not change. It can't know the executions: the judge may still object.
 func (c *clients) settle(ctx context.Context, key int, events []event, deadline time.Time) {
-	for n := 1; ctx.Err() == nil; n++ {
+	for overdue := 0; ctx.Err() == nil && overdue < settleAttempts; {
+		if time.Now().After(deadline) {
+			overdue++
+		}
 		a := c.send(attempt{key: key, replica: key % len(c.replicas)}, 2*responseTimeout)
 		h := history{attempts: c.attempts[key], events: events}
-		if a.delivered() || a.refused() && h.mayBeUnknown() && !h.mustBeRecorded() {
+		switch {
+		case a.replay, a.refused() && (overdue > 0 || h.mayBeUnknown() && !h.mustBeRecorded()):
 			return
+		case !a.delivered():
+			wait(ctx, max(a.retryAfter, 200*time.Millisecond))
 		}
-		if time.Now().After(deadline) && (a.refused() || n >= settleAttempts) {
-			return
-		}
-		wait(ctx, max(a.retryAfter, time.Duration(n)*50*time.Millisecond))
 	}
 }

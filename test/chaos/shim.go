@@ -48,7 +48,11 @@ func (s *shim) open() (err error) {
 }
 
 // close refuses connections, as the system does for a server that is not there.
-func (s *shim) close() { _ = s.listener.Close() }
+func (s *shim) close() {
+	if s.listener != nil {
+		_ = s.listener.Close()
+	}
+}
 
 // cut breaks every connection.
 func (s *shim) cut() {

@@ -11,7 +11,7 @@ type storage struct {
 	name, about string
 	lasting     bool                  // it outlives a replica
 	section     string                // of the configuration; SERVER is the last server, DIR the replica's folder
-	rule        string                // more settings of all rules
+	releases    bool                  // on_unknown_outcome is release
 	setups      []setup               // of its servers
 	healthy     func([]*server) error // says whether several servers work together
 	allows      []anomaly             // these are only counted: a setting or a failover knowingly allows them
@@ -26,7 +26,7 @@ func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 // A server is a process of a store.
 type server struct {
 	process
-	shim *shim                                      // only one of several has it, and announces that address as its own
+	shim *shim                                      // nil if the store has one server; otherwise each announces its shim's address
 	fill func(context.Context, time.Duration) error // leaves it no room for so long; nil if it keeps no entries
 }
 
@@ -48,7 +48,7 @@ func storages() []storage {
 		{name: "postgres", about: "PostgreSQL", lasting: true, section: onPostgres, setups: one(postgres())},
 		{
 			name: "postgres-async", about: "PostgreSQL with `synchronous_commit=off`", lasting: true, section: onPostgres,
-			setups: one(postgres("-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s")),
+			setups: one(postgres("-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s")), // the program overrides it
 		},
 		{
 			name: "redis-sentinel", about: "Redis that fails over, `wait_replicas: 1`", lasting: true,
@@ -63,7 +63,7 @@ func storages() []storage {
 		{name: "memory", about: "the memory of a replica that never ends", section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
 		{
 			name: "redis-release", about: "`on_unknown_outcome: release`", lasting: true, section: onRedis, setups: one(redis(durable, "0")),
-			rule: ", on_unknown_outcome: release", allows: []anomaly{executedTwice, changed, contradictory},
+			releases: true, allows: []anomaly{executedTwice, changed, contradictory},
 		},
 		{
 			name: "redis-failover", about: "Redis that fails over, no `wait_replicas`", lasting: true,

@@ -27,20 +27,20 @@ type upstream struct {
 	acted atomic.Int64
 }
 
-// Stages at which the upstream fails by itself. It did not act at the first two.
+// Stages at which the upstream fails by itself. It does not act at stageBefore and stageBusy.
 const (
 	stageDone   = "done"
 	stageBefore = "hung-up-before-it-acted"
 	stageBusy   = "busy" // 429: not processed
 	stageAfter  = "hung-up-after-it-acted"
 	stageHalf   = "hung-up-in-its-response"
-	stageHang   = "never-responded-after-it-acted"
+	stageHang   = "responded-too-late"
 	stage503    = "responded-with-503-after-it-acted" // as a gateway does: the outcome is unknown
 	stageSlow   = "slow"
 	stageStream = "streams" // which is no fault
 )
 
-// stageOf says how many of a thousand requests fail where.
+// stageOf draws the stage of an attempt from the seed.
 func stageOf(seed, attempt string) string {
 	h := fnv.New32a()
 	_, _ = io.WriteString(h, seed+"/"+attempt)
