@@ -9,8 +9,8 @@ import (
 )
 
 // TestGuaranteesNameTheirTests: each statement of docs/guarantees.md, a row of a table,
-// names a test that shows it, and each test that the page names exists. What stands above the
-// first heading sums the statements up.
+// names a test that shows it, and each test that the page names exists. The page begins with a
+// summary, and the figures of make soak.
 func TestGuaranteesNameTheirTests(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
 	if err != nil {
@@ -18,7 +18,7 @@ func TestGuaranteesNameTheirTests(t *testing.T) {
 	}
 	named := regexp.MustCompile("`([\\w./]+_test\\.go):(Test\\w+)`")
 	statements := 0
-	_, tables, _ := strings.Cut(string(page), "\n## ")
+	_, tables, _ := strings.Cut(string(page), "\n## A request is sent once")
 	for line := range strings.Lines(tables) {
 		tests := named.FindAllStringSubmatch(line, -1)
 		switch isRow := strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasSuffix(strings.TrimSpace(line), "| shown by |"); {
