@@ -171,8 +171,9 @@ func TestPauseExitCodes(t *testing.T) {
 	req, ran := request{key: newKey(), body: "x"}, filepath.Join(t.TempDir(), "ran")
 	g := newGate(t)
 	up.does(gated(g, created201))
-	c.open(t, req).Close()
+	leaving := c.open(t, req)
 	g.arrived(t)
+	leaving.Close() // not earlier: a client that leaves before its claim is not executed
 	exit, errs := pause("--for", "1s", "touch", ran)
 	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(errs, "1 of the running requests did not end within 500ms") {
 		t.Errorf("exit %d, %v: %s", exit, err, errs)
