@@ -42,11 +42,11 @@ func command(ctx context.Context, args []string) error {
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "the stores to run on, four at a time; or all")
+	names := flags.String("store", defaultStores, "the stores to run on, four at a time; or all. docs/chaos.md lists them")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
-	flags.IntVar(&o.keys, "keys", 0, "how many keys each store that keeps the guarantee gets at least, however long that takes")
-	flags.IntVar(&o.faults, "faults", 0, "how many faults it gets at least")
-	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "fixes the order and length of faults, but not which requests they hit")
+	flags.IntVar(&o.keys, "keys", 0, "the fewest keys for each store that keeps the guarantee; extends -time")
+	flags.IntVar(&o.faults, "faults", 0, "the fewest faults for each store that keeps the guarantee; extends -time")
+	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "fixes the order and length of faults, but not which requests they hit; the default is random")
 	write := flags.Bool("write", false, "write the figures to docs/chaos.md and docs/guarantees.md")
 	selftest := flags.Bool("selftest", false, "test the judge, with programs that have faults")
 	if err := flags.Parse(args); err != nil {
@@ -111,7 +111,11 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 			fmt.Printf("%s gives up the guarantee: it runs for -time, whatever -keys and -faults say\n", s.name)
 			o.keys, o.faults = 0, 0
 		}
+		fmt.Printf("%s: runs for at least %v\n", s.name, o.time)
 		v, err := o.run(ctx)
+		if err != nil && ctx.Err() != nil {
+			return fmt.Errorf("%s was interrupted: nothing was judged", s.name)
+		}
 		if err == nil {
 			writing.Lock()
 			defer writing.Unlock()
@@ -124,6 +128,7 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 			fmt.Printf("%s FAILED: %v\n", s.name, err)
 			return fmt.Errorf("%s failed with seed %d", s.name, o.seed)
 		}
+		fmt.Println(s.name, "passed")
 		return nil
 	})
 }
