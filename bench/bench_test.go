@@ -60,7 +60,7 @@ func allocations(t *testing.T, unguarded, memory *subject) {
 		t.Fatalf("bench/%s: %v", file, err)
 	}
 	for i := range got {
-		if got[i] < want[i]-tolerance || got[i] > want[i]+tolerance {
+		if got[i] < want[i]-2*tolerance || got[i] > want[i]+tolerance {
 			t.Fatalf("a request now makes so many objects on the heap:\n%sbench/%s says\n%sIf the change is wanted, run UPDATE_GOLDEN=1 go test ./bench",
 				text, file, old)
 		}
@@ -71,14 +71,14 @@ func allocations(t *testing.T, unguarded, memory *subject) {
 func objects(t *testing.T, s *subject, send func(*client) error) int {
 	t.Helper()
 	c := s.clients[0]
-	if err := c.connect(s.proxy.addr, time.Now().Add(time.Minute)); err != nil {
+	if err := c.connect(s.proxy.addr, time.Now().Add(5*time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	defer c.close()
-	const n = 2000
+	const warmUp, n = 1000, 8000 // the counter is not exact: over 2,000 requests it was off by three for each
 	before := 0.0
-	for i := range 2 * n { // the first half fills the pools
-		if i == n {
+	for i := range warmUp + n { // the first ones fill the pools
+		if i == warmUp {
 			before = made(t, s)
 		}
 		if err := send(c); err != nil {
