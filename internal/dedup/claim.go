@@ -114,8 +114,8 @@ func (l *Ledger) shortenLease(ctx context.Context, id ID, found Entry) Entry {
 	return found
 }
 
-// smallBody is the size of a page on a disk. To give up a smaller body would hardly make room.
-const smallBody = 4 << 10
+// smallBody is the largest body that waits in memory for a store that is full. Most responses of APIs are smaller.
+const smallBody = 64 << 10
 
 // Complete records the response of the operation, once the steps before it have succeeded: they store the
 // last parts. If the store has no room for a large response, a small record says so in its place, so that

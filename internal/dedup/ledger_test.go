@@ -368,7 +368,7 @@ func TestASmallResponseWaitsForRoom(t *testing.T) {
 		f := &faulty{Store: store, room: 500}
 		ledger, r := dedup.NewLedger(f, "a"), brief(t)
 		op := operation(t, r, "key", "")
-		c, record := ledger.Claim(t.Context(), r, op).Claim, &dedup.Record{Status: 201, Body: make([]byte, 1000)}
+		c, record := ledger.Claim(t.Context(), r, op).Claim, &dedup.Record{Status: 201, Body: make([]byte, 10_000)}
 		if err := c.Complete(t.Context(), record); !errors.Is(err, dedup.ErrFull) {
 			t.Fatalf("without room: %v", err)
 		}
@@ -376,7 +376,7 @@ func TestASmallResponseWaitsForRoom(t *testing.T) {
 		if err := c.Complete(t.Context(), record); err != nil {
 			t.Fatal(err)
 		}
-		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil || len(d.Replay.Body) != 1000 {
+		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil || len(d.Replay.Body) != 10_000 {
 			t.Errorf("the retry is told %s", said(d))
 		}
 	})
@@ -456,7 +456,7 @@ func TestARecordThatDoesNotFit(t *testing.T) {
 	bubble(t, func(t *testing.T, store dedup.Store) {
 		ledger, r := dedup.NewLedger(&faulty{Store: store, room: 500}, "a"), brief(t)
 		op := operation(t, r, "key", "")
-		record := &dedup.Record{Status: 201, Body: make([]byte, 10_000)}
+		record := &dedup.Record{Status: 201, Body: make([]byte, 100_000)}
 		if err := ledger.Claim(t.Context(), r, op).Claim.Complete(t.Context(), record); err != nil || !record.NotStored {
 			t.Fatalf("%v, not stored: %v", err, record.NotStored)
 		}
