@@ -119,7 +119,7 @@ const smallBody = 64 << 10
 
 // Complete records the response of the operation, once the steps before it have succeeded: they store the
 // last parts. If the store has no room for a large response, a small record says so in its place, so that
-// the key never runs again: r.NotStored tells that. A small response fails, and can wait for room.
+// the key never runs again: r.NotStored tells that. For a small response Complete returns ErrFull; see Persist.
 func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
 	var err error
 	for i := 0; i < len(before) && err == nil; i++ {

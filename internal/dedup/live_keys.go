@@ -165,7 +165,7 @@ func (l *Ledger) countKey(ctx context.Context, c *Claim) *Decision {
 	}
 	change := &keyChange{until: time.Now().Add(c.op.TTL).UnixMilli(), ttl: c.op.TTL, limit: c.rule.MaxLiveKeysPerScope}
 	err := l.changeLiveKeys(ctx, c.op.liveKeys, change)
-	if errors.Is(err, errInDoubt) { // a key that is refused now might count until its TTL ends
+	if errors.Is(err, errInDoubt) { // the key may count already, so its request goes on
 		err = nil
 	}
 	switch {

@@ -18,7 +18,7 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Versi
 	if n >= s.waitReplicas {
 		return nil
 	}
-	mayArrive := err != nil && !refused(err) // the claim that replicasWith has sent
+	mayArrive := err != nil && !refused(err) // replicasWith sent the claim again, and got no reply
 	if err == nil {
 		err = fmt.Errorf("%d of %d replicas have the claim", n, s.waitReplicas)
 	}
@@ -32,7 +32,8 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Versi
 		// %v: that this was not applied does not mean that the claim was not.
 		return fmt.Errorf("%w; taking the claim back failed: %v", err, failed)
 	}
-	if err = fmt.Errorf("%w; the claim was taken back", err); mayArrive {
+	err = fmt.Errorf("%w; the claim was taken back", err)
+	if mayArrive {
 		return err
 	}
 	return entry.NotApplied(err)
