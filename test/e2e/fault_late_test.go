@@ -15,7 +15,6 @@ import (
 const (
 	claimCommand   = `\$0\r\n\r\n\$26\r\nid2c`
 	releaseCommand = `\$26\r\nid2c.{22}\r\n\$0\r\n`
-	waitCommand    = `\r\nwait\r\n` // it comes with a repetition of the claim
 )
 
 // A delayer is a way to Redis that can hold back one command.
@@ -71,22 +70,15 @@ func (d *delayer) deliver(t *testing.T, command []byte) {
 // A claim arrives after it has been withdrawn twice. Its key becomes free all the same.
 func TestFaultAClaimArrivesLate(t *testing.T) {
 	t.Parallel()
-	for name, command := range map[string]string{"the claim": claimCommand, "its repetition for wait_replicas": waitCommand} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			master := startProcess(t)
-			replicaOf(t, master)
-			d := newDelayer(t, master.addr())
-			up, p := startWire(t, redisVia(d.addr, storeTimeout, "wait_replicas: 1"), created201, payments)
-			req := request{key: newKey(), body: "x"}
-			d.hold(command)
-			p.send(t, req).refused(t, 503, "store_unavailable")
-			p.grew(t, `store_duration_seconds_count{op="release"}`, 2)
-			d.deliver(t, receive(t, "claim", d.held))
-			p.settled(t, req).fresh(t, 201)
-			up.ran(t, req.key, 1)
-		})
-	}
+	d := newDelayer(t, startProcess(t).addr())
+	up, p := startWire(t, redisVia(d.addr, storeTimeout), created201, payments)
+	req := request{key: newKey(), body: "x"}
+	d.hold(claimCommand)
+	p.send(t, req).refused(t, 503, "store_unavailable")
+	p.grew(t, `store_duration_seconds_count{op="release"}`, 2)
+	d.deliver(t, receive(t, "claim", d.held))
+	p.settled(t, req).fresh(t, 201)
+	up.ran(t, req.key, 1)
 }
 
 // A waiting request claims a key that was freed. No replica of Redis gets the claim, so it is released.

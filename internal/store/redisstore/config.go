@@ -44,8 +44,8 @@ type Config struct {
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
 	// PoolSize is the most connections to one server; 0 means 64.
 	PoolSize int `yaml:"pool_size"`
-	// WaitReplicas is how many replicas must have a claim before it counts. It narrows the
-	// window in which a failover loses an acknowledged claim; it does not close it.
+	// WaitReplicas is how many replicas must have a claim or a record before it counts. It narrows the
+	// window in which a failover loses one; it does not close it.
 	WaitReplicas int `yaml:"wait_replicas"`
 	// RequireNoeviction makes sure that Redis evicts no claims, because an evicted claim is a double execution.
 	// The program doesn't start, and is not ready, unless every master reports the policy noeviction, or

@@ -3,6 +3,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,7 +62,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// Swap implements dedup.Store. A claim that has to wait for replicas takes a second round trip.
+// Swap implements dedup.Store. A claim or record that has to wait for replicas takes a second round trip.
 func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -91,8 +92,13 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 		}
 		return found, false, err
 	}
-	if s.waitReplicas > 0 && next.State == dedup.Claimed && seen.State != dedup.Claimed {
-		err = s.awaitReplicas(ctx, id, seen, next, args)
+	switch {
+	case s.waitReplicas == 0:
+	case seen.State != dedup.Claimed && next.State == dedup.Claimed:
+		err = s.confirmClaim(ctx, id, seen, next.Version())
+	case seen.State == dedup.Claimed && next.State == dedup.Recorded:
+		// After an error the holder keeps the response, and tries again: on the next master, if need be.
+		err = s.awaitReplicas(ctx, id, dedup.Version{Token: cmp.Or(next.Token, seen.Token), State: dedup.Recorded})
 	}
 	return found, err == nil, err
 }

@@ -2,6 +2,7 @@ package redisstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/redis/go-redis/v9"
@@ -10,17 +11,12 @@ import (
 	"idemproxy/internal/store/entry"
 )
 
-// awaitReplicas waits until enough replicas have a claim that was just made. If they don't it
-// takes the claim back, and returns an error, which wraps dedup.ErrNotApplied if the claim is
-// certainly gone for good.
-func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry, args []any) error {
-	n, err := s.replicasWith(ctx, id, args)
-	if n >= s.waitReplicas {
-		return nil
-	}
-	mayArrive := err != nil && !refused(err) // replicasWith sent the claim again, and got no reply
+// confirmClaim waits until enough replicas have a claim that was just made. If they don't it
+// takes the claim back, and returns an error, which wraps dedup.ErrNotApplied if that succeeded.
+func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup.Version) error {
+	err := s.awaitReplicas(ctx, id, claim)
 	if err == nil {
-		err = fmt.Errorf("%d of %d replicas have the claim", n, s.waitReplicas)
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout/2)
 	defer cancel()
@@ -28,41 +24,40 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, seen dedup.Versi
 	if seen.State != dedup.Free {
 		back.State = dedup.Unknown // as it was, though with this claim's token
 	}
-	if _, _, failed := s.Swap(ctx, id, next.Version(), back); failed != nil {
+	if _, _, failed := s.Swap(ctx, id, claim, back); failed != nil {
 		// %v: that this was not applied does not mean that the claim was not.
 		return fmt.Errorf("%w; taking the claim back failed: %v", err, failed)
 	}
-	err = fmt.Errorf("%w; the claim was taken back", err)
-	if mayArrive {
-		return err
-	}
-	return entry.NotApplied(err)
+	return entry.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
 }
 
-// replicasWith returns how many replicas have a claim, after half of the timeout at most: the
-// rest is for taking it back. WAIT counts for what its own connection has written, so the claim
-// is made again on that connection.
-func (s *Store) replicasWith(ctx context.Context, id dedup.ID, args []any) (int, error) {
+// awaitReplicas waits until enough replicas have an entry, for half of the timeout at most: the
+// rest is for taking a claim back. WAIT counts for what its own connection has written, so the
+// entry is touched on that connection.
+func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Version) error {
 	client := s.client()
 	master, _ := client.(*redis.Client)
 	if cluster, is := client.(*redis.ClusterClient); is {
 		var err error
 		if master, err = cluster.MasterForKey(ctx, s.key(id)); err != nil {
-			return 0, err
+			return err
 		}
 	}
 	pipe := master.Pipeline()
-	again := pipe.EvalSha(ctx, s.swap.sha, []string{s.key(id)}, args...)
+	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)}, encodeVersion(written))
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, entry.Millis(s.timeout/2))
 	_, err := pipe.Exec(ctx)
-	if again.Err() == nil && serverReply(wait.Err()) != "" {
-		return 0, fmt.Errorf("redis refuses WAIT, so with wait_replicas no request is executed: remove wait_replicas, or allow the command: %w", wait.Err())
+	if touch.Err() == nil && serverReply(wait.Err()) != "" {
+		return fmt.Errorf("redis refuses WAIT, so with wait_replicas no request is executed: remove wait_replicas, or allow the command: %w", wait.Err())
 	}
 	if err != nil {
-		return 0, fmt.Errorf("wait for replicas: %w", err)
+		return fmt.Errorf("wait for replicas: %w", err)
 	}
-	if again.Val() != int64(1) {
-		return 0, fmt.Errorf("the claim was lost before a replica had it")
+	if touch.Val() != int64(1) {
+		return errors.New("the entry was lost before a replica had it")
 	}
-	return wait.Int()
+	if n, _ := wait.Int(); n < s.waitReplicas {
+		return fmt.Errorf("%d of %d replicas have the entry", n, s.waitReplicas)
+	}
+	return nil
 }

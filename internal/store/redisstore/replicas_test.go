@@ -55,10 +55,11 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 		t.Fatal("the claim counts, but the replica does not have it")
 	}
 	replica.Kill()
-	swap(t, s, id, c.Version(), record("response")) // nothing else waits
+	_, _, err := s.Swap(t.Context(), id, c.Version(), record("response"))
+	wantOpen(t, err) // the record stays, and its holder must try again
 	replays(t, s, id, "response")
 
-	_, _, err := s.Swap(t.Context(), newID(), dedup.Version{}, c)
+	_, _, err = s.Swap(t.Context(), newID(), dedup.Version{}, c)
 	wantNotApplied(t, err)
 	id = newID() // of an earlier attempt
 	swap(t, plain, id, dedup.Version{}, c)

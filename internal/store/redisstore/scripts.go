@@ -71,9 +71,7 @@ if version ~= seen then
     and left <= tonumber(string.sub(v, 27, 40))
   if not leaseEnded then
     if version ~= next then return found(left, v) end
-    -- Done before. WAIT needs a write on the same connection to wait for it.
-    if left > 0 then redis.call('PEXPIRE', key, left) end
-    return 1
+    return 1 -- done before
   end
 end
 
@@ -101,6 +99,14 @@ if r.err and string.find(r.err, 'OOM', 1, true) then
   r = redis.pcall('SET', key, value, 'PX', ttl)
 end
 return r.err and fail(r) or 1
+`
+
+// luaTouch takes the first 26 bytes of an entry. If that is there, it makes a write that changes
+// nothing, and returns 1.
+const luaTouch = `
+local left = redis.call('PTTL', KEYS[1])
+if left < 1 or redis.call('GETRANGE', KEYS[1], 0, 25) ~= ARGV[1] then return 0 end
+return redis.call('PEXPIRE', KEYS[1], left)
 `
 
 // luaGet takes the size up to which the whole entry is returned, above it only its header. It
