@@ -38,13 +38,13 @@ func (r *run) replicaFaults() []fault {
 			return p.reload()
 		}},
 	}
-	if !r.lasting {
-		return faults
-	}
-	if r.servers == nil { // the store is a file of the replica
+	if r.section == onFile {
 		faults = append(faults, fault{"store full", cutsOffReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {
 			return p.refuseWrites(ctx, upTo(random, lease))
 		}})
+	}
+	if r.spared {
+		return faults
 	}
 	return append(faults,
 		fault{"replica killed", endsReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {

@@ -41,8 +41,8 @@ func (h *history) anomalies() (all []anomaly) {
 		executedTwice:       len(h.executions) > 1,
 		changed:             h.changed() || slices.ContainsFunc(operations, func(o porcupine.Operation) bool { return o.Input == stepUnexpected }),
 		stuck:               !last.settled() || h.releases && last.code == "outcome_unknown",
-		refusedWithoutCause: last.refused() && !h.mustBeRecorded() && !h.mayBeUnknown(),
-		forgotten:           last.refused() && h.mustBeRecorded(),
+		refusedWithoutCause: last.code == "outcome_unknown" && !h.mustBeRecorded() && !h.mayBeUnknown(),
+		forgotten:           h.forgotten(),
 		contradictory:       !porcupine.CheckOperations(model(), operations),
 	} {
 		if found {
@@ -68,7 +68,7 @@ func (h *history) changed() bool {
 // request, or got no response, or a replica that may have had a claim has ended.
 func (h *history) mayBeUnknown() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
-		return !a.unsent && (a.unknown() || a.status == 0 || endedAfter(h.events, a) || h.stoodStill(a))
+		return !a.unsent && (a.unknown() || a.status == 0 || endedAfter(h.events, a))
 	})
 }
 
@@ -76,14 +76,24 @@ func (h *history) mayBeUnknown() bool {
 // it was recorded by then, or its replica has lived on.
 func (h *history) mustBeRecorded() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
-		return a.delivered() && (a.replay || h.recordedAtOnce(a) || !endedAfter(h.events, a) && !h.stoodStill(a))
+		return a.delivered() && (a.replay || h.recordedAtOnce(a) || !endedAfter(h.events, a))
 	})
 }
 
-// stoodStill reports whether the response to an attempt is not kept, and took so long that this may be
-// right. To a replica that was paused, a stream has stood still.
-func (h *history) stoodStill(a attempt) bool {
-	return h.last().code == "response_not_stored" && a.delivered() && time.Duration(a.end-a.begin) >= responseTimeout
+// forgotten reports whether the key is refused although it should have a response. A replica that ends is
+// no excuse for response_not_stored: it has decided that while it lived.
+func (h *history) forgotten() bool {
+	if h.last().code == "response_not_stored" {
+		return !slices.ContainsFunc(h.attempts, h.mayHaveStoodStill)
+	}
+	return h.last().refused() && h.mustBeRecorded()
+}
+
+// mayHaveStoodStill reports whether an attempt got a stream, and its client did not see that end in time.
+// Such a stream need not be kept. To a replica that was paused, every stream has stood still.
+func (h *history) mayHaveStoodStill(a attempt) bool {
+	stream := slices.ContainsFunc(h.executions, func(e execution) bool { return e.attempt == a.number && e.stage == stageStream })
+	return stream && (a.status == 0 || time.Duration(a.end-a.begin) >= responseTimeout)
 }
 
 // recordedAtOnce reports whether an attempt was executed, and nothing kept its response from being recorded

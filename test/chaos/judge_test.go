@@ -41,6 +41,7 @@ func TestAnomalies(t *testing.T) {
 		replay      = attempt{status: 201, digest: 1, replay: true}
 		running     = attempt{status: 409, code: "in_progress"}
 		unknown     = attempt{status: 409, code: "outcome_unknown"}
+		notStored   = attempt{status: 409, code: "response_not_stored"}
 		unavailable = attempt{status: 503, code: "store_unavailable"}
 		timeout     = attempt{status: 504, code: "upstream_timeout"}
 	)
@@ -63,6 +64,8 @@ func TestAnomalies(t *testing.T) {
 		"recorded late without a store": {[]attempt{fresh, running, replay}, []int{0}, []effect{cutsOffAll}, nil},
 		"never recorded":                {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll}, []anomaly{forgotten}},
 		"died before it could record":   {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll, endsReplica}, nil},
+		"not stored, and died later":    {[]attempt{fresh, notStored}, []int{0}, []effect{cutsOffAll, endsReplica}, []anomaly{forgotten}},
+		"not stored, and nobody saw it": {[]attempt{{}, notStored}, []int{0}, nil, []anomaly{forgotten}},
 	} {
 		var h history
 		for i, a := range c.attempts {

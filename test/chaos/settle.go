@@ -39,7 +39,7 @@ func (c *clients) settle(ctx context.Context, key int, events []event, deadline 
 		a := c.send(attempt{key: key, replica: key % len(c.replicas)}, 2*responseTimeout)
 		h := history{attempts: c.attempts[key], events: events}
 		switch {
-		case a.replay, a.refused() && (overdue > 0 || h.mayBeUnknown() && !h.mustBeRecorded()):
+		case a.replay, a.code == "response_not_stored", a.refused() && (overdue > 0 || h.mayBeUnknown() && !h.mustBeRecorded()):
 			return
 		case !a.delivered():
 			wait(ctx, max(a.retryAfter, 200*time.Millisecond))

@@ -9,7 +9,7 @@ import (
 // A storage is a store in one of the shapes that people have.
 type storage struct {
 	name, about string
-	lasting     bool                  // it outlives a replica
+	spared      bool                  // no replica is killed or drained
 	section     string                // of the configuration; SERVER is the last server, DIR the replica's folder
 	releases    bool                  // on_unknown_outcome is release
 	setups      []setup               // of its servers
@@ -33,6 +33,8 @@ type server struct {
 // A setup gives a server its files and its command. The first server of the store runs already, unless it is this one.
 type setup func(s, first *server) error
 
+const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`
+
 // storages are all there are: first those that keep the guarantee.
 func storages() []storage {
 	const (
@@ -45,36 +47,37 @@ func storages() []storage {
 	losesEnds := []anomaly{forgotten, refusedWithoutCause, contradictory} // a failover may lose records and releases
 	losesClaims := append([]anomaly{executedTwice, changed}, losesEnds...)
 	return []storage{
-		{name: "postgres", about: "PostgreSQL", lasting: true, section: onPostgres, setups: one(postgres())},
+		{name: "postgres", about: "PostgreSQL", section: onPostgres, setups: one(postgres())},
 		{
-			name: "postgres-async", about: "PostgreSQL with `synchronous_commit=off`", lasting: true, section: onPostgres,
+			name: "postgres-async", about: "PostgreSQL with `synchronous_commit=off`", section: onPostgres,
 			setups: one(postgres("-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s")), // the program overrides it
 		},
 		{
-			name: "redis-sentinel", about: "Redis that fails over, `wait_replicas: 1`", lasting: true,
+			name: "redis-sentinel", about: "Redis that fails over, `wait_replicas: 1`",
 			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicates, allows: losesEnds,
 		},
 		{
-			name: "redis-cluster", about: "a Redis Cluster of three masters", lasting: true, section: onRedis,
+			name: "redis-cluster", about: "a Redis Cluster of three masters", section: onRedis,
 			setups: []setup{clusterNode("0 5460"), clusterNode("5461 10922"), clusterNode("10923 16383")}, healthy: clusterServes,
 		},
-		{name: "redis", about: "Redis with `appendfsync always`", lasting: true, section: onRedis, setups: one(redis(durable, "0"))},
-		{name: "file", about: "the embedded file", lasting: true, section: `type: file, file: {path: "DIR/idemproxy.db"}`},
-		{name: "memory", about: "the memory of a replica that never ends", section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
+		{name: "redis", about: "Redis with `appendfsync always`", section: onRedis, setups: one(redis(durable, "0"))},
+		{name: "file", about: "the embedded file", section: onFile},
+		{name: "file-spared", about: "the embedded file of a replica that never ends", spared: true, section: onFile},
+		{name: "memory", about: "the memory of a replica that never ends", spared: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
 		{
-			name: "redis-release", about: "`on_unknown_outcome: release`", lasting: true, section: onRedis, setups: one(redis(durable, "0")),
+			name: "redis-release", about: "`on_unknown_outcome: release`", section: onRedis, setups: one(redis(durable, "0")),
 			releases: true, allows: []anomaly{executedTwice, changed, contradictory},
 		},
 		{
-			name: "redis-failover", about: "Redis that fails over, no `wait_replicas`", lasting: true,
+			name: "redis-failover", about: "Redis that fails over, no `wait_replicas`",
 			section: onSentinel + `}`, setups: group, healthy: replicates, allows: losesClaims,
 		},
 		{
-			name: "redis-evicts", about: "Redis with `allkeys-lru` that runs out of memory", lasting: true, section: onRedis,
+			name: "redis-evicts", about: "Redis with `allkeys-lru` that runs out of memory", section: onRedis,
 			setups: one(redis(durable+"maxmemory-policy allkeys-lru\n", "8mb")), allows: losesClaims,
 		},
 		{
-			name: "redis-forgets", about: "Redis without persistence that crashes", lasting: true, section: onRedis,
+			name: "redis-forgets", about: "Redis without persistence that crashes", section: onRedis,
 			setups: one(redis(volatile, "0")), allows: losesClaims,
 		},
 	}
