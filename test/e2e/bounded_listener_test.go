@@ -102,7 +102,7 @@ func TestBoundedWaitForAWindow(t *testing.T) {
 		}
 		_, _ = io.WriteString(w, large)
 	})
-	p := start(t, setup{store: memory(), upstream: up.url, server: "send_timeout: 1s", limits: "max_buffered_bytes: 100KiB", routes: `  - {name: payments, path: /pay, max_request_body: 48KiB}`})
+	p := start(t, setup{store: memory(), upstream: up.url, server: "send_timeout: 6s", limits: "max_buffered_bytes: 100KiB", routes: `  - {name: payments, path: /pay, max_request_body: 48KiB}`})
 	c, k := newFrameClient(t, p), newKey()
 	if err := c.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0}); err != nil {
 		t.Fatal(err)

@@ -55,6 +55,7 @@ func TestBoundedBytesOfRequests(t *testing.T) {
 	g.open()
 	running.wait(t).fresh(t, 201)
 	small.wait(t).fresh(t, 201)
+	p.counted(t, map[string]float64{"buffered_bytes": 0}) // room is given back after the response
 	p.send(t, req).fresh(t, 201)
 	up.saw(t, 3)
 }
@@ -103,6 +104,7 @@ func TestBoundedBytesOfReplays(t *testing.T) {
 	}, limited(`  - {name: payments, path: /pay, max_response_body: 17MiB}`, "max_buffered_bytes: 2MiB"))
 	req := request{key: newKey(), body: "x"}
 	p.send(t, req).fresh(t, 200)
+	p.counted(t, map[string]float64{"buffered_bytes": 0}) // room is given back after the response
 	first, second := p.open(t, req), p.open(t, req)
 	eventually(t, "holding both", func() bool { return p.metric(t, "idemproxy_buffered_bytes") == 2*4*240<<10 })
 	p.send(t, req).refused(t, 503, "overloaded")
@@ -165,7 +167,7 @@ func testWaitForASilentUpstream(t *testing.T, status int) {
 		}
 		<-r.ctx.Done()
 	})
-	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 1s", routes: `  - {name: payments, path: /pay, max_response_body: 64KiB}`})
+	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 6s", routes: `  - {name: payments, path: /pay, max_response_body: 64KiB}`})
 	ctx, leave := context.WithCancel(t.Context())
 	res := p.ask(ctx, t, bothClients(t)["HTTP/1.1"], newKey(), "large")
 	if _, err := io.ReadFull(res.Body, make([]byte, 200<<10)); err != nil {

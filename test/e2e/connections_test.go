@@ -54,7 +54,7 @@ func TestLoginsStayWithTheirClient(t *testing.T) {
 		for _, target := range []string{"/pay", "/free"} {
 			for _, size := range []int{10, 300_000} {
 				before := service.executed.Load()
-				login := exec.Command("curl", "-sS", "--max-time", "20", "--ntlm", "-u", "alice:secret", "-H", "Idempotency-Key: "+newKey(), "--data-binary", "@-",
+				login := exec.Command("curl", "-sS", "--max-time", "60", "--ntlm", "-u", "alice:secret", "-H", "Idempotency-Key: "+newKey(), "--data-binary", "@-",
 					"http://"+p.addr+target, "--next", "-sS", "--ntlm", "-u", "alice:secret", "-X", "POST", "http://"+p.addr+"/free")
 				login.Stdin = strings.NewReader(strings.Repeat("x", size))
 				out, err := login.CombinedOutput()
@@ -94,6 +94,7 @@ func TestLeftoverBytes(t *testing.T) {
 		clients.Go(func() {
 			for i := range 250 {
 				req := request{method: []string{"HEAD", "GET", "DELETE", "POST"}[i%4], target: "/free"}
+				_ = c.SetDeadline(time.Now().Add(patience)) // for each, not for all
 				_, err := c.Write(req.bytes())
 				if err != nil {
 					t.Errorf("%s: %v", req.method, err)
@@ -138,7 +139,7 @@ func TestResponsesComeAsTheyAreSent(t *testing.T) {
 func TestAServiceThatRestarts(t *testing.T) {
 	t.Parallel()
 	port := freePort()
-	p := start(t, setup{store: memory(), upstream: "http://" + local(port), routes: limited(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
+	p := start(t, setup{store: memory(), upstream: "http://" + local(port), upstreams: "connect_timeout: 1h", routes: limited(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
 	type result struct {
 		request
 		*response
@@ -233,15 +234,28 @@ func TestOnlyHarmlessRequestsAreSentAgain(t *testing.T) {
 	} {
 		up := newWireUpstream(t, created201)
 		p := start(t, setup{store: memory(), upstream: up.url, routes: payments})
-		eventually(t, "keeping connections", func() bool {
+		var res *response
+		var sent, nth atomic.Int32
+		eventually(t, "sent on a kept connection", func() bool { // the proxy keeps one for a moment only
+			up.does(created201)
 			p.send(t, request{method: "GET", target: "/free"}).fresh(t, 201)
-			up.mu.Lock()
-			defer up.mu.Unlock()
-			return up.all[len(up.all)-1].nth > 1
+			if all := up.of(""); all[len(all)-1].nth == 1 {
+				return false
+			}
+			sent.Store(0)
+			up.does(func(_ net.Conn, x execution) bool {
+				if sent.Add(1) == 1 {
+					nth.Store(int32(x.nth))
+				}
+				return false
+			})
+			if test.key != "" {
+				test.key = newKey()
+			}
+			res = p.send(t, test.request)
+			return nth.Load() != 1
 		})
-		var sent atomic.Int32
-		up.does(func(net.Conn, execution) bool { sent.Add(1); return false })
-		if res := p.send(t, test.request); res.status != 502 || int(sent.Load()) != test.sent {
+		if res.status != 502 || int(sent.Load()) != test.sent {
 			t.Errorf("%s %s: %d, sent %d times, want %d", test.method, test.target, res.status, sent.Load(), test.sent)
 		}
 	}

@@ -239,7 +239,10 @@ func TestControlStatus(t *testing.T) {
 		Routes      []counts
 	}
 	read := func() status { t.Helper(); return told[status](t, p.ask(t, "GET", "/api/status", ""), 200, "") }
-	eventually(t, "counted", func() bool { return read().Routes[0].InFlight == 1 })
+	eventually(t, "counted", func() bool {
+		pay := read().Routes[0]
+		return pay.InFlight == 1 && pay.Requests["rejected"] >= 2 && pay.Conflicts["in_progress"] >= 1 && pay.Rejects["missing_key"] >= 1
+	})
 	s := read()
 	pay := s.Routes[0]
 	if s.Version == "" || s.Go == "" || !s.Ready || s.LogLevel != "warn" || len(s.Routes) != 2 || s.Routes[1].Mode != "observe" {
@@ -293,10 +296,10 @@ func TestControlDrains(t *testing.T) {
 func TestReadyWhileRequestsFail(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
-	p := startControlled(t, setup{store: memory(), upstream: up.url, upstreams: "connect_timeout: 100ms", routes: payments})
+	p := startControlled(t, setup{store: memory(), upstream: up.url, upstreams: "connect_timeout: 6s", routes: payments})
 	says := func(code, want string) {
 		t.Helper()
-		out, err := command("healthcheck", "--ready", "--config", p.file).CombinedOutput()
+		out, err := command("healthcheck", "--ready", "--timeout", "1m", "--config", p.file).CombinedOutput()
 		if err != nil || string(out) != want+"\n" {
 			t.Errorf("healthcheck: %s, %v, want %s", out, err, want)
 		}

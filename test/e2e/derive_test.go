@@ -138,9 +138,7 @@ func TestPlacesOfDerivedKeys(t *testing.T) {
 	p.twice(t, request{target: "/account", header: []string{"X-Event: 1", "X-Account: a"}}, 201)
 	p.twice(t, request{target: "/account", header: []string{"X-Event: 1", "X-Account: b"}}, 201)
 	up.saw(t, seen+2)
-	if got := p.metric(t, `idemproxy_rejects_total{reason="invalid_key",route="several"}`); got != 9 {
-		t.Errorf("%v invalid keys counted, want 9", got)
-	}
+	p.counted(t, map[string]float64{`rejects_total{reason="invalid_key",route="several"}`: 9})
 }
 
 // Adyen numbers no events, JSON-RPC no notifications, and some pages make a new key for each click.
@@ -199,9 +197,9 @@ func TestWhatAKeyIsMadeOfIsSaid(t *testing.T) {
 }
 
 const clicks = `
-  - {name: orders, path: /orders, missing_header: derive, key_from: [{fingerprint: 5s}], fingerprint: {cookies: [session]}}
+  - {name: orders, path: /orders, missing_header: derive, key_from: [{fingerprint: 8s}], fingerprint: {cookies: [session]}}
   - {name: quick, path: /quick, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account}
-  - {name: unsure, path: /unsure, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account, lease: 2s}`
+  - {name: unsure, path: /unsure, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account, lease: 9s}`
 
 func TestADoubleClick(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
@@ -231,8 +229,8 @@ func TestADoubleClick(t *testing.T) {
 			second = p.send(t, click("chair"))
 			return len(second.values(replayHeader)) == 0
 		})
-		if since := time.Since(opened); since < 5*time.Second {
-			t.Errorf("the window of 5s was over after %v", since)
+		if since := time.Since(opened); since < 8*time.Second {
+			t.Errorf("the window of 8s was over after %v", since)
 		}
 		p.send(t, click("chair")).replays(t, second.fresh(t, 201))
 		up.saw(t, 4)
@@ -244,16 +242,16 @@ func TestAClickDuringALongRequest(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		g := newGate(t)
 		up, p := startBoth(t, s, held(g, created), clicks)
-		clicks := []request{{target: "/quick", header: account()}, {target: "/unsure", header: account()}} // leases of 30s and 2s
+		clicks := []request{{target: "/quick", header: account()}, {target: "/unsure", header: account()}} // leases of 30s and 9s
 		var running []pending
 		for _, r := range clicks {
 			running = append(running, p.begin(r))
 			g.arrived(t)
 		}
 		up.responds(created)
-		for i := range 2 {
-			p.outlast(t, request{target: "/quick", header: account(), body: itoa(i)})
-		}
+		began := time.Now()
+		p.outlast(t, request{target: "/quick", header: account(), body: "x"})
+		eventually(t, "past the shorter lease", func() bool { return time.Since(began) > 9*time.Second })
 		for _, r := range clicks {
 			p.send(t, r).refused(t, 409, "in_progress")
 		}
@@ -275,8 +273,8 @@ func TestAClickOfUnknownOutcome(t *testing.T) {
 		p.send(t, req).refused(t, 409, "outcome_unknown")
 		up.responds(created)
 		eventually(t, "executed again", func() bool { return p.send(t, req).status == 201 })
-		if since := time.Since(began); since < 1900*time.Millisecond { // the store's clock has a grain
-			t.Errorf("it was held for %v, and the lease is 2s", since)
+		if since := time.Since(began); since < 8900*time.Millisecond { // the store's clock has a grain
+			t.Errorf("it was held for %v, and the lease is 9s", since)
 		}
 		up.saw(t, 2)
 	})

@@ -67,9 +67,11 @@ func TestClientsSeeUntilWhenAResponseIsKept(t *testing.T) {
 		within(t, "the end", until, before.Add(2*time.Hour), after.Add(2*time.Hour))
 
 		eventually(t, "another second", func() bool { return time.Now().Unix() > after.Unix() })
+		asked := time.Now()
 		again := p.send(t, req)
+		took := after.Sub(before) + time.Since(asked) // the store read its clock somewhere in there
 		again.equals(t, first, replayHeader, expires, original)
-		within(t, "the end, on a replay", again.date(t, expires), until, until)
+		within(t, "the end, on a replay", again.date(t, expires), until.Add(-took), until.Add(took))
 		within(t, "the original date", again.date(t, original), before, after)
 		if again.date(t, original).After(after) {
 			t.Errorf("%s is %s, and the response came at %v", original, again.get(original), after)

@@ -147,7 +147,7 @@ func TestFaithfulGRPCGivingUp(t *testing.T) {
 	}
 
 	late := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", newKey())
-	short, cancel := context.WithTimeout(late, 5*time.Second)
+	short, cancel := context.WithTimeout(late, 6*time.Second)
 	defer cancel()
 	if _, err := call(short); status.Code(err) != codes.DeadlineExceeded {
 		t.Errorf("with a deadline: %v", err)

@@ -148,7 +148,7 @@ func TestFaultAClientVanishesAndTheUpstreamNeverResponds(t *testing.T) {
 	t.Parallel()
 	g := newGate(t)
 	up := newWireUpstream(t, stalled(g, ""))
-	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 500ms", routes: payments})
+	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 6s", routes: payments})
 	req := request{key: newKey(), body: "x"}
 	c := p.open(t, req)
 	g.arrived(t)

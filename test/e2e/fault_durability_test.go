@@ -59,7 +59,7 @@ func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 	replica := replicaOf(t, master)
 	s := redisVia(master.addr(), storeTimeout, "wait_replicas: 1")
 	up := newWireUpstream(t, created201)
-	conf := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, lease: 2s}`}
+	conf := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, lease: 6s}`}
 	p := start(t, conf)
 	conf.store, conf.unready = s.via(replica.addr(), storeTimeout), true
 	other := start(t, conf)

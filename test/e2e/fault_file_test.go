@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // The store in a file: one process at a time, and whatever it said is on the disk.
@@ -16,8 +15,8 @@ import (
 func TestFaultTheProcessWithTheFileIsKilled(t *testing.T) {
 	t.Parallel()
 	up := newWireUpstream(t, created201)
-	conf := setup{store: file(), upstream: up.url, routes: bothOutcomes(3*time.Second) + `
-  - {name: slow, path: /slow, lease: 1m}`}
+	conf := setup{store: file(), upstream: up.url, routes: bothOutcomes(brief) + `
+  - {name: slow, path: /slow, lease: 1h}`}
 	p := start(t, conf)
 	var done []request
 	var recorded []*response
@@ -178,7 +177,7 @@ func TestFaultTheDiskIsFull(t *testing.T) {
 	}
 	run := request{key: newKey(), body: "runs"}
 	g := newGate(t)
-	up.does(gated(g, created201))
+	up.does(gated(g, large201()))
 	running := p.begin(run)
 	g.arrived(t)
 	up.does(large201())
@@ -199,27 +198,25 @@ func TestFaultTheDiskIsFull(t *testing.T) {
 			t.Fatal("it never was full")
 		}
 	}
-	check := func() {
+	check := func(all []executed) {
 		t.Helper()
-		for _, d := range done {
-			if res := p.settled(t, d.request); problemOf(res).Code != "response_not_stored" { // there was room for that only
-				res.replays(t, d.first)
-			}
+		for _, d := range all {
+			p.settled(t, d.request).replays(t, d.first)
 			up.ran(t, d.key, 1)
 		}
 	}
-	check()
+	check(done[:5]) // later responses may still wait for room
 	g.open()
 	done = append(done, executed{run, running.wait(t).fresh(t, 201)})
 
 	d.free(p)
 	p.settled(t, refused).fresh(t, 201)
 	up.ran(t, refused.key, 1)
-	check()
+	check(done)
 	p.waitReady()
 	for range 20 {
 		p.twice(t, request{key: newKey(), body: "again"}, 201)
 	}
 	p.restart()
-	check()
+	check(done)
 }

@@ -38,7 +38,7 @@ func everywhere(t *testing.T, r request, replicas ...*proxy) (responses []*respo
 func TestFaultALeaseIsRenewedWhileTheRequestRuns(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		conf := setup{store: s, upstream: up.url, routes: strings.ReplaceAll(bothOutcomes(steady), ", lease", ", ttl: 5s, lease")}
+		conf := setup{store: s, upstream: up.url, routes: strings.ReplaceAll(bothOutcomes(steady), ", lease", ", ttl: 10s, lease")}
 		p := start(t, conf)
 		other := p
 		if s.shared {
@@ -232,7 +232,7 @@ func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
 func TestFaultALeaseSurvivesLostRenewals(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(9 * time.Second)})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, routes: bothOutcomes(steady)})
 		p.twice(t, request{target: "/hold", key: newKey()}, 201)
 		req := request{target: "/release", key: newKey(), body: "x"}
 		d, g := running(t, p, up, req)

@@ -32,24 +32,20 @@ func TestFaultRedisIsLoading(t *testing.T) {
 	up, p := startWire(t, redisVia(server.addr(), storeTimeout), created201, payments)
 	req, next := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 	first := p.twice(t, req, 201)
-	client := server.client()
-	for i := range 150 {
-		if err := client.Set(t.Context(), fmt.Sprint("ballast", i), make([]byte, 4096), 0).Err(); err != nil {
-			t.Fatal(err)
-		}
-	}
+	server.do("eval", "for i = 1, 6000 do redis.call('set', 'ballast' .. i, string.rep('x', 1024)) end return 1", 0)
 	server.do("save")
 	server.kill()
-	server.start("--key-load-delay", "20000")
+	server.start("--key-load-delay", "20000") // two minutes, unless the test ends it
 	p.send(t, next).refused(t, 503, "store_unavailable")
 	p.send(t, req).refused(t, 503, "store_unavailable")
 	if ready := p.probe("/readyz"); ready != 503 {
 		t.Errorf("readyz %d while Redis is loading", ready)
 	}
 	if info, err := server.client().Info(t.Context(), "persistence").Result(); err != nil || !strings.Contains(info, "loading:1") {
-		t.Skipf("it has loaded already: this shows nothing on so slow a machine")
+		t.Fatalf("Redis is not loading: %v\n%s", err, info)
 	}
 	up.ran(t, next.key, 0)
+	server.do("config", "set", "key-load-delay", "0")
 	p.settled(t, req).replays(t, first)
 	if res := p.settled(t, next); res.status != 201 {
 		t.Errorf("the retry got\n%s", res)

@@ -26,8 +26,8 @@ func (p *proxy) refusesConnections(t *testing.T) {
 func TestFaultStopLetsRequestsEnd(t *testing.T) {
 	eachShared(t, func(t *testing.T, shared storage) {
 		up := newWireUpstream(t, created201)
-		conf := setup{store: shared, upstream: up.url, server: "drain_delay: 2s, shutdown_grace: 20s", routes: payments}
-		p, other := start(t, conf), start(t, conf)
+		conf := setup{store: shared, upstream: up.url, server: "drain_delay: 10s, shutdown_grace: 1h", routes: payments}
+		p, other := start(t, conf), start(t, setup{store: shared, upstream: up.url, routes: payments})
 		before, during := request{key: newKey(), body: "x"}, request{key: newKey(), body: "y"}
 		d1, g1 := running(t, p, up, before)
 		p.terminate()
@@ -55,7 +55,7 @@ func TestFaultStopLetsRequestsEnd(t *testing.T) {
 func TestFaultStopWaitsForTheRecord(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, direct := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 20s", routes: payments})
+		k, p, direct := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 1h", routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
 		req := request{key: newKey(), body: "x"}
 		d, g := running(t, p, up, req)
@@ -107,7 +107,7 @@ func TestFaultStopExceedsItsGrace(t *testing.T) {
 func TestFaultASecondSignalEndsAtOnce(t *testing.T) {
 	eachShared(t, func(t *testing.T, shared storage) {
 		up := newWireUpstream(t, created201)
-		conf := setup{store: shared, upstream: up.url, server: "shutdown_grace: 1h", routes: `  - {name: payments, path: /pay, lease: 2s}`}
+		conf := setup{store: shared, upstream: up.url, server: "shutdown_grace: 1h", routes: `  - {name: payments, path: /pay, lease: 6s}`}
 		p, other := start(t, conf), start(t, conf)
 		for i, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 			if i > 0 {

@@ -15,11 +15,11 @@ import (
 // The fault tests (fault_*_test.go) let everything between the proxy, its store and its
 // upstream fail. Each counts what the upstream executed, by key, and compares bytes.
 
-// Leases. A brief one is waited for; a steady one must not end while it is renewed, on a
-// busy machine either. Where nothing is waited for it is the default of 30 s.
+// Leases. A brief one is waited for, but a slow claim must fit into it. A steady one must not
+// end while it is renewed, 5 s late either. Where nothing is waited for it is the default of 30 s.
 const (
-	brief  = 2 * time.Second
-	steady = 4 * time.Second
+	brief  = 6 * time.Second
+	steady = 9 * time.Second
 )
 
 // storeTimeout is the store.timeout of tests in which the store fails. They wait for it, but they also

@@ -293,36 +293,51 @@ func TestFaultAnIncompleteResponseIsUnknownEverywhere(t *testing.T) {
 			}
 		}
 		incompleteResponses(t, s, cut, "60s", 502, "upstream_failed")
-		incompleteResponses(t, s, late, "300ms", 504, "upstream_timeout")
+		incompleteResponses(t, s, late, "6s", 504, "upstream_timeout")
 	})
 }
 
 func incompleteResponses(t *testing.T, s storage, ways map[string]way, timeout string, status int, code string) {
 	up := newWireUpstream(t, created201)
+	up.does(func(c net.Conn, x execution) bool { // the body names the way in which a key fails, once
+		if len(up.of(x.key)) > 1 {
+			return created201(c, x)
+		}
+		return ways[x.body].do(c, x)
+	})
 	conf := setup{store: s, upstream: up.url, upstreams: "response_timeout: " + timeout, routes: `
-  - {name: hold, path: /hold}
-  - {name: release, path: /release, on_unknown_outcome: release}`}
+  - {name: hold, path: /hold, lease: 1h}
+  - {name: release, path: /release, lease: 1h, on_unknown_outcome: release}`}
 	p := start(t, conf)
 	other := p
 	if s.shared {
 		other = start(t, conf)
 	}
+	reqs, begun := map[string][]request{}, map[string]pending{}
+	for name := range ways {
+		reqs[name] = []request{{target: "/hold", key: newKey(), body: name}, {target: "/release", key: newKey(), body: name}}
+		if status == 504 { // all wait for the timeout together
+			for _, req := range reqs[name] {
+				begun[req.key] = p.begin(req)
+			}
+		}
+	}
 	want := map[string]float64{}
 	for name, w := range ways {
-		up.does(w.do)
-		hold := request{target: "/hold", key: newKey(), body: "x"}
-		release := request{target: "/release", key: newKey(), body: "x"}
-		for _, req := range []request{hold, release} {
-			res := p.send(t, req)
+		hold, release := reqs[name][0], reqs[name][1]
+		for _, req := range reqs[name] {
+			if begun[req.key] == nil {
+				begun[req.key] = p.begin(req)
+			}
+			res := begun[req.key].wait(t)
 			res.refused(t, status, code)
 			if bytes.Contains(res.body, []byte("only this")) {
 				t.Errorf("%s: the client got a part of it:\n%s", name, res)
 			}
 			want[`unknown_outcomes_total{cause="`+w.cause+`",route="`+req.target[1:]+`"}`]++
 		}
-		up.does(created201)
 		for _, at := range []*proxy{other, p, other} {
-			at.send(t, hold).refused(t, 409, "outcome_unknown") // at once: the lease is 30 s
+			at.send(t, hold).refused(t, 409, "outcome_unknown") // at once: the lease is an hour
 		}
 		up.ran(t, hold.key, 1)
 
@@ -382,7 +397,7 @@ func TestFaultAnIncompleteHTTP2ResponseIsUnknown(t *testing.T) {
 		}
 	}
 	up := newFrameUpstream(t, framed201)
-	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 500ms", routes: payments})
+	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 6s", routes: payments})
 	for _, how := range []frameAct{
 		begun(rst(http2.ErrCodeInternal)), begun(rst(http2.ErrCodeRefusedStream)), begun(goAway(0, http2.ErrCodeNo)),
 		begun(func(c *frameConn, stream uint32, _ execution) bool { return c.WriteData(stream, true, nil) == nil }), // too short
@@ -398,9 +413,13 @@ func TestFaultAnIncompleteHTTP2ResponseIsUnknown(t *testing.T) {
 		p.send(t, req).refused(t, 409, "outcome_unknown")
 		up.ran(t, req.key, 1)
 	}
-	unknown := p.metric(t, `idemproxy_unknown_outcomes_total{cause="body",route="payments"}`) +
-		p.metric(t, `idemproxy_unknown_outcomes_total{cause="connection",route="payments"}`) +
-		p.metric(t, `idemproxy_unknown_outcomes_total{cause="timeout",route="payments"}`)
+	var unknown float64
+	poll(func() bool {
+		unknown = p.metric(t, `idemproxy_unknown_outcomes_total{cause="body",route="payments"}`) +
+			p.metric(t, `idemproxy_unknown_outcomes_total{cause="connection",route="payments"}`) +
+			p.metric(t, `idemproxy_unknown_outcomes_total{cause="timeout",route="payments"}`)
+		return unknown >= 5
+	})
 	if unknown != 5 {
 		t.Errorf("%v unknown outcomes counted, want 5", unknown)
 	}

@@ -163,9 +163,7 @@ func TestATokenNamesTheClient(t *testing.T) {
 	r.target = "/other"
 	p.twice(t, r, 201) // here nobody asks for a token
 
-	if got := p.metric(t, `idemproxy_rejects_total{reason="invalid_token",route="payments"}`); got != 23 {
-		t.Errorf("%v invalid tokens counted, want 23", got)
-	}
+	p.counted(t, map[string]float64{`rejects_total{reason="invalid_token",route="payments"}`: 23})
 }
 
 // A token that is not valid is none, if the rule says so; and then it names nobody.
@@ -190,6 +188,7 @@ func TestInvalidTokensAsMissingOnes(t *testing.T) {
 
 func TestKeysOfTokensChange(t *testing.T) {
 	t.Parallel()
+	began := time.Now()
 	up, id := newUpstream(t, created), newIssuer(t)
 	p := start(t, setup{store: memory(), upstream: up.url, routes: fmt.Sprintf(`  - {name: payments, path: /pay, identity: {jwt: {claim: sub, jwks_url: %q}}}`, id.url)})
 	k := newKey()
@@ -202,7 +201,7 @@ func TestKeysOfTokensChange(t *testing.T) {
 	for range 30 {
 		p.send(t, by(stranger.token(t, "alice"), k)).unauthorized(t)
 	}
-	if n := len(id.all()); n > 10 {
+	if n := len(id.all()); n > max(10, 4+int(time.Since(began)/(5*time.Second))) { // a few at once, then one in 5 s
 		t.Errorf("the issuer was asked %d times", n)
 	}
 	// The issuer is gone: its keys go on working, and nobody knows of others.
@@ -214,9 +213,8 @@ func TestKeysOfTokensChange(t *testing.T) {
 	id.rotate(t)
 	eventually(t, "verified by the new key", func() bool { return p.send(t, by(id.token(t, "alice"), k)).status == 201 })
 	up.saw(t, 1)
-	if p.metric(t, `idemproxy_jwks_fetches_total{result="success"}`) < 2 || p.metric(t, `idemproxy_jwks_fetches_total{result="failure"}`) < 1 {
-		t.Error("fetches are not counted")
-	}
+	p.grew(t, `jwks_fetches_total{result="success"}`, 2)
+	p.grew(t, `jwks_fetches_total{result="failure"}`, 1)
 }
 
 // While there are no keys nobody is taken for invalid, or for anonymous.

@@ -142,8 +142,8 @@ func TestAResponseTooLargeToKeep(t *testing.T) {
 
 func TestARecordEndsWithItsTTL(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
-		const ttl = 3 * time.Second
-		up, p := startBoth(t, s, created, `  - {name: payments, path: /pay, ttl: 3s, lease: 2s}`)
+		const ttl = 7 * time.Second
+		up, p := startBoth(t, s, created, `  - {name: payments, path: /pay, ttl: 7s, lease: 6s}`)
 		req := request{key: newKey(), body: "x"}
 		began := time.Now()
 		first := p.send(t, req).fresh(t, 201)
@@ -167,7 +167,7 @@ func TestARecordEndsWithItsTTL(t *testing.T) {
 // An unknown outcome is held for a TTL from its claim; then the key is free.
 func TestAnUnknownOutcomeEndsWithItsTTL(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
-		up, p := startBoth(t, s, dropped(), `  - {name: payments, path: /pay, ttl: 4s, lease: 2s}`)
+		up, p := startBoth(t, s, dropped(), `  - {name: payments, path: /pay, ttl: 8s, lease: 6s}`)
 		req := request{key: newKey(), body: "x"}
 		p.send(t, req).refused(t, 502, "upstream_failed")
 		p.send(t, req).refused(t, 409, "outcome_unknown")
