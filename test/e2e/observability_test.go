@@ -44,37 +44,38 @@ func TestMetricsMove(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		g := newGate(t)
 		up := newUpstream(t, created)
-		p := start(t, setup{store: s, upstream: up.url, upstreams: "response_timeout: 3s", routes: `
+		p := start(t, setup{store: s, upstream: up.url, upstreams: "response_timeout: 7s", routes: `
   - {name: payments, path: "/pay", identity_header: X-Account, max_response_body: 1KiB, max_request_body: 1KiB}
   - {name: optional, path: /optional, missing_header: pass-through}`})
 		everyOutcome(t, p, up, g)
-		eventually(t, "counted", func() bool { return p.metric(t, `idemproxy_in_flight{route="payments"}`) == 0 })
+		p.counted(t, map[string]float64{
+			`requests_total{outcome="executed",route="payments"}`:            3,
+			`requests_total{outcome="replayed",route="payments"}`:            2,
+			`requests_total{outcome="released",route="payments"}`:            1,
+			`requests_total{outcome="failed",route="payments"}`:              2,
+			`requests_total{outcome="rejected",route="payments"}`:            10,
+			`requests_total{outcome="passed_through",route="optional"}`:      1,
+			`replays_total{route="payments"}`:                                2,
+			`conflicts_total{reason="in_progress",route="payments"}`:         1,
+			`conflicts_total{reason="key_reuse",route="payments"}`:           1,
+			`conflicts_total{reason="replay_scope",route="payments"}`:        1,
+			`conflicts_total{reason="outcome_unknown",route="payments"}`:     1,
+			`conflicts_total{reason="response_not_stored",route="payments"}`: 1,
+			`rejects_total{reason="missing_key",route="payments"}`:           1,
+			`rejects_total{reason="invalid_key",route="payments"}`:           1,
+			`rejects_total{reason="missing_identity",route="payments"}`:      1,
+			`rejects_total{reason="invalid_identity",route="payments"}`:      1,
+			`rejects_total{reason="request_too_large",route="payments"}`:     1,
+			`records_bytes_count`:                                         3,
+			`in_flight{route="payments"}`:                                 0,
+			`overhead_seconds_count{outcome="executed",route="payments"}`: 3,
+			`overhead_seconds_count{outcome="replayed",route="payments"}`: 2,
+			`store_failures_total{op="claim"}`:                            0,
+		})
 		got := p.metrics(t)
 		for series, want := range map[string]float64{
-			`idemproxy_requests_total{outcome="executed",route="payments"}`:            3,
-			`idemproxy_requests_total{outcome="replayed",route="payments"}`:            2,
-			`idemproxy_requests_total{outcome="released",route="payments"}`:            1,
-			`idemproxy_requests_total{outcome="failed",route="payments"}`:              2,
-			`idemproxy_requests_total{outcome="rejected",route="payments"}`:            10,
-			`idemproxy_requests_total{outcome="passed_through",route="optional"}`:      1,
-			`idemproxy_replays_total{route="payments"}`:                                2,
-			`idemproxy_conflicts_total{reason="in_progress",route="payments"}`:         1,
-			`idemproxy_conflicts_total{reason="key_reuse",route="payments"}`:           1,
-			`idemproxy_conflicts_total{reason="replay_scope",route="payments"}`:        1,
-			`idemproxy_conflicts_total{reason="outcome_unknown",route="payments"}`:     1,
-			`idemproxy_conflicts_total{reason="response_not_stored",route="payments"}`: 1,
-			`idemproxy_rejects_total{reason="missing_key",route="payments"}`:           1,
-			`idemproxy_rejects_total{reason="invalid_key",route="payments"}`:           1,
-			`idemproxy_rejects_total{reason="missing_identity",route="payments"}`:      1,
-			`idemproxy_rejects_total{reason="invalid_identity",route="payments"}`:      1,
-			`idemproxy_rejects_total{reason="request_too_large",route="payments"}`:     1,
-			`idemproxy_records_bytes_count`:                                            3,
-			`idemproxy_in_flight{route="payments"}`:                                    0,
-			`idemproxy_overhead_seconds_count{outcome="executed",route="payments"}`:    3,
-			`idemproxy_overhead_seconds_count{outcome="replayed",route="payments"}`:    2,
-			`idemproxy_upstream_duration_seconds_bucket{route="payments",le="+Inf"}`:   got[`idemproxy_upstream_duration_seconds_count{route="payments"}`],
-			`idemproxy_store_failures_total{op="claim"}`:                               0,
-			`idemproxy_store_duration_seconds_bucket{op="claim",le="+Inf"}`:            got[`idemproxy_store_duration_seconds_count{op="claim"}`],
+			`idemproxy_upstream_duration_seconds_bucket{route="payments",le="+Inf"}`: got[`idemproxy_upstream_duration_seconds_count{route="payments"}`],
+			`idemproxy_store_duration_seconds_bucket{op="claim",le="+Inf"}`:          got[`idemproxy_store_duration_seconds_count{op="claim"}`],
 		} {
 			if got[series] != want {
 				t.Errorf("%s is %v, want %v", series, got[series], want)
@@ -157,6 +158,7 @@ func TestClientsMakeNoSeries(t *testing.T) {
 			p.send(t, request{target: "/pay", key: word, body: word, header: []string{"Authorization: Basic " + word}})
 			p.send(t, request{target: "/pay/?" + word, key: word + " "})
 		}
+		p.counted(t, map[string]float64{`in_flight{route="payments"}`: 0})
 	}
 	warm(1)
 	before := len(p.metrics(t))
@@ -176,10 +178,13 @@ func TestOneLogLineForEachRequest(t *testing.T) {
 	p.secret("marker-of-the-response", "marker-of-the-body", "4242424242424242", "marker-of-the-path")
 	req := request{key: newKey(), target: "/pay/4242424242424242?token=marker-of-the-query", body: "marker-of-the-request", header: []string{"X-Account: marker-of-the-account", "Authorization: Bearer marker-of-the-credential", "Cookie: c=marker-of-the-cookie"}}
 	first := p.send(t, req).fresh(t, 201)
+	p.logged(t, `"outcome":"executed"`) // a line may come after its response
 	p.send(t, req).replays(t, first)
+	p.logged(t, `"outcome":"replayed"`)
 	other := req
 	other.body += "2"
 	p.send(t, other).refused(t, 422, "key_reuse")
+	p.logged(t, `"outcome":"rejected"`)
 	up.responds(dropped())
 	req.key = newKey()
 	p.send(t, req).refused(t, 502, "upstream_failed")

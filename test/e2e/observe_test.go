@@ -10,7 +10,7 @@ import (
 
 // These tests are about mode: observe.
 
-const observing = `  - {name: payments, path: /pay, mode: observe, lease: 2s, identity_header: X-Account, max_request_body: 1KiB, max_response_body: 1KiB}`
+const observing = `  - {name: payments, path: /pay, mode: observe, identity_header: X-Account, max_request_body: 1KiB, max_response_body: 1KiB}`
 
 func account() []string { return []string{"X-Account: alice"} }
 
@@ -24,7 +24,7 @@ func TestObserveForwardsEverythingAndTells(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		g := newGate(t)
 		up := newUpstream(t, created)
-		p := start(t, setup{store: s, upstream: up.url, upstreams: "response_timeout: 10s", routes: observing})
+		p := start(t, setup{store: s, upstream: up.url, routes: observing})
 		seen := 0
 		passes := func(req request) {
 			t.Helper()
@@ -103,6 +103,7 @@ func TestObserveFollowsTheUpstream(t *testing.T) {
 	up, p := startBoth(t, memory(), text(429, "later"), observing)
 	req := request{key: newKey(), header: account()}
 	p.send(t, req).fresh(t, 429)
+	p.would(t, "released", 1)
 	p.send(t, req).fresh(t, 429)
 	p.would(t, "released", 2)
 
@@ -292,9 +293,10 @@ func TestObserveAnUpgrade(t *testing.T) {
 func TestObserveBodiesThatEnforceWouldRefuse(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
-	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 1s", routes: limited(`  - {name: payments, path: /pay, mode: observe}`+guardedUploads, "max_buffered_bytes: 16KiB")})
+	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 5s", routes: limited(`  - {name: payments, path: /pay, mode: observe}`+guardedUploads, "max_buffered_bytes: 16KiB")})
 	slow := request{key: newKey(), unframed: true, header: []string{"Content-Length: 10"}, body: "01234"}
 	c := p.open(t, slow)
+	p.grew(t, `in_flight{route="payments"}`, 1) // it begins before the other upload
 	p.uploadTimesOut(t)
 	c.send(t, "56789")
 	if res, err := c.wire.response(slow); err != nil || res.status != 201 {

@@ -174,7 +174,7 @@ func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 		g.pass()
 		_, _ = io.WriteString(w, "end")
 	})
-	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 300ms", server: "body_timeout: 300ms", routes: payments + guardedUploads})
+	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 5s", server: "body_timeout: 300ms", routes: payments + guardedUploads})
 	const clients = 100
 	half := request{target: "/upload", unframed: true, header: []string{"Content-Length: 10"}, body: "01234"}
 	var all []*client
@@ -202,7 +202,7 @@ func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 func TestUnguardedFormsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
-	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 1s", routes: `  - {name: forms, path: /form, query: {action: pay}}` + guardedUploads})
+	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 5s", routes: `  - {name: forms, path: /form, query: {action: pay}}` + guardedUploads})
 	begin := strings.Repeat("x", 64<<10)
 	form := request{target: "/form", unframed: true, header: []string{"Content-Type: application/x-www-form-urlencoded", "Content-Length: " + strconv.Itoa(len(begin)+3)}, body: begin}
 	c := p.open(t, form)

@@ -91,7 +91,7 @@ func TestOtherProxies(t *testing.T) {
 			t.Parallel()
 			port, from := freePort(), local(freePort())
 			up := upstreamOn(t, port, created)
-			p := start(t, setup{store: memory(), upstream: up.url, routes: payments})
+			p := start(t, setup{store: memory(), upstream: up.url, upstreams: "connect_timeout: 30s", routes: payments})
 			o.start(t, from, p.addr)
 			p.addr = from
 			checkPayments(t, p, up)
@@ -109,7 +109,7 @@ func TestOtherProxies(t *testing.T) {
 			}
 			up := upstreamFor(t, l, &protocols, created)
 			stop := o.start(t, from, l.Addr().String())
-			p := start(t, setup{store: memory(), upstream: scheme + from, routes: payments})
+			p := start(t, setup{store: memory(), upstream: scheme + from, upstreams: "connect_timeout: 30s", routes: payments})
 			checkPayments(t, p, up)
 			checkStreams(t, p, up, o)
 			checkRestart(t, p, stop, func() *upstream {

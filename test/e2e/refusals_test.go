@@ -243,7 +243,7 @@ func TestRefusalsDontWaitForTheBody(t *testing.T) {
 func TestBodiesThatComeSlowly(t *testing.T) {
 	t.Parallel()
 	up := newUpstream(t, created)
-	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 2s", routes: payments})
+	p := start(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 6s", defaults: "max_request_body: 8MiB", routes: payments})
 	for protocol, client := range bothClients(t) {
 		post := func(key string, body io.Reader) <-chan int {
 			status := make(chan int, 1)

@@ -62,9 +62,7 @@ func TestReload(t *testing.T) {
 	p.configure(t, old)
 	p.reloaded(t, "ok", 3)
 	p.send(t, request{target: "/orders"}).fresh(t, 201)
-	if p.metric(t, `idemproxy_rejects_total{reason="missing_key",route="orders"}`) != 1 {
-		t.Error("the counters of a route that is gone are gone, too")
-	}
+	p.counted(t, map[string]float64{`rejects_total{reason="missing_key",route="orders"}`: 1}) // a route that is gone keeps its counters
 	p.send(t, req).replays(t, first)
 	up.executed(t, "x", 1)
 }
@@ -311,7 +309,5 @@ func TestReloadUnderLoad(t *testing.T) {
 	if n := p.metric(t, `idemproxy_config_reloads_total{result="refused"}`); n != 0 {
 		t.Errorf("%v reloads were refused", n)
 	}
-	if p.metric(t, "idemproxy_buffered_bytes") != 0 {
-		t.Error("bytes are held by nobody")
-	}
+	p.counted(t, map[string]float64{"buffered_bytes": 0})
 }

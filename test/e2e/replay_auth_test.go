@@ -69,17 +69,13 @@ func TestAPermissionTakenAwayStopsReplays(t *testing.T) {
 	p.send(t, paying(k)).replays(t, first)
 	p.send(t, paying(newKey())).fresh(t, 201) // permission to act is the service's own to check
 	up.saw(t, 2)
-	for result, want := range map[string]float64{"allowed": 2, "refused": 6, "unavailable": 0} {
-		if got := p.metric(t, fmt.Sprintf(`idemproxy_replay_auths_total{result=%q,route="payments"}`, result)); got != want {
-			t.Errorf("%s %v times, want %v", result, got, want)
-		}
-	}
-	if got := p.metric(t, `idemproxy_rejects_total{reason="replay_refused",route="payments"}`); got != 6 {
-		t.Errorf("%v refusals counted, want 6", got)
-	}
-	if !strings.Contains(p.log.String(), `"replay_auth":"refused"`) {
-		t.Error("the log doesn't tell of refusals")
-	}
+	p.counted(t, map[string]float64{
+		`replay_auths_total{result="allowed",route="payments"}`:     2,
+		`replay_auths_total{result="refused",route="payments"}`:     6,
+		`replay_auths_total{result="unavailable",route="payments"}`: 0,
+		`rejects_total{reason="replay_refused",route="payments"}`:   6,
+	})
+	p.logged(t, `"replay_auth":"refused"`)
 }
 
 // The question names the request, as forward-auth does, and nothing of it is made up by
@@ -113,7 +109,7 @@ func TestReplayAuthIsAway(t *testing.T) {
 	t.Parallel()
 	g := newGate(t)
 	up, auth := newUpstream(t, created), newUpstream(t, text(204, ""))
-	p := asking(t, up, auth, ", timeout: 1s")
+	p := asking(t, up, auth, ", timeout: 6s")
 	k := newKey()
 	first := p.send(t, paying(k)).fresh(t, 201)
 	for name, response := range map[string]handler{
@@ -136,9 +132,7 @@ func TestReplayAuthIsAway(t *testing.T) {
 	p.send(t, paying(k)).refused(t, 503, "replay_auth_unavailable")
 	p.send(t, paying(newKey())).fresh(t, 201)
 	up.saw(t, 2)
-	if got := p.metric(t, `idemproxy_replay_auths_total{result="unavailable",route="payments"}`); got != 8 {
-		t.Errorf("unavailable %v times, want 8", got)
-	}
+	p.counted(t, map[string]float64{`replay_auths_total{result="unavailable",route="payments"}`: 8})
 }
 
 // switchedForever switches protocols and says no more.

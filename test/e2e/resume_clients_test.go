@@ -60,9 +60,7 @@ func TestFollowersLeaveRoom(t *testing.T) {
 	}
 	up.responds(created)
 	p.send(t, request{key: newKey(), body: strings.Repeat("x", 2*mebibyte)}).fresh(t, 201)
-	if n := p.metric(t, `idemproxy_in_flight{route="payments"}`); n != 4 {
-		t.Errorf("%v clients are still there", n)
-	}
+	p.counted(t, map[string]float64{`in_flight{route="payments"}`: 4}) // all are still there
 	g.open()
 }
 

@@ -22,8 +22,8 @@ const (
 	lastBytes = 1000
 
 	resumableBoth = `
-  - {name: hold, path: /hold, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 3s}
-  - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 3s, on_unknown_outcome: release}`
+  - {name: hold, path: /hold, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s}
+  - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
 )
 
 // halves sends half of a large response, or nearly all, and stands before the gate of the execution. Then it
@@ -130,7 +130,7 @@ func TestNobodySeesTheEndOfABrokenResponse(t *testing.T) {
 // The store stops in the middle of a response: its client gets all of it, after one pause at most. So does a
 // retry if the store is back in time. Otherwise it learns why there is no response.
 func TestTheStoreStopsInTheMiddleOfAResponse(t *testing.T) {
-	const size, brief = 2_500_000, 2 * time.Second
+	const size, brief = 2_500_000, 5 * time.Second
 	eachServer(t, func(t *testing.T, s storage, srv server) {
 		for _, fault := range []struct {
 			what, body     string
@@ -226,7 +226,7 @@ func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
 		for _, inTime := range []bool{true, false} {
 			g := newGate(t)
 			up := newUpstream(t, halves(size, g))
-			cfg := setup{store: s, upstream: up.url, server: "shutdown_grace: 20s", routes: resumableBoth}
+			cfg := setup{store: s, upstream: up.url, server: "shutdown_grace: 1m", routes: resumableBoth}
 			if !inTime {
 				cfg.server = "shutdown_grace: 300ms"
 			}

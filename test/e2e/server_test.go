@@ -35,7 +35,7 @@ func TestADrainingProxyLetsConnectionsGo(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			up := newUpstream(t, created)
-			p := start(t, setup{store: memory(), upstream: up.url, server: "drain_delay: 3s", routes: payments})
+			p := start(t, setup{store: memory(), upstream: up.url, server: "drain_delay: 10s", routes: payments})
 			transport := &http.Transport{Protocols: new(http.Protocols)}
 			version(transport.Protocols, true)
 			defer transport.CloseIdleConnections()

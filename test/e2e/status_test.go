@@ -75,9 +75,7 @@ func TestStatusForClients(t *testing.T) {
 		}
 		up.saw(t, 2)
 		for state, n := range map[string]float64{"free": 3, "in-progress": 1, "completed": 1, "unknown": 1} {
-			if got := p.metric(t, `idemproxy_status_requests_total{route="payments",state="`+state+`"}`); got != n {
-				t.Errorf("%s: %v counted, want %v", state, got, n)
-			}
+			p.counted(t, map[string]float64{`status_requests_total{route="payments",state="` + state + `"}`: n})
 		}
 		p.logged(t, `"msg":"status"`, `"state":"completed"`, `"key_hash"`)
 	})

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"testing"
+	"time"
 )
 
 // These tests spoil the store.
@@ -28,12 +29,8 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 		p.send(t, unguarded).fresh(t, 201)
 		p.send(t, unguarded).fresh(t, 201)
 		up.executed(t, "passed", 2)
-		if got := p.metric(t, `idemproxy_requests_total{outcome="passed_through",route="pass"}`); got != 2 {
-			t.Errorf("%v requests counted as passed through, want 2", got)
-		}
-		if got := p.metric(t, `idemproxy_store_failures_total{op="claim"}`); got < 3 {
-			t.Errorf("%v failures of the store counted, want 3", got)
-		}
+		p.counted(t, map[string]float64{`requests_total{outcome="passed_through",route="pass"}`: 2})
+		p.grew(t, `store_failures_total{op="claim"}`, 3)
 
 		srv.start()
 		eventually(t, "served again", func() bool { return p.send(t, req).status == 201 })
@@ -74,8 +71,8 @@ func TestReadyWithoutTheStore(t *testing.T) {
 // A full store refuses what is new. It forgets nothing that lives.
 func TestAFullMemoryStore(t *testing.T) {
 	t.Parallel()
-	up := newUpstream(t, created)
-	p := start(t, setup{store: storage{yaml: "type: memory, memory: {max_entries: 3}"}, upstream: up.url, routes: `  - {name: payments, path: /pay, ttl: 3s, lease: 1s}`})
+	small := storage{yaml: "type: memory, timeout: 30s, memory: {max_entries: 3}"}
+	up, p := startBoth(t, small, created, payments)
 	requests := make([]request, 3)
 	responses := make([]*response, 3)
 	for i := range requests {
@@ -89,9 +86,19 @@ func TestAFullMemoryStore(t *testing.T) {
 		p.send(t, requests[i]).replays(t, responses[i])
 	}
 	up.saw(t, 3)
+
+	// With a short ttl there is room again, but not before it is over.
+	_, p = startBoth(t, small, created, `  - {name: payments, path: /pay, ttl: 3s}`)
+	began := time.Now()
+	for _, req := range requests {
+		p.send(t, req).fresh(t, 201)
+	}
 	eventually(t, "room again, once something expired", func() bool {
 		return p.send(t, request{key: newKey(), body: "x"}).status == 201
 	})
+	if took := time.Since(began); took < 3*time.Second {
+		t.Errorf("there was room after %v", took)
+	}
 }
 
 // A memory store forgets everything when its process ends.

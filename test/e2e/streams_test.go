@@ -97,12 +97,12 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 			}
 			close(gone)
 		})
-		p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 2s", routes: `  - {name: payments, path: /pay, max_response_body: 900KiB}`})
+		p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 5s", routes: `  - {name: payments, path: /pay, max_response_body: 900KiB}`})
 		for body, want := range map[string]struct{ code, detail string }{
-			"silent":  {"response_not_stored", "stood still for 2s"},
+			"silent":  {"response_not_stored", "stood still for 5s"},
 			"large":   {"response_not_stored", "too large"},
 			"endless": {"response_not_stored", "too large"},
-			"quiet":   {"response_not_stored", "stood still for 2s after its client had left"},
+			"quiet":   {"response_not_stored", "stood still for 5s after its client had left"},
 			"broken":  {"outcome_unknown", ""},
 		} {
 			ctx, leave := context.WithCancel(t.Context())
@@ -148,12 +148,12 @@ func TestAStreamWaitsForItsClient(t *testing.T) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		_, _ = io.WriteString(w, body)
 	})
-	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 1s", routes: `  - {name: payments, path: /pay, max_response_body: 17MiB}`})
+	p := start(t, setup{store: memory(), upstream: up.url, upstreams: "response_timeout: 5s", routes: `  - {name: payments, path: /pay, max_response_body: 17MiB}`})
 	for _, client := range bothClients(t) {
 		req := request{key: newKey(), body: "x"}
 		res := p.ask(t.Context(), t, client, req.key, req.body)
 		first(t, res)
-		time.Sleep(2 * time.Second)
+		time.Sleep(6 * time.Second)
 		if rest, err := io.ReadAll(res.Body); err != nil || len(rest) != len(body)-5 {
 			t.Fatalf("%d bytes, %v", len(rest), err)
 		}

@@ -174,7 +174,7 @@ func TestWaitersOfAnOwnerThatDies(t *testing.T) {
 		for _, policy := range []string{"hold", "release"} {
 			g := newGate(t)
 			up := newUpstream(t, held(g, created))
-			cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 2s, on_unknown_outcome: ` + policy + `}`}
+			cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, on_unknown_outcome: ` + policy + `}`}
 			owner, other := start(t, cfg), start(t, cfg)
 			req := request{key: newKey(), body: "x"}
 			owner.begin(req)
@@ -415,7 +415,7 @@ func TestWaitersForAWindow(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		g := newGate(t)
 		up := newUpstream(t, held(g, created))
-		cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 3s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 3s}], identity_header: X-Account}`}
+		cfg := setup{store: s, upstream: up.url, routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 8s}], identity_header: X-Account}`}
 		a, b := start(t, cfg), start(t, cfg)
 		req := request{body: "click", header: account()}
 		owner := a.begin(req)

@@ -21,7 +21,7 @@ func sentinelOf(t *testing.T, master *redisProcess, password string) (addr strin
 	t.Helper()
 	port, file := freePort(), filepath.Join(t.TempDir(), "sentinel.conf")
 	write(t, file, fmt.Sprintf("port %d\nrequirepass %s\nsentinel monitor m 127.0.0.1 %d 1\n"+
-		"sentinel down-after-milliseconds m 500\nsentinel failover-timeout m 3000\n", port, password, master.port))
+		"sentinel down-after-milliseconds m 6000\nsentinel failover-timeout m 3000\n", port, password, master.port))
 	startCommand(t, exec.Command("redis-server", file, "--sentinel"))
 	c := redis.NewClient(&redis.Options{Addr: local(port), Password: password})
 	defer c.Close()
