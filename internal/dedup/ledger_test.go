@@ -343,9 +343,12 @@ func TestAClaimThatComesLate(t *testing.T) {
 	})
 }
 
-// TestAClaimThatComesAMinuteLate is withdrawn.
+// TestAClaimThatComesAMinuteLate is withdrawn. One that comes much later is not.
 func TestAClaimThatComesAMinuteLate(t *testing.T) {
-	for _, late := range []time.Duration{2 * time.Second, 25 * time.Second, 32 * time.Second, time.Minute} {
+	for late, want := range map[time.Duration]string{
+		2 * time.Second: "claimed", 25 * time.Second: "claimed", 32 * time.Second: "claimed", time.Minute: "claimed",
+		2 * time.Minute: "outcome_unknown",
+	} {
 		bubble(t, func(t *testing.T, store dedup.Store) {
 			f := &faulty{Store: store}
 			r := brief(t)
@@ -355,11 +358,44 @@ func TestAClaimThatComesAMinuteLate(t *testing.T) {
 			time.Sleep(late)
 			f.late()
 			time.Sleep(lease)
-			if d := dedup.NewLedger(store, "b").Claim(t.Context(), r, op); said(d) != "claimed" {
-				t.Errorf("%v late: the retry is told %s", late, said(d))
+			if d := dedup.NewLedger(store, "b").Claim(t.Context(), r, op); said(d) != want {
+				t.Errorf("%v late: the retry is told %s, want %s", late, said(d), want)
 			}
 		})
 	}
+}
+
+// noReleases is a store that no release reaches, while failing is set.
+type noReleases struct {
+	dedup.Store
+	failing atomic.Bool
+}
+
+func (s *noReleases) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+	if next.State == dedup.Free && s.failing.Load() {
+		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+	}
+	return s.Store.Swap(ctx, id, seen, next)
+}
+
+// TestAClaimThatIsBeingWithdrawn is in progress after its lease too: its replica knows that nothing was executed.
+func TestAClaimThatIsBeingWithdrawn(t *testing.T) {
+	bubble(t, func(t *testing.T, store dedup.Store) {
+		f := &faulty{Store: store}
+		s := &noReleases{Store: f}
+		ledger, r := dedup.NewLedger(s, "a"), brief(t)
+		op := operation(t, r, "key", "")
+		f.lose.Store(1)
+		s.failing.Store(true)
+		ledger.Claim(t.Context(), r, op)
+		for _, want := range []string{"in_progress", "claimed"} {
+			time.Sleep(2 * lease)
+			if d := ledger.Claim(t.Context(), r, op); said(d) != want {
+				t.Errorf("the retry is told %s, want %s", said(d), want)
+			}
+			s.failing.Store(false)
+		}
+	})
 }
 
 // TestASmallResponseWaitsForRoom: a store that is full for a moment does not cost a client its response.
