@@ -47,5 +47,6 @@ if [ "$*" = clients ]; then
 	exec go test -count=1 -v -run '^TestClients$' ./test/e2e -clients
 fi
 [ $# = 0 ] || exec go test "${race[@]}" -shuffle=on "$@"
-# The longest first. They mostly wait, so the others run beside them.
-exec go test "${race[@]}" -shuffle=on -p 3 ./test/... ./internal/store/... ./...
+# The end-to-end tests run alone: they keep two processors busy, and their timeouts are real.
+go test "${race[@]}" -shuffle=on -timeout 20m ./test/e2e && failed=0 || failed=1
+go list ./... | grep -v /test/e2e$ | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed
