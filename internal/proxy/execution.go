@@ -255,7 +255,7 @@ func (e *execution) persist(end func(context.Context) error) {
 	log := p.options.Log.With(zap.String("route", rt.rule.Name), zap.String("key_hash", string(o.id)))
 	rt.metrics.Unrecorded(1)
 	if p.background.unrecorded.Add(1) == 1 {
-		p.options.Log.Warn("the store takes no responses: they are kept in memory until it does. Don't stop this replica while idemproxy_unrecorded is above 0, or their retries get outcome_unknown")
+		p.options.Log.Warn("the store confirms no responses: they are kept in memory until it does. Don't stop this replica while idemproxy_unrecorded is above 0, or their retries may get outcome_unknown")
 	}
 	p.background.run(func(ctx context.Context) {
 		defer memory.Release()
@@ -273,7 +273,7 @@ func (e *execution) persist(end func(context.Context) error) {
 			if o.unknown == "" {
 				rt.metrics.UnknownOutcome(metrics.CauseStore)
 			}
-			log.Error("the store never took the end of this request: its retries get outcome_unknown. Ask the service whether it was executed", zap.Error(err))
+			log.Error("the store never confirmed the end of this request: its retries may get outcome_unknown. Ask the service whether it was executed", zap.Error(err))
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 )
 
 // make chaos-selftest takes minutes. This says at once that a change of the program has broken it.
@@ -80,6 +81,20 @@ func TestAnomalies(t *testing.T) {
 		}
 		if got := h.anomalies(); !slices.Equal(got, c.want) {
 			t.Errorf("%s: the judge finds %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyAStreamThatStoodStillNeedNotBeStored(t *testing.T) {
+	for _, stage := range []string{stageDone, stageStream} {
+		for _, took := range []time.Duration{responseTimeout / 2, responseTimeout} {
+			h := history{
+				attempts:   []attempt{{status: 201, end: int64(took)}, {number: 1, status: 409, code: "response_not_stored"}},
+				executions: []execution{{stage: stage}},
+			}
+			if excused := stage == stageStream && took == responseTimeout; h.forgotten() == excused {
+				t.Errorf("%s in %v: forgotten is %v", stage, took, h.forgotten())
+			}
 		}
 	}
 }

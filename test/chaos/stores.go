@@ -44,7 +44,7 @@ func storages() []storage {
 	)
 	one := func(s setup) []setup { return []setup{s} }
 	group := []setup{replicatedRedis, replicatedRedis, sentinel}
-	losesEnds := []anomaly{forgotten, refusedWithoutCause, contradictory} // a failover may lose records and releases
+	losesEnds := []anomaly{forgotten, refusedWithoutCause, contradictory} // a failover may lose releases, and records whose replica dies too
 	losesClaims := append([]anomaly{executedTwice, changed}, losesEnds...)
 	return []storage{
 		{name: "postgres", about: "PostgreSQL", section: onPostgres, setups: one(postgres())},

@@ -51,7 +51,7 @@ func TestFaultAClaimWaitsForReplicas(t *testing.T) {
 	}
 }
 
-// A claim that a replica has survives the failover to it. A record may not: then the
+// A claim that a replica has survives the failover to it. A record may not, if the proxy dies too: then the
 // outcome is unknown, and still nothing is executed again.
 func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 	t.Parallel()

@@ -30,7 +30,7 @@ func TestFaultResponsesOutliveTheirLease(t *testing.T) {
 		}
 		p.counted(t, map[string]float64{`unrecorded{route="hold"}`: 10, `unrecorded{route="release"}`: 10})
 		p.grew(t, "buffered_bytes", 20*16<<10) // limits.max_buffered_bytes bounds them
-		p.logged(t, "the store takes no responses")
+		p.logged(t, "the store confirms no responses")
 		eventually(t, "over", func() bool { return time.Since(killed) > 2*brief })
 		srv.start()
 		for i, req := range reqs {
@@ -55,6 +55,6 @@ func TestFaultStopNamesWhatWasNeverRecorded(t *testing.T) {
 		g.open()
 		d.wait(t).fresh(t, 201)
 		p.stop()
-		p.logged(t, "the store never took the end of this request", `"route":"payments"`, `"key_hash":"`)
+		p.logged(t, "the store never confirmed the end of this request", `"route":"payments"`, `"key_hash":"`)
 	})
 }

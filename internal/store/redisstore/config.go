@@ -44,7 +44,7 @@ type Config struct {
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
 	// PoolSize is the most connections to one server; 0 means 64.
 	PoolSize int `yaml:"pool_size"`
-	// WaitReplicas is how many replicas must have a claim or a record before it counts. It narrows the
+	// WaitReplicas is how many replicas must have a claim before it counts. Records wait for them too. It narrows the
 	// window in which a failover loses one; it does not close it.
 	WaitReplicas int `yaml:"wait_replicas"`
 	// RequireNoeviction makes sure that Redis evicts no claims, because an evicted claim is a double execution.

@@ -3,7 +3,6 @@
 package redisstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +27,7 @@ type Store struct {
 	keyPrefix         string
 	timeout           time.Duration
 	waitReplicas      int
+	waiting           sync.Map // for the address of each master, a channel: see admitWait
 	requireNoeviction bool
 	saysNoeviction    bool // the operator, of a server that doesn't
 	watched           watched
@@ -92,13 +92,8 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 		}
 		return found, false, err
 	}
-	switch {
-	case s.waitReplicas == 0:
-	case seen.State != dedup.Claimed && next.State == dedup.Claimed:
-		err = s.confirmClaim(ctx, id, seen, next.Version())
-	case seen.State == dedup.Claimed && next.State == dedup.Recorded:
-		// After an error the holder keeps the response, and tries again: on the next master, if need be.
-		err = s.awaitReplicas(ctx, id, dedup.Version{Token: cmp.Or(next.Token, seen.Token), State: dedup.Recorded})
+	if s.waitReplicas > 0 { // also if an earlier attempt made the change
+		err = s.confirm(ctx, id, seen, next)
 	}
 	return found, err == nil, err
 }

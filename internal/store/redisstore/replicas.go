@@ -4,12 +4,28 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
 )
+
+// confirm waits until enough replicas of Redis have a new claim, or the record that a holder put in the
+// place of its claim. No other change waits: its loss can't make a request run twice, and nobody
+// would repeat most of them.
+func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) error {
+	byHolder := seen.State == dedup.Claimed && next.Token == ""
+	switch {
+	case next.State == dedup.Claimed && seen.State != dedup.Claimed:
+		return s.confirmClaim(ctx, id, seen, next.Version())
+	case next.State == dedup.Recorded && byHolder:
+		// The record stays after an error. The holder tries again: on the next master, if need be.
+		return s.awaitReplicas(ctx, id, dedup.Version{Token: seen.Token, State: dedup.Recorded})
+	}
+	return nil
+}
 
 // confirmClaim waits until enough replicas have a claim that was just made. If they don't it
 // takes the claim back, and returns an error, which wraps dedup.ErrNotApplied if that succeeded.
@@ -31,9 +47,8 @@ func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup
 	return entry.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
 }
 
-// awaitReplicas waits until enough replicas have an entry, for half of the timeout at most: the
-// rest is for taking a claim back. WAIT counts for what its own connection has written, so the
-// entry is touched on that connection.
+// awaitReplicas waits until enough replicas have an entry. They get half of the timeout for that.
+// WAIT counts for what its own connection has written, so the entry is touched on that connection.
 func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Version) error {
 	client := s.client()
 	master, _ := client.(*redis.Client)
@@ -43,10 +58,15 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Ve
 			return err
 		}
 	}
+	done, err := s.admitWait(ctx, master.Options())
+	if err != nil {
+		return fmt.Errorf("wait for replicas: %w", err)
+	}
+	defer done()
 	pipe := master.Pipeline()
 	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)}, encodeVersion(written))
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, entry.Millis(s.timeout/2))
-	_, err := pipe.Exec(ctx)
+	_, err = pipe.Exec(ctx)
 	if touch.Err() == nil && serverReply(wait.Err()) != "" {
 		return fmt.Errorf("redis refuses WAIT, so with wait_replicas no request is executed: remove wait_replicas, or allow the command: %w", wait.Err())
 	}
@@ -60,4 +80,19 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Ve
 		return fmt.Errorf("%d of %d replicas have the entry", n, s.waitReplicas)
 	}
 	return nil
+}
+
+// admitWait lets only half of the connections to a master wait for its replicas. While those are away,
+// replays and renewals need the other half.
+func (s *Store) admitWait(ctx context.Context, master *redis.Options) (done func(), err error) {
+	found, _ := s.waiting.LoadOrStore(master.Addr, make(chan struct{}, (master.PoolSize+1)/2))
+	waiting := found.(chan struct{})
+	select {
+	case waiting <- struct{}{}:
+		return func() { <-waiting }, nil
+	case <-time.After(s.timeout / 2):
+		return nil, errors.New("half of pool_size waits for them already")
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }

@@ -102,7 +102,7 @@ return r.err and fail(r) or 1
 `
 
 // luaTouch takes the first 26 bytes of an entry. If that is there, it makes a write that changes
-// nothing, and returns 1.
+// nothing, and returns 1. It is sent as text, since the WAIT behind it can't wait for a second attempt.
 const luaTouch = `
 local left = redis.call('PTTL', KEYS[1])
 if left < 1 or redis.call('GETRANGE', KEYS[1], 0, 25) ~= ARGV[1] then return 0 end
