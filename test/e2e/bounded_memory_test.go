@@ -66,7 +66,6 @@ const mebibyte = 1 << 20
 
 // Twenty-four responses of 30 MB, whose length is known, are recorded at once, and then replayed at once.
 func TestBoundedMemoryOfLargeResponses(t *testing.T) {
-	t.Parallel()
 	const responses, size = 24, 30_000_000
 	g, body := newGate(t), content(1, size)
 	up := newUpstream(t, func(w http.ResponseWriter, _ *received) {
@@ -114,7 +113,6 @@ func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 
 // Two hundred clients that announce a mebibyte each and take their time.
 func TestBoundedMemoryOfSlowUploads(t *testing.T) {
-	t.Parallel()
 	const clients, size = 200, mebibyte
 	up := newUpstream(t, created)
 	p := startPlain(t, setup{store: memory(), upstream: up.url, server: "body_timeout: 10m", routes: payments})
@@ -139,7 +137,6 @@ func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 // A thousand connections that send a head and never end it, a thousand idle ones, and a
 // thousand idle ones of HTTP/2 leave another client alone.
 func TestBoundedMemoryOfConnections(t *testing.T) {
-	t.Parallel()
 	up := newUpstream(t, created)
 	p := startPlain(t, setup{store: memory(), upstream: up.url, server: "read_header_timeout: 5m", routes: payments})
 	const each = 1000

@@ -74,7 +74,6 @@ func TestLoginsStayWithTheirClient(t *testing.T) {
 
 // What a service sends without having been asked belongs to nobody.
 func TestLeftoverBytes(t *testing.T) {
-	t.Parallel()
 	const stray = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nstray"
 	up := newWireUpstream(t, func(c net.Conn, x execution) bool {
 		response := x.response()

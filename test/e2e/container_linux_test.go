@@ -51,7 +51,6 @@ func newCgroup(t *testing.T, memory int) (string, error) {
 // A container of 128 MiB lives through 110 clients who upload 1 MB each at the same time. Those
 // for whom there is no room come again.
 func TestBoundedMemoryOfASmallContainer(t *testing.T) {
-	t.Parallel()
 	const clients, size = 110, 1_000_000
 	up := newUpstream(t, created)
 	p := startContained(t, 128*mebibyte, setup{store: memory(), upstream: up.url, routes: payments})

@@ -235,7 +235,6 @@ func TestFaithfulStreamingGRPC(t *testing.T) {
 
 // A service that renews its connections, and is replaced by a new one again and again, loses no call.
 func TestFaithfulGRPCOverRenewedConnections(t *testing.T) {
-	t.Parallel()
 	l, s := listen(t).(*net.TCPListener), new(till)
 	defer l.Close()
 	p := start(t, setup{store: memory(), upstream: "h2c://" + l.Addr().String(), routes: grpcRoutes})

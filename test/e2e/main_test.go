@@ -27,7 +27,9 @@ func TestMain(m *testing.M) {
 	}
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		_ = f.Value.Set("16") // these tests wait more than they compute
+		// Most tests wait more than they compute. Those that keep the processors busy are not parallel:
+		// they would make the others miss their timeouts.
+		_ = f.Value.Set("16")
 	}
 	os.Exit(run(m))
 }

@@ -41,7 +41,6 @@ func TestOthersFollowALargeResponse(t *testing.T) {
 
 // Responses of all sizes, lengths and statuses are recorded, encrypted and compressed, and replayed.
 func TestLargeResponsesOfAllKinds(t *testing.T) {
-	t.Parallel()
 	const most = 2 * mebibyte
 	up := newUpstream(t, func(w http.ResponseWriter, r *received) {
 		var status, size int

@@ -138,7 +138,6 @@ func sameForms(t *testing.T) []pair {
 // To read JSON takes several times its memory, and is hardest on a body of nothing but
 // short members; yet forty of them at once take little more than their bytes.
 func TestBoundedMemoryOfJSON(t *testing.T) {
-	t.Parallel()
 	up := newUpstream(t, created)
 	p := startPlain(t, setup{store: memory(), upstream: up.url, routes: byValues})
 	var body strings.Builder
