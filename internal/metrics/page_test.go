@@ -32,7 +32,7 @@ func entries() [][2]string {
 		{"# Unknown outcomes"},
 		{"unknown_outcomes_total", "**Always.** Each one is an operation that may have happened and has no response."},
 		{"lost_leases_total", "**Always.** A replica was paused, or cut off from the store, for longer than a `lease`."},
-		{"unrecorded", "**Always.** The store is away, or was. A replica that is stopped before this is 0 again forgets those responses: their retries get `outcome_unknown`."},
+		{"unrecorded", "**Always.** The store is away, or was, or Redis lacks the replicas of `wait_replicas`. A replica that is stopped before this is 0 again forgets those responses: their retries get `outcome_unknown`."},
 		{"stuck_keys_total", "After the store hung. If clients go on to get 409 for such a key, which the log names (`key_stuck`), release it."},
 		{"operator_actions_total", "When keys were resolved or purged, to see that it was you."},
 		{"# Time"},
