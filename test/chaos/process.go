@@ -199,7 +199,7 @@ func listens(addr string) func() error {
 func freeAddress() string {
 	given.Lock()
 	defer given.Unlock()
-	for port := 15_000 + os.Getpid()%10_000; ; port++ {
+	for port := 15_000 + os.Getpid()%100*100; ; port++ { // far from those of another run
 		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 		if given.addresses[addr] {
 			continue
