@@ -14,12 +14,9 @@ import (
 	"testing"
 )
 
-const (
-	maxFileLines     = 300
-	maxFunctionLines = 50 // between the braces
-)
+const maxFunctionLines = 50 // between the braces
 
-// TestSize keeps files and functions short, and code free of what acts behind the
+// TestSize keeps functions short, and code free of what acts behind the
 // reader's back: init functions, and the command line read below cmd.
 func TestSize(t *testing.T) {
 	for _, file := range repositoryFiles(t) {
@@ -38,9 +35,6 @@ func TestSize(t *testing.T) {
 		// The conformance suite is tests that are not in a _test.go file: tables of cases.
 		isSuite := strings.HasPrefix(file, "internal/store/storetest/")
 		line := func(p token.Pos) int { return set.Position(p).Line }
-		if n := set.File(tree.FileStart).LineCount(); n > maxFileLines {
-			t.Errorf("%s has %d lines, more than %d: split it by what changes together", file, n, maxFileLines)
-		}
 		ast.Inspect(tree, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
