@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"strings"
 	"text/tabwriter"
@@ -91,11 +92,17 @@ func explainable(ctx context.Context, method, target string, headers []string, b
 	if err != nil {
 		return nil, nil, err
 	}
-	r, err := http.NewRequestWithContext(ctx, method, target, bytes.NewReader(content))
+	r, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(content))
+	if err == nil {
+		r.URL, err = url.ParseRequestURI(target) // as a server does: //a/b is a path
+	}
 	if err != nil || !strings.HasPrefix(r.URL.Path, "/") {
 		return nil, nil, usageError{errNoRequest}
 	}
-	r.RequestURI = r.URL.RequestURI()
+	r.Host, r.RequestURI = r.URL.Host, target
+	if r.URL.IsAbs() {
+		r.RequestURI = r.URL.RequestURI()
+	}
 	if r.Header, err = headerFlags("--header", headers); err != nil {
 		return nil, nil, err
 	}
@@ -136,18 +143,21 @@ func headerFlags(flag string, lines []string) (http.Header, error) {
 
 func explain(cfg *config.Config, r *http.Request, body []byte) explained {
 	e := explained{Request: r.Method + " " + r.URL.Path}
-	found := proxy.Explain(cfg.Routes, r)
+	found := proxy.Explain(cfg.Routes, r, body)
 	for _, o := range found.Others {
 		e.Others = append(e.Others, otherRoute{cfg.Routes[o.Route].Name, o.Why, o.Close})
 	}
 	if found.Route < 0 {
 		e.Result = "passes through unguarded"
+		if found.Rejection != nil {
+			e.refused(found.Rejection)
+		}
 		return e
 	}
 	rule := &cfg.Routes[found.Route]
 	e.Route, e.DefinedAt = rule.Name, cfg.Origin(fmt.Sprintf("routes[%d]", found.Route))
 	e.Settings = cfg.RouteSettings(found.Route)
-	e.operation(cfg, rule, r, body, found.Refused)
+	e.operation(cfg, rule, r, body, found)
 	return e
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"net/http"
@@ -8,58 +9,37 @@ import (
 
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy"
 )
 
-// operation says which operation the request is to its rule.
-func (e *explained) operation(cfg *config.Config, rule *dedup.Rule, r *http.Request, body []byte, refusal *dedup.Rejection) {
-	request := dedup.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body}
-	e.fingerprint(rule, request)
+// operation describes the result of validating the request under its rule.
+func (e *explained) operation(cfg *config.Config, rule *dedup.Rule, r *http.Request, body []byte, found proxy.Explanation) {
+	e.fingerprint(rule, dedup.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
 	e.Scope = scopeParts(rule, r)
-	key, refused := rule.Key(r.Header.Values)
-	e.Key = "given"
-	if key == "" {
-		e.Key = "missing"
+	e.Key = "missing"
+	if found.HasKey {
+		e.Key = "given"
 	}
-	switch {
-	case refused != nil:
-		e.refused(refused)
-		return
-	case key == "" && rule.MissingHeader == dedup.MissingPassThrough:
-		e.Result = "passes through unguarded, for it has no key (missing_header: pass-through)"
-		return
-	case key == "" && rule.MissingHeader == dedup.MissingReject:
-		e.Result = "is refused: missing_key"
-		return
-	case refusal != nil:
-		e.refused(refusal)
-		return
-	}
-	scope, refused := rule.Scope(r.Header.Values, unverified(rule, r))
-	if refused != nil {
-		e.refused(refused)
-		return
-	}
-	op, refused := rule.Operation(scope, key, request)
-	switch {
-	case int64(len(body)) > int64(rule.MaxRequestBody):
-		e.Result = "is refused: " + string(dedup.ReasonRequestTooLarge)
-		return
-	case refused != nil:
-		e.refused(refused)
-		if len(body) == 0 && rule.FindsInBody() {
+	switch op := found.Operation; {
+	case found.Rejection != nil:
+		e.refused(found.Rejection)
+		if found.Rejection.Reason == dedup.ReasonMissingKey && len(body) == 0 && rule.FindsInBody() {
 			e.Result += " Name a file with its body: --body FILE"
 		}
-		return
 	case op.ID == "":
-		e.Result = "passes through unguarded, for " + op.Unguarded
-		return
-	case key == "":
-		e.Key = "derived, from key_from"
+		e.Result = "passes through unguarded, for " + cmp.Or(op.Unguarded, "it has no key (missing_header: pass-through)")
+	default:
+		if !found.HasKey {
+			e.Key = "derived, from key_from"
+		}
+		if op.TTL != rule.TTL {
+			e.Key += fmt.Sprintf("; it counts for %v", op.TTL)
+		}
+		e.storeKey(cfg, rule, op)
 	}
-	if op.TTL != rule.TTL {
-		e.Key += fmt.Sprintf("; it counts for %v", op.TTL)
+	if rule.Mode == dedup.ModeObserve {
+		e.Result = "passes through unguarded (mode: observe); with mode: enforce it " + cmp.Or(e.Result, "is guarded")
 	}
-	e.storeKey(cfg, rule, op)
 }
 
 func (e *explained) storeKey(cfg *config.Config, rule *dedup.Rule, op dedup.Operation) {
@@ -76,15 +56,6 @@ func (e *explained) fingerprint(rule *dedup.Rule, request dedup.Request) {
 		sum := rule.FingerprintOf(request)
 		e.Fingerprint, e.Covers = hex.EncodeToString(sum[:]), covers(rule.Fingerprint, request)
 	}
-}
-
-// unverified stands for the client whom the request's token may name; nil if it has no
-// credentials that could.
-func unverified(rule *dedup.Rule, r *http.Request) *dedup.Subject {
-	if rule.Identity.JWT.Claim == "" || r.Header.Get("Authorization") == "" {
-		return nil
-	}
-	return &dedup.Subject{Claim: rule.Identity.JWT.Claim}
 }
 
 func (e *explained) refused(refused *dedup.Rejection) {

@@ -64,7 +64,7 @@ func TestPathsOfOtherRouters(t *testing.T) {
 				t.Errorf("%s: got %s, want %s", tc.written, got, tc.right)
 			}
 		}
-		if found := proxy.Explain(load(t, route(tc.right)).Routes, httptest.NewRequest("POST", tc.guards, nil)); found.Route != 0 {
+		if found := proxy.Explain(load(t, route(tc.right)).Routes, httptest.NewRequest("POST", tc.guards, nil), nil); found.Route != 0 {
 			t.Errorf("%s doesn't guard %s", tc.right, tc.guards)
 		}
 	}

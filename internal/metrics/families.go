@@ -48,7 +48,7 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Time from sending a guarded request to the end of the upstream's response in seconds.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}, "route"),
 		overhead: registered.histogram("overhead_seconds",
-			"Time guarded requests spent in the proxy outside the upstream, the store included, in seconds.",
+			"Seconds by which the proxy and its store delayed the start of a guarded response. Excludes upload, download, upstream and waiting time.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
 		records: registered.NewHistogram(prometheus.HistogramOpts{
 			Name:    "idemproxy_records_bytes",

@@ -51,6 +51,7 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	e := &execution{exchange: x, proxy: p, claim: claim, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.toUpstream(), outcome: o}
 	e.timeout = time.AfterFunc(p.options.Upstream.ResponseTimeout, func() { cancel(errResponseTimeout) })
 	p.executions.add(e)
+	e.outcome.forwarded = e.sent
 	defer func() {
 		fault := recover()
 		p.executions.remove(e)

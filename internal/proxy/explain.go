@@ -14,8 +14,12 @@ import (
 type Explanation struct {
 	// Route is the index of the rule that applies; -1 for none.
 	Route int
-	// Refused is why that rule refuses the request for its header, if it comes with a key.
-	Refused *dedup.Rejection
+	// Rejection is set if the request is invalid. A route in observe mode forwards it regardless.
+	Rejection *dedup.Rejection
+	// HasKey reports whether the request has a valid key header.
+	HasKey bool
+	// Operation has an empty ID if the request is rejected or unguarded.
+	Operation dedup.Operation
 	// Others are the rules that don't, in their order.
 	Others []Other
 }
@@ -27,17 +31,19 @@ type Other struct {
 	Close bool // its path is the request's, or nearly, so that somebody may have expected it to apply
 }
 
-// Explain says which of the rules applies to a request, and why each other does not. The
-// rules must be right; see CheckRoutes.
-func Explain(rules []dedup.Rule, r *http.Request) Explanation {
+// Explain routes and validates a request with the given body as the proxy would, except that it assumes
+// bearer tokens to be valid. The rules must have passed CheckRoutes.
+func Explain(rules []dedup.Rule, r *http.Request, body []byte) Explanation {
 	all, _ := newRoutes(rules, nil)
-	e := Explanation{Route: -1}
+	e := Explanation{Route: -1, Rejection: prepare(r)}
+	if e.Rejection != nil {
+		return e
+	}
 	all.readForm(nil, r, 0)
-	applies := all.match(r)
-	for i := range rules {
-		if applies != nil && applies.rule == &rules[i] {
-			e.Route, e.Refused = i, applies.checkHeader(r, true)
-		}
+	if rt := all.match(r); rt != nil {
+		v := validator{route: rt, verify: rt.assumeValidToken, readBody: func() ([]byte, *dedup.Rejection) { return body, nil }}
+		req, rejection := v.validate(r)
+		e = Explanation{Route: slices.Index(all.all, rt), Rejection: rejection, HasKey: req.key != "", Operation: req.op}
 	}
 	for i := range rules {
 		if i != e.Route {
@@ -46,6 +52,15 @@ func Explain(rules []dedup.Rule, r *http.Request) Explanation {
 		}
 	}
 	return e
+}
+
+// assumeValidToken returns a placeholder for the subject of the request's bearer token, if it has one.
+func (rt *route) assumeValidToken(r *http.Request) (*dedup.Subject, *dedup.Rejection) {
+	claim := rt.rule.Identity.JWT.Claim
+	if claim == "" || r.Header.Get("Authorization") == "" {
+		return nil, nil
+	}
+	return &dedup.Subject{Claim: claim}, nil
 }
 
 // whyNot says why a rule does not apply, and whether it came close.

@@ -46,7 +46,7 @@ func TestExplain(t *testing.T) {
 		{"POST", "/v1/Post/7", "", "posts", "its path is /posts"},
 		{"POST", "/shops", "", "shop", "its path is /shop"},
 	} {
-		e := Explain(rules, httptest.NewRequest(tc.method, tc.target, nil))
+		e := Explain(rules, httptest.NewRequest(tc.method, tc.target, nil), nil)
 		applies := ""
 		if e.Route >= 0 {
 			applies = rules[e.Route].Name

@@ -28,46 +28,42 @@ func (p *Proxy) serve(x exchange) {
 		return
 	}
 	o := p.run(x, p.guard)
+	o.overhead = overhead(x.w, &o, began)
 	p.report(x, o, time.Since(began))
 	if o.aborted {
 		panic(http.ErrAbortHandler)
 	}
 }
 
-// guard serves a guarded request: key and identity, the whole body within limits, the operation, and
-// what the ledger decides. Until then nothing is stored and nothing is sent.
+// guard serves a request on an enforcing route. Nothing is stored or forwarded until the request is valid.
 func (p *Proxy) guard(x exchange) outcome {
-	key, rejection := x.route.readHeader(x.r)
-	if key.unguarded && rejection == nil {
-		rejection = x.route.checkTrailer(x.r) // as far as it is announced
-	}
+	memory, admitted := p.limits.Reserve(), false
+	defer func() {
+		memory.Release()
+		if admitted {
+			p.limits.End()
+		}
+	}()
+	req, rejection := p.validator(x.route, func() ([]byte, *dedup.Rejection) {
+		if admitted = p.limits.Begin(); !admitted {
+			return nil, overloaded()
+		}
+		return p.readBody(x, &memory)
+	}).validate(x.r)
 	switch {
+	case rejection != nil && !req.bodyRead:
+		return x.refuseUnread(rejection)
 	case rejection != nil:
-		return x.refuseUnread(rejection)
-	case key.unguarded:
-		return p.passThrough(x, outcome{}, nil)
-	case !p.limits.Begin():
-		return x.refuseUnread(overloaded())
-	}
-	defer p.limits.End()
-	memory := p.limits.Reserve()
-	defer memory.Release()
-	body, rejection := p.readBody(x, &memory)
-	if rejection != nil {
-		return x.refuseUnread(rejection)
-	}
-	if x.r.Context().Err() != nil {
-		return outcome{result: abandoned}
-	}
-	op, rejection := p.operation(x, key, body)
-	if rejection != nil {
 		return x.refuse(outcome{}, rejection)
+	case !req.bodyRead:
+		return p.passThrough(x, outcome{}, nil)
+	case x.r.Context().Err() != nil:
+		return outcome{result: abandoned}
+	case req.op.ID == "":
+		x.r = withBody(x.r.Context(), x.r, req.body)
+		return p.passThrough(x, outcome{unguarded: req.op.Unguarded}, &memory)
 	}
-	if op.ID == "" {
-		x.r = withBody(x.r.Context(), x.r, body)
-		return p.passThrough(x, outcome{unguarded: op.Unguarded}, &memory)
-	}
-	return p.decide(x, op, body, &memory)
+	return p.decide(x, req.op, req.body, &memory)
 }
 
 // decide asks the ledger what becomes of an operation, and does it. A client that leaves from now

@@ -44,24 +44,13 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 	}
 }
 
-// askStatus finds out whose key is meant, by the checks of a guarded request, and asks for it.
+// askStatus validates a status query and looks up its key.
 func (p *Proxy) askStatus(r *http.Request, rt *route) (dedup.ID, dedup.KeyStatus, *dedup.Rejection) {
-	none := dedup.KeyStatus{}
-	key, rejection := rt.rule.Key(r.Header.Values)
+	req, rejection := p.validator(rt, nil).validate(r)
 	if rejection != nil {
-		return "", none, rejection
+		return "", dedup.KeyStatus{}, rejection
 	}
-	if key == "" {
-		return "", none, &dedup.Rejection{Reason: dedup.ReasonMissingKey, Detail: "This question needs the header " + rt.rule.HeaderName[0] + ", with the key that is asked about."}
-	}
-	if rejection := rt.checkHeader(r, false); rejection != nil {
-		return "", none, rejection
-	}
-	scope, rejection := rt.scope(r)
-	if rejection != nil {
-		return "", none, rejection
-	}
-	return p.ledger.Status(r.Context(), rt.rule, scope, key, r.Header.Values)
+	return p.ledger.Status(r.Context(), rt.rule, req.scope, req.key, r.Header.Values)
 }
 
 // asked finds the route that a question names, or the only one there is, of those whose clients send keys.

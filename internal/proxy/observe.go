@@ -20,6 +20,8 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), known: make(chan struct{})}
 	requests := make(chan outcome, 1)
 	var took time.Duration
+	snapshot := *x.r
+	snapshot.Trailer = x.r.Trailer.Clone() // net/http writes to the original while the body is forwarded
 	p.background.run(func(ctx context.Context) {
 		var o outcome
 		defer func() { // also after a panic
@@ -33,7 +35,7 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 			default:
 			}
 		}()
-		o = s.guard(ctx)
+		o = s.guard(ctx, &snapshot)
 	})
 	o := p.run(x, s.forward)
 	s.end(observedEnd{reason: dedup.ReasonUpstreamFailed, unknown: metrics.CauseBody}) // unless it is known better
@@ -57,10 +59,11 @@ type simulation struct {
 
 // An observedBody is what is known of a request's body.
 type observedBody struct {
-	bytes  []byte
-	part   bool         // the upstream did not read all of it
-	reason dedup.Reason // why enforce would have refused it
-	memory limits.Reservation
+	bytes   []byte
+	trailer http.Header  // nil unless the body was read to EOF
+	part    bool         // the upstream did not read all of it
+	reason  dedup.Reason // why enforce would have refused it
+	memory  limits.Reservation
 }
 
 // An observedEnd is how a request ended.
@@ -71,25 +74,23 @@ type observedEnd struct {
 	unknown   string       // the cause, if the outcome is unknown then
 }
 
-// guard does what Proxy.guard does, without the upstream and the client.
-func (s *simulation) guard(ctx context.Context) outcome {
-	rule := s.route.rule
-	key, rejection := s.route.readHeader(s.r)
+// guard simulates Proxy.guard for r, a private copy of the request.
+func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
+	var body observedBody
+	defer body.memory.Release()
+	req, rejection := s.proxy.validator(s.route, func() ([]byte, *dedup.Rejection) {
+		if body = <-s.bodies; body.reason != "" {
+			return nil, &dedup.Rejection{Reason: body.reason}
+		}
+		if body.trailer != nil {
+			r.Trailer = body.trailer
+		}
+		return body.bytes, nil
+	}).validate(r)
+	rule, op := s.route.rule, req.op
 	switch {
 	case rejection != nil:
 		return outcome{would: string(rejection.Reason), err: rejection.Err}
-	case key.unguarded:
-		return outcome{would: string(passedThrough)}
-	}
-	body := <-s.bodies
-	defer body.memory.Release()
-	if body.reason != "" {
-		return outcome{would: string(body.reason)}
-	}
-	op, rejection := s.proxy.operation(s.exchange, key, body.bytes)
-	switch {
-	case rejection != nil:
-		return outcome{would: string(rejection.Reason)}
 	case op.ID == "":
 		return outcome{would: string(passedThrough), unguarded: op.Unguarded}
 	}
@@ -218,9 +219,12 @@ func (b *passingBody) Read(p []byte) (int, error) {
 		fallthrough
 	default:
 		b.bytes = append(b.bytes, p[:n]...)
-		if errors.Is(err, io.EOF) || int64(size) == b.simulation.r.ContentLength { // who knows the length may not read on
+		switch {
+		case errors.Is(err, io.EOF):
+			b.end(observedBody{bytes: b.bytes, trailer: b.simulation.r.Trailer.Clone()})
+		case int64(size) == b.simulation.r.ContentLength: // the transport may not read on to EOF
 			b.end(observedBody{bytes: b.bytes})
-		} else if err != nil {
+		case err != nil:
 			b.end(observedBody{reason: dedup.ReasonBadRequest})
 		}
 	}

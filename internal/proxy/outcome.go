@@ -19,6 +19,8 @@ type outcome struct {
 	takenOver  bool   // from an unknown outcome
 	leaseLost  bool
 	stuck      bool          // see dedup.Decision
+	forwarded  time.Time     // when the execution began; zero if there was none
+	overhead   time.Duration // latency added by the proxy and its store
 	upstream   time.Duration // that the upstream took
 	waited     time.Duration // for another request with the same key, or the end of a pause
 	wait       string        // how that ended: a result of metrics; empty if it did not wait
@@ -45,12 +47,23 @@ const (
 
 // report logs and counts a request, and ends its span. Nothing else does.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
-	o.count(x.route.metrics, took-o.upstream-o.waited)
+	o.count(x.route.metrics, o.overhead)
 	if o.reason == dedup.ReasonOverloaded {
 		note(&p.overload, "limits.max_concurrent or limits.max_buffered_bytes is reached")
 	}
 	p.log(x, o, took)
 	x.span.finish(x.w.status, o)
+}
+
+// overhead returns how long the proxy and its store delayed the start of the response. From then on, the
+// client and the upstream set the pace.
+func overhead(w *responseWriter, o *outcome, began time.Time) time.Duration {
+	responded := w.responded
+	if responded.IsZero() {
+		responded = time.Now()
+	}
+	upstream := min(o.upstream, responded.Sub(o.forwarded)) // a stream continues after its header
+	return max(0, responded.Sub(began)-w.upload-o.waited-upstream)
 }
 
 func (o *outcome) count(m *metrics.Route, overhead time.Duration) {

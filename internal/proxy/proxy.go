@@ -47,7 +47,7 @@ type Proxy struct {
 	rules      atomic.Pointer[rules]
 	ledger     *dedup.Ledger
 	limits     *limits.Limits
-	parsers    chan struct{} // has room for those who parse a large body; see operation
+	parsers    parsers
 	upstream   *upstream.Upstream
 	unguarded  *httputil.ReverseProxy // for what no rule matches
 	refusals   *refusals              // the same
@@ -102,7 +102,7 @@ func New(o Options) (*Proxy, error) {
 		options:    o,
 		ledger:     dedup.NewLedger(o.Store, o.Replica),
 		limits:     limits.New(o.Limits, o.Metrics),
-		parsers:    make(chan struct{}, runtime.GOMAXPROCS(0)),
+		parsers:    make(parsers, runtime.GOMAXPROCS(0)),
 		upstream:   up,
 		refusals:   refusalsOf(nil),
 		passed:     o.Metrics.Route(""),
@@ -138,12 +138,11 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 // dispatch responds to what is for the proxy itself, and has the others served by their rule. What no
 // rule matches is forwarded as by any reverse proxy.
 func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
-	if rejection := checkTarget(r); rejection != nil {
+	if rejection := prepare(r); rejection != nil {
 		boundUnread(w, r)
 		p.refusals.write(w, r, rejection)
 		return
 	}
-	removeHTTPUpgrades(r.Header)
 	if r.Host == "" {
 		r.Host = p.upstream.URL.Host // which the upstream gets then
 	}

@@ -17,40 +17,6 @@ import (
 	"idemproxy/internal/proxy/limits"
 )
 
-// A scopedKey is the key of a request, and whose it is.
-type scopedKey struct {
-	key       dedup.Key // "" if there is none
-	scope     dedup.Scope
-	unguarded bool // there is no key, and none is needed
-}
-
-// readHeader checks the header of a request, and returns the key in it.
-func (rt *route) readHeader(r *http.Request) (scopedKey, *dedup.Rejection) {
-	rule := rt.rule
-	key, rejection := rule.Key(r.Header.Values)
-	if rejection != nil {
-		return scopedKey{}, rejection
-	}
-	if key == "" && rule.MissingHeader == dedup.MissingReject {
-		return scopedKey{}, &dedup.Rejection{Reason: dedup.ReasonMissingKey, Detail: "This request needs the header " + rule.HeaderName[0] + ": a value of your choice that names this one operation; send the same value when you retry it."}
-	}
-	unguarded := key == "" && rule.MissingHeader == dedup.MissingPassThrough
-	if rejection := rt.checkHeader(r, !unguarded); rejection != nil || unguarded {
-		return scopedKey{unguarded: unguarded}, rejection
-	}
-	scope, rejection := rt.scope(r)
-	return scopedKey{key: key, scope: scope}, rejection
-}
-
-// scope finds out whose request it is.
-func (rt *route) scope(r *http.Request) (dedup.Scope, *dedup.Rejection) {
-	client, rejection := rt.tokens.Verify(r)
-	if rejection != nil {
-		return dedup.Scope{}, rejection
-	}
-	return rt.rule.Scope(r.Header.Values, client)
-}
-
 // checkHeader refuses a request that hides a key under another header's name, and one that is to
 // be guarded and can't be.
 func (rt *route) checkHeader(r *http.Request, guarded bool) *dedup.Rejection {
@@ -148,12 +114,9 @@ func (r *steadyReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readBody reads the whole body of a request, within the rule's limit and as long as it comes steadily.
+// readBody reads the whole request body, enforcing the rule's size limit and the minimum upload rate.
 func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup.Rejection) {
 	limit := x.route.rule.MaxRequestBody
-	if x.r.ContentLength > int64(limit) {
-		return nil, tooLarge(limit)
-	}
 	if x.r.ContentLength == 0 {
 		return nil, nil
 	}
@@ -164,10 +127,12 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup
 		client: x.w.ResponseWriter, timeout: p.options.Server.BodyTimeout,
 	}
 	source.renew()
+	began := time.Now()
 	body, err := memory.Read(source, x.r.ContentLength)
+	x.w.upload = time.Since(began)
 	if err == nil {
 		setReadDeadline(source.client, time.Time{})
-		return body, x.route.checkTrailer(x.r)
+		return body, nil
 	}
 	// The deadline stays, or net/http would wait for the rest of the body before it responds.
 	switch _, large := errors.AsType[*http.MaxBytesError](err); {
@@ -193,19 +158,6 @@ func badRequest(detail string) *dedup.Rejection {
 
 func tooLarge(limit dedup.Size) *dedup.Rejection {
 	return &dedup.Rejection{Reason: dedup.ReasonRequestTooLarge, Detail: fmt.Sprintf("The body of the request is larger than %v bytes; nothing was sent on.", int64(limit))}
-}
-
-// parsedInTurns is the size of a body, in bytes, above which it is parsed in turn.
-const parsedInTurns = 64 << 10
-
-// operation returns what a request asks for. To parse a body takes several times its memory for a
-// moment, so that no more large ones are parsed at a time than there are processors.
-func (p *Proxy) operation(x exchange, k scopedKey, body []byte) (dedup.Operation, *dedup.Rejection) {
-	if len(body) > parsedInTurns && x.route.rule.ReadsBody() {
-		p.parsers <- struct{}{}
-		defer func() { <-p.parsers }()
-	}
-	return x.route.rule.Operation(k.scope, k.key, dedup.Request{Method: x.r.Method, Target: target(x.r), Header: x.r.Header.Values, Body: body})
 }
 
 // withBody returns the request with another context and its body in memory, and with nothing of the way

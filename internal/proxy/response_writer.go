@@ -27,6 +27,9 @@ type responseWriter struct {
 	status     int  // 0 before the response begins; 1xx is no part of it
 	gone       bool // the client left before the response began
 
+	upload    time.Duration // spent receiving the request body
+	responded time.Time     // when status was set
+
 	// Over HTTP/2 each response waits for its client by itself; 0 over HTTP/1, where the connection does.
 	sendTimeout time.Duration
 	taken       int // bytes of the body
@@ -53,6 +56,7 @@ func (w *responseWriter) WriteHeader(status int) {
 		w.Header()["Content-Length"] = nil
 	} else {
 		w.status, w.gone = status, w.client.Err() != nil
+		w.responded = time.Now()
 		if _, ok := w.Header()["Content-Type"]; !ok {
 			w.disableContentSniffing()
 		}

@@ -8,6 +8,12 @@ import (
 	"idemproxy/internal/dedup"
 )
 
+// prepare normalizes and checks a request before it is matched against the routes.
+func prepare(r *http.Request) *dedup.Rejection {
+	removeHTTPUpgrades(r.Header)
+	return checkTarget(r)
+}
+
 // checkTarget refuses a request whose target or Host servers read in different ways: no rule could
 // tell what the upstream would make of it.
 func checkTarget(r *http.Request) *dedup.Rejection {
