@@ -27,6 +27,7 @@ type Claim struct {
 	leaseEnd time.Time // the holder's own estimate, never late
 	ended    bool
 	lost     bool
+	pin      partPin
 }
 
 // ErrFenced says that a claim is not its holder's any more: its lease had ended and another took

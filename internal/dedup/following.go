@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// A response that is still coming can be followed: its parts are replayed, and then the next one is looked
-// for, until the record says that there are no more.
+// A follower is a retry that receives a response while it is still being recorded. It replays the stored
+// parts, then polls for new ones until the final record appears.
 
-// lookAgain is the time between two looks.
+// lookAgain is the interval at which followers poll the store.
 const lookAgain = 200 * time.Millisecond
 
-// follow is the decision about a request that may have the response to a running one while that comes.
-// There may be none yet, or the request may be barred from it.
+// follow decides whether a request can follow the response of a running one. The decision is empty if there
+// is nothing to follow yet. barred reports that the request is not entitled to a replay of that response.
 func (l *Ledger) follow(ctx context.Context, c *Claim, running Entry) (d Decision, barred bool) {
 	if c.rule.InFlight != InFlightWait {
 		return Decision{}, false
@@ -29,7 +29,7 @@ func (l *Ledger) follow(ctx context.Context, c *Claim, running Entry) (d Decisio
 	return d, false
 }
 
-// firstPart is part 0 of the response to a running request. It is Recorded if that can be followed.
+// firstPart returns part 0 of a running request's response. Its state is Recorded if it can be followed.
 func (l *Ledger) firstPart(ctx context.Context, holder Token) Entry {
 	first, err := l.store.Get(ctx, partID(holder, 0))
 	if err != nil {
@@ -38,20 +38,20 @@ func (l *Ledger) firstPart(ctx context.Context, holder Token) Entry {
 	return first
 }
 
-// A reply is what the store says to all who follow a response in this process.
+// A reply is the result of a store read that is shared by the followers in this process.
 type reply struct {
 	Entry
 	err  error
-	done chan struct{} // closed when it is there
+	done chan struct{} // closed when Entry and err are set
 }
 
-// look reads an entry of the store, also for a client that leaves meanwhile: that must not cost a
-// connection. While the response is coming, many may follow it, and one of them asks for all.
+// look reads a store entry. Followers of a live recording share one read. The read ignores the client's
+// context, because canceling it would cost a store connection.
 func (r *Recording) look(id ID) (Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
 	}
-	mine, key := &reply{done: make(chan struct{})}, replyKey{r.Holder, id}
+	mine, key := &reply{done: make(chan struct{})}, replyKey{r.holder, id}
 	if other, asked := r.ledger.replies.LoadOrStore(key, mine); asked {
 		others := other.(*reply)
 		<-others.done
@@ -59,7 +59,7 @@ func (r *Recording) look(id ID) (Entry, error) {
 	}
 	defer close(mine.done)
 	mine.Entry, mine.err = r.ledger.store.Get(context.Background(), id)
-	if mine.State == Recorded { // it may be large
+	if mine.State == Recorded { // too large to cache
 		r.ledger.replies.Delete(key)
 	} else {
 		time.AfterFunc(lookAgain/2, func() { r.ledger.replies.Delete(key) })
@@ -67,20 +67,21 @@ func (r *Recording) look(id ID) (Entry, error) {
 	return mine.Entry, mine.err
 }
 
-// A replyKey has the holder too: what was seen of a claim before says nothing of this one.
+// A replyKey identifies a shared read. It includes the token, so that a reply about an earlier claim
+// of the same key is never reused.
 type replyKey struct {
 	holder Token
 	id     ID
 }
 
-// lookForEnd looks what has become of the running request.
+// lookForEnd checks whether the followed request has ended, and sleeps for one interval if it has not.
 func (r *Recording) lookForEnd(ctx context.Context) error {
 	e, err := r.look(r.id)
 	switch {
 	case errors.Is(err, ErrUnreadable):
 		return err
-	case err != nil: // the next look at the parts waits for the store
-	case e.Token != r.Holder:
+	case err != nil: // the next call to get handles a store outage
+	case e.Token != r.holder:
 		return ErrBrokenOff
 	case r.ledger.stateOf(e) == Claimed:
 	case e.State != Recorded:
@@ -94,7 +95,8 @@ func (r *Recording) lookForEnd(ctx context.Context) error {
 	return nil
 }
 
-// end notes that the response is complete. Was it small after all, then the record has its body.
+// end switches from the live recording to its final record. A small body is inside that record, and its
+// parts may already have been removed.
 func (r *Recording) end(e Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {

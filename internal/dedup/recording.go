@@ -12,31 +12,30 @@ import (
 	"time"
 )
 
-// A response that is large, or takes long, is recorded in parts while it is delivered. A part is an
-// entry whose ID has the token of the claim and the part's number. Part 0 is the record without its
-// body. The record that completes the claim says how many others there are: until then the response
-// may still break off.
+// A large or streamed response is recorded in parts while it is delivered. Each part is a store entry whose
+// ID consists of the claim's token and the part number. Part 0 is the record without its body. The record
+// that completes the claim holds the number of parts; until it exists, the response may still be truncated.
 
 const (
-	// PartSize is the most bytes of a part. 256 KiB would take a quarter more memory in Redis.
+	// PartSize is the maximum size of a part. Parts of 256 KiB would use 25% more memory in Redis.
 	PartSize = 240 << 10
-	// PartsAtOnce is how many parts are read at once.
+	// PartsAtOnce is the number of parts that are read or removed concurrently.
 	PartsAtOnce = 4
-	// LongestRecording is how long a response may take. Its parts live that much longer than its record,
-	// since the first of them may be that much older.
+	// LongestRecording limits the duration of a recording. It is added to the TTL of each part, so that
+	// the first part lives at least as long as the record.
 	LongestRecording = time.Hour
-	// storeAway is how long a reader waits for a store that fails.
-	storeAway = 5 * time.Second
+	// replayRetryTime is how long a replay retries failed store reads.
+	replayRetryTime = 5 * time.Second
 )
 
-// Parts say how many parts a body was recorded in, and what it is as a whole.
+// Parts describes a body that is stored in parts.
 type Parts struct {
-	Count  int // 0: the record has the body
+	Count  int // 0 if the body is inside the record
 	Length int64
 	Sum    uint32 // CRC-32C
 }
 
-// Add counts another part.
+// Add updates the count, length and checksum with the next part.
 func (p *Parts) Add(part []byte) {
 	p.Count++
 	p.Length += int64(len(part))
@@ -45,7 +44,7 @@ func (p *Parts) Add(part []byte) {
 
 func partID(holder Token, n int) ID { return ID("." + string(holder) + "." + strconv.Itoa(n)) }
 
-// StorePart records a part of the operation's response. It may be repeated.
+// StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	next := Entry{State: Recorded, Token: c.token, TTL: c.op.TTL + LongestRecording, Data: part}
 	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), Version{}, next); {
@@ -57,12 +56,72 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	return nil
 }
 
-// FirstPart is part 0 of a response, which lets others follow it.
+// FirstPart encodes r as part 0, which gives followers the status and headers.
 func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 
-// RemoveParts removes the parts 0 to last. Those that it can't remove expire.
+// RemoveParts removes parts 0 through last, or leaves that to UnpinParts while they are pinned.
+// Parts that cannot be removed expire with their TTL.
 func (c *Claim) RemoveParts(ctx context.Context, last int) {
-	removeParts(ctx, c.ledger.store, c.token, last)
+	c.mu.Lock()
+	pinned := c.pin.held
+	c.pin.remove, c.pin.last = pinned, last
+	c.mu.Unlock()
+	if !pinned {
+		removeParts(ctx, c.ledger.store, c.token, last)
+	}
+}
+
+// A partPin postpones the removal of a claim's parts.
+type partPin struct {
+	held   bool
+	remove bool // RemoveParts was called while the pin was held
+	last   int  // the argument of that call
+}
+
+// PinParts keeps the parts available to LoadPart until UnpinParts is called, even if Complete fails.
+func (c *Claim) PinParts() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pin.held = true
+}
+
+// UnpinParts undoes PinParts and performs any removal that was postponed.
+func (c *Claim) UnpinParts(ctx context.Context) {
+	c.mu.Lock()
+	pin := c.pin
+	c.pin = partPin{}
+	c.mu.Unlock()
+	if pin.remove {
+		c.RemoveParts(ctx, pin.last)
+	}
+}
+
+// LoadPart reads part n back from the store; a missing part is empty. It retries store errors until
+// retryFor has passed or ctx ends. A read in flight is not canceled, which would cost a store connection.
+func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]byte, error) {
+	for began := time.Now(); ; {
+		part, err := c.ledger.store.Get(context.WithoutCancel(ctx), partID(c.token, n))
+		if err == nil {
+			return part.Data, nil
+		}
+		if errors.Is(err, ErrUnreadable) || time.Since(began) > retryFor || !pause(ctx) {
+			return nil, fmt.Errorf("load part of response: %w", err)
+		}
+	}
+}
+
+// Reopen undoes a successful Complete for a response that was not stored and was later cut off.
+// The caller must then end the claim with Unknown.
+func (c *Claim) Reopen(ctx context.Context) error {
+	data := c.encode(&Record{Time: c.began, Lease: c.rule.Lease})
+	next := Entry{State: Claimed, Token: c.token, Lease: c.rule.Lease, Data: data}
+	switch _, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, Version{c.token, Recorded}, next); {
+	case err != nil:
+		return fmt.Errorf("reopen claim: %w", err)
+	case !swapped:
+		return errors.New("reopen claim: the record has expired or was replaced")
+	}
+	return nil
 }
 
 func removeParts(ctx context.Context, s Store, holder Token, last int) {
@@ -80,31 +139,33 @@ func removeParts(ctx context.Context, s Store, holder Token, last int) {
 	}
 }
 
-// A Recording reads a body that was recorded in parts, or still is.
+// A Recording reads a body that is stored in parts, even while it is still being recorded.
+// It is not safe for concurrent use.
 type Recording struct {
 	Live   bool    // the response has not ended yet
-	Record *Record // of the response, as far as that has come
-	Holder Token   // of its claim
+	Record *Record // part 0 while Live, then the final record
 
 	ledger   *Ledger
 	id       ID
-	complete Parts    // what it will be, unless it is Live
-	read     Parts    // what Next has returned
-	ready    [][]byte // was read ahead
-	ahead    int      // how many parts to read at once
-	caughtUp bool     // with a response that was still coming: from then on one part is read at once
+	holder   Token    // token of the claim that wrote the parts
+	complete Parts    // totals of the whole body; unset while Live
+	read     Parts    // totals of the parts that Next has returned
+	ready    [][]byte // prefetched parts
+	ahead    int      // number of parts to prefetch
+	caughtUp bool     // reached the newest part while Live; prefetching stays off from then on
 }
 
 const causeMissing = "a part of it is missing in the store"
 
-// ErrBrokenOff says that a response did not come to its end, or can't be replayed to it.
+// ErrBrokenOff reports that a response was truncated or cannot be replayed to its end.
 var ErrBrokenOff = errors.New("the recorded response has no end")
 
 func (l *Ledger) recording(id ID, holder Token, r *Record) *Recording {
-	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, Holder: holder, complete: r.Parts, ahead: 1}
+	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, holder: holder, complete: r.Parts, ahead: 1}
 }
 
-// Begin reads the first parts of a response that is complete, or says why there is no replay.
+// Begin prefetches the first parts of a completed response, so that the request can still be rejected
+// if they are unavailable.
 func (r *Recording) Begin(ctx context.Context) *Rejection {
 	if r.Live {
 		return nil
@@ -120,7 +181,7 @@ func (r *Recording) Begin(ctx context.Context) *Rejection {
 	}
 }
 
-// Holds is how much memory is taken by what is read at once.
+// Holds returns the number of bytes that the caller should reserve for prefetched parts.
 func (r *Recording) Holds() int64 {
 	if r.caughtUp {
 		return PartSize
@@ -128,15 +189,15 @@ func (r *Recording) Holds() int64 {
 	return PartsAtOnce * PartSize
 }
 
-// Clone returns another reader of what r has not read.
+// Clone returns an independent reader at the same position.
 func (r *Recording) Clone() *Recording {
 	other := *r
 	other.ready = slices.Clone(r.ready)
 	return &other
 }
 
-// Next returns the next bytes of the body, or now and then nothing while the response is still coming. After
-// the last it returns io.EOF itself. After any other error the client must see that the response broke off.
+// Next returns the next part of the body. While the recording is live, it may return no data and no error.
+// At the end it returns io.EOF, unwrapped. After any other error the caller must abort the response.
 func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	for len(r.ready) == 0 {
 		if r.isDamaged() {
@@ -150,20 +211,21 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 		}
 	}
 	next := r.ready[0]
-	r.ready[0], r.ready = nil, r.ready[1:] // it is large
+	r.ready[0], r.ready = nil, r.ready[1:] // let the part be garbage collected
 	r.read.Add(next)
-	if r.isDamaged() { // now: who knows the length takes these bytes for the end
+	if r.isDamaged() { // check first: with a Content-Length, these bytes would complete the response
 		return nil, r.forget(ctx)
 	}
 	return next, nil
 }
 
-// isDamaged reports whether all parts have been read, and are not the body that was recorded.
+// isDamaged reports whether all parts have been read and their length or checksum differs from the record.
 func (r *Recording) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// readAhead reads the next parts. If there are none, it finds out why.
+// readAhead prefetches the next parts. If there are none, it checks whether a live recording has ended,
+// or invalidates a completed one.
 func (r *Recording) readAhead(ctx context.Context) error {
 	if !r.Live && !r.caughtUp {
 		r.ahead = min(PartsAtOnce, r.complete.Count-r.read.Count)
@@ -193,42 +255,42 @@ func (r *Recording) readAhead(ctx context.Context) error {
 	return nil
 }
 
-// get reads as many parts at once as r.ahead says. It waits for a store that fails.
+// get reads the next r.ahead parts concurrently. It retries store errors for replayRetryTime.
 func (r *Recording) get(ctx context.Context) ([]Entry, error) {
 	parts, errs := make([]Entry, r.ahead), make([]error, r.ahead)
 	for since := time.Now(); ; {
 		var wg sync.WaitGroup
 		for i := range parts {
-			wg.Go(func() { parts[i], errs[i] = r.look(partID(r.Holder, r.read.Count+1+i)) })
+			wg.Go(func() { parts[i], errs[i] = r.look(partID(r.holder, r.read.Count+1+i)) })
 		}
 		wg.Wait()
 		err := errors.Join(errs...)
 		if err == nil {
 			return parts, nil
 		}
-		if errors.Is(err, ErrUnreadable) || time.Since(since) > storeAway || !pause(ctx) {
+		if errors.Is(err, ErrUnreadable) || time.Since(since) > replayRetryTime || !pause(ctx) {
 			return nil, fmt.Errorf("read recorded response: %w", err)
 		}
 	}
 }
 
-// forget notes that the response can't be replayed any more, since a part is missing or damaged.
+// forget marks the response as not stored because a part is missing or corrupt. It returns ErrBrokenOff.
 func (r *Recording) forget(ctx context.Context) error {
 	s := r.ledger.store
 	e, err := s.Get(ctx, r.id)
-	if err != nil || e.State != Recorded || e.Token != r.Holder {
+	if err != nil || e.State != Recorded || e.Token != r.holder {
 		return ErrBrokenOff
 	}
 	if record, err := DecodeRecord(e.Data); err == nil {
 		next := record.notStored(causeMissing)
 		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(), Entry{State: Recorded, Token: NewToken(), Data: next.Encode()}); swapped {
-			removeParts(ctx, s, r.Holder, record.Parts.Count)
+			removeParts(ctx, s, r.holder, record.Parts.Count)
 		}
 	}
 	return ErrBrokenOff
 }
 
-// pause waits until the store is to be asked again, and reports whether ctx goes on.
+// pause sleeps for one polling interval. It returns false if ctx ends first.
 func pause(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():

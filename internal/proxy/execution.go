@@ -40,6 +40,8 @@ type execution struct {
 	span    *span // of the upstream's part
 	ended   bool
 	outcome outcome
+
+	recorded *recordedBody // nil unless the response is recorded during delivery
 }
 
 // execute sends a claimed request to the upstream, on its own deadline and whatever becomes of the
@@ -99,7 +101,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		e.timeout.Stop()
 		e.outcome.result = released
 		e.end(spanRelease, res.StatusCode, e.claim.Release)
-		e.deliver(res, nil, nil)
+		e.deliver(res, nil)
 		return nil
 	}
 	limit := int64(rule.MaxResponseBody)
@@ -215,6 +217,9 @@ func (e *execution) endUnknown(cause string, status int) {
 func (e *execution) close() {
 	e.timeout.Stop()
 	e.cancel(nil)
+	if e.recorded != nil {
+		e.recorded.Close() // ReverseProxy skips this if it panics
+	}
 	if !e.ended {
 		e.endUnknown(metrics.CauseConnection, 0)
 	}

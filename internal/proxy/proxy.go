@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -70,7 +69,6 @@ type Proxy struct {
 	pause      atomic.Pointer[pause]
 	executions executions
 	background *background
-	recorders  sync.Map // *recorder by the token of its claim
 
 	storeHealth atomic.Pointer[storeHealth] // nil before the first probe
 	probes      singleflight.Group          // of the store

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"sync"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -15,241 +14,286 @@ import (
 )
 
 const (
-	// wholeResponse is the most that a record has of a response. A larger one is recorded in parts.
+	// wholeResponse is the largest body that is stored inside its record. Larger ones are stored in parts.
 	wholeResponse = 1 << 20
-	// partEvery is how long the bytes of a response wait for others, if clients may follow it.
-	partEvery = 250 * time.Millisecond
+	// flushInterval is how often an incomplete part is stored for followers.
+	flushInterval = 250 * time.Millisecond
+	// clientGrace is the total time that a recording waits for its client before it runs ahead.
+	// It keeps a brief lag from causing store reads.
+	clientGrace = time.Second
 )
 
-// recordStream delivers a response while it arrives, and records it before the client sees its end.
-// Until then the key is in progress. begun has been read of it already.
-func (e *execution) recordStream(res *http.Response, begun []byte) {
-	if e.route.rule.Unknown(res.StatusCode) {
-		e.deliverUnstored(res, begun, "")
-		return
-	}
-	e.timeout.Stop()
-	s := &recorder{
-		ReadCloser: res.Body, execution: e, response: res, missing: res.ContentLength,
-		begun: int64(len(begun)), inParts: len(begun) > 0 || res.ContentLength > wholeResponse,
-	}
-	s.mu.Lock()
-	s.silence = time.AfterFunc(e.responseTimeout(), s.silent)
-	if e.route.rule.InFlight == dedup.InFlightWait {
-		s.flushing = time.AfterFunc(partEvery, s.flush)
-	}
-	if s.inParts || s.flushing != nil {
-		s.parts = e.beginParts(res)
-	}
-	s.take(begun)
-	s.delivering = time.Now()
-	s.mu.Unlock()
-	e.proxy.recorders.Store(e.claim.Token(), s)
-	res.Body = s
-	e.deliver(res, begun, s)
-}
+// errRecorderPanic aborts a response after a panic, which has been logged.
+var errRecorderPanic = errors.New("internal error while recording the response")
 
-// A recorder is a response's body that is recorded while it is read. As long as it is small, it is kept for
-// the record; when it is large, or others may follow it, it goes to the store in parts.
+// A recorderState says what a recorder does with the next bytes. States only move forward.
+type recorderState int
+
+const (
+	// stateBuffering keeps the whole body in memory, because it still fits into the record.
+	stateBuffering recorderState = iota
+	// stateSpilling stores the body in parts and keeps only the newest ones in memory.
+	stateSpilling
+	// stateAbandoned waits for the client to read the spool. The claim has ended without a stored response.
+	stateAbandoned
+	// stateRelaying passes the rest of an abandoned recording on at the client's pace.
+	stateRelaying
+)
+
+// A recorder reads a streamed or large response at the upstream's pace, records it and ends the claim.
+//
+// The goroutine that calls run owns the recorder and its execution until run returns. It shares only
+// spool and tail with the client; see recordedBody.
 type recorder struct {
-	io.ReadCloser
 	execution *execution
 	response  *http.Response
-	missing   int64       // bytes until the announced length; negative if there is none
-	silence   *time.Timer // see silent
-	flushing  *time.Timer // see flush; nil if others may not follow the response
+	body      io.Reader       // the upstream's body
+	stream    bool            // see isStream
+	client    context.Context // canceled when the client is gone
+	spool     *spool          // the recorded bytes
+	tail      *io.PipeWriter  // the relayed bytes, followed by the end of the body or its error
 
-	mu         sync.Mutex  // guards the execution's end, and what follows
-	begun      int64       // bytes that were read before, and are not delivered yet
-	delivering time.Time   // since when the client takes what was read; zero: the service is waited for
-	length     int64       // of what has come
-	whole      []byte      // what has come, for the record
-	inParts    bool        // it is too large for the record, and whole is empty
-	parts      *partWriter // nil if the record alone will do so far
+	state      recorderState
+	length     int64            // bytes recorded so far
+	parts      *partWriter      // nil until parts are needed
+	timeout    *time.Timer      // see timedOut
+	flushDue   <-chan time.Time // nil unless a flush is scheduled
+	waited     time.Duration    // the used share of clientGrace
+	ranAhead   bool             // the client has had to read from the store
+	reopenable bool             // the store acknowledged the record of an abandoned stream
 }
 
-// Read implements io.Reader.
-func (s *recorder) Read(p []byte) (int, error) {
-	s.mu.Lock()
-	s.delivering = time.Time{}
-	s.mu.Unlock()
-	s.silence.Reset(s.execution.responseTimeout()) // it doesn't count how long the client takes
-	n, err := s.ReadCloser.Read(p)
-	if s.missing -= int64(n); err == nil && s.missing == 0 { // the client takes these bytes for the end: record it first
-		_, err = io.ReadFull(s.ReadCloser, make([]byte, 1))
-	}
-	s.silence.Stop()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e := s.execution
-	s.begun, s.delivering = 0, time.Now()
-	if e.ended || !s.take(p[:n]) || err == nil {
-		return n, err
-	}
-	switch {
-	case errors.Is(err, io.EOF):
-		s.complete()
-	case errors.Is(context.Cause(e.ctx), errResponseTimeout):
-		s.giveUp(fmt.Sprintf("cut off: it stood still for %v after its client had left", e.responseTimeout()))
-	default:
-		e.outcome.err = upstream.Unquoted(err)
-		e.endUnknown(metrics.CauseBody, s.response.StatusCode)
-		s.drop()
-	}
-	return n, err
+// A chunk is the result of one read from the upstream.
+type chunk struct {
+	data []byte
+	err  error
 }
 
-// take keeps some bytes of the body, or gives the recording up. It reports whether that goes on.
-func (s *recorder) take(b []byte) bool {
-	why := s.keep(b)
-	if why != "" {
-		s.giveUp(why)
-	}
-	return why == ""
-}
-
-// keep keeps some bytes of the body, or says why it can't.
-func (s *recorder) keep(b []byte) (why string) {
-	e := s.execution
-	s.length += int64(len(b))
-	switch {
-	case s.length > int64(e.route.rule.MaxResponseBody):
-		return causeTooLarge
-	case time.Since(e.sent) > dedup.LongestRecording:
-		return fmt.Sprintf("took longer than %v", dedup.LongestRecording)
-	}
-	if !s.inParts && s.length > wholeResponse {
-		if s.parts == nil {
-			s.parts = e.beginParts(s.response)
-			b = append(s.whole, b...)
+// run consumes the upstream's body and returns the error that ended it: io.EOF if it is complete.
+func (r *recorder) run() error {
+	e := r.execution
+	r.timeout = time.NewTimer(e.responseTimeout())
+	defer r.timeout.Stop()
+	buf, chunks, clientGone := e.proxy.buffers.Get(), make(chan chunk, 1), r.client.Done()
+	r.advance()
+	go r.read(r.limit(buf), chunks)
+	for {
+		select {
+		case c := <-chunks:
+			r.accept(c.data)
+			if c.err != nil {
+				e.proxy.buffers.Put(buf)
+				r.finish(c.err)
+				return c.err
+			}
+			r.advance()
+			go r.read(r.limit(buf), chunks)
+		case <-r.flushDue:
+			r.flush()
+		case <-clientGone:
+			clientGone = nil
+			r.timeout.Reset(e.responseTimeout())
+		case <-r.timeout.C:
+			r.timedOut()
 		}
-		s.inParts, s.whole = true, nil
-	}
-	if !e.memory.HoldForStream(s.holds()) {
-		return causeNoMemory
-	}
-	if !s.inParts {
-		s.whole = append(s.whole, b...)
-	}
-	if s.parts == nil {
-		return ""
-	}
-	if s.flushing != nil && len(s.parts.filling) == 0 {
-		s.flushing.Reset(partEvery)
-	}
-	return storeRefused(s.parts.add(b, s.begun > 0))
-}
-
-// holds is how much memory the recording takes.
-func (s *recorder) holds() int64 {
-	n := s.begun
-	if s.parts != nil {
-		n += min(s.length, 2*dedup.PartSize)
-	}
-	if !s.inParts {
-		n += s.length
-	}
-	return n
-}
-
-// storeRefused says why a response is not kept if the store did not take a part of it.
-func storeRefused(err error) string {
-	switch {
-	case err == nil:
-		return ""
-	case errors.Is(err, dedup.ErrFull):
-		return causeStoreFull
-	default:
-		return causeStoreSlow
-	}
-}
-
-// flush gives the store what has come, so that others who follow the response see it soon.
-func (s *recorder) flush() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case s.execution.ended || s.parts == nil || len(s.parts.filling) == 0:
-	case s.parts.busy():
-		s.flushing.Reset(partEvery)
-	default:
-		if why := storeRefused(s.parts.send()); why != "" {
-			s.giveUp(why)
+		if r.state == stateAbandoned {
+			r.advance()
 		}
 	}
 }
 
-// complete records the response, which has come to its end.
-func (s *recorder) complete() {
-	e := s.execution
-	if !s.inParts {
-		e.complete(e.newRecord(s.response, s.whole))
-		s.drop() // who follows it goes on in the record
+// limit shortens buf so that a read doesn't start a new part before an old one can be evicted.
+func (r *recorder) limit(buf []byte) []byte {
+	return buf[:min(len(buf), dedup.PartSize-len(r.spool.open()))]
+}
+
+// read reads from the upstream once. It runs in its own goroutine so that run can react to timers.
+func (r *recorder) read(buf []byte, chunks chan<- chunk) {
+	c := chunk{err: errRecorderPanic}
+	defer func() { chunks <- c }()
+	defer r.recoverPanic()
+	n, err := r.body.Read(buf)
+	c = chunk{buf[:n], err}
+}
+
+// recoverPanic keeps a panic outside the handler's goroutine from ending the process.
+func (r *recorder) recoverPanic() {
+	if value := recover(); value != nil {
+		logPanic(r.execution.proxy.options.Log, value)
+	}
+}
+
+func (r *recorder) recording() bool { return r.state < stateAbandoned }
+
+// accept passes b to the client and, while recording, to the store.
+func (r *recorder) accept(b []byte) {
+	if r.state == stateRelaying {
+		_, _ = r.tail.Write(b) // fails only if the client is gone
 		return
 	}
-	rest := s.parts.end()
-	record := e.newRecord(s.response, nil)
-	record.Parts = s.parts.Parts
-	e.complete(record, rest...)
-}
-
-// silent is called when nothing has come for long. What was kept must not take memory for ever, and
-// when the client is gone, the service must not take a connection for ever.
-func (s *recorder) silent() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	e := r.execution
+	r.spool.write(b)
+	if r.length += int64(len(b)); r.length > wholeResponse {
+		r.state = stateSpilling
+	}
+	followable := e.route.rule.InFlight == dedup.InFlightWait
 	switch {
-	case s.execution.ended:
-	case s.execution.r.Context().Err() != nil:
-		s.execution.cancel(errResponseTimeout)
-	case s.length > 0:
-		s.giveUp(fmt.Sprintf("stood still for %v", s.execution.responseTimeout()))
+	case r.length > int64(e.route.rule.MaxResponseBody):
+		r.abandon(causeTooLarge)
+	case time.Since(e.sent) > dedup.LongestRecording:
+		r.abandon(fmt.Sprintf("took longer than %v", dedup.LongestRecording))
+	case !e.memory.HoldForStream(r.memoryNeeded()):
+		r.abandon(causeNoMemory)
+	case followable || r.state == stateSpilling:
+		if followable && r.flushDue == nil {
+			r.flushDue = time.After(flushInterval)
+		}
+		r.storeSealed()
 	}
 }
 
-// clientLeft bounds the silence of the service from now on, and reports whether the recording goes on.
-func (s *recorder) clientLeft() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.execution.ended {
-		return false
+// catchUpMemory covers the open part, the part being stored and the part that a slow client has loaded.
+const catchUpMemory = 3 * dedup.PartSize
+
+func (r *recorder) memoryNeeded() int64 {
+	if r.ranAhead {
+		return catchUpMemory
 	}
-	s.silence.Reset(s.execution.responseTimeout())
-	return true
+	return max(int64(r.spool.resident), min(r.length, 2*dedup.PartSize))
 }
 
-// endStalled ends a connection that takes nothing. It is called while another client follows the response: that
-// may be the same one, whose connection broke without a word, and both would wait for all of server.send_timeout.
-func (s *recorder) endStalled() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.execution.ended && !s.delivering.IsZero() && time.Since(s.delivering) > s.execution.proxy.options.Server.SendTimeout/6 {
-		_ = http.NewResponseController(s.execution.w).SetWriteDeadline(time.Now())
+// storeSealed stores the newly sealed parts. Only the last one may still be in flight afterward.
+func (r *recorder) storeSealed() {
+	if r.parts == nil {
+		e := r.execution
+		r.parts = newPartWriter(e.claim, e.proxy.background, e.newRecord(r.response, nil))
 	}
-}
-
-// giveUp ends the recording. The response passes on, though not for ever if its client is gone.
-func (s *recorder) giveUp(why string) {
-	e := s.execution
-	s.drop()
-	e.memory.Release()
-	if why == causeStoreSlow { // the client has waited for it already
-		e.completeUnstored(s.response, why, postponed(errors.New(why)))
-	} else {
-		e.completeUnstored(s.response, why)
-	}
-	if e.r.Context().Err() != nil {
-		e.timeout.Reset(e.responseTimeout())
+	for _, part := range r.spool.sealedAfter(r.parts.Count) {
+		switch err := r.parts.write(part); {
+		case errors.Is(err, dedup.ErrFull):
+			r.abandon(causeStoreFull)
+			return
+		case err != nil:
+			r.abandon(causeStoreSlow, postponed(err))
+			return
+		}
 	}
 }
 
-// drop forgets the parts, which no record will name.
-func (s *recorder) drop() {
-	if s.flushing != nil {
-		s.flushing.Stop()
+// flush stores the open part early so that followers see its events.
+func (r *recorder) flush() {
+	r.flushDue = nil
+	switch {
+	case !r.recording() || len(r.spool.open()) == 0:
+	case r.parts.busy():
+		r.flushDue = time.After(flushInterval)
+	default:
+		r.spool.seal()
+		r.storeSealed()
 	}
-	s.whole = nil
-	if s.parts != nil {
-		s.parts.drop()
+}
+
+// advance frees memory for the next chunk, which may mean waiting for the client, and restarts the timeout.
+func (r *recorder) advance() {
+	switch r.state {
+	case stateBuffering:
+	case stateSpilling:
+		for r.spool.sealedBytes() > dedup.PartSize { // at least two parts, so the oldest is stored
+			r.awaitClient()
+			r.spool.evictOldest()
+		}
+	case stateAbandoned:
+		r.drain(false)
+		r.state = stateRelaying
+	case stateRelaying:
+		return // data doesn't extend the timeout, or an endless stream would outlive its client forever
+	}
+	r.timeout.Reset(r.execution.responseTimeout())
+}
+
+// awaitClient gives the client the rest of clientGrace to read the oldest part from memory. If there is
+// no memory for catching up from the store, it waits for as long as server.send_timeout allows.
+func (r *recorder) awaitClient() {
+	for wait := clientGrace - r.waited; !r.ranAhead; wait = clientGrace {
+		began := time.Now()
+		delivered := r.spool.awaitOldest(time.After(wait))
+		r.waited += time.Since(began)
+		if delivered {
+			return
+		}
+		r.ranAhead = r.execution.memory.HoldForStream(catchUpMemory)
+	}
+}
+
+// timedOut handles response_timeout. Without a client, it cuts the upstream off, which fails the pending
+// read. A connected client may wait indefinitely, but an idle recording must not hold memory that long.
+func (r *recorder) timedOut() {
+	switch e := r.execution; {
+	case r.client.Err() != nil:
+		e.cancel(errResponseTimeout)
+	case r.recording() && r.length > 0:
+		r.abandon(fmt.Sprintf("stood still for %v", e.responseTimeout()))
+	}
+}
+
+// abandon ends the claim without a stored response. The client still gets the whole body.
+func (r *recorder) abandon(cause string, before ...func(context.Context) error) {
+	r.state = stateAbandoned
+	r.reopenable = r.execution.completeUnstored(r.response, cause, before...) && r.stream
+}
+
+// finish records how the upstream's body ended, and only then lets the client read to the end.
+func (r *recorder) finish(err error) {
+	e, keepParts := r.execution, false
+	switch {
+	case !errors.Is(err, io.EOF):
+		r.fail(err)
+	case r.state == stateBuffering:
+		e.complete(e.newRecord(r.response, r.spool.body())) // followers continue from the record
+	case r.state == stateSpilling:
+		remaining := r.parts.finish(r.spool.open())
+		record := e.newRecord(r.response, nil)
+		record.Parts, keepParts = r.parts.Parts, true
+		e.complete(record, remaining...)
+	}
+	if r.state != stateRelaying {
+		// Writes to a closed connection can succeed, so the delivery may never notice.
+		e.outcome.clientGone = e.r.Context().Err() != nil
+		r.drain(keepParts)
+	}
+}
+
+// fail records an incomplete response as an unknown outcome. An abandoned recording already counts as
+// executed. That is revised only for a stream that the proxy cut, which interrupts the upstream's work.
+func (r *recorder) fail(err error) {
+	e := r.execution
+	cut, cause := context.Cause(e.ctx), metrics.CauseBody
+	if cut != nil {
+		err = cut
+	}
+	if errors.Is(cut, errResponseTimeout) {
+		cause = metrics.CauseTimeout
+	}
+	e.outcome.err = errors.Join(e.outcome.err, upstream.Unquoted(err))
+	if !r.recording() {
+		if cut == nil || !r.reopenable {
+			return
+		}
+		if err := e.claim.Reopen(context.Background()); err != nil {
+			e.outcome.err = errors.Join(e.outcome.err, err)
+			return
+		}
+		e.span, e.outcome.notKept = nil, "" // the upstream's span has already ended
+	}
+	e.endUnknown(cause, r.response.StatusCode)
+}
+
+// drain waits until the client is done with the spool, then frees the memory and any unneeded parts.
+func (r *recorder) drain(keepParts bool) {
+	r.spool.drain()
+	r.execution.memory.Release()
+	if r.parts != nil {
+		r.parts.close(keepParts)
+		r.parts = nil
 	}
 }

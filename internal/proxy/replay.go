@@ -4,6 +4,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"slices"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -43,10 +44,21 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 		_, err := x.w.Write(body)
 		o.clientGone = err != nil
 	}
-	for _, name := range names {
-		h[name] = record.Trailer[name]
-	}
+	setTrailers(h, record.Trailer, names)
 	return o
+}
+
+// setTrailers sets the trailers after the body has been written. A follower's header is sent before the
+// response ends, so it announces only the trailers that the upstream announced.
+func setTrailers(h http.Header, trailer dedup.Fields, announced []string) {
+	for _, name := range announced {
+		h[name] = trailer[name]
+	}
+	for name, values := range trailer {
+		if !slices.Contains(announced, name) {
+			h[http.TrailerPrefix+name] = values
+		}
+	}
 }
 
 // holdReplay reserves the memory that a replay takes, if it is there.
@@ -76,9 +88,6 @@ func (p *Proxy) play(x exchange, recording *dedup.Recording, last string, memory
 		if err == nil && recording.Live {
 			err = control.Flush()
 			memory.HoldForStream(recording.Holds()) // less, as soon as it waits for the service
-			if s, here := p.recorders.Load(recording.Holder); here && len(part) == 0 {
-				s.(*recorder).endStalled()
-			}
 		}
 		if err != nil {
 			return recording.Record, true, nil

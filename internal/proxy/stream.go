@@ -3,15 +3,18 @@ package proxy
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"mime"
 	"net/http"
+	"sync"
 	"time"
 
 	"idemproxy/internal/dedup"
 )
 
-// Why a response was not stored.
+// Reasons why a response was not stored. They appear in records, logs and rejections.
 const (
 	causeTooLarge  = "too large"
 	causeNoMemory  = "no memory left for it"
@@ -19,75 +22,139 @@ const (
 	causeStoreSlow = "the store did not take it in time"
 )
 
-// deliverUnstored records that the operation was executed, and then delivers the response, which is not
-// stored. begun has been read of it already.
-func (e *execution) deliverUnstored(res *http.Response, begun []byte, why string) {
-	e.timeout.Stop() // the outcome is known; the rest takes as long as it takes
-	e.completeUnstored(res, why)
-	e.deliver(res, begun, nil)
-}
-
-// completeUnstored is complete for a response that is not stored.
-func (e *execution) completeUnstored(res *http.Response, why string, before ...func(context.Context) error) {
-	e.outcome.notKept = why
-	e.complete(&dedup.Record{NotStored: true, Cause: why, Trace: e.span.id(), Time: time.Now(), Status: res.StatusCode}, before...)
-}
-
-// deliver lets a response pass to the client while it arrives, however long that takes. The recorder is
-// nil if the response is not recorded.
-func (e *execution) deliver(res *http.Response, begun []byte, recorder *recorder) {
-	b := &streamed{Reader: io.MultiReader(bytes.NewReader(begun), res.Body), body: res.Body, execution: e, recorder: recorder}
-	b.unwatch = context.AfterFunc(e.r.Context(), b.clientLeft)
-	res.Body, res.ContentLength = b, -1 // ReverseProxy then delivers each part as it comes
-}
-
-// A streamed body passes to the client while it arrives.
-type streamed struct {
-	io.Reader
-	body      io.ReadCloser
-	execution *execution
-	recorder  *recorder
-	ended     bool
-	unwatch   func() bool
-}
-
-// clientLeft bounds the rest of the response, unless that is recorded. It is called when the client is
-// gone: nothing else notices that while the upstream is silent.
-func (b *streamed) clientLeft() {
-	if b.recorder != nil && b.recorder.clientLeft() {
-		return
-	}
-	b.execution.timeout.Reset(b.execution.responseTimeout())
-}
-
-// Read implements io.Reader.
-func (b *streamed) Read(p []byte) (int, error) {
-	n, err := b.Reader.Read(p)
-	b.ended = b.ended || err != nil
-	return n, err
-}
-
-// Close is called at the end, and when the client takes no more. The rest is then read, so that the
-// upstream isn't cut off in the middle of what it does.
-func (b *streamed) Close() error {
-	if b.recorder != nil {
-		defer b.execution.proxy.recorders.Delete(b.execution.claim.Token())
-	}
-	if listening := b.unwatch(); !b.ended {
-		if listening {
-			b.clientLeft()
-		}
-		_, _ = io.Copy(io.Discard, b.Reader)
-	}
-	return b.body.Close()
-}
-
-// isStream reports whether a response is worth nothing when it comes all at its end. One whose length
-// is known is complete already.
+// isStream reports whether res is a sequence of events that must be delivered as they arrive.
+// A response with a Content-Length has already been generated, so it is never a stream.
 func isStream(res *http.Response) bool {
 	if res.ContentLength >= 0 {
 		return false
 	}
 	kind, _, _ := mime.ParseMediaType(res.Header.Get("Content-Type"))
 	return kind == "text/event-stream" || kind == "application/x-ndjson"
+}
+
+// recordStream arranges for res to be recorded while it is delivered. The client sees the end of the body
+// only after the claim has ended. prefix holds the bytes that were already read from the body.
+func (e *execution) recordStream(res *http.Response, prefix []byte) {
+	if e.route.rule.Unknown(res.StatusCode) {
+		e.deliverUnstored(res, prefix, "")
+		return
+	}
+	e.timeout.Stop() // the recorder enforces its own timeout
+	client, leave := context.WithCancel(e.r.Context())
+	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
+		return e.claim.LoadPart(client, n, e.responseTimeout())
+	})
+	tail, tailWriter := io.Pipe()
+	r := &recorder{execution: e, response: res, body: res.Body, stream: isStream(res), client: client, spool: spooled, tail: tailWriter}
+	if res.ContentLength > wholeResponse {
+		r.state = stateSpilling
+	}
+	r.accept(prefix)
+	e.recorded = &recordedBody{recorder: r, upstream: res.Body, spool: spooled, tail: tail, leave: leave}
+	res.Body, res.ContentLength = e.recorded, -1 // -1 makes ReverseProxy flush after each write
+}
+
+// A recordedBody is the client's side of a recording: the spool, followed by the recorder's tail.
+// Only the handler's goroutine uses it. The first Read hands the execution to the recorder's goroutine,
+// and Close takes it back.
+type recordedBody struct {
+	recorder *recorder
+	upstream io.Closer
+	spool    *spool
+	tail     *io.PipeReader
+	leave    context.CancelFunc // tells the recorder that the client is gone
+	running  sync.WaitGroup
+	spoolErr error // io.EOF after the whole spool has been read
+
+	started, closed bool
+}
+
+// start runs the recorder. It can't run before ReverseProxy has announced the trailers, because reading
+// the upstream's body modifies Response.Trailer.
+func (b *recordedBody) start() {
+	if b.started {
+		return
+	}
+	b.started = true
+	r := b.recorder
+	b.running.Go(func() {
+		err := errRecorderPanic
+		defer func() {
+			r.drain(true) // has an effect only after a panic
+			r.tail.CloseWithError(err)
+		}()
+		defer r.recoverPanic()
+		err = r.run()
+	})
+}
+
+// Read implements io.Reader.
+func (b *recordedBody) Read(p []byte) (n int, err error) {
+	b.start()
+	if b.spoolErr == nil {
+		n, b.spoolErr = b.spool.Read(p)
+	}
+	if b.spoolErr == io.EOF { //nolint:errorlint // a store error may wrap io.EOF
+		return b.tail.Read(p)
+	}
+	return n, b.spoolErr
+}
+
+// Close ends the delivery and waits for the recorder, which continues without the client. It is idempotent.
+func (b *recordedBody) Close() error {
+	if b.closed {
+		return nil
+	}
+	b.closed = true
+	b.start()
+	b.leave()
+	b.spool.detach()
+	b.tail.Close()
+	b.running.Wait()
+	if b.spoolErr != nil && b.spoolErr != io.EOF { //nolint:errorlint // a store error may wrap io.EOF
+		o := &b.recorder.execution.outcome
+		o.err = errors.Join(o.err, fmt.Errorf("deliver response to slow client: %w", b.spoolErr))
+	}
+	return b.upstream.Close()
+}
+
+// deliverUnstored records that the operation was executed, then delivers res without storing it.
+func (e *execution) deliverUnstored(res *http.Response, prefix []byte, cause string) {
+	e.timeout.Stop() // the outcome is known, so the body may take any time
+	e.completeUnstored(res, cause)
+	e.deliver(res, prefix)
+}
+
+// completeUnstored is like complete, but records only the status and why the response was not stored.
+func (e *execution) completeUnstored(res *http.Response, cause string, before ...func(context.Context) error) bool {
+	e.outcome.notKept = cause
+	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.id(), Time: time.Now(), Status: res.StatusCode}, before...)
+}
+
+// deliver passes prefix and the rest of res to the client after the claim has ended. Once the client is
+// gone, the upstream has response_timeout to finish.
+func (e *execution) deliver(res *http.Response, prefix []byte) {
+	b := &unrecordedBody{
+		Reader: io.MultiReader(bytes.NewReader(prefix), res.Body), upstream: res.Body,
+		startTimeout: func() { e.timeout.Reset(e.responseTimeout()) },
+	}
+	b.unwatch = context.AfterFunc(e.r.Context(), b.startTimeout)
+	res.Body, res.ContentLength = b, -1 // -1 makes ReverseProxy flush after each write
+}
+
+// An unrecordedBody is a response body that is read at the client's pace.
+type unrecordedBody struct {
+	io.Reader
+	upstream     io.Closer
+	startTimeout func()
+	unwatch      func() bool // stops watching for a disconnect; false if one was already seen
+}
+
+// Close discards the rest of the body, so that a client that leaves doesn't interrupt the upstream's work.
+func (b *unrecordedBody) Close() error {
+	if b.unwatch() {
+		b.startTimeout()
+	}
+	_, _ = io.Copy(io.Discard, b.Reader)
+	return b.upstream.Close()
 }

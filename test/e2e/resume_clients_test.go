@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 	"net"
@@ -62,25 +61,4 @@ func TestFollowersLeaveRoom(t *testing.T) {
 	p.send(t, request{key: newKey(), body: strings.Repeat("x", 2*mebibyte)}).fresh(t, 201)
 	p.counted(t, map[string]float64{`in_flight{route="payments"}`: 4}) // all are still there
 	g.open()
-}
-
-// A connection that broke without a word takes nothing more. It doesn't hold up the retry.
-func TestARetryEndsTheStalledConnection(t *testing.T) {
-	t.Parallel()
-	const size = 20_000_000
-	up := newUpstream(t, long(download, size))
-	p := start(t, setup{upstream: up.url, server: "send_timeout: 60s", routes: resumable})
-	clients, key, began := bothClients(t), newKey(), time.Now()
-	for protocol, client := range clients {
-		p.ask(t.Context(), t, client, key+protocol, protocol) // and reads nothing
-	}
-	for protocol := range clients {
-		if got := p.whole(t, bothClients(t)[protocol], request{key: key + protocol, body: protocol}); !bytes.Equal(got, content(1, size)) && !bytes.Equal(got, content(2, size)) {
-			t.Errorf("%s: the retry got %d other bytes", protocol, len(got))
-		}
-	}
-	if took := time.Since(began); took > 59*time.Second {
-		t.Errorf("it took %v", took)
-	}
-	up.saw(t, 2)
 }

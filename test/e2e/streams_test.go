@@ -101,8 +101,8 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 		for body, want := range map[string]struct{ code, detail string }{
 			"silent":  {"response_not_stored", "stood still for 5s"},
 			"large":   {"response_not_stored", "too large"},
-			"endless": {"response_not_stored", "too large"},
-			"quiet":   {"response_not_stored", "stood still for 5s after its client had left"},
+			"endless": {"outcome_unknown", ""},
+			"quiet":   {"outcome_unknown", ""},
 			"broken":  {"outcome_unknown", ""},
 		} {
 			ctx, leave := context.WithCancel(t.Context())
@@ -116,6 +116,7 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 			case "endless":
 				leave()
 				receive(t, "notice to the upstream", gone)
+				eventually(t, "the record is revised", func() bool { return problemOf(p.settled(t, req)).Code == want.code })
 			case "quiet":
 				leave()
 			default:
@@ -136,6 +137,7 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 				p.logged(t, `"outcome":"executed"`, `"not_kept":"`, want.detail)
 			}
 		}
+		p.counted(t, map[string]float64{`unknown_outcomes_total{cause="timeout",route="payments"}`: 2})
 		up.saw(t, 5)
 	}
 }
