@@ -124,7 +124,7 @@ func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedu
 	code := cmp.Or(f.codes[rejection.Reason], string(rejection.Reason))
 	var body []byte // of strings and numbers, which can't fail
 	switch {
-	case strings.HasPrefix(strings.ToLower(r.Header.Get("Accept")), "text/html"):
+	case isNavigation(r):
 		h.Set("Content-Type", "text/html; charset=utf-8")
 		if is.page == pageUnknown && r.Method == http.MethodGet { // who only looks has ordered nothing
 			is.page = pageLater
@@ -140,11 +140,23 @@ func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedu
 			Detail: rejection.Detail, Code: code, Error: is.line,
 		})
 	}
-	h.Set("Vary", "Accept")
+	h.Set("Vary", "Accept, Sec-Fetch-Mode")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(body)+1))
 	w.WriteHeader(is.status)
 	_, _ = w.Write(append(body, '\n')) // a client that is gone can ask again
+}
+
+// isNavigation reports whether a browser will display the response as a page.
+//
+// Browsers send no Sec-Fetch-Mode to plain-HTTP origins. There, XHTML in Accept distinguishes them from
+// libraries that also list HTML first, such as Java's HttpURLConnection.
+func isNavigation(r *http.Request) bool {
+	if mode := r.Header.Get("Sec-Fetch-Mode"); mode != "" {
+		return mode == "navigate"
+	}
+	accept := strings.ToLower(r.Header.Get("Accept"))
+	return strings.HasPrefix(accept, "text/html") && strings.Contains(accept, "application/xhtml+xml")
 }
 
 // htmlPage is a document without scripts that can be read on a phone. Its heading is the first sentence.

@@ -130,7 +130,12 @@ func TestPeopleGetAPage(t *testing.T) {
 	problem := p.send(t, req)
 	problem.refused(t, 409, "in_progress")
 	for accept, isPage := range map[string]bool{
-		"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8": true, "Text/HTML": true, "*/*": false, "application/json, text/html": false,
+		"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8": true, // a browser on a plain-HTTP origin
+		"text/html\r\nSec-Fetch-Mode: navigate":                           true,
+		"text/html,application/xhtml+xml\r\nSec-Fetch-Mode: cors":         false, // fetch()
+		"text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2":            false, // HttpURLConnection
+		"application/json, text/html":                                     false,
+		"*/*":                                                             false,
 	} {
 		req.header = []string{"Accept: " + accept}
 		res := p.send(t, req)
@@ -139,7 +144,7 @@ func TestPeopleGetAPage(t *testing.T) {
 			continue
 		}
 		text := string(res.body)
-		if res.get("Content-Type") != "text/html; charset=utf-8" || res.get("Vary") != "Accept" || !strings.Contains(text, "<h1>What you sent is being processed</h1>\n<p>Please wait a moment and reload this page.</p>") {
+		if res.get("Content-Type") != "text/html; charset=utf-8" || res.get("Vary") != "Accept, Sec-Fetch-Mode" || !strings.Contains(text, "<h1>What you sent is being processed</h1>\n<p>Please wait a moment and reload this page.</p>") {
 			t.Errorf("a browser gets\n%s", res)
 		}
 		res.body = problem.body
@@ -152,7 +157,7 @@ func TestPeopleGetAPage(t *testing.T) {
 
 	up.responds(dropped())
 	for method, says := range map[string]string{"GET": "Please wait a moment and reload this page.", "POST": "before you send it again."} {
-		if res := p.send(t, request{method: method, target: "/free", header: []string{"Accept: text/html"}}); res.status != 502 || !strings.Contains(string(res.body), says) {
+		if res := p.send(t, request{method: method, target: "/free", header: []string{"Sec-Fetch-Mode: navigate"}}); res.status != 502 || !strings.Contains(string(res.body), says) {
 			t.Errorf("%s gets\n%s", method, res)
 		}
 	}
