@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/net/netutil"
@@ -15,10 +16,10 @@ import (
 // again: 32 KiB a minute, so that one that moves 1 KiB a second on average is safe.
 func progress(timeout time.Duration) int { return max(1, int(timeout.Minutes()*(32<<10))) }
 
-// wrapListener gives a listener the bounds of the server section and, with certificates,
-// TLS. Beyond max_connections clients wait in the kernel's queue.
-func wrapListener(l net.Listener, c ServerConfig, config *tls.Config) net.Listener {
-	l = steadyListener{l, c.SendTimeout}
+// wrapListener applies the configured limits to l, and TLS if config is not nil. Beyond max_connections,
+// clients wait in the kernel's accept queue.
+func (s *clientServer) wrapListener(l net.Listener, c ServerConfig, config *tls.Config) net.Listener {
+	l = steadyListener{l, c.SendTimeout, &s.closed}
 	if c.MaxConnections > 0 {
 		l = netutil.LimitListener(l, c.MaxConnections)
 	}
@@ -32,6 +33,7 @@ func wrapListener(l net.Listener, c ServerConfig, config *tls.Config) net.Listen
 type steadyListener struct {
 	net.Listener
 	timeout time.Duration
+	closed  *atomic.Bool // see clientServer
 }
 
 // Accept implements net.Listener.
@@ -41,7 +43,7 @@ func (l steadyListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	boundUnsent(c.(*net.TCPConn))
-	return steadyConn{c, l.timeout}, nil
+	return steadyConn{c, l.timeout, l.closed}, nil
 }
 
 // steadyConn is a connection on which a write fails when the client makes no progress. Waiting
@@ -49,10 +51,14 @@ func (l steadyListener) Accept() (net.Conn, error) {
 type steadyConn struct {
 	net.Conn
 	timeout time.Duration
+	closed  *atomic.Bool // see clientServer
 }
 
 // Write implements net.Conn.
 func (c steadyConn) Write(p []byte) (int, error) {
+	if c.closed.Load() {
+		return 0, net.ErrClosed
+	}
 	written := 0
 	for {
 		if err := c.SetWriteDeadline(time.Now().Add(c.timeout)); err != nil {
@@ -69,7 +75,7 @@ func (c steadyConn) Write(p []byte) (int, error) {
 // CloseWrite passes on what net/http asks of a connection that it hands over.
 func (c steadyConn) CloseWrite() error { return c.Conn.(*net.TCPConn).CloseWrite() }
 
-// LocalAddr is in the context of each request, so that resetUnlessEnded finds the connection.
+// LocalAddr is in the context of each request, so that resetOnAbort finds the connection.
 func (c steadyConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c.Conn.(*net.TCPConn)} }
 
 type connAddr struct {
@@ -77,13 +83,35 @@ type connAddr struct {
 	conn *net.TCPConn
 }
 
-// resetUnlessEnded has an HTTP/1.0 client see an error if its connection ends before ended is called, also
-// when this process is killed. It would take any other end for that of the response.
-func resetUnlessEnded(r *http.Request) (ended func()) {
+// resetOnAbort calls serve, and resets the connection of an HTTP/1.0 client if serve panics or the process
+// is killed. Such a client takes an orderly close for the end of the response.
+func resetOnAbort(r *http.Request, serve func()) {
 	addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr)
 	if !ok || r.ProtoAtLeast(1, 1) {
-		return func() {}
+		serve()
+		return
 	}
 	_ = addr.conn.SetLinger(0)
-	return func() { _ = addr.conn.SetLinger(-1) }
+	aborted := true
+	defer func() {
+		if aborted {
+			_ = addr.conn.Close() // before net/http can send a TLS close_notify
+		}
+	}()
+	serve()
+	aborted = false
+	_ = addr.conn.SetLinger(-1)
+}
+
+// A clientServer is the HTTP server of the main listener.
+type clientServer struct {
+	*http.Server
+	closed atomic.Bool // fails all writes to its connections
+}
+
+// Close closes all connections without a TLS close_notify, which would make a truncated HTTP/1.0 response
+// look complete.
+func (s *clientServer) Close() error {
+	s.closed.Store(true)
+	return s.Server.Close()
 }

@@ -126,11 +126,11 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	w := p.newResponseWriter(rw, r)
 	defer w.leave()
 	defer w.beginWait() // net/http sends the end of the response after this
-	defer p.recoverPanic(w, r)
-	defer readRest(w, r)()
-	ended := resetUnlessEnded(r)
-	p.dispatch(w, r)
-	ended()
+	resetOnAbort(r, func() {
+		defer p.recoverPanic(w, r)
+		defer readRest(w, r)()
+		p.dispatch(w, r)
+	})
 }
 
 // dispatch responds to what is for the proxy itself, and has the others served by their rule. What no

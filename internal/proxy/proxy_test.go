@@ -49,7 +49,7 @@ func newFront(t *testing.T, o Options) *front {
 	}
 	f := &front{t, p, httptest.NewUnstartedServer(p), logs}
 	main, _ := p.servers()
-	f.server.Config = main
+	f.server.Config = main.Server
 	f.server.Start()
 	t.Cleanup(func() {
 		f.finish()

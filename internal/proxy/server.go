@@ -65,7 +65,7 @@ func (p *Proxy) Serve(ctx context.Context) error {
 			failed <- fmt.Errorf("serve on %v: %w", l.Addr(), err)
 		}
 	}
-	go serve(main, wrapListener(p.listener, p.options.Server, p.tls))
+	go serve(main.Server, main.wrapListener(p.listener, p.options.Server, p.tls))
 	if p.adminListener != nil {
 		go serve(admin, p.adminListener)
 	}
@@ -81,13 +81,14 @@ func (p *Proxy) Serve(ctx context.Context) error {
 	return err
 }
 
-func (p *Proxy) servers() (main, admin *http.Server) {
+func (p *Proxy) servers() (main *clientServer, admin *http.Server) {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetHTTP2(p.tls != nil)
 	protocols.SetUnencryptedHTTP2(p.tls == nil)
 	errorLog := log.New(serverLog{p.options.Log}, "", 0)
-	main = &http.Server{
+	main = new(clientServer)
+	main.Server = &http.Server{
 		Handler:           p,
 		Protocols:         &protocols,
 		ReadHeaderTimeout: p.options.Server.ReadHeaderTimeout,
@@ -138,7 +139,7 @@ func (p *Proxy) beginDraining() {
 // drain ends the service in order. Requests are counted here, since Shutdown doesn't wait for upgraded
 // connections, nor over HTTP/2 for requests whose client is gone. Withdrawals of claims are not waited for:
 // without them a key is held, which is wrong only on the safe side.
-func (p *Proxy) drain(main *http.Server) {
+func (p *Proxy) drain(main *clientServer) {
 	p.beginDraining()
 	p.options.Log.Info("draining", zap.Duration("drain_delay", p.options.Server.DrainDelay), zap.Duration("shutdown_grace", p.options.Server.ShutdownGrace))
 	time.Sleep(p.options.Server.DrainDelay)

@@ -86,8 +86,7 @@ func (c *conn) startWrite(req *http.Request) {
 // write writes a request and closes its body.
 func (c *conn) write(req *http.Request) error {
 	defer closeBody(req)
-	last := req.Close || !c.login && !c.pool.upstream.config.KeepAlive && req.Header.Get("Upgrade") == ""
-	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req, last))
+	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req))
 	if err == nil && !noBody(req) && req.GetBody == nil { // the client may wait for a response before it sends more
 		err = c.writer.Flush()
 	}
@@ -120,8 +119,11 @@ func (c *conn) awaitContinue() error {
 	return nil
 }
 
-// appendHeader appends the request line and the header. The last request of a connection says so.
-func appendHeader(b []byte, req *http.Request, last bool) []byte {
+// appendHeader appends the request line and the header.
+//
+// Disabling keep_alive does not add "Connection: close": servers such as Jetty would stop chunking, and a
+// truncated response would look complete.
+func appendHeader(b []byte, req *http.Request) []byte {
 	b = append(b, method(req)...)
 	b = append(b, ' ')
 	b = append(b, req.URL.RequestURI()...)
@@ -138,7 +140,7 @@ func appendHeader(b []byte, req *http.Request, last bool) []byte {
 	case !safe(req.Method):
 		b = appendField(b, "Content-Length", "0")
 	}
-	if last {
+	if req.Close {
 		b = appendField(b, "Connection", "close")
 	}
 	return appendFields(b, req.Header)
