@@ -40,7 +40,7 @@ func (p *Proxy) newRules(r Reloadable) (*rules, error) {
 	var before *bearer.Verifiers
 	if old := p.rules.Load(); old != nil {
 		before = old.tokens
-		if err := checkForgotten(old.routes, routes); err != nil {
+		if err := checkLiveKeys(old.routes, routes); err != nil {
 			return nil, err
 		}
 	}
@@ -76,12 +76,12 @@ func (p *Proxy) exchangeRules(r Reloadable) error {
 	return nil
 }
 
-// checkForgotten returns an error if a request that is guarded before and after would get another key. It
-// asks for a request of each two rules.
-func checkForgotten(before, after *routes) error {
+// checkLiveKeys returns an error if a reload would make a retry execute again or be rejected. It routes
+// sample requests for each pair of an old and a new rule.
+func checkLiveKeys(before, after *routes) error {
 	for _, a := range before.all {
 		for _, b := range after.all {
-			if a.rule.Forgets(b.rule) == "" {
+			if a.rule.Forgets(b.rule) == "" && a.rule.BreaksReplay(b.rule) == "" {
 				continue
 			}
 			for _, r := range requestsOfBoth(a.rule, b.rule) {
@@ -91,6 +91,9 @@ func checkForgotten(before, after *routes) error {
 				}
 				if setting := old.rule.Forgets(next.rule); setting != "" {
 					return fmt.Errorf("routes[%d].%s: gives requests of route %q other keys than before, so that all their keys would be forgotten and retries executed again; a restart applies it all the same, and so does another version of the route", slices.Index(after.all, next), setting, old.rule.Name)
+				}
+				if setting := old.rule.BreaksReplay(next.rule); setting != "" {
+					return fmt.Errorf("routes[%d].%s: changes how requests of route %q are compared, so retries of earlier requests would be rejected instead of replayed; restart the proxy to apply the change anyway", slices.Index(after.all, next), setting, old.rule.Name)
 				}
 			}
 		}

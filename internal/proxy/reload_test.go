@@ -53,7 +53,7 @@ func TestReloadsThatForgetKeys(t *testing.T) {
 		"a place less":                {rules{ruleFor("/a", derives(id, dedup.KeySource{JSON: "/b"}))}, rules{ruleFor("/a", derives(id, pass))}, "key_from"},
 		"a window":                    {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Minute))}, ""},
 		"a fingerprint as key":        {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Second), session)}, "fingerprint"},
-		"another fingerprint":         {rules{ruleFor("/a")}, rules{ruleFor("/a", session)}, ""},
+		"another fingerprint":         {rules{ruleFor("/a")}, rules{ruleFor("/a", session)}, "fingerprint"},
 		"not guarded any more":        {rules{ruleFor("/a")}, rules{ruleFor("/a", account, withMode(dedup.ModeObserve))}, ""},
 
 		"nothing, of two routes":         {rules{ruleFor("/a/b", account), ruleFor("/{rest...}")}, rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, ""},
@@ -71,7 +71,7 @@ func TestReloadsThatForgetKeys(t *testing.T) {
 	} {
 		before, _ := newRoutes(tc.before, nil)
 		after, _ := newRoutes(tc.after, nil)
-		err := checkForgotten(before, after)
+		err := checkLiveKeys(before, after)
 		if (err != nil) != (tc.setting != "") || err != nil && !strings.Contains(err.Error(), "]."+tc.setting+": ") {
 			t.Errorf("%s: %v, want %q", name, err, tc.setting)
 		}
