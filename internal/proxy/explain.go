@@ -39,7 +39,11 @@ func Explain(rules []dedup.Rule, r *http.Request, body []byte) Explanation {
 	if e.Rejection != nil {
 		return e
 	}
-	all.readForm(nil, r, 0)
+	if search := all.formSearch(r); search.limit > 0 {
+		form := &searchedForm{replacedBody: replacedBody{r.Body, r.Body}, parameters: sightings{}}
+		search.scan(form.parameters, string(body[:min(search.limit, int64(len(body)))]))
+		r.Body = form
+	}
 	if rt := all.match(r); rt != nil {
 		v := validator{route: rt, verify: rt.assumeValidToken, readBody: func() ([]byte, *dedup.Rejection) { return body, nil }}
 		req, rejection := v.validate(r)

@@ -15,6 +15,7 @@ import (
 type exchange struct {
 	w     *responseWriter
 	r     *http.Request
+	form  *searchedForm // nil unless the body was read ahead for routing
 	route *route
 	span  *span // nil if the request is not traced
 }
@@ -37,6 +38,9 @@ func (p *Proxy) serve(x exchange) {
 
 // guard serves a request on an enforcing route. Nothing is stored or forwarded until the request is valid.
 func (p *Proxy) guard(x exchange) outcome {
+	if x.form != nil && x.form.rejection != nil {
+		return x.refuseUnread(x.form.rejection)
+	}
 	memory, admitted := p.limits.Reserve(), false
 	defer func() {
 		memory.Release()

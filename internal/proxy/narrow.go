@@ -62,25 +62,19 @@ func (rs *routes) findNarrow(r, read *http.Request, rt *route) *route {
 	return rt
 }
 
-// isNamed reports whether a request has all that the rule names, as some servers read it, and as
-// every server does.
-func (rt *route) isNamed(r *http.Request, parameters []field) (some, all bool) {
+// isNamed reports whether a request meets the rule's conditions for some servers, and for all of them.
+func (rt *route) isNamed(r *http.Request, parameters sightings) (some, all bool) {
 	some, all = true, true
-	check := func(found []field, named field) {
-		one, only := false, true
-		for _, f := range found {
-			if sameName(f.name, named.name) {
-				one = one || sameValue(f.value, named.value)
-				only = only && f == named
-			}
-		}
-		some, all = some && one, all && one && only
-	}
+	check := func(s sighting) { some, all = some && s.matches, all && s.matches && !s.ambiguous }
 	for name, value := range rt.rule.Query {
-		check(parameters, field{name: name, value: value})
+		check(parameters[field{name: name, value: value}])
 	}
 	for name, value := range rt.rule.Headers {
-		check(headersOf(r.Header, name), field{name: name, value: unquoted(value)})
+		var s sighting
+		for _, f := range headersOf(r.Header, name) {
+			s = s.with(f, field{name: name, value: unquoted(value)})
+		}
+		check(s)
 		all = all && !httpguts.HeaderValuesContainsToken(r.Header["Connection"], name) // which would remove it
 	}
 	return some, all

@@ -1,14 +1,11 @@
 package proxy
 
 import (
-	"bufio"
-	"errors"
-	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"regexp"
 	"strings"
-	"time"
 )
 
 // A field is a parameter or a header.
@@ -65,20 +62,36 @@ func headersOf(h http.Header, name string) (fields []field) {
 	return fields
 }
 
-// parametersOf returns the parameters that rules name, of the query and of the form that readForm has read.
-func (rs *routes) parametersOf(r *http.Request) []field {
-	found := rs.parametersIn(r.URL.RawQuery)
-	if body, ok := r.Body.(*begunBody); ok {
-		found = append(found, body.parameters...)
-	}
-	return found
+// A sighting summarizes the values that a request has for the field named by one condition.
+type sighting struct {
+	matches   bool // some server would read a value as the wanted one
+	ambiguous bool // some value is not exactly the wanted one
 }
 
-// parametersIn splits a query or an urlencoded form at each &, and also at each semicolon.
-func (rs *routes) parametersIn(query string) (found []field) {
+func (s sighting) with(found, wanted field) sighting {
+	return sighting{s.matches || sameValue(found.value, wanted.value), s.ambiguous || found != wanted}
+}
+
+// sightings maps query conditions to what a request has for them. Its size depends only on the rules, and
+// it retains nothing of the request.
+type sightings map[field]sighting
+
+// parametersOf searches the query string, and adds what searchForm found in the body.
+func (rs *routes) parametersOf(r *http.Request) sightings {
+	seen := sightings{}
+	if form, ok := r.Body.(*searchedForm); ok {
+		maps.Copy(seen, form.parameters)
+	}
+	rs.scanQuery(seen, r.URL.RawQuery)
+	return seen
+}
+
+// scanQuery searches a query string or URL-encoded form, splitting it at each & and also at each semicolon.
+func (rs *routes) scanQuery(seen sightings, query string) {
 	add := func(piece string, disputed bool) {
-		name, value, _ := strings.Cut(piece, "=")
-		found = append(found, rs.named(unescaped(name), unescaped(value), disputed)...)
+		if name, value, _ := strings.Cut(piece, "="); name != "" {
+			rs.noteParameter(seen, field{unescaped(name), unescaped(value), disputed})
+		}
 	}
 	for piece := range strings.SplitSeq(query, "&") {
 		add(piece, false)
@@ -88,21 +101,19 @@ func (rs *routes) parametersIn(query string) (found []field) {
 			}
 		}
 	}
-	return found
 }
 
-// named returns a parameter if a rule names it. To PHP route[]=x is one value of route.
-func (rs *routes) named(name, value string, disputed bool) (found []field) {
-	array, _, isArray := strings.Cut(name, "[")
-	for _, wanted := range rs.parameters {
-		if sameName(name, wanted) {
-			found = append(found, field{name, value, disputed})
-		}
-		if isArray && sameName(array, wanted) {
-			found = append(found, field{array, value, true})
+// noteParameter updates the conditions that name f. PHP reads route[]=x as one value of route.
+func (rs *routes) noteParameter(seen sightings, f field) {
+	array, _, isArray := strings.Cut(f.name, "[")
+	for name, values := range rs.parameters {
+		if sameName(f.name, name) || isArray && sameName(array, name) {
+			for _, value := range values {
+				wanted := field{name: name, value: value}
+				seen[wanted] = seen[wanted].with(f, wanted)
+			}
 		}
 	}
-	return found
 }
 
 var escape = regexp.MustCompile("%[0-9A-Fa-f]{2}")
@@ -118,56 +129,15 @@ func unescaped(s string) string {
 	})
 }
 
-// maxForm is how many bytes of a form are searched for parameters.
-const maxForm = 64 << 10
-
-// A begunBody is a body of which the beginning has been read, and is read again.
-type begunBody struct {
-	io.Reader
-	io.Closer
-	parameters []field // found in that
-}
-
-// readForm searches a form in the body for parameters, if a rule names one: many services read them
-// there and in the query.
-func (rs *routes) readForm(w http.ResponseWriter, r *http.Request, timeout time.Duration) {
-	if rs.forms == nil || r.ContentLength == 0 {
-		return
-	}
-	media := strings.ToLower(r.Header.Get("Content-Type"))
-	multipart := strings.HasPrefix(media, "multipart/form-data")
-	if !multipart && !strings.HasPrefix(media, "application/x-www-form-urlencoded") || rs.forms.lookup(r) == nil {
-		return
-	}
-	size := maxForm
-	if r.ContentLength > 0 {
-		size = int(min(maxForm, r.ContentLength))
-	}
-	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(timeout)) // fails only for a ResponseWriter that is not net/http's
-	reader := bufio.NewReaderSize(r.Body, size)
-	begin, err := reader.Peek(size)
-	if err == nil || errors.Is(err, io.EOF) { // else whoever reads the body gets the error
-		_ = control.SetReadDeadline(time.Time{})
-	}
-	body := &begunBody{Reader: reader, Closer: r.Body}
-	if multipart {
-		body.parameters = rs.parametersOfParts(string(begin))
-	} else {
-		body.parameters = rs.parametersIn(string(begin))
-	}
-	r.Body = body
-}
-
 var (
 	emptyLine = regexp.MustCompile(`\n\r?\n`)
 	partName  = regexp.MustCompile(`(?i)\bname\s*=\s*("[^"]*"|'[^']*'|[^;\s]*)`)
 )
 
-// parametersOfParts reads a multipart form as PHP does, which takes much that RFC 7578 doesn't allow.
-// Whatever begins a line with two hyphens ends a part: many boundaries are not quoted as they should be.
-func (rs *routes) parametersOfParts(form string) (found []field) {
-	for part := range strings.SplitSeq("\n"+form, "\n--") {
+// scanMultipart searches a multipart form as leniently as PHP does. Any line that begins with two hyphens
+// ends a part, because many clients quote the boundary incorrectly.
+func (rs *routes) scanMultipart(seen sightings, form string) {
+	for part := range strings.SplitSeq(form, "\n--") {
 		end := emptyLine.FindStringIndex(part)
 		if end == nil {
 			continue
@@ -175,8 +145,7 @@ func (rs *routes) parametersOfParts(form string) (found []field) {
 		value := strings.TrimSpace(part[end[1]:])
 		value = value[:min(len(value), 1<<10)] // it is compared once for each name, and there may be thousands
 		for _, name := range partName.FindAllStringSubmatch(part[:end[0]], -1) {
-			found = append(found, rs.named(strings.Trim(name[1], `"'`), value, false)...)
+			rs.noteParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
 		}
 	}
-	return found
 }

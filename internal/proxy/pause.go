@@ -109,9 +109,9 @@ func (p *Proxy) enterLater(w *responseWriter, r *http.Request, memory *limits.Re
 // readAhead reads a small body: before its end net/http doesn't notice that a client leaves, and who
 // sends a form again and again in a pause means it once.
 func readAhead(r *http.Request) {
-	if 0 < r.ContentLength && r.ContentLength <= maxForm {
+	if 0 < r.ContentLength && r.ContentLength <= smallForm {
 		ahead := bufio.NewReaderSize(r.Body, int(r.ContentLength)+1)
 		_, _ = ahead.Peek(int(r.ContentLength) + 1) // whoever reads the body gets the error
-		r.Body = &begunBody{Reader: ahead, Closer: r.Body}
+		r.Body = replacedBody{ahead, r.Body}
 	}
 }

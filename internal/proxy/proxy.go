@@ -152,8 +152,14 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	if routes.preflight(w, r) {
 		return
 	}
-	routes.readForm(w, r, p.options.Server.BodyTimeout)
+	form := p.searchForm(w, r, routes)
 	route := routes.match(r)
+	if form != nil {
+		defer form.release()
+		if form.undecided != nil && (route == nil || route.rule.Mode != dedup.ModeEnforce) {
+			route = form.undecided
+		}
+	}
 	guarded := route != nil && route.rule.Mode == dedup.ModeEnforce // then claim waits for the end of a pause
 	if !guarded && !p.enterLater(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client is gone
@@ -165,5 +171,5 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	if route.cors != nil {
 		w.replaceCORS = func() { route.replaceCORS(w, r) }
 	}
-	p.serve(exchange{w, r, route, p.tracing.begin(r, route)})
+	p.serve(exchange{w: w, r: r, form: form, route: route, span: p.tracing.begin(r, route)})
 }

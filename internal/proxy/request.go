@@ -120,6 +120,9 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup
 	if x.r.ContentLength == 0 {
 		return nil, nil
 	}
+	if x.form != nil {
+		x.form.release() // its bytes move to memory, and must not count twice
+	}
 	// MaxBytesReader needs the server's own ResponseWriter: only then does it close the
 	// connection instead of reading what a client has too much.
 	source := &steadyReader{
@@ -135,15 +138,20 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup
 		return body, nil
 	}
 	// The deadline stays, or net/http would wait for the rest of the body before it responds.
-	switch _, large := errors.AsType[*http.MaxBytesError](err); {
+	return nil, bodyRejection(err)
+}
+
+// bodyRejection returns the rejection for an error in reading a request body.
+func bodyRejection(err error) *dedup.Rejection {
+	switch exceeded, large := errors.AsType[*http.MaxBytesError](err); {
 	case large:
-		return nil, tooLarge(limit)
+		return tooLarge(dedup.Size(exceeded.Limit))
 	case errors.Is(err, limits.ErrFull):
-		return nil, overloaded()
+		return overloaded()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return nil, &dedup.Rejection{Reason: dedup.ReasonRequestTimeout, Err: err, Detail: "The body of the request came too slowly, or stopped; nothing was sent on."}
+		return &dedup.Rejection{Reason: dedup.ReasonRequestTimeout, Err: err, Detail: "The body of the request came too slowly, or stopped; nothing was sent on."}
 	default: // the error may repeat what the client sent
-		return nil, badRequest("The body of the request ended early or is malformed; nothing was sent on.")
+		return badRequest("The body of the request ended early or is malformed; nothing was sent on.")
 	}
 }
 

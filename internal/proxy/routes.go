@@ -3,7 +3,6 @@ package proxy
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -28,6 +27,8 @@ type route struct {
 	cors     *cors.Cors // nil if the service speaks it
 	patterns patterns   // those of this rule alone, if it names parameters or headers
 	rank     []int      // by which the most specific of several rules is found
+
+	scriptDepth int // segments of the path if it names a script, otherwise 0
 }
 
 // patterns are those of net/http's ServeMux, which is used as a matcher only: its own responses
@@ -39,16 +40,18 @@ type patterns struct {
 
 // routes finds the rule of a request.
 type routes struct {
-	patterns                   // of the rules that name no parameters and headers
-	narrow     []*route        // the others, the least specific first
-	parameters []string        // that rules name
-	forms      *routes         // finds the requests of which a rule names a parameter; nil if none does
-	byPath     *routes         // finds requests as if no rule named parameters and headers
-	all        []*route        // as configured
-	hasHosts   bool            // some rule is for one host
-	methods    map[string]bool // those of any rule; most requests have another
-	keyHeaders []string        // of all rules
-	prefixes   []string        // what the paths begin with, in lower case, up to the first wildcard; most requests begin otherwise
+	patterns                       // of the rules that name no parameters and headers
+	narrow     []*route            // the others, the least specific first
+	parameters map[string][]string // the values that query conditions name, by parameter
+	forms      []formRoute         // the routes with query conditions
+	byPath     *routes             // finds requests as if no rule named parameters and headers
+	all        []*route            // as configured
+	hasHosts   bool                // some rule is for one host
+	methods    map[string]bool     // those of any rule; most requests have another
+	keyHeaders []string            // of all rules
+	prefixes   []string            // what the paths begin with, in lower case, up to the first wildcard; most requests begin otherwise
+
+	scriptDepths []int // distinct nonzero values of route.scriptDepth
 }
 
 // CheckRoutes returns what is wrong with the patterns of the rules: not a pattern, or in
@@ -59,9 +62,8 @@ func CheckRoutes(rules []dedup.Rule) []dedup.Fault {
 }
 
 func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) {
-	rs := &routes{patterns: newPatterns(), methods: map[string]bool{}}
+	rs := &routes{patterns: newPatterns(), methods: map[string]bool{}, parameters: map[string][]string{}}
 	var faults []dedup.Fault
-	var byParameter []dedup.Rule
 	for i := range rules {
 		rule := &rules[i]
 		rt := newRoute(rule, m)
@@ -71,8 +73,10 @@ func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) 
 			rs.narrow = append(rs.narrow, rt)
 		}
 		if len(rule.Query) > 0 {
-			byParameter = append(byParameter, withoutConditions(*rule))
-			rs.parameters = slices.AppendSeq(rs.parameters, maps.Keys(rule.Query))
+			rs.addQueryRoute(rt)
+		}
+		if rt.scriptDepth > 0 && !slices.Contains(rs.scriptDepths, rt.scriptDepth) {
+			rs.scriptDepths = append(rs.scriptDepths, rt.scriptDepth)
 		}
 		rs.all = append(rs.all, rt)
 		rs.hasHosts = rs.hasHosts || rule.Host != ""
@@ -95,19 +99,15 @@ func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) 
 	}
 	slices.SortStableFunc(rs.narrow, func(a, b *route) int { return slices.Compare(a.rank, b.rank) })
 	rs.keyHeaders = slices.Compact(slices.Sorted(slices.Values(rs.keyHeaders)))
-	rs.parameters = slices.Compact(slices.Sorted(slices.Values(rs.parameters)))
 	rs.byPath = rs
 	if len(rs.narrow) > 0 {
 		rs.byPath = routesByPath(rules)
-	}
-	if len(byParameter) > 0 {
-		rs.forms, _ = newRoutes(byParameter, nil)
 	}
 	return rs, append(faults, ambiguous(rules)...)
 }
 
 func newRoute(rule *dedup.Rule, m *metrics.Metrics) *route {
-	rt := &route{rule: rule, headers: newRuleHeaders(rule), refusals: refusalsOf(rule), cors: newCORS(rule), rank: rankOf(rule)}
+	rt := &route{rule: rule, headers: newRuleHeaders(rule), refusals: refusalsOf(rule), cors: newCORS(rule), rank: rankOf(rule), scriptDepth: scriptDepth(rule.Path)}
 	if m != nil {
 		rt.metrics = m.Route(rule.Name)
 		if rule.Mode == dedup.ModeObserve {
@@ -223,9 +223,9 @@ func (rs *routes) lookupPath(r *http.Request, method, path string) *route {
 	if !slices.ContainsFunc(rs.prefixes, begins) {
 		return nil
 	}
-	rt := rs.find(r, method, &url.URL{Path: path})
+	rt := rs.findWithPathInfo(r, method, path)
 	if lower != path {
-		rt = stricter(rt, rs.find(r, method, &url.URL{Path: lower}))
+		rt = stricter(rt, rs.findWithPathInfo(r, method, lower))
 	}
 	return rt
 }

@@ -24,6 +24,8 @@ type Limits struct {
 	requests     int       // being served
 	waiting      int       // for the response to another request
 	waitingBytes int64     // of reserved, those of waiting requests
+	lookahead    int64     // the part of reserved that ReserveLookahead holds
+	denied       time.Time // when ReserveLookahead last failed
 	reserved     int64     // bytes
 	queue        list.List // of *growth, in the order in which they asked
 }

@@ -1,0 +1,184 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/limits"
+)
+
+// smallForm is how many bytes of a body may be read ahead without reserving memory.
+const smallForm = 64 << 10
+
+// A formRoute is a route with query conditions, which form fields can also meet.
+type formRoute struct {
+	route  *route
+	byPath *routes // matches the route's requests regardless of its conditions
+}
+
+// addQueryRoute registers the query conditions of rt.
+func (rs *routes) addQueryRoute(rt *route) {
+	byPath, _ := newRoutes([]dedup.Rule{withoutConditions(*rt.rule)}, nil) // the caller reports invalid patterns
+	rs.forms = append(rs.forms, formRoute{rt, byPath})
+	for name, value := range rt.rule.Query {
+		if !slices.Contains(rs.parameters[name], value) {
+			rs.parameters[name] = append(rs.parameters[name], value)
+		}
+	}
+}
+
+// A formSearch describes how to search a request body for the fields that select a route.
+type formSearch struct {
+	limit     int64  // bytes to search; 0 if the body cannot affect routing
+	strictest *route // of the routes that a field could select
+	scan      func(sightings, string)
+}
+
+func (rs *routes) formSearch(r *http.Request) (s formSearch) {
+	if len(rs.forms) == 0 || r.ContentLength == 0 {
+		return s
+	}
+	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
+	case strings.HasPrefix(media, "multipart/form-data"):
+		s.scan = rs.scanMultipart
+	case strings.HasPrefix(media, "application/x-www-form-urlencoded"):
+		s.scan = rs.scanQuery
+	default:
+		return s
+	}
+	for _, f := range rs.forms {
+		if f.byPath.lookup(r) != nil {
+			s.limit = max(s.limit, smallForm, int64(f.route.rule.MaxRequestBody))
+			s.strictest = stricter(s.strictest, f.route)
+		}
+	}
+	if r.ContentLength > 0 {
+		s.limit = min(s.limit, r.ContentLength)
+	}
+	return s
+}
+
+// A replacedBody reads from Reader, and closes the original body.
+type replacedBody struct {
+	io.Reader
+	io.Closer
+}
+
+// A searchedForm is a request body that was read ahead for routing. Reading it starts from the beginning.
+type searchedForm struct {
+	replacedBody
+	parameters sightings
+	release    func() // returns the reserved memory; idempotent and safe for concurrent use
+
+	// If the search failed although a field could have selected an enforcing route, forwarding the
+	// request might bypass that route. The route rejects it instead.
+	undecided *route
+	rejection *dedup.Rejection
+}
+
+// searchForm reads ahead in a form whose fields could select a route, and replaces r.Body with the result.
+// It returns nil for other requests. The caller must release the form.
+func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, rs *routes) *searchedForm {
+	search := rs.formSearch(r)
+	if search.limit == 0 {
+		return nil
+	}
+	enforced := search.strictest.rule.Mode == dedup.ModeEnforce
+	form := &searchedForm{parameters: sightings{}, release: func() {}}
+	setReadDeadline(w, time.Now().Add(p.options.Server.BodyTimeout))
+	text, err := readUpTo(r.Body, "", min(search.limit, smallForm))
+	if err == nil || errors.Is(err, io.EOF) {
+		setReadDeadline(w, time.Time{})
+	}
+	if err == nil && search.limit > smallForm {
+		if form.release, err = p.reserveForm(r.Context(), search.limit, enforced); err == nil {
+			source, stop := p.watchUpload(w, r.Body)
+			text, err = readUpTo(source, text, search.limit)
+			stop()
+		}
+	}
+	if enforced && err != nil && !errors.Is(err, io.EOF) {
+		form.undecided, form.rejection = search.strictest, bodyRejection(err)
+	}
+	defer p.parsers.acquire(len(text))()
+	search.scan(form.parameters, text)
+
+	body := r.Body
+	rest := readerFunc(func(b []byte) (int, error) {
+		form.release() // MultiReader has dropped the text
+		if err != nil && !errors.Is(err, limits.ErrFull) {
+			return 0, err
+		}
+		return body.Read(b)
+	})
+	form.replacedBody = replacedBody{io.MultiReader(strings.NewReader(text), rest), body}
+	r.Body = form
+	return form
+}
+
+// reserveForm reserves memory for searching a form, optionally waiting up to body_timeout for it. The
+// release function is never nil.
+func (p *Proxy) reserveForm(ctx context.Context, size int64, wait bool) (release func(), err error) {
+	// Polling keeps forms out of the memory queue, where they would block guarded requests.
+	const interval = 25 * time.Millisecond
+	deadline := time.Now().Add(p.options.Server.BodyTimeout)
+	for !p.limits.ReserveLookahead(size) {
+		if !wait || ctx.Err() != nil || time.Now().After(deadline) {
+			return func() {}, limits.ErrFull
+		}
+		time.Sleep(interval)
+	}
+	return sync.OnceFunc(func() { p.limits.ReleaseLookahead(size) }), nil
+}
+
+// watchUpload returns a reader that times out if the client falls below the minimum upload rate while other
+// requests need its memory. Otherwise the client may stall, as in any unguarded upload. The caller must call
+// stop when it has finished reading.
+func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Reader, stop func()) {
+	timeout, done := p.options.Server.BodyTimeout, make(chan struct{})
+	var received atomic.Int64
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(timeout):
+			}
+			if received.Swap(0) < int64(progress(timeout)) && p.limits.LookaheadContended(timeout) {
+				setReadDeadline(w, time.Now())
+			}
+		}
+	})
+	source = readerFunc(func(b []byte) (int, error) {
+		n, err := body.Read(b)
+		received.Add(int64(n))
+		return n, err
+	})
+	return source, func() {
+		close(done)
+		watcher.Wait()
+	}
+}
+
+// readUpTo extends prefix from source to size bytes. It returns io.EOF if the body is shorter.
+func readUpTo(source io.Reader, prefix string, size int64) (string, error) {
+	var text strings.Builder
+	text.Grow(int(size))
+	text.WriteString(prefix)
+	_, err := io.CopyN(&text, source, size-int64(len(prefix)))
+	return text.String(), err
+}
+
+type readerFunc func([]byte) (int, error)
+
+// Read implements io.Reader.
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
