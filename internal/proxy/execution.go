@@ -101,7 +101,9 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		e.timeout.Stop()
 		e.outcome.result = released
 		e.end(spanRelease, res.StatusCode, e.claim.Release)
-		e.deliver(res, nil)
+		if !isTrailersOnly(res) {
+			e.deliver(res, nil)
+		}
 		return nil
 	}
 	limit := int64(rule.MaxResponseBody)
@@ -133,7 +135,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 
 // releases reports whether a response means that the request was not processed.
 func (x exchange) releases(res *http.Response) bool {
-	return x.route.rule.Releases(res.StatusCode) || x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
+	return x.route.rule.Releases(effectiveStatus(res.StatusCode, res.Header)) || x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
 }
 
 // record records a whole response, and then lets it be delivered.
@@ -167,7 +169,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 // complete records the response, after the steps before that, and reports whether the store took the record.
 // A response that leaves the outcome unknown is not recorded.
 func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
-	if e.route.rule.Unknown(record.Status) {
+	if e.route.rule.Unknown(effectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
 	}

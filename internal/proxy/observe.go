@@ -156,7 +156,7 @@ func (s *simulation) forward(x exchange) outcome {
 	rp.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != http.StatusSwitchingProtocols {
 			s.frees, s.streams = x.releases(res), isStream(res)
-			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: res.StatusCode}
+			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: effectiveStatus(res.StatusCode, res.Header)}
 		}
 		return nil
 	}

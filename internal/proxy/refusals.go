@@ -102,7 +102,7 @@ func refusalsOf(rule *dedup.Rule) *refusals {
 	return f
 }
 
-// write refuses a request. Nothing that it writes was chosen by a client.
+// write sends a rejection as a gRPC status, an HTML page or JSON. It echoes nothing that the client sent.
 func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedup.Rejection) {
 	is := f.byReason[rejection.Reason]
 	h := w.Header()
@@ -122,6 +122,10 @@ func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedu
 		h.Set("X-Should-Retry", is.retry)
 	}
 	code := cmp.Or(f.codes[rejection.Reason], string(rejection.Reason))
+	if media := grpcMediaType(r); media != "" {
+		is.writeGRPC(w, media, code, rejection)
+		return
+	}
 	var body []byte // of strings and numbers, which can't fail
 	switch {
 	case isNavigation(r):

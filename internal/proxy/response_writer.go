@@ -55,7 +55,7 @@ func (w *responseWriter) WriteHeader(status int) {
 		// while ReverseProxy clears it, which may end the process.
 		w.Header()["Content-Length"] = nil
 	} else {
-		w.status, w.gone = status, w.client.Err() != nil
+		w.status, w.gone = effectiveStatus(status, w.Header()), w.client.Err() != nil
 		w.responded = time.Now()
 		if _, ok := w.Header()["Content-Type"]; !ok {
 			w.disableContentSniffing()

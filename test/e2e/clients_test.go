@@ -132,7 +132,7 @@ func ordinary(t *testing.T, name, command string) {
 	got := receive(t, "end of the client", c.sends(t, "a-key", "tea", "a-key", "tea", "a-key", "cake", "another", large, "another", large))
 	want := []string{"200", "200 true", "422", "200", "200 true"}
 	if strings.HasPrefix(name, "grpc") {
-		want[2] = "Unknown" // what gRPC makes of 422
+		want[2] = "InvalidArgument" // key_reuse
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("the client got %q, want %q", got, want)
