@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 
 	"github.com/klauspost/compress/zstd"
@@ -15,9 +16,11 @@ const (
 	sealedMagic     = "IDE1" // then the length of the key's id, the id, a nonce, AES-256-GCM
 )
 
-// maxInflated bounds what so many compressed bytes may inflate to: who can write to the
-// store must not fill the memory of all replicas by a few kilobytes.
-func maxInflated(n int) uint64 { return 8<<20 + 256*uint64(n) }
+// maxRatio is the highest compression ratio accepted for large entries.
+const maxRatio = 256
+
+// maxInflated limits the decompressed size of n bytes, as a defense against decompression bombs.
+func maxInflated(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
 // encoded is a store whose Data is compressed and encrypted, as configured, in the store below.
 // What was compressed or encrypted earlier is read whatever the configuration is now, as long as
@@ -37,13 +40,15 @@ type encoding struct {
 	inflater *zstd.Decoder
 }
 
-// newEncoding fails if a key can't be read or is none.
+// newEncoding returns the configured encoding. It fails if an encryption key is unreadable or invalid.
 func newEncoding(c Config) (*encoding, error) {
 	ring, err := newKeyRing(c.Encryption)
 	if err != nil {
 		return nil, err
 	}
-	deflater, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
+	// Single-segment frames always declare their content size, which 0.1.0 requires.
+	deflater, err := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
+		zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
 	if err != nil {
 		return nil, fmt.Errorf("make compressor: %w", err)
 	}
@@ -91,14 +96,31 @@ func (s encoded) List(ctx context.Context, only dedup.State, cursor string, limi
 // Check implements dedup.Checker.
 func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
-// encode compresses, if that makes it smaller, and then encrypts.
-func (c *encoding) encode(id dedup.ID, plain []byte) []byte {
-	if c.above > 0 && int64(len(plain)) > int64(c.above) {
-		if small := c.deflater.EncodeAll(plain, []byte(compressedMagic)); len(small) < len(plain) && uint64(len(plain)) <= maxInflated(len(small)-len(compressedMagic)) {
-			plain = small
+// encode compresses data if that saves space, and then encrypts it. Data that starts with
+// an envelope marker is always wrapped, so that decode cannot mistake it for an envelope.
+func (c *encoding) encode(id dedup.ID, data []byte) []byte {
+	_, looksCompressed := cutMagic(data, compressedMagic)
+	_, looksSealed := cutMagic(data, sealedMagic)
+	ambiguous := looksCompressed || looksSealed
+	if ambiguous || c.above > 0 && int64(len(data)) > int64(c.above) {
+		if wrapped := c.deflate(data); ambiguous || len(wrapped) < len(data) {
+			data = wrapped
 		}
 	}
-	return c.ring.seal(id, plain)
+	return c.ring.seal(id, data)
+}
+
+// deflate wraps data in a compression envelope, padded if necessary to satisfy maxInflated.
+func (c *encoding) deflate(data []byte) []byte {
+	b := c.deflater.EncodeAll(data, []byte(compressedMagic))
+	if uint64(len(data)) <= maxInflated(len(b)-len(compressedMagic)) {
+		return b
+	}
+	const skippableFrame = 0x184D2A50 // RFC 8878, section 3.1.2
+	padding := len(data) / maxRatio
+	b = binary.LittleEndian.AppendUint32(b, skippableFrame)
+	b = binary.LittleEndian.AppendUint32(b, uint32(padding))
+	return append(b, make([]byte, padding)...)
 }
 
 func (c *encoding) decode(id dedup.ID, b []byte) ([]byte, error) {
@@ -117,13 +139,16 @@ func (c *encoding) decode(id dedup.ID, b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// inflate reads one frame, which says how large its content is, as all do that encode made.
+// inflate decompresses a zstd frame, allocating no more than maxInflated allows.
 func (c *encoding) inflate(b []byte) ([]byte, error) {
 	var header zstd.Header
 	if err := header.Decode(b); err != nil {
 		return nil, err
 	}
-	if !header.HasFCS || header.FrameContentSize > maxInflated(len(b)) {
+	if !header.HasFCS {
+		header.FrameContentSize = 256 // 0.1.0 omitted the size of content smaller than this
+	}
+	if header.FrameContentSize > maxInflated(len(b)) {
 		return nil, zstd.ErrDecoderSizeExceeded
 	}
 	return c.inflater.DecodeAll(b, make([]byte, 0, header.FrameContentSize))

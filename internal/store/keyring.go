@@ -64,7 +64,8 @@ func (r keyRing) open(id dedup.ID, b []byte) ([]byte, error) {
 	if len(rest) == 0 || len(rest) < 1+int(rest[0]) {
 		return nil, fmt.Errorf("open record: it is cut short: %w", dedup.ErrUnreadable)
 	}
-	keyID, rest := string(rest[1:1+rest[0]]), rest[1+rest[0]:]
+	end := 1 + int(rest[0])
+	keyID, rest := string(rest[1:end]), rest[end:]
 	for _, key := range r {
 		if key.id != keyID {
 			continue

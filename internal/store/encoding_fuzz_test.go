@@ -1,0 +1,81 @@
+package store
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/klauspost/compress/zstd"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/entry"
+)
+
+// allEncodings returns an encoding for each combination of the encryption settings.
+func allEncodings(t testing.TB) (all []*encoding) {
+	t.Helper()
+	keys := []EncryptionKey{{ID: "a", Key: entry.Secret(strings.Repeat("ab", 32))}}
+	for _, encryption := range []EncryptionConfig{{}, {Keys: keys}, {Keys: keys, AcceptPlain: true}} {
+		c, err := newEncoding(Config{Encryption: encryption})
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// checkRoundTrip writes data with every encoding, and reads it with every compatible one.
+func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above dedup.Size) {
+	t.Helper()
+	for i, c := range encodings {
+		_, _ = c.decode("id", data) // arbitrary stored bytes must not cause a panic
+		writer := *c
+		writer.above = above
+		stored := writer.encode("id", data)
+		for j, reader := range encodings {
+			if len(writer.ring) > len(reader.ring) || len(writer.ring) == 0 && !reader.plain {
+				continue
+			}
+			if got, err := reader.decode("id", stored); err != nil || !bytes.Equal(got, data) {
+				t.Fatalf("writer %d, reader %d: wrote %d bytes, read %d: %v", i, j, len(data), len(got), err)
+			}
+		}
+		var header zstd.Header
+		if frame, ok := cutMagic(stored, compressedMagic); ok && (header.Decode(frame) != nil || !header.HasFCS) {
+			t.Fatal("the frame has no content size, so 0.1.0 cannot read it")
+		}
+	}
+}
+
+func FuzzEncodingRoundTrip(f *testing.F) {
+	encodings := allEncodings(f)
+	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", string(encodings[0].deflate([]byte("nested")))} {
+		for _, zeros := range []uint16{0, 150, 255, 256, 1024, 65535} {
+			f.Add([]byte(prefix), zeros, uint16(0))
+			f.Add([]byte(prefix), zeros, uint16(128))
+		}
+	}
+	f.Fuzz(func(t *testing.T, prefix []byte, zeros, above uint16) {
+		checkRoundTrip(t, encodings, append(bytes.Clone(prefix), make([]byte, zeros)...), dedup.Size(above))
+	})
+}
+
+func TestRoundTripAboveTheRatioLimit(t *testing.T) {
+	checkRoundTrip(t, allEncodings(t), append([]byte(compressedMagic), make([]byte, 12<<20)...), 0)
+}
+
+// Version 0.1.0 wrote small frames without a content size.
+func TestFrameWithoutContentSize(t *testing.T) {
+	old, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := allEncodings(t)[0]
+	for size := 1; size < 1100; size++ {
+		data := make([]byte, size)
+		if got, err := c.decode("id", old.EncodeAll(data, []byte(compressedMagic))); err != nil || !bytes.Equal(got, data) {
+			t.Fatalf("wrote %d bytes, read %d: %v", size, len(got), err)
+		}
+	}
+}
