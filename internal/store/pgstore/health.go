@@ -61,7 +61,7 @@ func (s *Store) look(ctx context.Context) *[]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	syncs, copied := true, false
-	err := s.pool.QueryRow(ctx, s.sql.look).Scan(&syncs, &copied)
+	err := s.queryRow(ctx, s.sql.look, nil, &syncs, &copied)
 	var warnings []string
 	if !syncs {
 		warnings = append(warnings, "PostgreSQL MAY LOSE CLAIMS when its machine crashes, and a lost claim is a double execution: its fsync is off, turn it on")
@@ -108,7 +108,7 @@ func (s *Store) purge(interval time.Duration) {
 		var err error
 		for removed := purgedAtOnce; err == nil && removed == purgedAtOnce; {
 			ctx, cancel := context.WithTimeout(s.life, purgeTimeout)
-			err = s.pool.QueryRow(ctx, s.sql.purge, purgedAtOnce, from).Scan(&removed, &from)
+			err = s.queryRow(ctx, s.sql.purge, []any{purgedAtOnce, from}, &removed, &from)
 			cancel()
 		}
 		if s.life.Err() != nil {

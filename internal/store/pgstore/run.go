@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
@@ -34,7 +35,11 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	defer cancel()
 	maybeApplied := false
 	for failures := 0; ; {
-		rows, sent, err := s.query(ctx, sql, args)
+		var rows []row
+		sent, err := s.query(ctx, sql, args, func(result pgx.Rows) (err error) {
+			rows, err = pgx.CollectRows(result, pgx.RowToStructByPos[row])
+			return err
+		})
 		if err == nil {
 			s.found.Store(true)
 			if err = read(rows); errors.Is(err, errChanged) {
@@ -61,39 +66,36 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	}
 }
 
-// query runs a statement once. It reports whether there was a connection to send it on.
-func (s *Store) query(ctx context.Context, sql string, args []any) (found []row, sent bool, err error) {
-	// Whoever gets a connection has time to use it. Otherwise a server that was overloaded stays so:
-	// each statement is given up when it has just begun, and its connection with it.
+// query runs a statement once and passes its rows to scan. The result sent reports whether a
+// connection was available, in which case the statement may have reached the server.
+func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx.Rows) error) (sent bool, err error) {
+	// Leave half of the timeout for the statement. Otherwise an overloaded server never recovers:
+	// each statement would be canceled just after it starts, and its connection closed.
 	wait, cancel := context.WithTimeout(ctx, s.timeout/2)
 	conn, err := s.pool.Acquire(wait)
 	cancel()
 	if err != nil {
-		return nil, false, err
+		return false, err
 	}
 	defer func() {
-		if conn.Conn().IsClosed() { // pgx waits up to 15 s for the server's goodbye: its place is free meanwhile
+		if conn.Conn().IsClosed() { // free the pool slot now; pgx waits up to 15 s for the server to close
 			conn.Hijack()
 			return
 		}
 		conn.Release()
 	}()
-	// The binary format has half the size of the text format.
-	rows, err := conn.Query(ctx, sql, append([]any{pgx.QueryResultFormats{pgx.BinaryFormatCode}}, args...)...)
-	if err != nil {
-		return nil, true, err
-	}
-	found, err = pgx.CollectRows(rows, pgx.RowToStructByPos[row])
-	return found, true, err
+	return true, transact(ctx, conn.Conn(), sql, args, scan)
 }
 
-// migrate makes the table. That goes on when ctx ends: it may take longer than a request has.
+// migrate creates the table. The migration continues after ctx ends, because it may outlast a request.
 func (s *Store) migrate(ctx context.Context) error {
 	done := s.migration.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(s.life, migrationTimeout)
 		defer cancel()
-		_, err := s.pool.Exec(ctx, s.sql.migrate, pgx.QueryExecModeSimpleProtocol)
-		return nil, err
+		return nil, s.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+			// Conn.Exec would insist on particular values of client_encoding and standard_conforming_strings.
+			return conn.Conn().PgConn().Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT").Close()
+		})
 	})
 	select {
 	case result := <-done:
@@ -106,7 +108,10 @@ func (s *Store) migrate(ctx context.Context) error {
 	}
 }
 
-// explain turns an error of pgx into what dedup.Store promises.
+const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on the table. " +
+	"If another user created them, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
+
+// explain maps a pgx error to the errors of dedup.Store, and adds the remedy if one is known.
 func (s *Store) explain(err error, maybeApplied bool) error {
 	switch state := sqlState(err); {
 	case maybeApplied:
@@ -115,6 +120,8 @@ func (s *Store) explain(err error, maybeApplied bool) error {
 		return entry.NotApplied(dedup.ErrClosed)
 	case state == "53000" || state == "53100" || state == "53200": // resources, disk, memory
 		return entry.NotApplied(fmt.Errorf("%w: %w", dedup.ErrFull, err))
+	case state == "42501": // insufficient_privilege
+		return entry.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
 	case isMissing(err):
 		return entry.NotApplied(fmt.Errorf("the table is missing, or that of another version; `idemproxy schema postgres` prints it: %w", err))
 	}
