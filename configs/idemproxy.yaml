@@ -89,7 +89,7 @@ store:
     connect_timeout: 5s      # for TCP, TLS and login, in the background: operations still end after timeout
     pool_size: 0             # most connections to one server; 0 = 64
     wait_replicas: 0         # replicas that must have a claim before it counts; records wait for them too
-    require_noeviction: false # true: refuse to start, and to be ready, unless Redis can't evict claims (recommended)
+    require_noeviction: false # true: don't start, and reject new keys, unless Redis can't evict claims (recommended)
     eviction_policy: ""      # noeviction, if the service's console says so and Redis itself doesn't report it
   postgres:
     url: ""                  # postgres://[user[:password]@]host[:port]/database[?sslmode=verify-full]

@@ -2,6 +2,7 @@ package redisstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -58,25 +59,35 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find masters: %w", err)
 	}
-	if err := s.claimOnEach(ctx, len(masters)); err != nil {
-		return nil, err
-	}
+	failure := s.claimOnEach(ctx, len(masters))
 	var warnings []string
-	for address, client := range masters {
+	for address, client := range masters { // continue after a failure, to refresh every verdict
 		found, err := s.checkMaster(ctx, address, client)
-		if err != nil {
-			return nil, err
+		if failure == nil || errors.Is(err, dedup.ErrUnsafe) {
+			failure = err
 		}
 		warnings = append(warnings, found...)
+	}
+	if failure != nil {
+		return nil, failure
 	}
 	slices.Sort(warnings)
 	return slices.Compact(warnings), nil
 }
 
-// checkMaster asks by INFO, which fewer managed services forbid than CONFIG.
+// checkMaster checks a master's configuration and records the verdict for new claims. It uses
+// INFO, which more managed services allow than CONFIG.
 func (s *Store) checkMaster(ctx context.Context, address string, client *redis.Client) (warnings []string, err error) {
-	asked := time.Now()
+	asked, opened := time.Now(), s.safety.connections.Load()
 	text, err := client.Info(ctx).Result()
+	reply := serverReply(err)
+	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // inconclusive: the previous verdict stands
+		if s.requireNoeviction {
+			return nil, fmt.Errorf("query redis for its maxmemory-policy: %w", err)
+		}
+		return nil, nil
+	}
+	defer func() { s.safety.of(address).verdict.Store(&verdict{opened, err}) }()
 	info := map[string]string{}
 	for line := range strings.SplitSeq(text, "\r\n") {
 		name, value, _ := strings.Cut(line, ":")
@@ -130,7 +141,6 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 	if err != nil {
 		reason = err.Error()
 	}
-	away := err != nil && serverReply(err) == ""
 	switch {
 	case policy == noeviction:
 		return "", nil
@@ -142,12 +152,8 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+hasEvicted, dedup.ErrUnsafe)
 	case s.saysNoeviction:
 		return "", nil
-	case s.requireNoeviction && away:
-		return "", fmt.Errorf("ask redis for its maxmemory-policy: %w", err)
 	case s.requireNoeviction:
 		return "", fmt.Errorf("require_noeviction: "+notReported, reason)
-	case away:
-		return "", nil // requests show that
 	default:
 		return fmt.Sprintf(notReported, reason), nil
 	}

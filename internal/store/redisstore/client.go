@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -17,15 +18,15 @@ import (
 	"idemproxy/internal/store/entry"
 )
 
-// newClient makes the client that the configuration describes: of a Sentinel group if it
-// names a master, of a Cluster if it says so or has several addresses, else of one server.
-// That may turn out to be a node of a Cluster: then onCluster is called, and newCluster, which
-// is nil for the others, makes the client to use.
-func newClient(c Config, timeout time.Duration, onCluster func()) (client redis.UniversalClient, newCluster func() *redis.ClusterClient, err error) {
+// newClient returns a Sentinel, Cluster or single-server client, which counts its connections in
+// opened. If a single server turns out to be a Cluster node, the client calls onCluster, and
+// newCluster creates its replacement. newCluster is nil if the configuration fixes the topology.
+func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster func()) (client redis.UniversalClient, newCluster func() *redis.ClusterClient, err error) {
 	opts, server, err := options(c, timeout)
 	if err != nil {
 		return nil, nil, err
 	}
+	server.opened = opened
 	redis.SetLogger(&logging.VoidLogger{}) // it would write to stderr what it returns as errors too
 	if c.MasterName != "" {
 		sentinels, err := c.sentinels(server)

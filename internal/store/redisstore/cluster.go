@@ -36,6 +36,23 @@ func (s *Store) toCluster() {
 	time.AfterFunc(2*s.timeout, func() { _ = single.Close() })
 }
 
+// soleMaster stands for the master's address outside a Cluster, where Sentinel may change it.
+const soleMaster = "-"
+
+// masterOf returns the master that holds id, and its address as reported by masters.
+func (s *Store) masterOf(ctx context.Context, id dedup.ID) (string, *redis.Client, error) {
+	client := s.client()
+	cluster, ok := client.(*redis.ClusterClient)
+	if !ok {
+		return soleMaster, client.(*redis.Client), nil
+	}
+	master, err := cluster.MasterForKey(ctx, s.key(id))
+	if err != nil {
+		return "", nil, err
+	}
+	return master.Options().Addr, master, nil
+}
+
 // masters returns the servers that hold keys, by address.
 func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	if single, is := s.client().(*redis.Client); is {
@@ -47,7 +64,7 @@ func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	}
 	cluster, is := s.client().(*redis.ClusterClient)
 	if !is {
-		return map[string]*redis.Client{"-": s.client().(*redis.Client)}, nil // a Sentinel's master has no address that stays
+		return map[string]*redis.Client{soleMaster: s.client().(*redis.Client)}, nil
 	}
 	masters := map[string]*redis.Client{}
 	var mu sync.Mutex

@@ -48,8 +48,8 @@ type Config struct {
 	// window in which a failover loses one; it does not close it.
 	WaitReplicas int `yaml:"wait_replicas"`
 	// RequireNoeviction makes sure that Redis evicts no claims, because an evicted claim is a double execution.
-	// The program doesn't start, and is not ready, unless every master reports the policy noeviction, or
-	// eviction_policy says so.
+	// The proxy doesn't start on a Redis that may evict. While running, it rejects new keys with 503 unless
+	// their master reports the policy noeviction, or eviction_policy says so.
 	RequireNoeviction bool `yaml:"require_noeviction"`
 	// EvictionPolicy stands in for what some services don't report: set noeviction if their console
 	// says so. What Redis reports counts more.

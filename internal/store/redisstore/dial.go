@@ -12,6 +12,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -27,6 +28,8 @@ type dialer struct {
 	sentinel, guest bool
 	// greeted gets, if it is set, the mode that the server names: "cluster" for a node of one.
 	greeted func(mode string) error
+	// opened, if set, counts connections to Redis before their first use.
+	opened *atomic.Int64
 }
 
 // dial is a Dialer of go-redis, whose contexts have the deadline.
@@ -67,6 +70,9 @@ func (d dialer) login(ctx context.Context, conn net.Conn, addr string) (net.Conn
 	if err != nil {
 		_ = conn.Close()
 		return nil, dialError{err}
+	}
+	if d.opened != nil && !d.sentinel {
+		d.opened.Add(1)
 	}
 	ready := &greetedConn{Conn: conn, reply: reply}
 	if socket, ok := conn.(syscall.Conn); ok {

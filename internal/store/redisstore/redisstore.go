@@ -3,6 +3,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,7 @@ type Store struct {
 	requireNoeviction bool
 	saysNoeviction    bool // the operator, of a server that doesn't
 	watched           watched
+	safety            safety
 
 	mu         sync.Mutex
 	closed     bool
@@ -49,7 +51,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	}
 	s.mu.Lock() // the client connects at once, and may call toCluster
 	defer s.mu.Unlock()
-	client, newCluster, err := newClient(c, timeout, s.toCluster)
+	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.toCluster)
 	if err != nil {
 		return nil, err
 	}
@@ -63,6 +65,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 }
 
 // Swap implements dedup.Store. A claim or record that has to wait for replicas takes a second round trip.
+// A master that failed its configuration check accepts every change except a new claim.
 func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -78,6 +81,14 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 	if err != nil {
 		return found, false, entry.NotApplied(err)
 	}
+	if isNewClaim(seen, next) {
+		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
+			if found, err = s.Get(ctx, id); err == nil && found.Version() != seen {
+				return found, false, nil // a duplicate needs no new claim
+			}
+			return dedup.Entry{}, false, entry.NotApplied(cmp.Or(err, unsafe))
+		}
+	}
 	reply, err := s.run(ctx, s.swap, id, args...)
 	if err != nil {
 		return found, false, err
@@ -92,9 +103,7 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 		}
 		return found, false, err
 	}
-	if s.waitReplicas > 0 { // also if an earlier attempt made the change
-		err = s.confirm(ctx, id, seen, next)
-	}
+	err = s.confirm(ctx, id, seen, next) // also if an earlier attempt made the change
 	return found, err == nil, err
 }
 

@@ -12,25 +12,27 @@ import (
 	"idemproxy/internal/store/entry"
 )
 
-// confirm waits until enough replicas of Redis have a new claim, or the record that a holder put in the
-// place of its claim. No other change waits: its loss can't make a request run twice, and nobody
-// would repeat most of them.
+// confirm checks that Redis will keep a new claim, or the record that completes a claim. Other
+// changes need no confirmation, because losing them cannot cause a duplicate execution.
 func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) error {
 	byHolder := seen.State == dedup.Claimed && next.Token == ""
 	switch {
-	case next.State == dedup.Claimed && seen.State != dedup.Claimed:
+	case isNewClaim(seen, next):
 		return s.confirmClaim(ctx, id, seen, next.Version())
-	case next.State == dedup.Recorded && byHolder:
+	case next.State == dedup.Recorded && byHolder && s.waitReplicas > 0:
 		// The record stays after an error. The holder tries again: on the next master, if need be.
 		return s.awaitReplicas(ctx, id, dedup.Version{Token: seen.Token, State: dedup.Recorded})
 	}
 	return nil
 }
 
-// confirmClaim waits until enough replicas have a claim that was just made. If they don't it
-// takes the claim back, and returns an error, which wraps dedup.ErrNotApplied if that succeeded.
+// confirmClaim checks that a new claim is on a safe master and on enough replicas. Otherwise it
+// rolls the claim back and returns an error, which wraps dedup.ErrNotApplied if the rollback succeeded.
 func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup.Version) error {
-	err := s.awaitReplicas(ctx, id, claim)
+	err := s.verifyMaster(ctx, id)
+	if err == nil && s.waitReplicas > 0 {
+		err = s.awaitReplicas(ctx, id, claim)
+	}
 	if err == nil {
 		return nil
 	}
@@ -50,13 +52,9 @@ func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup
 // awaitReplicas waits until enough replicas have an entry. They get half of the timeout for that.
 // WAIT counts for what its own connection has written, so the entry is touched on that connection.
 func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Version) error {
-	client := s.client()
-	master, _ := client.(*redis.Client)
-	if cluster, is := client.(*redis.ClusterClient); is {
-		var err error
-		if master, err = cluster.MasterForKey(ctx, s.key(id)); err != nil {
-			return err
-		}
+	_, master, err := s.masterOf(ctx, id)
+	if err != nil {
+		return err
 	}
 	done, err := s.admitWait(ctx, master.Options())
 	if err != nil {

@@ -1,0 +1,90 @@
+package redisstore
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"idemproxy/internal/dedup"
+)
+
+// safety tracks which masters are configured safely enough to accept new claims.
+//
+// Any new connection may lead to a restarted or different server, so a verdict covers only the
+// connections that were opened before its check began.
+type safety struct {
+	connections atomic.Int64 // number opened so far
+	masters     sync.Map     // address -> *masterSafety
+}
+
+type masterSafety struct {
+	verdict  atomic.Pointer[verdict]
+	checking chan struct{} // semaphore that lets concurrent claims share one check
+}
+
+// A verdict is the result of checking one master's configuration.
+type verdict struct {
+	connections int64 // safety.connections when the check began
+	err         error // nil if the master is safe
+}
+
+func (s *safety) of(address string) *masterSafety {
+	m, ok := s.masters.Load(address)
+	if !ok {
+		unchecked := &masterSafety{checking: make(chan struct{}, 1)}
+		unchecked.verdict.Store(&verdict{connections: -1})
+		m, _ = s.masters.LoadOrStore(address, unchecked)
+	}
+	return m.(*masterSafety)
+}
+
+// isNewClaim reports whether a Swap creates a claim, as opposed to renewing or ending one.
+func isNewClaim(seen dedup.Version, next dedup.Entry) bool {
+	return next.State == dedup.Claimed && seen.State != dedup.Claimed
+}
+
+// isProbe reports whether id belongs to a health probe. Probes may claim on an unsafe master,
+// because they are how a corrected configuration is noticed.
+func isProbe(id dedup.ID) bool { return strings.HasPrefix(string(id), ".probe.") }
+
+// knownUnsafe returns the error from the latest check of id's master. It does not run a check.
+func (s *Store) knownUnsafe(ctx context.Context, id dedup.ID) error {
+	if isProbe(id) {
+		return nil
+	}
+	address, _, err := s.masterOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	return s.safety.of(address).verdict.Load().err
+}
+
+// verifyMaster enforces require_noeviction for a claim that was just written. It runs after the
+// write because the write itself may open a connection. It needs a round trip only if a
+// connection was opened since the latest check.
+func (s *Store) verifyMaster(ctx context.Context, id dedup.ID) error {
+	if !s.requireNoeviction || isProbe(id) {
+		return nil
+	}
+	address, client, err := s.masterOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	m, opened := s.safety.of(address), s.safety.connections.Load()
+	if v := m.verdict.Load(); v.connections >= opened {
+		return v.err
+	}
+	select {
+	case m.checking <- struct{}{}:
+		defer func() { <-m.checking }()
+	case <-ctx.Done():
+		return fmt.Errorf("wait for the maxmemory-policy check: %w", ctx.Err())
+	}
+	if v := m.verdict.Load(); v.connections >= opened {
+		return v.err
+	}
+	_, err = s.checkMaster(ctx, address, client)
+	return err
+}
