@@ -24,7 +24,7 @@ server:
 
 admin:
   listen: ":9090"            # /metrics, /healthz, /readyz; "" = none
-  ready_requires_store: true # /readyz responds 503 while the store can't be written
+  # ready_requires_store: startup # /readyz waits for the store once | true: 503 during every store outage | false: never
 
 control:                     # for operators: keys, status, drain, reload, log level (docs/control-api.md)
   listen: ""                 # "" = none | 127.0.0.1:9091; beyond loopback only with token_file

@@ -42,7 +42,7 @@ func checkStore(ctx context.Context, s dedup.Store, m *metrics.Metrics, log *zap
 		return nil, err
 	}
 	if err != nil {
-		log.Warn("not ready until the store's server is known to keep what it acknowledges", zap.Error(err))
+		log.Warn("store configuration could not be verified", zap.Error(err))
 	}
 	check.tell(warnings)
 	return check, nil

@@ -90,6 +90,7 @@ func serve(ctx context.Context, cfg *config.Config, r *reloader) error {
 	defer operators.Close()
 	sv.control = operators.Addr()
 	sv.introduce(cfg, log)
+	sv.proxy.WatchStore() // reach the store even if nobody polls /readyz
 	go sv.check.repeat(ctx, sv.proxy)
 	go followAudit(ctx, dedup.Keys{Store: sv.store}, sv.proxy, r.metrics, log)
 	told := make(chan struct{})

@@ -105,3 +105,11 @@ tests:
           - {labels: '{alertname="IdemproxyKeysOfTokensFailing"}', value: 1}
           - {labels: '{alertname="IdemproxyNobodyIsKnown"}', value: 1}
           - {labels: '{alertname="IdemproxyRecordsUnreadable"}', value: 1}
+
+  - name: the store is down while the instance is ready and idle
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_not_ready{job="p",instance="a"}', values: '0x10'}
+      - {series: 'idemproxy_store_unavailable{job="p",instance="a"}', values: '1x10'}
+    promql_expr_test:
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="IdemproxyStoreDown"}', value: 1}]}

@@ -24,6 +24,7 @@ import (
 	checker "github.com/santhosh-tekuri/jsonschema/v6"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy"
 )
 
 const (
@@ -212,6 +213,8 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 		return either(&jsonschema.Schema{Type: "integer"})
 	case t.Kind() == reflect.Float64:
 		return either(&jsonschema.Schema{Type: "number"})
+	case t == reflect.TypeFor[proxy.StoreRequirement]():
+		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Type: "boolean"})
 	case t == reflect.TypeFor[dedup.Mode]():
 		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 reads off so
 	case t.Kind() == reflect.String && words[t.String()] != nil:

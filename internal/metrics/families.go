@@ -30,6 +30,7 @@ type families struct {
 	upstream        *prometheus.HistogramVec
 	overhead        *prometheus.HistogramVec
 	records         prometheus.Histogram
+	storeDown       prometheus.Gauge
 	evictedKeys     prometheus.Counter
 	logDropped      prometheus.Counter
 	unmatchedKeys   prometheus.Counter
@@ -50,6 +51,10 @@ func newFamilies(registry *prometheus.Registry) families {
 		overhead: registered.histogram("overhead_seconds",
 			"Seconds by which the proxy and its store delayed the start of a guarded response. Excludes upload, download, upstream and waiting time.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
+		storeDown: registered.NewGauge(prometheus.GaugeOpts{
+			Name: "idemproxy_store_unavailable",
+			Help: "1 if the latest probe found the store down, full or unsafe, else 0.",
+		}),
 		records: registered.NewHistogram(prometheus.HistogramOpts{
 			Name:    "idemproxy_records_bytes",
 			Help:    "Size of the records handed to the store in bytes.",

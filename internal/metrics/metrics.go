@@ -124,6 +124,15 @@ func (m *Metrics) Ready(ready bool) {
 	}
 }
 
+// StoreAvailable records the result of the latest store probe.
+func (m *Metrics) StoreAvailable(available bool) {
+	if available {
+		m.families.storeDown.Set(0)
+	} else {
+		m.families.storeDown.Set(1)
+	}
+}
+
 // RecordSize observes the size in bytes of a record that was handed to the store.
 func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(bytes)) }
 

@@ -20,7 +20,7 @@ import (
 func entries() [][2]string {
 	return [][2]string{
 		{"# Requests"},
-		{"not_ready", "**First.** A replica that is not ready gets no requests: it drains, or can't use the store."},
+		{"not_ready", "**First.** A replica that is not ready gets no requests: it is draining, or waiting for the store (`admin.ready_requires_store`)."},
 		{"requests_total", "Then. More `failed` than the service itself counts is trouble between the proxy and the service."},
 		{"replays_total", "Each one is an execution that did not happen a second time. If there are many, ask why clients retry."},
 		{"conflicts_total", "When clients complain of 409 or 422. `in_progress`: impatient clients. `key_reuse`: a client that makes bad keys. `outcome_unknown`: an operator must decide."},
@@ -39,6 +39,7 @@ func entries() [][2]string {
 		{"overhead_seconds", "When requests are slow: what the proxy and its store add."},
 		{"upstream_duration_seconds", "When requests are slow: the service's own part. Its slowest response must stay below `upstream.response_timeout`."},
 		{"# The store"},
+		{"store_unavailable", "**Always.** By default a store outage does not affect readiness. `/readyz` and the log give the reason."},
 		{"store_duration_seconds", "When `overhead_seconds` grows; near `store.timeout` operations begin to fail."},
 		{"store_failures_total", "**Always.** `claim`: requests are refused, or pass unguarded under `on_store_failure: pass-through`. `complete`: responses that are not recorded yet. `renew`: leases in danger."},
 		{"store_evicted_keys_total", "**Always.** Above 0 requests may have been executed twice: set Redis' `maxmemory-policy` to `noeviction`."},

@@ -24,14 +24,15 @@ func (p *Proxy) ready(w http.ResponseWriter, r *http.Request) {
 		writeLine(w, http.StatusServiceUnavailable, "not ready: "+itDrains)
 		return
 	}
-	if p.options.Admin.ReadyRequiresStore {
-		if _, err := p.checkStore(); err != nil {
-			writeLine(w, http.StatusServiceUnavailable, "not ready: "+storeTrouble(err))
-			return
-		}
+	err := p.storeError()
+	if err != nil && p.requiresStore() {
+		writeLine(w, http.StatusServiceUnavailable, "not ready: "+storeTrouble(err))
+		return
 	}
 	line := "ready"
-	if all := p.hindrances(); len(all) > 0 {
+	if err != nil {
+		line += ", but " + storeTrouble(err)
+	} else if all := p.hindrances(); len(all) > 0 {
 		line += ", but " + all[0].Detail
 	}
 	writeLine(w, http.StatusOK, line)

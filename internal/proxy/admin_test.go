@@ -28,6 +28,7 @@ func probe(t *testing.T, change func(*Proxy), replace func(dedup.Store) dedup.St
 	o := options("http://127.0.0.1:1")
 	defer o.Store.Close()
 	o.Store, o.Log = replace(o.Store), zap.NewNop()
+	o.Admin.ReadyRequiresStore = RequireStoreAlways
 	p, err := New(o)
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +50,7 @@ func TestAdmin(t *testing.T) {
 	}
 	nothing := func(*Proxy) {}
 	draining := func(p *Proxy) { p.draining.Store(new(time.Time)) }
-	storeless := func(p *Proxy) { p.options.Admin.ReadyRequiresStore = false }
+	storeless := func(p *Proxy) { p.options.Admin.ReadyRequiresStore = RequireStoreNever }
 	for name, tc := range map[string]struct {
 		method, path string
 		store        func(dedup.Store) dedup.Store

@@ -44,9 +44,21 @@ type ServerTLS struct {
 type AdminConfig struct {
 	// Listen is the address; empty means no admin listener.
 	Listen string `yaml:"listen"`
-	// ReadyRequiresStore makes /readyz fail while the store can't be written.
-	ReadyRequiresStore bool `yaml:"ready_requires_store"`
+	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With startup, an instance that has a
+	// fail-closed route is unready until it has reached the store once. With true, it is unready during every
+	// store outage, and with false during none.
+	ReadyRequiresStore StoreRequirement `yaml:"ready_requires_store"`
 }
+
+// StoreRequirement selects when readiness depends on the store.
+type StoreRequirement string
+
+// Values of admin.ready_requires_store.
+const (
+	RequireStoreAtStartup StoreRequirement = "startup"
+	RequireStoreAlways    StoreRequirement = "true"
+	RequireStoreNever     StoreRequirement = "false"
+)
 
 // DefaultServerConfig has the defaults of the server section.
 func DefaultServerConfig() ServerConfig {
@@ -63,5 +75,5 @@ func DefaultServerConfig() ServerConfig {
 
 // DefaultAdminConfig has the defaults of the admin section.
 func DefaultAdminConfig() AdminConfig {
-	return AdminConfig{Listen: ":9090", ReadyRequiresStore: true}
+	return AdminConfig{Listen: ":9090", ReadyRequiresStore: RequireStoreAtStartup}
 }

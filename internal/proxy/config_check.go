@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +39,8 @@ func (c ServerConfig) Validate() []dedup.Fault {
 func (c AdminConfig) Validate() []dedup.Fault {
 	var f dedup.Faults
 	f.Unless(c.Listen == "" || isAddress(c.Listen), "listen", notAnAddress)
+	requirements := []StoreRequirement{RequireStoreAtStartup, RequireStoreAlways, RequireStoreNever}
+	f.Unless(slices.Contains(requirements, c.ReadyRequiresStore), "ready_requires_store", "must be startup, true or false")
 	return f
 }
 

@@ -32,11 +32,13 @@ type Trouble struct {
 	Detail string // for people; it holds no secret, and no address
 }
 
-// storeHealth is what a probe of the store found.
+// storeHealth is the result of the latest store probe.
 type storeHealth struct {
 	probed time.Time
 	err    error
 	since  time.Time // when it began to fail; zero while it does not
+	// started is set once the store has been reached, or was not needed. It is never cleared.
+	started bool
 }
 
 // checkStore says whether requests can use the store, and since when they can't. Whoever asks during a
@@ -55,6 +57,7 @@ func (p *Proxy) probeStore() *storeHealth {
 	defer cancel()
 	h := &storeHealth{err: p.ledger.Probe(ctx), probed: time.Now()}
 	before := p.storeHealth.Load()
+	h.started = h.err == nil || errors.Is(h.err, dedup.ErrFull) || !p.requiresStore()
 	failed := before != nil && before.err != nil
 	switch {
 	case h.err == nil && failed:
@@ -69,7 +72,8 @@ func (p *Proxy) probeStore() *storeHealth {
 		p.options.Log.Warn("the store can't be used", zap.Error(h.err))
 	}
 	p.storeHealth.Store(h)
-	p.options.Metrics.Ready(h.err == nil || !p.options.Admin.ReadyRequiresStore)
+	p.options.Metrics.StoreAvailable(h.err == nil)
+	p.options.Metrics.Ready(h.err == nil || !p.requiresStore())
 	if p.draining.Load() != nil { // perhaps since a moment ago
 		p.options.Metrics.Ready(false)
 	}
@@ -120,7 +124,7 @@ func (p *Proxy) Troubles() (ready bool, all []Trouble) {
 		all = append(all, Trouble{"draining", *since, itDrains})
 	}
 	if since, err := p.checkStore(); err != nil {
-		ready = ready && !p.options.Admin.ReadyRequiresStore
+		ready = ready && !p.requiresStore()
 		all = append(all, Trouble{"store", since, storeTrouble(err)})
 	}
 	return ready, append(all, p.hindrances()...)

@@ -49,6 +49,7 @@ func withSickStore(t *testing.T, takes time.Duration, fn func(*testing.T, *Proxy
 		s := &sickStore{Store: o.Store, takes: takes}
 		core, logs := observer.New(zap.InfoLevel)
 		o.Store, o.Log = s, zap.New(core)
+		o.Admin.ReadyRequiresStore = RequireStoreAlways
 		p, err := New(o)
 		if err != nil {
 			t.Fatal(err)
@@ -131,5 +132,19 @@ func TestDrainingDuringAProbe(t *testing.T) {
 		if !metric(p, "idemproxy_not_ready 1") {
 			t.Error("it is ready by its metric")
 		}
+	})
+}
+
+func TestHungStoreDoesNotDelayReadiness(t *testing.T) {
+	withSickStore(t, time.Hour, func(t *testing.T, p *Proxy, _ *sickStore, _ *observer.ObservedLogs) {
+		p.options.Admin.ReadyRequiresStore = RequireStoreAtStartup
+		p.storeHealth.Store(&storeHealth{started: true})
+		w, began := httptest.NewRecorder(), time.Now()
+		p.adminHandler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
+		if took := time.Since(began); w.Code != 200 || took > advisoryWait {
+			t.Errorf("status %d after %v", w.Code, took)
+		}
+		p.stop()
+		time.Sleep(readyTimeout) // let the probe finish
 	})
 }

@@ -19,7 +19,7 @@ const (
 )
 
 const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s}
-admin: {listen: "ADMIN"}
+admin: {listen: "ADMIN", ready_requires_store: true}
 upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: 1s, response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}

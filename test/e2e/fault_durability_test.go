@@ -131,7 +131,7 @@ func TestFaultNoevictionIsRequired(t *testing.T) {
 	p.twice(t, request{key: newKey()}, 201)
 
 	server.do("config", "set", "maxmemory-policy", "allkeys-lru") // later
-	eventually(t, "not ready", func() bool { return p.probe("/readyz") == 503 })
+	p.reportsStoreOutage()
 }
 
 // A user who may not ask for the policy: that is said, too.
@@ -151,7 +151,8 @@ func TestFaultTheEvictionPolicyIsForbiddenToKnow(t *testing.T) {
 	p.secret("correct-horse-battery")
 
 	strict := start(t, setup{store: with("require_noeviction: true"), upstream: up.url, routes: payments, unready: true})
-	strict.logged(t, `"level":"warn"`, "not ready", "maxmemory-policy", "NOPERM")
+	strict.logged(t, `"level":"warn"`, "could not be verified", "maxmemory-policy", "NOPERM")
+	strict.send(t, request{key: newKey()}).refused(t, 503, "store_unavailable")
 	if ready := strict.probe("/readyz"); ready != 503 {
 		t.Errorf("readyz %d although the policy is not known", ready)
 	}

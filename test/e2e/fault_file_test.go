@@ -138,11 +138,9 @@ func TestFaultTheDiskFails(t *testing.T) {
 			p.send(t, failed).refused(t, 503, "store_unavailable")
 			up.ran(t, failed.key, 0)
 		}
-		if ready := p.probe("/readyz"); ready != 503 {
-			t.Errorf("readyz %d with a broken disk", ready)
-		}
+		p.reportsStoreOutage()
 		d.repair()
-		p.waitReady()
+		p.waitStore()
 		done = append(done, executed{failed, p.settled(t, failed).fresh(t, 201)})
 		check()
 	}
@@ -213,7 +211,7 @@ func TestFaultTheDiskIsFull(t *testing.T) {
 	p.settled(t, refused).fresh(t, 201)
 	up.ran(t, refused.key, 1)
 	check(done)
-	p.waitReady()
+	p.waitStore()
 	for range 20 {
 		p.twice(t, request{key: newKey(), body: "again"}, 201)
 	}

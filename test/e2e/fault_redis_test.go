@@ -38,9 +38,7 @@ func TestFaultRedisIsLoading(t *testing.T) {
 	server.start("--key-load-delay", "20000") // two minutes, unless the test ends it
 	p.send(t, next).refused(t, 503, "store_unavailable")
 	p.send(t, req).refused(t, 503, "store_unavailable")
-	if ready := p.probe("/readyz"); ready != 503 {
-		t.Errorf("readyz %d while Redis is loading", ready)
-	}
+	p.reportsStoreOutage()
 	if info, err := server.client().Info(t.Context(), "persistence").Result(); err != nil || !strings.Contains(info, "loading:1") {
 		t.Fatalf("Redis is not loading: %v\n%s", err, info)
 	}
@@ -52,7 +50,7 @@ func TestFaultRedisIsLoading(t *testing.T) {
 	}
 	up.ran(t, req.key, 1)
 	up.ran(t, next.key, 1)
-	p.waitReady()
+	p.waitStore()
 }
 
 // A replica becomes the master. The old one refuses writes (READONLY) on connections that
@@ -76,7 +74,7 @@ func TestFaultAFailoverToAReplica(t *testing.T) {
 	first := d.wait(t).fresh(t, 201)
 	p.settled(t, req).replays(t, first)
 	p.settled(t, done).replays(t, recorded)
-	p.waitReady()
+	p.waitStore()
 	p.twice(t, request{key: newKey(), body: "z"}, 201)
 	up.ran(t, req.key, 1)
 	up.ran(t, done.key, 1)
@@ -115,9 +113,7 @@ func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 	server.do("config", "set", "maxmemory", "7mb") // not even a little fits now
 	refused := request{key: newKey(), body: "new"}
 	p.send(t, refused).refused(t, 503, "store_unavailable")
-	if ready := p.probe("/readyz"); ready != 503 {
-		t.Errorf("readyz %d while Redis is full", ready)
-	}
+	p.reportsStoreOutage()
 	up.does(created201)
 	for _, g := range gs {
 		g.open()
@@ -142,7 +138,7 @@ func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 	check()
 	p.settled(t, refused).fresh(t, 201)
 	up.ran(t, refused.key, 1)
-	p.waitReady()
+	p.waitStore()
 }
 
 // cached is wait, as often as one likes.

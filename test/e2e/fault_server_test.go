@@ -32,7 +32,7 @@ func TestFaultTheServerIsKilledBetweenClaimAndCompletion(t *testing.T) {
 		up.ran(t, old.key, 1)
 		p.grew(t, `store_failures_total{op="complete"}`, 1)
 		p.counted(t, map[string]float64{`unknown_outcomes_total{cause="store",route="payments"}`: 0})
-		p.waitReady() // by itself
+		p.waitStore() // by itself
 		p.twice(t, request{key: newKey(), body: "y"}, 201)
 	})
 }
@@ -84,7 +84,7 @@ func TestFaultTheServerIsPaused(t *testing.T) {
 		}
 		up.ran(t, req.key, 1)
 		up.ran(t, next.key, 1)
-		p.waitReady()
+		p.waitStore()
 	})
 }
 
@@ -105,9 +105,7 @@ func TestFaultAFailoverOfPostgres(t *testing.T) {
 	lost := request{key: newKey(), body: "z"}
 	p.send(t, lost).refused(t, 503, "store_unavailable")
 	p.send(t, done).refused(t, 503, "store_unavailable") // a standby can't be claimed from
-	if ready := p.probe("/readyz"); ready != 503 {
-		t.Errorf("readyz %d on a standby", ready)
-	}
+	p.reportsStoreOutage()
 	up.ran(t, lost.key, 0)
 	g.open()
 	first := d.wait(t).fresh(t, 201)
@@ -115,7 +113,7 @@ func TestFaultAFailoverOfPostgres(t *testing.T) {
 	p.settled(t, req).replays(t, first)
 	p.settled(t, done).replays(t, recorded)
 	p.settled(t, lost).fresh(t, 201)
-	p.waitReady()
+	p.waitStore()
 	for _, r := range []request{done, req, lost} {
 		up.ran(t, r.key, 1)
 	}

@@ -168,9 +168,7 @@ func neverResponds(t *testing.T, s storage, more ...string) {
 			d.wait(t).refused(t, 503, "store_unavailable")
 		}
 	}
-	if ready, alive := p.probe("/readyz"), p.probe("/healthz"); ready != 503 || alive != 200 {
-		t.Errorf("readyz %d, healthz %d; want 503 and 200", ready, alive)
-	}
+	p.reportsStoreOutage()
 	p.grew(t, `store_failures_total{op="claim"}`, 40)
 	for _, req := range reqs {
 		up.ran(t, req.key, 0)
@@ -193,7 +191,7 @@ func neverResponds(t *testing.T, s storage, more ...string) {
 		}
 		up.ran(t, req.key, 1)
 	}
-	p.waitReady()
+	p.waitStore()
 }
 
 // The store is cut off again and again, at any moment. Nobody is executed twice.

@@ -56,7 +56,7 @@ func TestRedisThatIsSlowToConnect(t *testing.T) {
 				})
 			}
 			crowd.Wait()
-			p.waitReady()
+			p.waitStore()
 			for _, req := range reqs {
 				up.executed(t, req.body, 1)
 			}
@@ -64,8 +64,8 @@ func TestRedisThatIsSlowToConnect(t *testing.T) {
 	}
 }
 
-// Managed services hand out one address of a Cluster. All keys work, and the proxy is ready only
-// while every master takes claims.
+// Managed services hand out one address of a Cluster. All keys work, and the proxy reports an outage
+// unless every master takes claims.
 func TestRedisClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	const slots = 16384
@@ -96,5 +96,5 @@ func TestRedisClusterBehindOneAddress(t *testing.T) {
 		up.executed(t, req.body, 1)
 	}
 	nodes[2].kill()
-	eventually(t, "not ready", func() bool { return p.probe("/readyz") == 503 })
+	p.reportsStoreOutage()
 }

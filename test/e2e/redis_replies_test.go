@@ -83,7 +83,7 @@ func instead(t *testing.T, of, say string) func(request, reply []byte) []byte {
 }
 
 // Redis Cloud evicts by default, and does not say so. What it evicts is executed again, but not in
-// silence, and where that is forbidden the proxy is not ready any more.
+// silence, and where that is forbidden the proxy rejects new keys.
 func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 	t.Parallel()
 	server := startProcess(t, "--maxmemory-policy", "volatile-lru")
@@ -107,8 +107,9 @@ func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 	up.ran(t, req.key, 2)
 	p.logged(t, `"level":"error"`, "EVICTED")
 	p.grew(t, "store_evicted_keys_total", 1)
-	p.waitReady()
-	eventually(t, "not ready where eviction is forbidden", func() bool { return strict.probe("/readyz") == 503 })
+	p.waitStore()
+	strict.reportsStoreOutage()
+	strict.send(t, request{key: newKey()}).refused(t, 503, "store_unavailable")
 	strict.logged(t, `"level":"warn"`, "the store can't be used", "has evicted keys")
 }
 
@@ -148,7 +149,8 @@ func TestReadyMeansServed(t *testing.T) {
 	rights := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
 	server.do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.prefix + "*"}, rights...)...)
 	s = s.via(server.addr(), storeTimeout, "username: sidecar", "password: correct-horse-battery")
-	up, p := startWire(t, s, created201, payments)
+	up := newWireUpstream(t, created201)
+	p := start(t, setup{store: s, upstream: up.url, routes: payments, admin: "ready_requires_store: true"})
 	unready := 0
 	for _, right := range rights {
 		command := strings.TrimPrefix(right.(string), "+")

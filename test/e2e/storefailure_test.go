@@ -21,9 +21,7 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 		req.key = newKey()
 		p.send(t, req).refused(t, 503, "store_unavailable")
 		up.saw(t, 1)
-		if ready, alive := p.probe("/readyz"), p.probe("/healthz"); ready != 503 || alive != 200 {
-			t.Errorf("readyz %d, healthz %d; want 503 and 200", ready, alive)
-		}
+		p.reportsStoreOutage()
 
 		unguarded := request{target: "/pass", key: newKey(), body: "passed"}
 		p.send(t, unguarded).fresh(t, 201)
@@ -37,7 +35,7 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 		if got := p.send(t, req); len(got.values(replayHeader)) != 1 {
 			t.Errorf("no replay after the store came back:\n%s", got)
 		}
-		p.waitReady()
+		p.waitStore()
 		up.executed(t, "x", 2)
 	})
 }
@@ -54,7 +52,7 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 		}
 		up.saw(t, 0)
 		srv.start()
-		p.waitReady()
+		p.waitStore()
 		p.twice(t, req, 201)
 		up.saw(t, 1)
 	})

@@ -30,7 +30,7 @@ livenessProbe: # whatever the store does
   httpGet: {path: /livez, port: idem-admin}
   periodSeconds: 10
   failureThreshold: 3
-readinessProbe: # not while the store can't be written
+readinessProbe: # by default, waits for the store only at startup
   httpGet: {path: /readyz, port: idem-admin}
   periodSeconds: 2
   failureThreshold: 2
