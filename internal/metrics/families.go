@@ -32,6 +32,7 @@ type families struct {
 	records         prometheus.Histogram
 	storeDown       prometheus.Gauge
 	evictedKeys     prometheus.Counter
+	fileFailures    prometheus.Counter
 	logDropped      prometheus.Counter
 	unmatchedKeys   prometheus.Counter
 }
@@ -54,6 +55,10 @@ func newFamilies(registry *prometheus.Registry) families {
 		storeDown: registered.NewGauge(prometheus.GaugeOpts{
 			Name: "idemproxy_store_unavailable",
 			Help: "1 if the latest probe found the store down, full or unsafe, else 0.",
+		}),
+		fileFailures: registered.NewCounter(prometheus.CounterOpts{
+			Name: "idemproxy_file_reload_failures_total",
+			Help: "Failed reloads of certificate, key and token files. A file that stays broken counts once a minute while it is in use.",
 		}),
 		records: registered.NewHistogram(prometheus.HistogramOpts{
 			Name:    "idemproxy_records_bytes",

@@ -151,6 +151,9 @@ func (m *Metrics) ConfigReload(result string) {
 	m.reloads.get(result).Inc()
 }
 
+// FileReloadFailed counts a failed reload of a certificate, key or token file.
+func (m *Metrics) FileReloadFailed() { m.families.fileFailures.Inc() }
+
 // JWKSFetch counts an attempt to fetch the keys of clients' tokens.
 func (m *Metrics) JWKSFetch(ok bool) {
 	result := "failure"

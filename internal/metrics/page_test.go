@@ -54,6 +54,7 @@ func entries() [][2]string {
 		{"jwks_fetches_total", "When `invalid_token` or `identity_unavailable` grow: without `success` keys grow old."},
 		{"replay_auths_total", "When retries get refusals: `refused` is the service's decision, `unavailable` is trouble."},
 		{"config_reloads_total", "After a change of the file. If it was refused, the log has every fault."},
+		{"file_reload_failures_total", "After rotating a certificate or token. The log names the file."},
 		{"log_dropped_lines_total", "When lines are missing: whoever collects the log does not keep up."},
 		{"build_info", "During an upgrade: which replica runs what."},
 	}

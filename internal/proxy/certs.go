@@ -9,8 +9,8 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-func renewedPair(certFile, keyFile string) (*livefile.Value[*tls.Certificate], error) {
-	return livefile.New(func() (*tls.Certificate, error) {
+func renewedPair(certFile, keyFile string, report livefile.Reporter) (*livefile.Value[*tls.Certificate], error) {
+	return livefile.New(report, func() (*tls.Certificate, error) {
 		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 		if err != nil {
 			return nil, fmt.Errorf("load certificate %s with key %s: %w", certFile, keyFile, err)
@@ -32,11 +32,11 @@ func loadPool(file string) (*x509.CertPool, error) {
 }
 
 // serverTLS returns the TLS of the listener, nil for plain HTTP.
-func serverTLS(c ServerTLS) (*tls.Config, error) {
+func serverTLS(c ServerTLS, report livefile.Reporter) (*tls.Config, error) {
 	if c.CertFile == "" {
 		return nil, nil
 	}
-	pair, err := renewedPair(c.CertFile, c.KeyFile)
+	pair, err := renewedPair(c.CertFile, c.KeyFile, report)
 	if err != nil {
 		return nil, fmt.Errorf("server.tls: %w", err)
 	}
@@ -48,7 +48,7 @@ func serverTLS(c ServerTLS) (*tls.Config, error) {
 	if c.ClientCAFile == "" {
 		return config, nil
 	}
-	pool, err := livefile.New(func() (*x509.CertPool, error) { return loadPool(c.ClientCAFile) }, c.ClientCAFile)
+	pool, err := livefile.New(report, func() (*x509.CertPool, error) { return loadPool(c.ClientCAFile) }, c.ClientCAFile)
 	if err != nil {
 		return nil, fmt.Errorf("server.tls: %w", err)
 	}

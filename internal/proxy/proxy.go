@@ -19,6 +19,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/livefile"
 	"idemproxy/internal/proxy/upstream"
 )
 
@@ -80,7 +81,8 @@ type Proxy struct {
 // New makes a Proxy. It fails on what Validate or CheckRoutes would refuse, and on certificates
 // and keys that can't be read; it neither listens nor connects.
 func New(o Options) (*Proxy, error) {
-	up, err := upstream.New(o.Upstream)
+	reloadFailed := livefile.LogAndCount(o.Log, o.Metrics.FileReloadFailed)
+	up, err := upstream.New(o.Upstream, reloadFailed)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +90,7 @@ func New(o Options) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	listenTLS, err := serverTLS(o.Server.TLS)
+	listenTLS, err := serverTLS(o.Server.TLS, reloadFailed)
 	if err != nil {
 		return nil, err
 	}

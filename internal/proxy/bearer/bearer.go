@@ -16,6 +16,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/livefile"
 )
 
 const (
@@ -34,6 +35,7 @@ type Verifiers struct {
 // Keys that before has fetched are kept; before may be nil.
 func New(rules []dedup.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
 	vs := &Verifiers{bySettings: map[dedup.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
+	report := livefile.LogAndCount(log, m.FileReloadFailed)
 	for _, rule := range rules {
 		settings := rule.Identity.JWT
 		if vs.bySettings[settings] != nil || rule.Mode == dedup.ModeOff {
@@ -44,9 +46,9 @@ func New(rules []dedup.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Log
 		switch at := string(settings.JWKSURL); {
 		case settings.Claim == "":
 		case settings.SecretFile != "":
-			v.keys, err = newFileKeys("secret_file", settings.SecretFile, loadSecret)
+			v.keys, err = newFileKeys("secret_file", settings.SecretFile, loadSecret, report)
 		case settings.JWKSFile != "":
-			v.keys, err = newFileKeys("jwks_file", settings.JWKSFile, loadJWKS)
+			v.keys, err = newFileKeys("jwks_file", settings.JWKSFile, loadJWKS, report)
 		default:
 			if before != nil && vs.remote[at] == nil {
 				vs.remote[at] = before.remote[at]

@@ -31,8 +31,8 @@ type keySource interface {
 type fileKeys struct{ keys *livefile.Value[*keySet] }
 
 // newFileKeys loads a file that a setting names.
-func newFileKeys(setting, file string, load func(file string) (*keySet, error)) (keySource, error) {
-	keys, err := livefile.New(func() (*keySet, error) { return load(file) }, file)
+func newFileKeys(setting, file string, load func(file string) (*keySet, error), report livefile.Reporter) (keySource, error) {
+	keys, err := livefile.New(report, func() (*keySet, error) { return load(file) }, file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", setting, err)
 	}

@@ -6,53 +6,88 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"go.uber.org/zap"
 )
 
-// recheck is how often the files are looked at, at most.
-const recheck = time.Second
+const (
+	recheck  = time.Second // minimum interval between checks for changes
+	rereport = time.Minute // minimum interval between reports of a continuing failure
+)
 
-// A Value is made of files. While changed files can't be loaded the old value stays: half
-// of a renewal may be there already.
+// A Reporter is called when changed files cannot be loaded.
+type Reporter func(files []string, err error)
+
+// LogAndCount returns a Reporter that logs each failure and calls count.
+func LogAndCount(log *zap.Logger, count func()) Reporter {
+	return func(files []string, err error) {
+		log.Error("file reload failed", zap.Strings("files", files), zap.Error(err),
+			zap.String("hint", "repair the file; until then previous certificates and keys stay in use, and a control token is revoked"))
+		count()
+	}
+}
+
+// A Value is loaded from files, and reloaded on use after they change. It is safe for concurrent use.
 type Value[T any] struct {
-	files []string
-	load  func() (T, error)
+	files  []string
+	load   func() (T, error)
+	report Reporter
 
-	mu      sync.Mutex
-	value   T
-	stamps  []time.Time
-	checked time.Time
+	mu       sync.Mutex
+	value    T
+	err      error // from the latest load
+	stamps   []time.Time
+	checked  time.Time
+	reported time.Time
 }
 
-// New loads the value for the first time.
-func New[T any](load func() (T, error), files ...string) (*Value[T], error) {
-	v := &Value[T]{files: files, load: load, checked: time.Now()}
+// New loads the value for the first time. Later failures go to report, unless it is nil.
+func New[T any](report Reporter, load func() (T, error), files ...string) (*Value[T], error) {
+	v := &Value[T]{files: files, load: load, report: report, checked: time.Now()}
 	v.stamps = v.modified()
-	var err error
-	v.value, err = load()
-	return v, err
+	v.value, v.err = load()
+	return v, v.err
 }
 
-// Get returns the value of the files as they are, or as they last could be loaded. A change
-// is seen within a second.
+// Get returns the last value that loaded successfully, so a half-written renewal does no harm.
+// Changes take effect within a second.
 func (v *Value[T]) Get() T {
+	value, _ := v.Current()
+	return value
+}
+
+// Current is like Get, but ok is false while the files cannot be loaded.
+func (v *Value[T]) Current() (value T, ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if time.Since(v.checked) < recheck {
-		return v.value
+	if time.Since(v.checked) >= recheck {
+		v.checked = time.Now()
+		v.reload()
 	}
-	v.checked = time.Now()
-	if stamps := v.modified(); !slices.EqualFunc(stamps, v.stamps, time.Time.Equal) {
-		if value, err := v.load(); err == nil {
-			v.value, v.stamps = value, stamps
-		}
-	}
-	return v.value
+	return v.value, v.err == nil
 }
 
+func (v *Value[T]) reload() {
+	stamps := v.modified()
+	changed := !slices.EqualFunc(stamps, v.stamps, time.Time.Equal)
+	if !changed && v.err == nil {
+		return
+	}
+	value, err := v.load()
+	v.stamps, v.err = stamps, err
+	if err == nil {
+		v.value = value
+	} else if v.report != nil && (changed || time.Since(v.reported) >= rereport) {
+		v.reported = time.Now()
+		v.report(v.files, err)
+	}
+}
+
+// modified returns the modification times. They are zero for missing files, and for pipes, which can be read only once.
 func (v *Value[T]) modified() []time.Time {
 	stamps := make([]time.Time, len(v.files))
 	for i, name := range v.files {
-		if info, err := os.Stat(name); err == nil {
+		if info, err := os.Stat(name); err == nil && info.Mode().IsRegular() {
 			stamps[i] = info.ModTime()
 		}
 	}

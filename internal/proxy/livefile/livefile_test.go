@@ -25,7 +25,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		write("first.", 1)
 		meanwhile := func() {}
-		v, err := New(func() (string, error) {
+		v, err := New(nil, func() (string, error) {
 			b, err := os.ReadFile(file)
 			meanwhile()
 			if !strings.HasSuffix(string(b), ".") {

@@ -18,7 +18,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 	defer s.Close()
 	cfg := DefaultConfig()
 	cfg.URL = s.URL
-	u, err := New(cfg)
+	u, err := New(cfg, nil)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func TestURL(t *testing.T) {
 	} {
 		c := DefaultConfig()
 		c.URL = url
-		if _, err := New(c); err != nil || len(c.Validate()) > 0 {
+		if _, err := New(c, nil); err != nil || len(c.Validate()) > 0 {
 			t.Errorf("%s: %v, faults %v", url, err, c.Validate())
 		}
 	}
@@ -70,7 +70,7 @@ func TestURL(t *testing.T) {
 		if len(faults) != 1 || faults[0].Path != "url" || !strings.Contains(faults[0].Message, fragment) || strings.Contains(fmt.Sprint(faults), "SEKRIT") {
 			t.Errorf("%s: %v", url, faults)
 		}
-		if _, err := New(c); err == nil || strings.Contains(err.Error(), "SEKRIT") {
+		if _, err := New(c, nil); err == nil || strings.Contains(err.Error(), "SEKRIT") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}

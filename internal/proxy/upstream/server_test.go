@@ -115,7 +115,7 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 	for _, c := range change {
 		c(&cfg)
 	}
-	u, err := New(cfg)
+	u, err := New(cfg, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

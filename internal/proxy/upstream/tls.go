@@ -14,7 +14,7 @@ import (
 )
 
 // config reads the files. The host is that of the upstream's URL.
-func (c TLS) config(host string) (*tls.Config, error) {
+func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
 		ServerName:         cmp.Or(c.ServerName, host),
@@ -33,7 +33,7 @@ func (c TLS) config(host string) (*tls.Config, error) {
 	if c.CertFile == "" {
 		return config, nil
 	}
-	pair, err := livefile.New(func() (*tls.Certificate, error) {
+	pair, err := livefile.New(report, func() (*tls.Certificate, error) {
 		pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
 		return &pair, err
 	}, c.CertFile, c.KeyFile)

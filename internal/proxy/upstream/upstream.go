@@ -15,6 +15,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"idemproxy/internal/proxy/livefile"
 )
 
 // ErrNotSent marks errors that prove that the upstream did not act on a guarded request:
@@ -59,8 +61,8 @@ type Upstream struct {
 	closers []interface{ CloseIdleConnections() }
 }
 
-// New makes an Upstream. It does not connect.
-func New(c Config) (*Upstream, error) {
+// New returns an Upstream without connecting. Failed reloads of the client certificate go to report.
+func New(c Config, report livefile.Reporter) (*Upstream, error) {
 	target, err := c.target()
 	if err != nil {
 		return nil, fmt.Errorf("upstream.url: %w", err)
@@ -74,7 +76,7 @@ func New(c Config) (*Upstream, error) {
 		u.Guarded, u.Unguarded = u.http2()
 	case "https":
 		u.URL.Scheme = "https"
-		if u.tls, err = c.TLS.config(target.Hostname()); err != nil {
+		if u.tls, err = c.TLS.config(target.Hostname(), report); err != nil {
 			return nil, fmt.Errorf("upstream.tls: %w", err)
 		}
 		// The request decides on the protocol, not the server: gRPC needs HTTP/2. Everything else
