@@ -42,7 +42,7 @@ type reloader struct {
 func newReloader(ctx context.Context, s *settings) *reloader {
 	r := &reloader{settings: s, hangups: make(chan os.Signal, 1)}
 	signal.Notify(r.hangups, syscall.SIGHUP)
-	if file := s.path(); file != "" {
+	if file := s.path(); file != "" && !s.isPipe() {
 		r.changes = config.Watch(ctx, file)
 	}
 	return r
@@ -70,7 +70,7 @@ func (r *reloader) Reload(by string) (result string, faults []string) {
 	tellSystemd(r.log, isReloading())
 	state := isServing
 	defer func() { tellSystemd(r.log, state) }()
-	next, err := r.settings.load()
+	next, err := r.settings.reload()
 	if err == nil {
 		result, err = r.apply(next, by)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -44,6 +45,20 @@ func (s *settings) path() string {
 		return os.Getenv(config.FileVariable)
 	}
 	return s.file
+}
+
+// isPipe reports whether the configuration can be read only once, as with --config <(…) or a terminal.
+func (s *settings) isPipe() bool {
+	info, err := os.Stat(s.path())
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+}
+
+// reload reads the configuration again.
+func (s *settings) reload() (*config.Config, error) {
+	if s.isPipe() {
+		return nil, errors.New("the configuration was read from a pipe and cannot be reloaded; restart the proxy, or use a regular file")
+	}
+	return s.load()
 }
 
 // load reads the configuration: the file's, or withoutFile.

@@ -10,6 +10,9 @@ import (
 // FileVariable names the configuration file where no flag does.
 const FileVariable = "IDEMPROXY_CONFIG"
 
+// imageTagVariable is ignored, because deployments commonly use it to select a release.
+const imageTagVariable = "IDEMPROXY_VERSION"
+
 // envName is the environment variable of a setting: routes[0].ttl is
 // IDEMPROXY_ROUTES_0_TTL.
 func envName(path string) string {
@@ -28,7 +31,7 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	for _, entry := range environment {
 		name, _, _ := strings.Cut(entry, "=")
 		ours := strings.HasPrefix(strings.ToUpper(name), envName(""))
-		if ours && !slices.Contains(known, name) && !d.expanded[name] && !ofKubernetes.MatchString(entry) {
+		if ours && name != imageTagVariable && !slices.Contains(known, name) && !d.expanded[name] && !ofKubernetes.MatchString(entry) {
 			idle = append(idle, name)
 		}
 	}
@@ -37,7 +40,8 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	}
 	// What is suggested may be the first element of a list.
 	extend(reflect.ValueOf(&cfg).Elem(), "", d.rule, func(_ reflect.Value, path string) bool { return strings.HasSuffix(path, "[0]") })
-	known = variables(&cfg)
+	// Never suggest a rule's version: set to a release number, it would discard all keys at every upgrade.
+	known = slices.DeleteFunc(variables(&cfg), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, name := range idle {
 		message := "has no effect, because no setting has this name; "
 		if meant := meantVariable(name, known); meant != "" {

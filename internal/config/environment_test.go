@@ -30,6 +30,8 @@ func TestEnvironments(t *testing.T) {
 		"IDEMPROXY_STORE_ENCRYPTION_KEYS_1_KEY=hunter2": "IDEMPROXY_STORE_ENCRYPTION_KEYS_0_KEY",
 		"IDEMPROXY_ROUTES_0_METHODS_0=POST":             "IDEMPROXY_ROUTES_0_METHODS",
 		"IDEMPROXY_ROUTES_7_TTL=1h":                     "IDEMPROXY_ROUTES_0_TTL",
+		"IDEMPROXY_DEFAULT_VERSION=0.2.0":               "",
+		"idemproxy_version=0.2.0":                       "",
 		"IDEMPROXY_WORKERS=4":                           "",
 	}
 	for entry, meant := range refused {
