@@ -221,6 +221,8 @@ store_away() { # store_away SERVICE
 	expect "   what is not guarded passes" '"charges"' "$(curl -sf "$entry/payments")"
 	quietly compose up -d "$1"
 	healthy "$1" proxy-1 proxy-2
+	reconnected() { [[ $(compose exec -T "$1" /idemproxy healthcheck --ready) != *"the store"* ]]; }
+	for proxy in proxy-1 proxy-2; do await "$proxy reconnected" reconnected "$proxy"; done
 	replayed "$1 is back"
 }
 

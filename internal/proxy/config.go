@@ -60,6 +60,12 @@ const (
 	RequireStoreNever     StoreRequirement = "false"
 )
 
+// UnmarshalText implements encoding.TextUnmarshaler, which lets true and false be written without quotes.
+func (r *StoreRequirement) UnmarshalText(text []byte) error {
+	*r = StoreRequirement(text)
+	return nil
+}
+
 // DefaultServerConfig has the defaults of the server section.
 func DefaultServerConfig() ServerConfig {
 	return ServerConfig{

@@ -72,10 +72,10 @@ func TestServerConfigValidate(t *testing.T) {
 }
 
 func TestAdminConfigValidate(t *testing.T) {
-	if faults := (AdminConfig{}).Validate(); len(faults) > 0 {
+	if faults := (AdminConfig{ReadyRequiresStore: RequireStoreNever}).Validate(); len(faults) > 0 {
 		t.Errorf("no admin listener: faults %v", faults)
 	}
-	wantFault(t, AdminConfig{Listen: "9090"}.Validate(), "listen", "must be an address")
+	wantFault(t, AdminConfig{Listen: "9090", ReadyRequiresStore: RequireStoreAtStartup}.Validate(), "listen", "must be an address")
 }
 
 func TestTracingTarget(t *testing.T) {

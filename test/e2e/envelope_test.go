@@ -15,7 +15,7 @@ func TestEnvelopeRoundTrip(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			up, p := startBoth(t, storage{yaml: "type: memory" + settings}, created, "  - {name: pay, path: /pay, replay_scope_headers: []}")
+			up, p := startBoth(t, storage{yaml: "type: memory" + settings}, created, "  - {name: pay, path: /pay, replay_scope_headers: [], max_response_body: 4MiB}")
 			for i, body := range []string{`{"ok":true}`, strings.Repeat("a", 60), strings.Repeat("IDZ1", 1<<19), strings.Repeat("IDE1", 1<<19)} {
 				up.responds(text(201, body))
 				req := request{key: newKey()}

@@ -61,6 +61,8 @@ groups:
     expr: "sum by (op) (rate(idemproxy_store_failures_total{job=~\".*\"}[5m]))"
   - record: panel_25_1
     expr: "max(rate(idemproxy_store_evicted_keys_total{job=~\".*\"}[5m]))"
+  - record: panel_25_2
+    expr: "sum(idemproxy_store_unavailable{job=~\".*\"})"
   - record: panel_26_0
     expr: "sum by (le) (rate(idemproxy_records_bytes_bucket{job=~\".*\"}[5m]))"
   - record: panel_27_0
@@ -85,6 +87,8 @@ groups:
     expr: "sum by (instance, result) (increase(idemproxy_config_reloads_total{job=~\".*\"}[5m]))"
   - record: panel_36_1
     expr: "sum by (instance) (increase(idemproxy_log_dropped_lines_total{job=~\".*\"}[5m]))"
+  - record: panel_36_2
+    expr: "sum by (instance) (increase(idemproxy_file_reload_failures_total{job=~\".*\"}[5m]))"
   - record: panel_38_0
     expr: "process_resident_memory_bytes{job=~\".*\"}"
   - record: panel_38_1

@@ -33,10 +33,10 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} is not ready: it can not use the store, or it drains.'
+          summary: '{{ $labels.instance }} is not ready: it is waiting for the store, or draining.'
           description: >-
-            Load balancers send it no requests; if no instance is ready, clients get a 502 or 503. First look for "not ready" and
-            "draining" in its log.
+            Load balancers send it no requests; if no instance is ready, clients get a 502 or 503. First read the reason in
+            its /readyz response.
           runbook: docs/operations.md#an-instance-is-not-ready
 
       - alert: IdemproxyUnknownOutcome
@@ -102,10 +102,11 @@ groups:
         expr: |
           sum by (job, instance) (rate(idemproxy_store_failures_total{op="claim"}[2m]))
             > 0.5 * sum by (job, instance) (rate(idemproxy_store_duration_seconds_count{op="claim"}[2m]))
+            or max by (job, instance) (idemproxy_store_unavailable) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} can claim no keys: the store is down, slow or full.'
+          summary: '{{ $labels.instance }} can claim no keys: the store is down, slow, full or unsafe.'
           description: >-
             Clients get 503 store_unavailable; routes with on_store_failure: pass-through forward their requests WITHOUT a guard. First
             repair the store, and don't restart the proxy: it goes on by itself.
