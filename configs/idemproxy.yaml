@@ -34,7 +34,7 @@ control:                     # for operators: keys, status, drain, reload, log l
 upstream:
   url: http://127.0.0.1:3000 # the service: http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
   connect_timeout: 5s        # to connect, TLS included
-  response_timeout: 60s      # for the response to a guarded request; over = unknown outcome
+  response_timeout: 5m       # for the response to a guarded request; over = unknown outcome
   keep_alive: true           # use a connection again that the service left open; false for old services
   max_idle_conns: 256        # connections kept for the next requests
   preserve_host: true        # false: the service sees its own host name instead of the client's
@@ -46,7 +46,7 @@ upstream:
     insecure_skip_verify: false
 
 limits:                      # beyond either: 503 overloaded
-  max_concurrent: 0          # guarded requests at once; 0 = no bound
+  max_concurrent: 1024       # concurrent guarded requests; 0 = no limit
   max_buffered_bytes: 0B     # bodies of guarded requests and responses in memory;
                              # 0 = a quarter of the container's memory, at most 256 MiB
 
@@ -198,6 +198,7 @@ routes:
     event_ids: false         # true: numbers events of text/event-stream, so that a retry gets only what was missed
 
     # While the first request with the key runs
+    response_timeout: 0s     # overrides upstream.response_timeout; 0s = no override
     in_flight: reject        # 409 | wait: for its response, which is then replayed
     wait_timeout: 10s        # with wait; over, or the proxy stops = 409
 

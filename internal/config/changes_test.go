@@ -12,7 +12,7 @@ func TestChanges(t *testing.T) {
 		want  []string
 	}{
 		"nothing":                   {before, nil},
-		"a default that is written": {before + "limits: {max_concurrent: 0}\n", nil},
+		"a default that is written": {before + "limits: {max_concurrent: 1024}\n", nil},
 		"values":                    {"store: {key_prefix: b}\nlog: {level: debug}\nroutes: [{name: a, path: /a}, {name: b, path: /b, ttl: 2h, require_tenant: false, tenant_header: X}]\n", []string{"store.key_prefix", "log.level", "routes[1].ttl", "routes[1].tenant_header", "routes[1].require_tenant"}},
 		"a route less":              {"store: {key_prefix: a}\nroutes: [{name: a, path: /a}]\n", []string{"routes"}},
 		"defaults, where taken":     {before + "defaults: {ttl: 3h}\n", []string{"routes[0].ttl"}},

@@ -84,6 +84,7 @@ func Default() Config {
 		Server:   proxy.DefaultServerConfig(),
 		Admin:    proxy.DefaultAdminConfig(),
 		Upstream: upstream.DefaultConfig(),
+		Limits:   limits.DefaultConfig(),
 		Store:    store.DefaultConfig(),
 		Log:      LogConfig{Level: LevelInfo, Format: FormatJSON, Access: true},
 		Tracing:  proxy.DefaultTracingConfig(),

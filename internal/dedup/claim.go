@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -17,10 +18,15 @@ type Claim struct {
 	token     Token
 	began     time.Time
 	takenOver bool
-	inDoubt   bool  // the store may have it: it is withdrawn if nothing is executed
-	stuck     bool  // there was no room to withdraw it
-	mayBeFree bool  // a release got no reply: a retry may have claimed the key since
-	counted   int64 // ms since 1970: until when it counts among the live keys of its scope; see countKey
+	inDoubt   bool // the store may hold the claim, so it must be rolled back unless it executes
+	stuck     bool // the rollback queue was full
+	mayBeFree bool // a release got no reply: a retry may have claimed the key since
+	slot      quotaSlot
+	redirect  redirectLink
+	extended  time.Time // when extendAncestors last succeeded
+
+	completed   atomic.Bool // Complete has sent a record to the store
+	undelivered atomic.Bool // see Undelivered
 
 	mu       sync.Mutex // guards what follows
 	timer    *time.Timer
@@ -34,13 +40,18 @@ type Claim struct {
 // it, or it was released by hand.
 var ErrFenced = errors.New("the claim belongs to another holder by now")
 
-// take asks for the claim. It returns what is in the way; nothing, if the claim is taken.
+// take tries to reserve the key. It returns the conflicting entry, or a zero Entry
+// on success.
 func (c *Claim) take(ctx context.Context) (Entry, error) {
+	if err := c.extendAncestors(ctx); err != nil {
+		return Entry{}, err
+	}
 	c.began = time.Now()
 	c.leaseEnd = c.began.Add(c.rule.Lease)
-	data := c.encode(&Record{Time: c.began, Lease: c.rule.Lease})
-	next := Entry{State: Claimed, Token: c.token, Lease: c.rule.Lease, TTL: c.op.TTL, Data: data}
+	c.slot = newSlot(&c.op)
 	for seen := (Version{}); ; {
+		next := c.lease()
+		next.State, next.Token, next.Data = Claimed, c.token, c.encodeClaim("")
 		found, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, seen, next)
 		found.State = c.ledger.stateOf(found)
 		switch {
@@ -50,8 +61,14 @@ func (c *Claim) take(ctx context.Context) (Entry, error) {
 		case swapped:
 			c.takenOver = seen != Version{}
 			return Entry{}, nil
-		case found.State == Free, found.State == Unknown && c.rule.OnUnknownOutcome == UnknownRelease:
-			seen = found.Version()
+		case found.State == Free:
+			seen, c.slot = Version{}, newSlot(&c.op)
+		case found.State == Unknown:
+			old, ok := mayTakeOver(c.rule, found)
+			if !ok {
+				return found, nil
+			}
+			seen, c.slot = found.Version(), old.slot
 		case found.State == Claimed:
 			return c.ledger.shortenLease(ctx, c.op.ID, found), nil
 		default:
@@ -60,25 +77,48 @@ func (c *Claim) take(ctx context.Context) (Entry, error) {
 	}
 }
 
+// lease returns the change that starts a new lease. If the holder dies, the entry
+// remains for the full hold time after that lease expires.
+func (c *Claim) lease() Entry {
+	return Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
+}
+
+// encodeClaim returns the Data of the claim or, with a cause, of its unknown outcome.
+func (c *Claim) encodeClaim(cause string) []byte {
+	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, Metadata: Metadata{hold: c.op.Hold}})
+}
+
 // encode says in a record which operation it is of, and returns its bytes.
 func (c *Claim) encode(r *Record) []byte {
 	r.Fingerprint, r.ReplayScope, r.Route, r.Replica = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.replica
+	r.slot, r.redirect = c.slot, c.redirect
 	return r.Encode()
 }
 
-// withdrawn returns a decision about the claim. The claim is withdrawn if nothing is executed, and
-// the store may have it all the same.
-func (c *Claim) withdrawn(d Decision) Decision {
-	if d.Claim == nil {
-		c.withdraw()
-		d.Stuck = c.stuck && d.Replay == nil
+// finish completes the decision about an attempt to claim, and rolls the attempt
+// back if it failed.
+func (c *Claim) finish(d Decision) Decision {
+	if d.Operation.ID == "" {
+		d.Operation = c.op
+	}
+	if d.Claim != c {
+		c.rollBackIfInDoubt()
+		d.Stuck = d.Stuck || c.stuck && d.Rejection != nil
 	}
 	return d
 }
 
-// withdraw releases the claim in the background, if the store may have it.
-func (c *Claim) withdraw() {
-	if c.inDoubt && !c.ledger.withdraw(c.op.ID, c.token) {
+// RollBack ends a claim whose request will not be forwarded. Unlike Release, it
+// frees the key in the background and retries until the store replies.
+func (c *Claim) RollBack(ctx context.Context) {
+	c.stopRenewing()
+	c.inDoubt = true
+	c.releaseSlot(ctx)
+	c.rollBackIfInDoubt()
+}
+
+func (c *Claim) rollBackIfInDoubt() {
+	if c.inDoubt && !c.ledger.rollBack(c.op.ID, c.token) {
 		c.stuck = true
 	}
 	c.inDoubt = false
@@ -87,7 +127,7 @@ func (c *Claim) withdraw() {
 // reset prepares another attempt after take has failed. That needs a new token: a release of the old
 // one may be on its way to the store, and would free the key while the request runs.
 func (c *Claim) reset() {
-	c.withdraw()
+	c.rollBackIfInDoubt()
 	c.token = NewToken()
 }
 
@@ -126,11 +166,12 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	for i := 0; i < len(before) && err == nil; i++ {
 		err = before[i](ctx)
 	}
+	c.completed.Store(true)
 	if err == nil {
-		err = c.end(ctx, Entry{State: Recorded, TTL: c.op.TTL, Data: c.encode(r)})
+		err = c.end(ctx, Entry{State: Recorded, TTL: c.TTL(), Data: c.encode(r)})
 	}
 	if errors.Is(err, ErrFull) && !r.NotStored && (len(r.Body) > smallBody || r.Parts.Count > 0) {
-		err = c.end(ctx, Entry{State: Recorded, TTL: c.op.TTL, Data: c.encode(r.notStored("no room in the store"))})
+		err = c.end(ctx, Entry{State: Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("no room in the store"))})
 		r.NotStored = err == nil
 	}
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
@@ -145,15 +186,14 @@ func (c *Claim) Unknown(ctx context.Context, cause string) error {
 	if c.rule.OnUnknownOutcome == UnknownRelease {
 		return c.Release(ctx)
 	}
-	data := c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause})
-	return c.end(ctx, Entry{State: Unknown, Data: data})
+	return c.end(ctx, Entry{State: Unknown, TTL: c.op.Hold, Data: c.encodeClaim(cause)})
 }
 
 // Release frees the key of an operation that was provably not executed.
 func (c *Claim) Release(ctx context.Context) error {
 	err := c.end(ctx, Entry{})
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
-		c.ledger.uncountKey(ctx, c)
+		c.releaseSlot(ctx)
 	} else if !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrFenced) {
 		c.mayBeFree = true
 	}
@@ -188,8 +228,13 @@ func (c *Claim) end(ctx context.Context, next Entry) error {
 // Token is the claim's fencing token.
 func (c *Claim) Token() Token { return c.token }
 
-// TTL is how long the record of the operation lives from its completion.
-func (c *Claim) TTL() time.Duration { return c.op.TTL }
+// TTL returns how long the operation's record lives after its completion.
+func (c *Claim) TTL() time.Duration {
+	if c.undelivered.Load() {
+		return c.op.Hold
+	}
+	return c.op.TTL
+}
 
 // Lost reports whether the holder found its claim gone, or taken over, or did not renew it in
 // time.
@@ -217,7 +262,10 @@ func (c *Claim) keepRenewing() {
 // renew runs on the timer. A renewal that fails is soon tried again.
 func (c *Claim) renew() {
 	sent := time.Now()
-	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, Version{c.token, Claimed}, Entry{Lease: c.rule.Lease})
+	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, Version{c.token, Claimed}, c.lease())
+	if swapped {
+		_ = c.extendAncestors(context.Background()) // retried at the next renewal
+	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,10 +296,10 @@ func (c *Claim) stopRenewing() {
 }
 
 // Persist repeats end, one of the ways to end the claim, until the store takes it, the claim is
-// another's, the record would have expired, or ctx ends. It returns the last error. Meanwhile the
+// another's, the entry would have expired, or ctx ends. It returns the last error. Meanwhile the
 // key is in progress to this replica.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, max(c.op.TTL, c.rule.Lease))
+	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
 	defer cancel()
 	c.ledger.ending.Store(c.token, nil)
 	// A request may have seen the entry just before the end, and ask only now.

@@ -4,7 +4,7 @@ package dedup
 func (c *Claim) Die() { c.stopRenewing() }
 
 // LiveKeysOf returns the ID of the entry that counts the live keys of an operation's scope.
-func LiveKeysOf(op Operation) ID { return op.liveKeys }
+func LiveKeysOf(op Operation) ID { return op.quota }
 
 // BoundWithdrawals sets how many claims in doubt may wait to be withdrawn.
-func (l *Ledger) BoundWithdrawals(most int) { l.withdrawals.most = most }
+func (l *Ledger) BoundWithdrawals(most int) { l.rollbacks.capacity = most }

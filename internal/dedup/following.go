@@ -14,18 +14,22 @@ const lookAgain = 200 * time.Millisecond
 
 // follow decides whether a request can follow the response of a running one. The decision is empty if there
 // is nothing to follow yet. barred reports that the request is not entitled to a replay of that response.
-func (l *Ledger) follow(ctx context.Context, c *Claim, running Entry) (d Decision, barred bool) {
-	if c.rule.InFlight != InFlightWait {
+func (l *Ledger) follow(ctx context.Context, rule *Rule, op Operation, running Entry) (d Decision, barred bool) {
+	if rule.InFlight != InFlightWait {
 		return Decision{}, false
 	}
 	first := l.firstPart(ctx, running.Token)
 	if first.State != Recorded {
 		return Decision{}, false
 	}
-	if d = l.replay(c.rule, c.op, first); d.Replay == nil {
+	record, err := DecodeRecord(first.Data)
+	if err != nil || PreservesRequest(record.Status) { // op may be the redirect's next hop
 		return Decision{}, true
 	}
-	d.Recording = l.recording(c.op.ID, running.Token, d.Replay)
+	if d = l.replay(op, first, record); d.Replay == nil {
+		return Decision{}, true
+	}
+	d.Recording = l.recording(op.ID, running.Token, d.Replay)
 	return d, false
 }
 

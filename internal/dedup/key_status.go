@@ -1,6 +1,7 @@
 package dedup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"math"
@@ -53,36 +54,34 @@ type KeyStatus struct {
 	NotStored bool      `json:"response_not_stored,omitempty"` // it was not kept, and won't be replayed
 }
 
-// Status returns what is known of a key in a scope under a rule. What a replay would be refused
-// for, and what another rule has executed, reads as free. Of a rule with replay_auth, which is
-// not asked here, it tells no more than the state.
-func (l *Ledger) Status(ctx context.Context, rule *Rule, scope Scope, key Key, header Header) (ID, KeyStatus, *Rejection) {
+// Status returns the state of a key, following its redirects to the last hop.
+//
+// Access is decided by the rule that recorded the response, which ruleNamed looks
+// up. If ruleNamed returns nil, as it does after a route was renamed, rule decides.
+// A response bound to other credentials reads as free. Status does not call
+// replay_auth, so under such a rule it reveals only the state.
+func (l *Ledger) Status(ctx context.Context, rule *Rule, ruleNamed func(string) *Rule, scope Scope, key Key, header Header) (ID, KeyStatus, *Rejection) {
 	id := scope.ID(key)
-	e, err := l.store.Get(ctx, id)
+	e, err := lastHop(ctx, l.store, id)
 	if err != nil {
 		return id, KeyStatus{}, unavailable(err).Rejection
 	}
-	if e.State == Free {
-		return id, KeyStatus{State: KeyFree}, nil
+	if e.State != Recorded {
+		return e.ID, KeyStatus{State: l.stateOf(e).keyState()}, nil
 	}
 	record, err := DecodeRecord(e.Data)
 	if err != nil {
-		return id, KeyStatus{}, unavailable(err).Rejection
+		return e.ID, KeyStatus{}, unavailable(err).Rejection
 	}
-	// The route that is asked about decides which headers must match, so it must be the key's.
-	if record.Route != rule.Name {
-		return id, KeyStatus{State: KeyFree}, nil
+	owner := ruleNamed(record.Route)
+	rule = cmp.Or(owner, rule)
+	switch credentials := rule.ReplayScope(id, header, scope.subject); {
+	case !record.inReplayScope(credentials):
+		return e.ID, KeyStatus{State: KeyFree}, nil
+	case rule.ReplayAuth.URL != "", owner == nil && credentials != record.ReplayScope:
+		return e.ID, KeyStatus{State: KeyCompleted}, nil
 	}
-	if e.State != Recorded {
-		return id, KeyStatus{State: l.stateOf(e).keyState()}, nil
-	}
-	if len(rule.ReplayScopeHeaders) > 0 && record.ReplayScope != rule.ReplayScope(id, header, scope.subject) {
-		return id, KeyStatus{State: KeyFree}, nil
-	}
-	if rule.ReplayAuth.URL != "" {
-		return id, KeyStatus{State: KeyCompleted}, nil
-	}
-	return id, KeyStatus{KeyCompleted, record.Status, record.Time, record.NotStored}, nil
+	return e.ID, KeyStatus{KeyCompleted, record.Status, record.Time, record.NotStored}, nil
 }
 
 // KeyDetails is what operators may learn of a key. Nothing of it was chosen by a client, but for

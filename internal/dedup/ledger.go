@@ -18,19 +18,23 @@ import (
 //	release     my claim for nothing
 //	take over   the unknown outcome that I saw for my claim
 type Ledger struct {
-	store       Store
-	replica     string
-	waiting     waiting
-	keyChanges  keyChanges
-	withdrawals withdrawals
-	// ending has the tokens of claims whose end the store has not taken yet; see Claim.Persist and withdrawals.
+	store     Store
+	replica   string
+	waiting   waiting
+	quotas    quotaWriter
+	rollbacks rollbacks
+	// ending has the tokens of claims whose end the store has not taken yet; see Claim.Persist and rollbacks.
 	ending  sync.Map
 	replies sync.Map // *reply by replyKey; see Recording.look
 }
 
 // NewLedger returns a Ledger over a store. Claims and records carry the name of this replica.
 func NewLedger(store Store, replica string) *Ledger {
-	return &Ledger{store: store, replica: replica, withdrawals: withdrawals{most: maxWithdrawals}}
+	return &Ledger{
+		store: store, replica: replica,
+		quotas:    quotaWriter{store: store, pending: map[ID][]*quotaChange{}},
+		rollbacks: rollbacks{capacity: maxRollbacks},
+	}
 }
 
 // A Decision is what becomes of an operation. Exactly one of Claim, Replay and Rejection is set.
@@ -39,8 +43,12 @@ type Decision struct {
 	Replay    *Record    // respond with this
 	Rejection *Rejection // refuse it
 
+	// Operation is the subject of the decision. If the request follows a recorded
+	// redirect, it is that hop and has the hop's ID.
+	Operation Operation
+
 	Recording   *Recording    // has the body of Replay, if that is in parts
-	Holder      Token         // of the running request that is in the way
+	Holder      Token         // of the conflicting claim, or of the replayed record
 	SameRequest bool          // that one is the same as this one
 	TTL         time.Duration // how long the record of a Replay will still live
 	TakenOver   bool          // Claim was taken from an unknown outcome
@@ -51,21 +59,26 @@ type Decision struct {
 	barred bool // from the response to the running request, which others follow
 }
 
-// Claim decides about an operation: in one round trip, but for what happens rarely (an unknown
-// outcome is taken over) and what a rule asks for (max_live_keys_per_scope).
+// Claim atomically reserves op's key, normally in one store round trip. Takeovers,
+// redirect hops and quotas take more.
+//
+// A store error is returned as a Rejection. The caller must end a returned claim
+// with Complete, Release, Unknown or RollBack. Claim is safe for concurrent use.
 func (l *Ledger) Claim(ctx context.Context, rule *Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
 	found, err := c.take(ctx)
-	return c.withdrawn(l.decide(ctx, c, found, err))
+	return c.finish(l.decide(ctx, c, found, err))
 }
 
-// Recorded decides about an operation if there is a record, and claims nothing.
-func (l *Ledger) Recorded(ctx context.Context, rule *Rule, op Operation) (d Decision, recorded bool) {
+// Peek is like Claim, but never claims. It returns false if Claim would try to
+// reserve the key, or if the store failed.
+func (l *Ledger) Peek(ctx context.Context, rule *Rule, op Operation) (Decision, bool) {
 	found, err := l.store.Get(ctx, op.ID)
-	if err != nil || found.State != Recorded {
+	if err != nil {
 		return Decision{}, false
 	}
-	return l.replay(rule, op, found), true
+	d := l.decideExisting(ctx, rule, op, found)
+	return d, !d.claimable() && d.Err() == nil
 }
 
 func (l *Ledger) newClaim(rule *Rule, op Operation) *Claim {
@@ -75,36 +88,86 @@ func (l *Ledger) newClaim(rule *Rule, op Operation) *Claim {
 // errLate says that a claim was ours, and that by now it may be another's.
 var errLate = errors.New("the store responded after the lease of the claim had ended")
 
-// decide turns what was found under an ID into a decision. Free means that c has the claim.
+// decide turns the result of c.take into a decision.
 func (l *Ledger) decide(ctx context.Context, c *Claim, found Entry, err error) Decision {
-	switch {
-	case err != nil:
+	if err != nil {
 		return unavailable(err)
-	case found.State == Claimed:
-		following, barred := l.follow(ctx, c, found)
-		if following.Replay != nil {
-			return following
-		}
-		d := inProgress(found.Lease)
-		record, err := DecodeRecord(found.Data)
-		d.barred = barred
-		d.Holder, d.SameRequest = found.Token, err == nil && record.Matches(c.op.Fingerprint)
-		return d
-	case found.State == Unknown:
-		return Decision{Rejection: reject(ReasonOutcomeUnknown, "A request with this idempotency key was sent on and its outcome is not known; it may have been executed, so it is not executed again. Check with the service before you use a new key.")}
-	case found.State == Recorded:
-		return l.replay(c.rule, c.op, found)
 	}
-	if refused := l.countKey(ctx, c); refused != nil {
-		return *refused
+	if found.State != Free {
+		d := l.decideExisting(ctx, c.rule, c.op, found)
+		if d.claimable() { // a new hop, or an entry that a waiter on another route could not take over
+			return l.Claim(ctx, c.rule, d.Operation)
+		}
+		return d
+	}
+	if rejection := c.acquireSlot(ctx); rejection != nil {
+		return Decision{Rejection: rejection}
 	}
 	if c.Lost() {
-		c.inDoubt = true
-		l.uncountKey(ctx, c)
+		c.RollBack(ctx)
 		return unavailable(errLate)
 	}
 	c.keepRenewing()
 	return Decision{Claim: c, TakenOver: c.takenOver}
+}
+
+// decideExisting decides op from the entry under its ID, without writing to the
+// store. If the request should execute, the decision has only its Operation set.
+func (l *Ledger) decideExisting(ctx context.Context, rule *Rule, op Operation, found Entry) (d Decision) {
+	switch l.stateOf(found) {
+	case Free:
+	case Claimed:
+		d = l.decideRunning(ctx, rule, op, found)
+	case Unknown:
+		if _, ok := mayTakeOver(rule, found); !ok {
+			d.Rejection = reject(ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
+		}
+	case Recorded:
+		d = l.decideRecorded(ctx, rule, op, found)
+	}
+	if d.Operation.ID == "" {
+		d.Operation = op
+	}
+	return d
+}
+
+// claimable reports whether a result of decideExisting leaves the key to be claimed.
+func (d *Decision) claimable() bool { return d.Replay == nil && d.Rejection == nil }
+
+// mayTakeOver reports whether a request under rule may replace an unknown outcome,
+// and returns the old claim's record. Only the route that made the claim decides
+// this, so a route that releases cannot free a key that another route holds.
+func mayTakeOver(rule *Rule, unknown Entry) (*Record, bool) {
+	if rule.OnUnknownOutcome != UnknownRelease {
+		return nil, false
+	}
+	claim, err := DecodeRecord(unknown.Data)
+	return claim, err == nil && claim.Route == rule.Name
+}
+
+func (l *Ledger) decideRunning(ctx context.Context, rule *Rule, op Operation, found Entry) Decision {
+	following, barred := l.follow(ctx, rule, op, found)
+	if following.Replay != nil {
+		return following
+	}
+	d := inProgress(found.Lease)
+	record, err := DecodeRecord(found.Data)
+	d.barred = barred
+	d.Holder, d.SameRequest = found.Token, err == nil && record.Matches(op.Fingerprint)
+	return d
+}
+
+func (l *Ledger) decideRecorded(ctx context.Context, rule *Rule, op Operation, found Entry) Decision {
+	switch record, err := DecodeRecord(found.Data); {
+	case err != nil:
+		return unavailable(err)
+	case !PreservesRequest(record.Status):
+		return l.replay(op, found, record)
+	case op.isHop():
+		return l.replayRedirect(ctx, op, found, record)
+	default:
+		return l.decideInChain(ctx, rule, op, found, record)
+	}
 }
 
 // inProgress is the decision about a key whose claim has this lease; 0 if that has ended, and the store
@@ -127,29 +190,29 @@ func unavailable(err error) Decision {
 	return Decision{Rejection: r}
 }
 
-// replay is the decision when there is a record.
-func (l *Ledger) replay(rule *Rule, op Operation, found Entry) Decision {
-	record, err := DecodeRecord(found.Data)
-	if err == nil && record.Status == 0 {
-		err = fmt.Errorf("a claim is in the place of a response: %w", ErrUnreadable)
-	}
+// replay decides whether op gets the response in record, which was decoded from found.
+func (l *Ledger) replay(op Operation, found Entry, record *Record) Decision {
 	switch {
-	case err != nil:
-		return unavailable(err)
+	case record.Status == 0:
+		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
 		if op.place != "" { // its client may know nothing of keys
 			return Decision{Rejection: reject(ReasonKeyReuse, "This request takes its key from %s, and another request had the same there; send a new one for a new request.", op.place)}
 		}
 		return Decision{Rejection: reject(ReasonKeyReuse, "This idempotency key was used for another request; use a new key for a new request.")}
-	case len(rule.ReplayScopeHeaders) > 0 && record.ReplayScope != op.ReplayScope:
-		return Decision{Rejection: reject(ReasonReplayScope, "This idempotency key was used with other credentials; its response is given only to those.")}
+	case !record.inReplayScope(op.ReplayScope):
+		return Decision{Rejection: otherCredentials()}
 	case record.NotStored:
 		return Decision{Rejection: record.refusal()}
 	case record.Parts.Count > 0:
-		return Decision{Replay: record, Recording: l.recording(op.ID, found.Token, record), TTL: found.TTL}
+		return Decision{Replay: record, Recording: l.recording(op.ID, found.Token, record), Holder: found.Token, TTL: found.TTL}
 	default:
-		return Decision{Replay: record, TTL: found.TTL}
+		return Decision{Replay: record, Holder: found.Token, TTL: found.TTL}
 	}
+}
+
+func otherCredentials() *Rejection {
+	return reject(ReasonReplayScope, "This idempotency key was used with other credentials; its response is given only to those.")
 }
 
 // refusal is the response in the place of one that was not kept.

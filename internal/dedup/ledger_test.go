@@ -101,8 +101,8 @@ func (l *life) pass(d time.Duration) {
 
 // stop makes the claim one that is renewed no more.
 func (l *life) stop() {
-	if end := l.leaseEnd(); !l.dead && end.After(l.expires) {
-		l.expires = end
+	if !l.dead {
+		l.expires = l.leaseEnd().Add(ttl)
 	}
 	l.dead = true
 }
@@ -174,7 +174,7 @@ func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, wan
 		l.state = "free"
 	case mine && verb == "unknown":
 		l.stop()
-		l.state, l.marked = "unknown", true
+		l.state, l.marked, l.expires = "unknown", true, time.Now().Add(ttl)
 	case verb == "complete" && (mine || wasFree): // a response is not lost, though its claim is gone
 		l.state, l.expires = "recorded", time.Now().Add(ttl)
 	case wasFree && releases:

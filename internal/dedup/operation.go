@@ -18,21 +18,27 @@ type Operation struct {
 	Unguarded   string // why it does, for operators
 	Fingerprint Fingerprint
 	ReplayScope ReplayScope
-	// TTL is how long its record lives from its completion, and an unknown outcome from the
-	// claim.
+	// TTL is how long a record lives after its completion.
 	TTL time.Duration
-	// liveKeys names the entry that counts the live keys of its scope; empty if nobody does.
-	liveKeys ID
-	// place is where a derived key was found, for people; empty of one that the client sent.
-	place string
+	// Hold is how long an unknown outcome or an undelivered record is kept. It
+	// exceeds TTL only for a key derived from a fingerprint.
+	Hold time.Duration
+
+	quota     ID      // the entry that counts the scope's keys; empty without a quota
+	place     string  // describes where a derived key was found; empty for a client-supplied key
+	target    string  // path and query
+	ancestors []Entry // for a hop, the redirects that led to it, root first and without Data
 }
+
+// minFingerprintHold is the minimum Hold of a key derived from a fingerprint.
+const minFingerprintHold = 10 * time.Minute
 
 // Operation returns what a request asks for. Without a key it takes the one that the rule's
 // key_from finds. It returns a *Rejection when that finds none (missing_key), or one that is
 // too long, or several in one place (invalid_key). Where only pass is left, or only the fingerprint
 // and nothing tells the request's client from others, the request passes unguarded.
 func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
-	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL}
+	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, Hold: r.TTL, target: req.Target}
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -47,17 +53,17 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		}
 		op.ID, op.place = scope.DerivedID(derived), derived.place
 		if derived.TTL != 0 {
-			op.TTL = derived.TTL
+			op.TTL, op.Hold = derived.TTL, max(derived.TTL, minFingerprintHold)
 		}
 	}
 	op.ReplayScope = r.ReplayScope(op.ID, req.Header, scope.subject)
 	if r.MaxLiveKeysPerScope > 0 {
-		op.liveKeys = scope.liveKeysID()
+		op.quota = scope.quotaID()
 	}
 	if r.Mode == ModeObserve {
 		op.ID = observed(op.ID)
-		if op.liveKeys != "" {
-			op.liveKeys = liveKeysPrefix + observed(op.liveKeys)
+		if op.quota != "" {
+			op.quota = quotaPrefix + observed(op.quota)
 		}
 	}
 	return op, nil

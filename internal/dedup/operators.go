@@ -1,14 +1,18 @@
 package dedup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
 // Keys is what operators see of keys and do to them by hand. The command line and the control
 // listener share it. What it removes it writes into the audit log.
+//
+// An ID that holds a recorded redirect stands for the last hop of its chain.
 type Keys struct {
 	Store Store
 	By    string // who acts, for the audit log
@@ -78,11 +82,10 @@ type Purged struct {
 // Show returns what is known of a key, with the recorded response if that is asked for. A free
 // key is no error.
 func (k Keys) Show(ctx context.Context, id ID, response bool) (KeyDetails, error) {
-	e, err := k.Store.Get(ctx, id)
+	e, err := lastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("show key: %w", err)
 	}
-	e.ID = id
 	return details(e, response), nil
 }
 
@@ -162,10 +165,10 @@ func (r *Resolution) settle(seen SeenKey, e Entry, known KeyDetails) (Entry, err
 	if err != nil {
 		return Entry{}, err
 	}
-	// As long as any record of the rule: the claim was given that time, and has spent its age. A new
-	// token keeps a holder that comes back from taking the record for its own.
+	// A claim from version 0.1.0 has no hold time, but its TTL started when it was made.
 	now := time.Now()
-	ttl := e.TTL + max(0, now.Sub(claim.Time))
+	ttl := cmp.Or(claim.hold, e.TTL+max(0, now.Sub(claim.Time)))
+	// The new token keeps a returning holder from mistaking the record for its own.
 	return Entry{State: Recorded, Token: NewToken(), TTL: ttl, Data: r.Response.record(claim, now).Encode()}, nil
 }
 
@@ -192,11 +195,10 @@ func (k Keys) Remove(ctx context.Context, seen SeenKey) (KeyDetails, error) {
 // replace puts what next returns in the place of what is under a key, as long as that stays what it
 // was. It returns what was there.
 func (k Keys) replace(ctx context.Context, id ID, next func(Entry, KeyDetails) (Entry, error)) (KeyDetails, error) {
-	e, err := k.Store.Get(ctx, id)
+	e, err := lastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)
 	}
-	e.ID = id
 	known := details(e, false)
 	if e.State == Free {
 		return known, ErrKeyFree
@@ -205,21 +207,31 @@ func (k Keys) replace(ctx context.Context, id ID, next func(Entry, KeyDetails) (
 	if err != nil {
 		return known, err
 	}
-	_, swapped, err := k.Store.Swap(ctx, id, e.Version(), entry)
+	_, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), entry)
 	switch {
 	case err != nil:
 		return known, fmt.Errorf("change key: %w", err)
 	case !swapped:
 		return known, ErrKeyChanged
 	}
-	k.removeParts(ctx, e)
+	if entry.State == Free {
+		k.cleanUp(ctx, e)
+	}
 	return known, nil
 }
 
-// removeParts removes the parts of a recorded response that is gone.
-func (k Keys) removeParts(ctx context.Context, was Entry) {
-	if r, err := DecodeRecord(was.Data); err == nil && r.Parts.Count > 0 {
-		removeParts(ctx, k.Store, was.Token, r.Parts.Count)
+// cleanUp frees the response parts and the quota slot of a removed entry. If the
+// store fails, both expire on their own.
+func (k Keys) cleanUp(ctx context.Context, removed Entry) {
+	r, err := DecodeRecord(removed.Data)
+	if err != nil {
+		return
+	}
+	if r.Parts.Count > 0 {
+		removeParts(ctx, k.Store, removed.Token, r.Parts.Count)
+	}
+	if r.slot.quota != "" {
+		_ = writeQuota(ctx, k.Store, r.slot.quota, &quotaChange{bucket: r.slot.bucket, remove: true})
 	}
 }
 
@@ -230,20 +242,33 @@ func (k Keys) Purge(ctx context.Context, f Filter, cursor string, limit int) (Pu
 	if err != nil {
 		return Purged{}, err
 	}
-	done := Purged{Next: page.Next}
+	removed := map[ID]bool{}
 	for _, e := range entries {
-		if e.State == Claimed {
-			continue
-		}
-		_, swapped, failed := k.Store.Swap(ctx, e.ID, e.Version(), Entry{})
-		if failed != nil {
-			err = fmt.Errorf("purge keys: %w", failed)
+		if err = k.purgeChain(ctx, f, e, removed); err != nil {
+			err = fmt.Errorf("purge keys: %w", err)
 			break
 		}
-		if swapped {
-			done.Removed++
-			k.removeParts(ctx, e)
-		}
 	}
+	done := Purged{Removed: len(removed), Next: page.Next}
 	return done, k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
+}
+
+// purgeChain removes first and the hops after it, last hop first, and adds their
+// IDs to removed. It stops at a hop that must stay, which needs its ancestors.
+func (k Keys) purgeChain(ctx context.Context, f Filter, first Entry, removed map[ID]bool) error {
+	chain, err := readChain(ctx, k.Store, first)
+	if err != nil {
+		return err
+	}
+	for _, e := range slices.Backward(chain) {
+		if known := details(e, false); e.State == Claimed || removed[e.ID] || !f.has(&known) {
+			return nil
+		}
+		if _, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), Entry{}); err != nil || !swapped {
+			return err
+		}
+		removed[e.ID] = true
+		k.cleanUp(ctx, e)
+	}
+	return nil
 }

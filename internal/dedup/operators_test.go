@@ -125,7 +125,7 @@ func TestStatus(t *testing.T) {
 		none := headers()
 		scope, _ := r.Scope(none, nil)
 		status := func(r *dedup.Rule, header dedup.Header) dedup.KeyStatus {
-			_, s, rejection := ledger.Status(t.Context(), r, scope, "key", header)
+			_, s, rejection := ledger.Status(t.Context(), r, func(string) *dedup.Rule { return nil }, scope, "key", header)
 			if rejection != nil {
 				t.Fatal(rejection)
 			}
@@ -142,13 +142,11 @@ func TestStatus(t *testing.T) {
 		if s := status(r, none); s.State != dedup.KeyCompleted || s.Status != 201 || s.Completed.IsZero() {
 			t.Errorf("when it is completed: %+v", s)
 		}
-		for what, s := range map[string]dedup.KeyStatus{
-			"with other credentials": status(r, headers("Authorization: Bearer x")),
-			"by another route":       status(rule(t, func(r *dedup.Rule) { r.Name = "orders" }), none),
-		} {
-			if s != (dedup.KeyStatus{State: dedup.KeyFree}) {
-				t.Errorf("%s: %+v", what, s)
-			}
+		if s := status(r, headers("Authorization: Bearer x")); s != (dedup.KeyStatus{State: dedup.KeyFree}) {
+			t.Errorf("with other credentials: %+v", s)
+		}
+		if s := status(rule(t, func(r *dedup.Rule) { r.ReplayScopeHeaders = nil }), none); s != (dedup.KeyStatus{State: dedup.KeyCompleted}) {
+			t.Errorf("through a route that cannot check the credentials: %+v", s)
 		}
 		asks := rule(t, func(r *dedup.Rule) { r.ReplayAuth.URL = "http://auth" })
 		if s := status(asks, none); s != (dedup.KeyStatus{State: dedup.KeyCompleted}) {

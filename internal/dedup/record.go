@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"slices"
 	"time"
 	"unsafe"
@@ -21,6 +22,7 @@ type Record struct {
 	Time  time.Time
 	Lease time.Duration // of a claim: how long its lease lives from each renewal
 	Cause string        // of an unknown outcome, or of a response that was not kept: why, for people
+	Metadata
 
 	// The response. It begins with a status.
 	Status int
@@ -52,7 +54,8 @@ type TraceID [24]byte
 //	CRC-32C of all before (4 bytes, big endian)
 //
 // where header and trailer are the number of names, then each name, the number of its
-// values, and the values. No byte of a value is changed or interpreted.
+// values, and the values. No byte of a value is changed or interpreted. The header also
+// carries the Metadata.
 const (
 	recordMagic   = "IDR"
 	recordVersion = 3 // 1 and 2 were never released
@@ -91,8 +94,8 @@ func (r *Record) Encode() []byte {
 	if flags&flagTraced != 0 {
 		b = append(b, r.Trace[:]...)
 	}
-	b = r.Header.appendTo(b)
-	b = r.Trailer.appendTo(b)
+	b = r.Header.appendTo(b, &r.Metadata)
+	b = r.Trailer.appendTo(b, &Metadata{})
 	b = binary.AppendUvarint(b, uint64(len(r.Body)))
 	b = append(b, r.Body...)
 	if r.Parts.Count > 0 {
@@ -130,6 +133,7 @@ func DecodeRecord(b []byte) (*Record, error) {
 		copy(r.Trace[:], d.take(uint64(len(r.Trace))))
 	}
 	r.Header = d.fields()
+	maps.DeleteFunc(r.Header, func(name string, values []string) bool { return len(values) == 0 && r.parseName(name) })
 	r.Trailer = d.fields()
 	r.Body = d.take(d.number())
 	if b[5]&flagInParts != 0 {
@@ -165,8 +169,12 @@ func (f Fields) Names() []string {
 	return names
 }
 
-func (f Fields) appendTo(b []byte) []byte {
-	names := f.Names()
+func (f Fields) appendTo(b []byte, m *Metadata) []byte {
+	names := m.appendNames(make([]string, 0, 16))
+	for name := range f {
+		names = append(names, name)
+	}
+	slices.Sort(names)
 	b = binary.AppendUvarint(b, uint64(len(names)))
 	for _, name := range names {
 		b = appendPart(b, name)
@@ -268,3 +276,6 @@ func (r *Record) notStored(cause string) *Record {
 func (r *Record) Matches(f Fingerprint) bool {
 	return f == r.Fingerprint || f == Fingerprint{} || r.Fingerprint == Fingerprint{}
 }
+
+// inReplayScope reports whether a request with the given replay scope may see the response.
+func (r *Record) inReplayScope(s ReplayScope) bool { return s == ReplayScope{} || s == r.ReplayScope }

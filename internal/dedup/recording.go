@@ -46,7 +46,7 @@ func partID(holder Token, n int) ID { return ID("." + string(holder) + "." + str
 
 // StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
-	next := Entry{State: Recorded, Token: c.token, TTL: c.op.TTL + LongestRecording, Data: part}
+	next := Entry{State: Recorded, Token: c.token, TTL: c.op.Hold + LongestRecording, Data: part}
 	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), Version{}, next); {
 	case err != nil:
 		return fmt.Errorf("store part of response: %w", err)

@@ -127,7 +127,7 @@ func (r *KnownResponse) record(claim *Record, now time.Time) *Record {
 	}
 	return &Record{
 		Fingerprint: claim.Fingerprint, ReplayScope: claim.ReplayScope, Route: claim.Route, Replica: claim.Replica,
-		Time: now, Status: r.Status, Header: header, Body: r.Body,
+		Time: now, Status: r.Status, Header: header, Body: r.Body, Metadata: Metadata{slot: claim.slot},
 	}
 }
 

@@ -28,13 +28,15 @@ type Rule struct {
 
 	// HeaderName are the request headers that carry the key, each an alias of the others; none if all keys are derived.
 	HeaderName Names `yaml:"header_name"`
-	// TTL is how long a record lives from its completion, and an unknown outcome from
-	// its claim.
+	// TTL is how long a record is kept after its completion, and how long a key is held after its outcome
+	// became unknown.
 	TTL time.Duration `yaml:"ttl"`
 	// Lease is how long a claim lives without renewal; after that the outcome is unknown. The proxy renews it at
 	// a third of this time while the request runs. If nobody sets it and the ttl is below 1m, it is half of the
 	// ttl.
 	Lease time.Duration `yaml:"lease"`
+	// ResponseTimeout overrides upstream.response_timeout for this route; 0 means no override.
+	ResponseTimeout time.Duration `yaml:"response_timeout"`
 	// MissingHeader is what becomes of a request without a key.
 	MissingHeader MissingHeader `yaml:"missing_header"`
 	// KeyFrom says where the keys of clients that send none come from, tried in order.

@@ -66,6 +66,7 @@ func (r *Rule) checkTimes(c *Faults) {
 	c.Unless(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms, such as 24h")
 	c.Unless(r.Lease >= 3*time.Millisecond, "lease", "must be more than 0, such as 30s; it is renewed at a third of it")
 	c.Unless(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v): a lease marks a running request, the ttl how long its response is kept", r.TTL)
+	c.Unless(r.ResponseTimeout >= 0, "response_timeout", "must not be negative; omit it to use upstream.response_timeout")
 	c.Unless(r.MaxKeyLength > 0, "max_key_length", "must be at least 1")
 	c.Unless(r.MaxScopeLength > 0, "max_scope_length", "must be at least 1")
 	c.Unless(r.WaitTimeout > 0, "wait_timeout", "must be more than 0, such as 10s")

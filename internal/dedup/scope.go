@@ -117,8 +117,8 @@ func (s Scope) DerivedID(key DerivedKey) ID {
 	return ID(s.hash("idemproxy derived id 1", key.kind, key.name, key.value))
 }
 
-// liveKeysID names the entry that counts the live keys of this scope.
-func (s Scope) liveKeysID() ID { return liveKeysPrefix + ID(s.hash("idemproxy scope 1")) }
+// quotaID names the entry that counts the live keys of this scope.
+func (s Scope) quotaID() ID { return quotaPrefix + ID(s.hash("idemproxy scope 1")) }
 
 // hash is what the scope and more parts have in common with nothing else; what says of
 // which kind it is.

@@ -35,10 +35,13 @@ type queue struct {
 func (l *Ledger) Wait(ctx context.Context, rule *Rule, op Operation) Decision {
 	for place := op.ID; ; {
 		q, c := l.waiting.join(place), l.newClaim(rule, op)
-		d := c.withdrawn(l.wait(ctx, c, q, place))
+		d := c.finish(l.wait(ctx, c, q, place))
 		l.waiting.leave(place, q)
 		if !d.InProgress() || ctx.Err() != nil {
 			return d
+		}
+		if d.Operation.ID != op.ID { // the request follows a redirect, and that hop is running
+			op, place = d.Operation, d.Operation.ID
 		}
 		if d.barred { // the others follow the running response, and this one must wait for its end
 			place = op.ID + atEnd

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ import (
 )
 
 // errResponseTimeout ends a guarded request whose response is not complete in time.
-var errResponseTimeout = errors.New("no complete response within upstream.response_timeout")
+var errResponseTimeout = errors.New("no complete response within response_timeout")
 
 // errStopped ends a guarded request that the proxy can't wait for any longer.
 var errStopped = errors.New("the proxy stopped before the response was complete: server.shutdown_grace is too short for it")
@@ -32,6 +33,7 @@ type execution struct {
 	exchange
 	proxy   *Proxy
 	claim   *dedup.Claim
+	body    []byte // of the request; nil once the response has begun
 	memory  *limits.Reservation
 	ctx     context.Context // of the request to the upstream
 	cancel  context.CancelCauseFunc
@@ -50,8 +52,8 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	// A context without Done would make ReverseProxy watch the client by itself.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(x.r.Context()))
 	o.result = failed
-	e := &execution{exchange: x, proxy: p, claim: claim, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.toUpstream(), outcome: o}
-	e.timeout = time.AfterFunc(p.options.Upstream.ResponseTimeout, func() { cancel(errResponseTimeout) })
+	e := &execution{exchange: x, proxy: p, claim: claim, body: body, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.toUpstream(), outcome: o}
+	e.timeout = time.AfterFunc(e.responseTimeout(), func() { cancel(errResponseTimeout) })
 	p.executions.add(e)
 	e.outcome.forwarded = e.sent
 	defer func() {
@@ -65,10 +67,23 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	rp := p.reverseProxy(p.upstream.Guarded)
 	rp.Rewrite, rp.ModifyResponse, rp.ErrorHandler = e.rewrite, e.modifyResponse, e.handleError
 	e.outcome.aborted = serveReverseProxy(rp, x.w, withBody(upstream.WithWaiter(ctx, memory), x.r, body))
+	if e.outcome.aborted || x.w.gone {
+		e.undelivered()
+	}
 	return e.outcome
 }
 
-func (e *execution) responseTimeout() time.Duration { return e.proxy.options.Upstream.ResponseTimeout }
+// undelivered tells the claim that its client will not see the whole response.
+func (e *execution) undelivered() {
+	e.outcome.err = errors.Join(e.outcome.err, e.claim.Undelivered(context.Background()))
+}
+
+func (e *execution) responseTimeout() time.Duration { return e.proxy.responseTimeout(e.route.rule) }
+
+// responseTimeout returns the response timeout that applies to a rule.
+func (p *Proxy) responseTimeout(rule *dedup.Rule) time.Duration {
+	return cmp.Or(rule.ResponseTimeout, p.options.Upstream.ResponseTimeout)
+}
 
 // rewrite makes the request that the upstream sees.
 func (e *execution) rewrite(pr *httputil.ProxyRequest) {
@@ -89,6 +104,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		return errors.New("the upstream switched protocols unasked")
 	}
 	rule := e.route.rule
+	release := e.releaseFor(res)
 	removeOurHeaders(rule, res)
 	if len(res.Header["Date"]) == 0 { // a replay has the same one (RFC 9110, 6.6.1)
 		res.Header.Set("Date", httpDate(time.Now()))
@@ -96,17 +112,44 @@ func (e *execution) modifyResponse(res *http.Response) error {
 	if rule.EventIDs {
 		numberEvents(res)
 	}
+	e.body = nil
 	e.memory.Release() // the request's body is the upstream's now
-	if e.releases(res) {
+	if release != nil {
 		e.timeout.Stop()
 		e.outcome.result = released
-		e.end(spanRelease, res.StatusCode, e.claim.Release)
+		e.end(spanRelease, res.StatusCode, release)
 		if !isTrailersOnly(res) {
 			e.deliver(res, nil)
 		}
 		return nil
 	}
-	limit := int64(rule.MaxResponseBody)
+	if location := redirectLocation(e.r, res); location != nil {
+		e.claim.RedirectsTo(location.RequestURI())
+	}
+	return e.receive(res)
+}
+
+// releaseFor returns the function that releases the claim if res shows that the
+// request was not processed, and nil otherwise.
+func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
+	if provesNotForwarded(res, e.claim.Token(), e.r, e.body) {
+		e.proveNotForwarded() // this proxy may have an outer one too
+	} else if !e.releases(res) {
+		return nil
+	}
+	if effectiveStatus(res.StatusCode, res.Header) == http.StatusUnauthorized {
+		return e.claim.ReleaseUnauthenticated
+	}
+	return e.claim.Release
+}
+
+// maxMemoryWait limits how long a response waits for buffer memory. After that it is
+// delivered without being stored.
+const maxMemoryWait = 30 * time.Second
+
+// receive records a response, either buffered or while it is being delivered.
+func (e *execution) receive(res *http.Response) error {
+	limit := int64(e.route.rule.MaxResponseBody)
 	whole := min(limit, wholeResponse)
 	switch {
 	case res.ContentLength > limit:
@@ -116,8 +159,8 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		e.recordStream(res, nil)
 		return nil
 	}
-	// Without room in half of the time that is left, the rest of the time is for the response itself.
-	deadline := time.Now().Add((e.responseTimeout() - time.Since(e.sent)) / 2)
+	// Leave at least half of the remaining time for reading the response.
+	deadline := time.Now().Add(min(maxMemoryWait, (e.responseTimeout()-time.Since(e.sent))/2))
 	body, err := e.memory.ReadResponse(e.ctx, deadline, res.Body, res.ContentLength, whole+1)
 	switch {
 	case err != nil && !errors.Is(err, limits.ErrFull):
@@ -135,7 +178,8 @@ func (e *execution) modifyResponse(res *http.Response) error {
 
 // releases reports whether a response means that the request was not processed.
 func (x exchange) releases(res *http.Response) bool {
-	return x.route.rule.Releases(effectiveStatus(res.StatusCode, res.Header)) || x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
+	return x.route.rule.Releases(effectiveStatus(res.StatusCode, res.Header)) || changesOnlyOrigin(x.r, res) ||
+		x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
 }
 
 // record records a whole response, and then lets it be delivered.
@@ -174,6 +218,9 @@ func (e *execution) complete(record *dedup.Record, before ...func(context.Contex
 		return false
 	}
 	e.outcome.result = executed
+	if e.r.Context().Err() != nil {
+		e.undelivered()
+	}
 	claim := e.claim // the end may be kept for long, and must not keep the request
 	return e.end(spanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, before...) })
 }
@@ -198,6 +245,7 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 	e.outcome.reason, e.outcome.err = rejection.Reason, rejection.Err
 	if rejection.Reason == dedup.ReasonUpstreamUnreachable {
 		e.end(spanRelease, 0, e.claim.Release)
+		e.proveNotForwarded()
 	} else {
 		e.endUnknown(unknownCause(rejection), 0)
 	}

@@ -17,7 +17,8 @@ type exchange struct {
 	r     *http.Request
 	form  *searchedForm // nil unless the body was read ahead for routing
 	route *route
-	span  *span // nil if the request is not traced
+	span  *span  // nil if the request is not traced
+	proof *proof // nil unless the request came from an outer proxy
 }
 
 // serve serves a request that a rule matches, and reports how it ended.
@@ -28,6 +29,7 @@ func (p *Proxy) serve(x exchange) {
 		p.observe(x, began)
 		return
 	}
+	x.proof = beginProof(x.r)
 	o := p.run(x, p.guard)
 	o.overhead = overhead(x.w, &o, began)
 	p.report(x, o, time.Since(began))
@@ -49,10 +51,14 @@ func (p *Proxy) guard(x exchange) outcome {
 		}
 	}()
 	req, rejection := p.validator(x.route, func() ([]byte, *dedup.Rejection) {
-		if admitted = p.limits.Begin(); !admitted {
+		body, rejection := p.readBody(x, &memory)
+		if rejection != nil {
+			return nil, rejection
+		}
+		if admitted = p.limits.Begin(); !admitted { // only now, so that slow uploads cannot use up the limit
 			return nil, overloaded()
 		}
-		return p.readBody(x, &memory)
+		return body, nil
 	}).validate(x.r)
 	switch {
 	case rejection != nil && !req.bodyRead:
@@ -78,11 +84,12 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	if isNested(x.r, d) {
 		return x.refuse(o, nestedProxy(d))
 	}
-	if rule.InFlight == dedup.InFlightWait && d.InProgress() {
-		o, d = p.wait(x, o, op, memory, d)
-	}
 	o.stuck = d.Stuck
 	if rule.ReplayAuth.URL != "" && d.RevealsResponse() {
+		// The authorization service may be the paused upstream.
+		if p.enter(x.w) != nil && (d.Replay != nil && !holdReplay(memory, d) || !p.enterLater(x.w, x.r, memory)) {
+			return x.refuse(o, overloaded())
+		}
 		var allowed bool
 		if o, allowed = p.authorizeReplay(x, o, memory); !allowed {
 			return o
@@ -93,15 +100,7 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 		o.takenOver = d.TakenOver
 		return p.execute(x, o, d.Claim, body, memory)
 	case d.Replay != nil:
-		if !holdReplay(memory, d) {
-			return x.refuse(o, overloaded())
-		}
-		if d.Recording != nil {
-			if rejection := d.Recording.Begin(x.r.Context()); rejection != nil {
-				return x.refuse(o, rejection)
-			}
-		}
-		return p.replay(x, o, d, memory)
+		return p.serveReplay(x, o, d, memory)
 	case d.Rejection.Reason == dedup.ReasonStoreUnavailable && rule.OnStoreFailure == dedup.StorePassThrough:
 		o.err = d.Rejection
 		x.r = withBody(x.r.Context(), x.r, body)
@@ -114,33 +113,57 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	}
 }
 
-// claim asks the ledger. In a pause it first looks for a record, and waits if there is none.
-func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation) (outcome, dedup.Decision) {
-	rule, o, ctx := x.route.rule, outcome{id: op.ID}, context.Background()
-	if p.enter(x.w) != nil {
-		if rule.ReplayAuth.URL == "" { // which may be paused too
-			if d, recorded := p.ledger.Recorded(ctx, rule, op); recorded {
-				return o, d
-			}
+// serveReplay sends a recorded response, and tells the ledger if that was its first delivery.
+func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
+	if !holdReplay(memory, d) {
+		return x.refuse(o, overloaded())
+	}
+	awaitsDelivery := d.AwaitsDelivery()
+	if d.Recording != nil {
+		if rejection := d.Recording.Begin(x.r.Context()); rejection != nil {
+			return x.refuse(o, rejection)
 		}
-		began := time.Now()
-		if !p.enterLater(x.w, x.r, memory) {
+	}
+	o = p.replay(x, o, d, memory)
+	if awaitsDelivery && !o.aborted && !o.clientGone && !x.w.gone {
+		o.err = p.ledger.Delivered(context.Background(), d.Operation, d.Holder)
+	}
+	return o
+}
+
+// claim gets the ledger's decision, waiting for a running duplicate if the rule says
+// so. It returns a claim only if the request may be forwarded now.
+func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation) (outcome, dedup.Decision) {
+	var o outcome
+	for {
+		d, decided := p.decideDuringPause(x, &o, op, memory)
+		if !decided {
+			span := x.span.child(spanClaim)
+			d = p.ledger.Claim(context.Background(), x.route.rule, op)
+			span.end(d.Err())
+		}
+		if d.Rejection != nil && d.Rejection.Reason == dedup.ReasonStoreUnavailable {
+			p.WatchStore()
+		}
+		if x.route.rule.InFlight == dedup.InFlightWait && d.InProgress() && !isNested(x.r, d) {
+			o, d = p.wait(x, o, d.Operation, memory, d)
+		}
+		o.id = d.Operation.ID
+		if d.Claim == nil || p.enter(x.w) == nil {
+			return o, d
+		}
+		// The running request released the key during a pause, so this one is new after all.
+		d.Claim.RollBack(context.Background())
+		if !p.awaitResume(x, &o, op, memory) {
 			return o, dedup.Decision{Rejection: overloaded()}
 		}
-		o.waited = time.Since(began)
 	}
-	span := x.span.child(spanClaim)
-	d := p.ledger.Claim(ctx, rule, op)
-	span.end(d.Err())
-	if d.Rejection != nil && d.Rejection.Reason == dedup.ReasonStoreUnavailable {
-		p.WatchStore()
-	}
-	return o, d
 }
 
 // refuse responds with the proxy's own words.
 func (x exchange) refuse(o outcome, rejection *dedup.Rejection) outcome {
 	o.result, o.reason, o.err = rejected, rejection.Reason, rejection.Err
+	x.proveNotForwarded()
 	x.route.refusals.write(x.w, x.r, rejection)
 	return o
 }

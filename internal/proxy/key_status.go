@@ -50,7 +50,7 @@ func (p *Proxy) askStatus(r *http.Request, rt *route) (dedup.ID, dedup.KeyStatus
 	if rejection != nil {
 		return "", dedup.KeyStatus{}, rejection
 	}
-	return p.ledger.Status(r.Context(), rt.rule, req.scope, req.key, r.Header.Values)
+	return p.ledger.Status(r.Context(), rt.rule, p.rules.Load().routes.ruleNamed, req.scope, req.key, r.Header.Values)
 }
 
 // asked finds the route that a question names, or the only one there is, of those whose clients send keys.
@@ -74,4 +74,14 @@ func (rs *routes) asked(u *url.URL) (*route, *dedup.Rejection) {
 	default:
 		return nil, badRequest("Say by ?route= and its name to which route the key belongs.")
 	}
+}
+
+// ruleNamed returns the rule with the given name, or nil.
+func (rs *routes) ruleNamed(name string) *dedup.Rule {
+	for _, rt := range rs.all {
+		if rt.rule.Name == name {
+			return rt.rule
+		}
+	}
+	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"sync"
 	"time"
 
@@ -49,12 +50,13 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 // A simulation finds out what mode enforce would have done with a request.
 type simulation struct {
 	exchange
-	proxy   *Proxy
-	bodies  chan observedBody // takes the request's body when it has passed
-	ends    chan observedEnd  // takes the end of the request
-	known   chan struct{}     // closed when that is known, and the store has what is to be kept
-	frees   bool              // the response means "not processed"; to be read after ends
-	streams bool              // the response takes as long as its client listens; the same
+	proxy    *Proxy
+	bodies   chan observedBody // takes the request's body when it has passed
+	ends     chan observedEnd  // takes the end of the request
+	known    chan struct{}     // closed when that is known, and the store has what is to be kept
+	frees    bool              // the response means "not processed"; to be read after ends
+	streams  bool              // the response takes as long as its client listens; the same
+	location *url.URL          // of a 307 or 308; valid after a receive from ends
 }
 
 // An observedBody is what is known of a request's body.
@@ -98,6 +100,7 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 		op.Fingerprint = dedup.Fingerprint{} // it counts as any body
 	}
 	sent, d := time.Now(), s.proxy.ledger.Claim(ctx, rule, op)
+	op = d.Operation
 	switch {
 	case d.Replay != nil:
 		return outcome{id: op.ID, would: string(replayed)}
@@ -107,7 +110,7 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 		return outcome{id: op.ID, would: string(d.Rejection.Reason), err: d.Rejection.Err}
 	}
 	end := <-s.ends
-	if end.reason == "" && !end.notStored && !s.streams && time.Since(sent) > s.proxy.options.Upstream.ResponseTimeout {
+	if end.reason == "" && !end.notStored && !s.streams && time.Since(sent) > s.proxy.responseTimeout(rule) {
 		end.reason, end.unknown = dedup.ReasonUpstreamTimeout, metrics.CauseTimeout
 	}
 	would, err := s.settle(ctx, d.Claim, end)
@@ -116,11 +119,16 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 
 // settle ends the claim as enforce would, and returns the outcome.
 func (s *simulation) settle(ctx context.Context, claim *dedup.Claim, end observedEnd) (string, error) {
+	if s.location != nil {
+		claim.RedirectsTo(s.location.RequestURI())
+	}
 	would := string(executed)
 	settle := func(ctx context.Context) error {
 		return claim.Complete(ctx, &dedup.Record{NotStored: end.notStored, Time: time.Now(), Status: end.status})
 	}
 	switch {
+	case s.frees && end.status == http.StatusUnauthorized:
+		would, settle = string(released), claim.ReleaseUnauthenticated
 	case end.reason == dedup.ReasonUpstreamUnreachable, end.reason == "" && s.frees:
 		would, settle = cmp.Or(string(end.reason), string(released)), claim.Release
 	case end.reason != "":
@@ -156,6 +164,7 @@ func (s *simulation) forward(x exchange) outcome {
 	rp.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != http.StatusSwitchingProtocols {
 			s.frees, s.streams = x.releases(res), isStream(res)
+			s.location = redirectLocation(x.r, res)
 			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: effectiveStatus(res.StatusCode, res.Header)}
 		}
 		return nil

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/upstream"
 )
@@ -104,6 +105,44 @@ func (p *Proxy) enterLater(w *responseWriter, r *http.Request, memory *limits.Re
 		}
 	}
 	return true
+}
+
+// decideDuringPause holds a guarded request back during a pause, unless it is a
+// duplicate, which does not need the upstream. It returns false once the request has
+// entered and may claim its key.
+func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) (dedup.Decision, bool) {
+	for p.enter(x.w) != nil {
+		if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
+			return d, true
+		}
+		if !p.awaitResume(x, o, op, memory) {
+			return dedup.Decision{Operation: op, Rejection: overloaded()}, true
+		}
+	}
+	return dedup.Decision{}, false
+}
+
+// awaitResume waits for the pause to end, but for at most a third of op's TTL, so that
+// the caller cannot miss a record that another instance writes meanwhile. It returns
+// false if the client disconnects or too many requests are waiting.
+func (p *Proxy) awaitResume(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) bool {
+	during := p.pause.Load()
+	if during == nil {
+		return true
+	}
+	end := memory.BeginWaiting()
+	if end == nil {
+		return false
+	}
+	defer end()
+	began := time.Now()
+	select {
+	case <-during.Done():
+	case <-time.After(op.TTL / 3):
+	case <-x.r.Context().Done():
+	}
+	o.waited += time.Since(began)
+	return x.r.Context().Err() == nil
 }
 
 // readAhead reads a small body: before its end net/http doesn't notice that a client leaves, and who

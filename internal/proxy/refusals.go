@@ -26,7 +26,7 @@ const (
 	pageAgain   = "This page could not be processed. Please go back, reload the page and try again."
 	pageLogin   = "We don't know who you are. Please log in and try again."
 	pageLater   = "We can't process this at the moment. Please wait a moment and reload this page."
-	pageUnknown = "We don't know whether this was processed. If you have ordered, paid or changed something, please look into your account or your e-mail, or ask us, before you send it again."
+	pageUnknown = "We don't know whether this was processed. Your order may have been placed, or your change saved. Please check your account or your email, or contact us, before you submit it again."
 )
 
 // newRefusals is the table of all reasons. The titles of the first three are those of

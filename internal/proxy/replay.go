@@ -124,6 +124,7 @@ func removeOurHeaders(rule *dedup.Rule, res *http.Response) {
 }
 
 func removeOurs(rule *dedup.Rule, h http.Header) {
+	delete(h, notForwardedHeader)
 	if rule.ReplayHeader != "" {
 		h.Del(rule.ReplayHeader)
 	}

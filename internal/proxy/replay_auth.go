@@ -64,6 +64,7 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 	removeOurHeaders(x.route.rule, res)
 	setLength(res, len(body))
 	maps.Copy(x.w.Header(), res.Header)
+	x.proveNotForwarded()
 	x.w.WriteHeader(res.StatusCode)
 	_, _ = x.w.Write(body) // a client that is gone can ask again
 	o.result, o.reason, o.replayAuth = rejected, metrics.ReasonReplayRefused, metrics.ReplayRefused

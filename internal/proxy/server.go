@@ -136,9 +136,8 @@ func (p *Proxy) beginDraining() {
 	p.options.Metrics.Ready(false)
 }
 
-// drain ends the service in order. Requests are counted here, since Shutdown doesn't wait for upgraded
-// connections, nor over HTTP/2 for requests whose client is gone. Withdrawals of claims are not waited for:
-// without them a key is held, which is wrong only on the safe side.
+// drain shuts the proxy down gracefully. It counts requests itself because Shutdown waits neither
+// for upgraded connections nor for HTTP/2 requests whose client has disconnected.
 func (p *Proxy) drain(main *clientServer) {
 	p.beginDraining()
 	p.options.Log.Info("draining", zap.Duration("drain_delay", p.options.Server.DrainDelay), zap.Duration("shutdown_grace", p.options.Server.ShutdownGrace))
@@ -151,6 +150,10 @@ func (p *Proxy) drain(main *clientServer) {
 	ended := p.running.wait(ctx)
 	p.background.wait(ctx)
 	p.tracing.close(ctx)
+	if n := p.ledger.AwaitRollbacks(ctx); n > 0 {
+		p.options.Log.Warn("claims not rolled back before shutdown", zap.Int64("claims", n),
+			zap.String("hint", "these requests were never forwarded, but their keys may turn into unknown outcomes; see `idemproxy keys list --cause none`"))
+	}
 	if err != nil || !ended {
 		p.options.Log.Warn("not all requests and upgraded connections ended within server.shutdown_grace: they are cut off, and the outcome of guarded requests among them is unknown")
 		p.executions.cancel(errStopped)

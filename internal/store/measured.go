@@ -53,7 +53,7 @@ func operation(id dedup.ID, next dedup.Entry) string {
 		return metrics.OpClaim
 	case next.State != dedup.Free:
 		return metrics.OpComplete
-	case next.Lease > 0:
+	case next.Lease > 0, next.TTL > 0:
 		return metrics.OpRenew
 	default:
 		return metrics.OpRelease

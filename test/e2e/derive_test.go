@@ -263,19 +263,17 @@ func TestAClickDuringALongRequest(t *testing.T) {
 	})
 }
 
-// What nobody knows is held for the window, and at least for the lease; not for the TTL.
 func TestAClickOfUnknownOutcome(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
-		up, p := startBoth(t, s, dropped(), clicks)
-		began := time.Now()
+		up := newUpstream(t, dropped())
+		p := startControlled(t, setup{store: s, upstream: up.url, routes: clicks})
 		req := request{target: "/unsure", header: account()}
 		p.send(t, req).refused(t, 502, "upstream_failed")
 		p.send(t, req).refused(t, 409, "outcome_unknown")
-		up.responds(created)
-		eventually(t, "executed again", func() bool { return p.send(t, req).status == 201 })
-		if since := time.Since(began); since < 8900*time.Millisecond { // the store's clock has a grain
-			t.Errorf("it was held for %v, and the lease is 9s", since)
+		key := told[anything](t, p.ask(t, "GET", "/api/keys/"+p.listed(t, "state=unknown")[0].Hash, ""), 200, "")
+		if left, _ := key["ttl_left_seconds"].(float64); left < 480 || left > 600 {
+			t.Errorf("the key is held for another %v s, want about 10 minutes", left)
 		}
-		up.saw(t, 2)
+		up.saw(t, 1)
 	})
 }

@@ -73,16 +73,41 @@ func TestFaultStopWaitsForTheRecord(t *testing.T) {
 	})
 }
 
-// A store that hangs keeps no process alive only because claims in doubt are to be withdrawn.
-func TestFaultStopWaitsForNoWithdrawal(t *testing.T) {
+// A store that hung applies the claims of rejected requests when it resumes.
+func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 	eachShared(t, func(t *testing.T, s storage) {
 		up := newWireUpstream(t, created201)
-		k, p, _ := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 1h", routes: payments})
+		store, p, other := throughShim(t, s, setup{upstream: up.url, server: "shutdown_grace: 1h", routes: payments})
 		p.twice(t, request{key: newKey()}, 201)
-		k.hold()
-		p.send(t, request{key: newKey()}).refused(t, 503, "store_unavailable")
-		p.stop()
+		store.hold()
+		rejected := map[string]pending{}
+		for range 50 {
+			key := newKey()
+			rejected[key] = p.begin(request{key: key})
+		}
+		for _, one := range rejected {
+			one.wait(t).refused(t, 503, "store_unavailable")
+		}
+		p.terminate()
+		p.refusesConnections(t)
+		store.resume()
+		p.ended()
+		for key := range rejected {
+			other.send(t, request{key: key}).fresh(t, 201)
+			up.ran(t, key, 1)
+		}
 	})
+}
+
+func TestShutdownReportsClaimsNotRolledBack(t *testing.T) {
+	t.Parallel()
+	up := newWireUpstream(t, created201)
+	store, p, _ := throughShim(t, sharedRedis(t), setup{upstream: up.url, server: "shutdown_grace: 1s", routes: payments})
+	p.twice(t, request{key: newKey()}, 201)
+	store.hold()
+	p.send(t, request{key: newKey()}).refused(t, 503, "store_unavailable")
+	p.stop()
+	p.logged(t, "claims not rolled back before shutdown", `"claims":1`)
 }
 
 // What can't end within the grace is cut off, and its outcome is unknown at once, not only when its

@@ -93,7 +93,7 @@ func TestQuotaPlacesAreFreed(t *testing.T) {
 		}
 		next := request{target: "/brief", key: newKey()}
 		if res := p.send(t, next); res.status != 201 { // on a slow machine the ttl may be over already
-			if wait := res.tooMany(t); wait > 5*time.Second {
+			if wait := res.tooMany(t); wait > 5*time.Second*65/64 {
 				t.Errorf("wait %v, longer than any key lives", wait)
 			}
 		}
@@ -170,4 +170,20 @@ func TestQuotaAcrossReplicas(t *testing.T) {
 	eventually(t, "lease over", func() bool { return b.send(t, lost).get("x-should-retry") == "false" })
 	b.send(t, lost).refused(t, 409, "outcome_unknown")
 	b.send(t, request{key: newKey()}).tooMany(t)
+}
+
+func TestKeyFreedByOperatorLeavesQuota(t *testing.T) {
+	eachStore(t, func(t *testing.T, s storage) {
+		up := newUpstream(t, dropped())
+		p := startControlled(t, setup{store: s, upstream: up.url, routes: payments, defaults: "max_live_keys_per_scope: 1"})
+		req := request{key: newKey()}
+		p.send(t, req).refused(t, 502, "upstream_failed")
+		up.responds(created)
+		told[anything](t, p.notExecuted(t, p.listed(t, "state=unknown")[0], ""), 200, "")
+		p.twice(t, req, 201)
+		p.purged(t, "state=completed")
+		p.twice(t, req, 201)
+		p.send(t, request{key: newKey()}).tooMany(t)
+		up.saw(t, 3)
+	})
 }

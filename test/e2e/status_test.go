@@ -111,3 +111,21 @@ func TestStatusIsChecked(t *testing.T) {
 	plain.send(t, request{method: "GET", target: "/.idempotency", key: "key-1"}).fresh(t, 201)
 	up.saw(t, 3)
 }
+
+func TestStatusAfterRouteIsRenamed(t *testing.T) {
+	t.Parallel()
+	up := newUpstream(t, created)
+	conf := setup{store: sharedRedis(t), upstream: up.url, server: "status_path: /.idempotency", routes: "  - {name: old, path: /pay}"}
+	req := request{key: newKey()}.as("a")
+	first := start(t, conf).send(t, req).fresh(t, 201)
+	conf.routes = payments
+	p := start(t, conf)
+	if got := p.asks(t, req); got.State != "completed" || got.Status != 201 {
+		t.Errorf("got %+v, want completed with 201", got)
+	}
+	if got := p.asks(t, req.as("b")); got.State != "free" {
+		t.Errorf("other credentials got %+v, want free", got)
+	}
+	p.send(t, req).replays(t, first)
+	up.saw(t, 1)
+}

@@ -5,12 +5,16 @@ import "idemproxy/internal/dedup"
 // Config bounds what guarded requests may take of this process. Past either bound a
 // request gets 503 overloaded, and nothing is claimed.
 type Config struct {
-	// MaxConcurrent bounds the guarded requests at once. 0 means no bound.
+	// MaxConcurrent limits the number of concurrent guarded requests, counted from the end of their upload.
+	// 0 means no limit.
 	MaxConcurrent int `yaml:"max_concurrent"`
 	// MaxBufferedBytes bounds the bodies of guarded requests and responses in memory. 0 means a
 	// quarter of the container's memory, at most 256 MiB.
 	MaxBufferedBytes dedup.Size `yaml:"max_buffered_bytes"`
 }
+
+// DefaultConfig returns the defaults of the limits section.
+func DefaultConfig() Config { return Config{MaxConcurrent: 1024} }
 
 // Validate returns what is wrong with the limits section.
 func (c Config) Validate() []dedup.Fault {

@@ -16,8 +16,8 @@ type Config struct {
 	URL string `yaml:"url"`
 	// ConnectTimeout bounds dialling and, for https, the handshake.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
-	// ResponseTimeout bounds a guarded request from its last byte to the response's last
-	// byte.
+	// ResponseTimeout limits the wait for the complete response to a guarded request. After that, the
+	// outcome is unknown. A route can override it.
 	ResponseTimeout time.Duration `yaml:"response_timeout"`
 	// KeepAlive uses the service's connections again. Without it each request gets a new one, except for logins
 	// that belong to a connection (NTLM, Negotiate).
@@ -52,7 +52,7 @@ func DefaultConfig() Config {
 	return Config{
 		URL:             "http://127.0.0.1:3000",
 		ConnectTimeout:  5 * time.Second,
-		ResponseTimeout: 60 * time.Second,
+		ResponseTimeout: 5 * time.Minute,
 		KeepAlive:       true,
 		MaxIdleConns:    256,
 		PreserveHost:    true,
@@ -65,7 +65,7 @@ func (c Config) Validate() []dedup.Fault {
 	target, err := c.target()
 	f.Unless(err == nil, "url", "%v", err)
 	f.Unless(c.ConnectTimeout > 0, "connect_timeout", "must be more than 0, such as 5s")
-	f.Unless(c.ResponseTimeout > 0, "response_timeout", "must be more than 0, such as 60s")
+	f.Unless(c.ResponseTimeout > 0, "response_timeout", "must be more than 0, such as 5m")
 	f.Unless(c.MaxIdleConns > 0, "max_idle_conns", "must be at least 1")
 	f.Unless(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "needs tls.key_file beside it")
 	f.Unless(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "needs tls.cert_file beside it")

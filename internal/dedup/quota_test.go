@@ -72,7 +72,7 @@ func TestLiveKeys(t *testing.T) {
 		if got := take("after some were released "); got != 10 {
 			t.Errorf("%d keys after 10 were released", got)
 		}
-		time.Sleep(ttl)
+		time.Sleep(ttl + ttl/64)
 		if got := take("after all have expired "); got != 100 {
 			t.Errorf("%d keys after all have expired", got)
 		}
@@ -94,5 +94,22 @@ func TestLiveKeysOfAWrongClock(t *testing.T) {
 			t.Fatalf("it is %s", said(d))
 		}
 		d.Claim.Die()
+	})
+}
+
+// Each TTL has a quiet phase with 64 keys and a busy phase with 400, so a quota of 600 is never reached.
+func TestQuotaDoesNotCountExpiredKeys(t *testing.T) {
+	bubble(t, func(t *testing.T, store dedup.Store) {
+		r, ledger := bounded(t, 600), dedup.NewLedger(store, "a")
+		for phase, keys := range []int{64, 400, 64, 400, 64, 400} {
+			for i := range keys {
+				d := ledger.Claim(t.Context(), r, operation(t, r, fmt.Sprint(phase, "-", i), ""))
+				if d.Claim == nil {
+					t.Fatalf("key %d of phase %d: %s", i, phase, said(d))
+				}
+				must(t, d.Claim.Complete(t.Context(), &dedup.Record{Status: 200}))
+				time.Sleep(ttl / 2 / time.Duration(keys))
+			}
+		}
 	})
 }

@@ -1,0 +1,44 @@
+package dedup
+
+import (
+	"context"
+	"fmt"
+)
+
+// A key derived from a fingerprint has a short TTL, its window, because an
+// identical request after that is taken to be a deliberate repeat. That is only
+// true if the client saw the response. A record whose client disconnected
+// therefore lives for the operation's hold time, until it is first delivered.
+
+// Undelivered notes that the client disconnected before it had the whole response.
+// It may be called before or after Complete, and concurrently with Persist. It
+// accesses the store only if a record was written with a TTL below the hold time.
+func (c *Claim) Undelivered(ctx context.Context) error {
+	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
+		return nil
+	}
+	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, Version{c.token, Recorded}, Entry{TTL: c.op.Hold}); err != nil {
+		return fmt.Errorf("extend undelivered record: %w", err)
+	}
+	return nil
+}
+
+// AwaitsDelivery reports whether the caller must call Ledger.Delivered once it
+// has sent the whole of d.Replay. It must be called before d.Recording is read.
+func (d *Decision) AwaitsDelivery() bool {
+	op := &d.Operation
+	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)
+}
+
+// Delivered lowers the TTL of the record that holder wrote to op's window. It
+// never raises the TTL, and keeps the token, which the record's parts refer to.
+func (l *Ledger) Delivered(ctx context.Context, op Operation, holder Token) error {
+	e, err := lastHop(ctx, l.store, op.ID) // a redirect with a successor keeps its TTL
+	if err == nil && e.Version() == (Version{holder, Recorded}) && e.TTL > op.TTL {
+		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), Entry{TTL: op.TTL})
+	}
+	if err != nil {
+		return fmt.Errorf("shorten delivered record: %w", err)
+	}
+	return nil
+}

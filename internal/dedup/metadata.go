@@ -1,0 +1,60 @@
+package dedup
+
+import (
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Metadata is the ledger's own bookkeeping in a Record. All fields are zero in
+// a record written by version 0.1.0.
+//
+// That version rejects any change to the record layout, so each item is encoded
+// as a header field that is named ":key=value" and has no values. No real field
+// name starts with a colon, and net/http writes nothing for a field without
+// values, so 0.1.0 replays such a record unchanged.
+type Metadata struct {
+	hold     time.Duration // the Operation's Hold; set only in claims
+	slot     quotaSlot
+	redirect redirectLink
+}
+
+const metadataPrefix = ":"
+
+// appendNames appends the field names that encode m.
+func (m *Metadata) appendNames(names []string) []string {
+	add := func(key, value string) {
+		if value != "" && value != "0" {
+			names = append(names, metadataPrefix+key+"="+value)
+		}
+	}
+	add("hold", strconv.FormatInt(m.hold.Milliseconds(), 10))
+	add("quota", string(m.slot.quota))
+	add("bucket", strconv.FormatInt(m.slot.bucket, 10))
+	add("from", string(m.redirect.from))
+	add("to", string(m.redirect.to))
+	return names
+}
+
+// parseName reports whether a field name encodes metadata, and if so stores the
+// item in m. Unknown keys are ignored so that later versions can add their own.
+func (m *Metadata) parseName(name string) bool {
+	item, ok := strings.CutPrefix(name, metadataPrefix)
+	if !ok {
+		return false
+	}
+	switch key, value, _ := strings.Cut(item, "="); key {
+	case "hold":
+		ms, _ := strconv.ParseInt(value, 10, 64)
+		m.hold = time.Duration(ms) * time.Millisecond
+	case "quota":
+		m.slot.quota = ID(value)
+	case "bucket":
+		m.slot.bucket, _ = strconv.ParseInt(value, 10, 64)
+	case "from":
+		m.redirect.from = ID(value)
+	case "to":
+		m.redirect.to = ID(value)
+	}
+	return true
+}

@@ -1,0 +1,193 @@
+package dedup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// quotaPrefix starts the ID of the entry that counts a scope's keys.
+	quotaPrefix = ".live."
+	// bucketsPerTTL is the resolution of a quota: a key is counted for at most
+	// TTL/bucketsPerTTL after it has expired.
+	bucketsPerTTL = 64
+)
+
+// quotaUsage is the Data of a quota entry, sorted by expiry.
+type quotaUsage []quotaBucket
+
+// A quotaBucket counts the keys that expire within one fixed time interval.
+type quotaBucket struct {
+	Until int64 `json:"until"` // end of the interval in Unix milliseconds, by the writer's clock
+	Keys  int   `json:"keys"`
+}
+
+// A quotaSlot says where a key is counted. It is zero for a key without a quota.
+type quotaSlot struct {
+	quota  ID
+	bucket int64 // the bucket's Until
+}
+
+// newSlot returns the slot for a key that is claimed now.
+func newSlot(op *Operation) quotaSlot {
+	if op.quota == "" {
+		return quotaSlot{}
+	}
+	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)
+	expiry := time.Now().Add(op.TTL).UnixMilli()
+	return quotaSlot{op.quota, (expiry + width - 1) / width * width}
+}
+
+// prune removes empty and expired buckets. It also removes buckets that end well
+// after the entry's own TTL, so that a writer with a wrong clock locks no one out.
+func (u quotaUsage) prune(now time.Time, ttl time.Duration) quotaUsage {
+	last := now.Add(ttl + time.Minute).UnixMilli()
+	return slices.DeleteFunc(u, func(b quotaBucket) bool { return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0 })
+}
+
+func (u quotaUsage) count() int {
+	n := 0
+	for _, b := range u {
+		n += b.Keys
+	}
+	return n
+}
+
+// A quotaChange adds a key to a bucket or removes one.
+type quotaChange struct {
+	bucket int64
+	remove bool
+	limit  int // the quota; unused for a removal
+
+	retryAfter time.Duration // nonzero if the quota is exhausted
+	err        error
+	done       chan struct{} // closed once retryAfter and err are set
+}
+
+func (c *quotaChange) apply(u quotaUsage) quotaUsage {
+	c.retryAfter = 0
+	i, found := slices.BinarySearchFunc(u, c.bucket, func(b quotaBucket, until int64) int { return cmp.Compare(b.Until, until) })
+	switch {
+	case c.remove:
+		if found && u[i].Keys > 0 {
+			u[i].Keys--
+		}
+	case u.count() >= c.limit:
+		// A key may be released before it expires, and SDKs ignore a delay above a minute.
+		c.retryAfter = min(max(time.Until(time.UnixMilli(u[0].Until)), time.Second), time.Minute)
+	case found:
+		u[i].Keys++
+	default:
+		u = slices.Insert(u, i, quotaBucket{c.bucket, 1})
+	}
+	return u
+}
+
+// writeQuota applies changes to a quota entry atomically.
+func writeQuota(ctx context.Context, store Store, quota ID, changes ...*quotaChange) error {
+	ttl := time.Millisecond
+	for _, c := range changes {
+		if !c.remove {
+			ttl = max(ttl, time.Until(time.UnixMilli(c.bucket)))
+		}
+	}
+	return update(ctx, store, quota, ttl, func(old Entry) ([]byte, error) {
+		var usage quotaUsage
+		_ = json.Unmarshal(old.Data, &usage) // a missing or unreadable entry counts as empty
+		usage = usage.prune(time.Now(), old.TTL)
+		for _, c := range changes {
+			usage = c.apply(usage)
+		}
+		return json.Marshal(usage)
+	})
+}
+
+// A quotaWriter batches changes. It has at most one write in flight per quota,
+// and the changes that arrive meanwhile share the next write.
+type quotaWriter struct {
+	store Store
+
+	mu      sync.Mutex
+	pending map[ID][]*quotaChange // has a key while a write is in flight
+}
+
+// submit applies c and waits for the result.
+func (w *quotaWriter) submit(ctx context.Context, quota ID, c *quotaChange) error {
+	c.done = make(chan struct{})
+	w.mu.Lock()
+	queued, writing := w.pending[quota]
+	w.pending[quota] = append(queued, c)
+	w.mu.Unlock()
+	if !writing {
+		go w.flush(quota)
+	}
+	select {
+	case <-c.done:
+		return c.err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// flush writes a quota's pending changes until none are left.
+func (w *quotaWriter) flush(quota ID) {
+	for {
+		w.mu.Lock()
+		changes := w.pending[quota]
+		if len(changes) == 0 {
+			delete(w.pending, quota)
+			w.mu.Unlock()
+			return
+		}
+		w.pending[quota] = nil
+		w.mu.Unlock()
+
+		err := writeQuota(context.Background(), w.store, quota, changes...)
+		for _, c := range changes {
+			c.err = err
+			close(c.done)
+		}
+	}
+}
+
+// acquireSlot counts a new claim against its scope's quota, if there is one. It
+// runs after the key was claimed, so that a replay still takes one round trip.
+func (c *Claim) acquireSlot(ctx context.Context) *Rejection {
+	if c.slot.quota == "" || c.takenOver { // a takeover inherits its predecessor's slot
+		return nil
+	}
+	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
+	err := c.ledger.quotas.submit(ctx, c.slot.quota, change)
+	if errors.Is(err, errInDoubt) { // the key may have been counted, so let it run
+		err = nil
+	}
+	if err == nil && change.retryAfter == 0 {
+		return nil
+	}
+	c.slot = quotaSlot{}
+	switch {
+	case err != nil && c.rule.OnStoreFailure == StorePassThrough:
+		return nil // guarded, but not counted
+	case err != nil:
+		c.inDoubt = true
+		return unavailable(err).Rejection
+	}
+	c.inDoubt = c.Release(ctx) != nil
+	r := reject(ReasonTooManyKeys, "The quota of %d idempotency keys is exhausted. The request was not forwarded. Retry with the same key after another key has expired.", change.limit)
+	r.RetryAfter = change.retryAfter
+	return r
+}
+
+// releaseSlot stops counting the key. If the store fails, the key is counted until
+// it would have expired.
+func (c *Claim) releaseSlot(ctx context.Context) {
+	if c.slot.quota != "" {
+		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})
+		c.slot = quotaSlot{}
+	}
+}

@@ -1,0 +1,264 @@
+package dedup
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A client follows a 307 or 308 by repeating its request, key included, at a new
+// target (RFC 9110, section 15.4.8). The upstream may have acted before it
+// redirected, so the redirect is recorded like any other response, and the
+// follow-up request gets an entry of its own. The entries form a chain: the root
+// is stored under the key's ID, and each hop under hopID(root, target).
+//
+// A hop is reachable only through its ancestors, so they must outlive it.
+// Otherwise a client that has cached a 308 would find the key free and execute
+// the hop again as a new root.
+
+const (
+	// maxHops is the number of redirects that one operation may follow.
+	maxHops = 5
+	// chainMargin is how long a hop can run on one extension of its ancestors'
+	// TTL. A running hop extends them again after half of this time.
+	chainMargin = time.Hour
+)
+
+var errChainChanged = errors.New("an earlier redirect of the operation expired or was removed")
+
+// A redirectLink connects a recorded redirect to the next hop.
+type redirectLink struct {
+	from ID // hopID of the redirected request's target
+	to   ID // hopID of the Location; empty if that leads back into the chain
+}
+
+// PreservesRequest reports whether status is a redirect that clients follow with
+// the same method and body.
+func PreservesRequest(status int) bool { return status == 307 || status == 308 }
+
+// SameTarget reports whether two request targets (path and query) differ at most
+// in percent-encoding and in the order of their query parameters.
+func SameTarget(a, b string) bool { return normalizeTarget(a) == normalizeTarget(b) }
+
+// normalizeTarget removes the differences that clients introduce when they
+// re-encode a Location.
+func normalizeTarget(target string) string {
+	path, query, _ := strings.Cut(target, "?")
+	segments := strings.Split(path, "/")
+	for i, segment := range segments {
+		if decoded, err := url.PathUnescape(segment); err == nil {
+			segments[i] = url.PathEscape(decoded)
+		}
+	}
+	if values, err := url.ParseQuery(query); err == nil {
+		query = values.Encode()
+	}
+	return strings.Join(segments, "/") + "?" + query
+}
+
+func hopID(root ID, target string) ID {
+	b := appendPart(appendPart(nil, "idemproxy hop 1"), string(root))
+	sum := sha256.Sum256(appendPart(b, normalizeTarget(target)))
+	return ID(base64.RawURLEncoding.EncodeToString(sum[:]))
+}
+
+// RedirectsTo notes that the response is a 307 or 308 to target, a path and query.
+// It must be called before Complete.
+func (c *Claim) RedirectsTo(target string) {
+	root := c.op.ID
+	if c.op.isHop() {
+		root = c.op.ancestors[0].ID
+	}
+	c.redirect = redirectLink{from: hopID(root, c.op.target)}
+	to := hopID(root, target)
+	if to != c.redirect.from && !slices.ContainsFunc(c.op.ancestors, func(e Entry) bool { return e.ID == to }) {
+		c.redirect.to = to
+	}
+}
+
+// nextHop returns the ID of the hop that follows e, or "" if e is not a recorded
+// redirect.
+func nextHop(root ID, e Entry) ID {
+	r, err := DecodeRecord(e.Data)
+	if err != nil || !PreservesRequest(r.Status) {
+		return ""
+	}
+	if r.redirect.from != "" || len(r.Header["Location"]) == 0 {
+		return r.redirect.to
+	}
+	// Version 0.1.0 and operators record redirects without a link. The request's
+	// target is then unknown, so a relative path cannot be resolved.
+	location, err := url.Parse(r.Header["Location"][0])
+	if err != nil || !strings.HasPrefix(location.Path, "/") {
+		return ""
+	}
+	return hopID(root, location.RequestURI())
+}
+
+// readChain returns first followed by the hops that exist after it. Unless first
+// is a recorded redirect, it does not access the store.
+func readChain(ctx context.Context, store Store, first Entry) ([]Entry, error) {
+	chain := []Entry{first}
+	for len(chain) <= maxHops {
+		id := nextHop(first.ID, chain[len(chain)-1])
+		if id == "" {
+			break
+		}
+		hop, err := store.Get(ctx, id)
+		if err != nil {
+			return nil, fmt.Errorf("follow redirect: %w", err)
+		}
+		if hop.State == Free {
+			break
+		}
+		hop.ID = id
+		chain = append(chain, hop)
+	}
+	return chain, nil
+}
+
+// lastHop returns the entry that holds the current state of the operation at id:
+// the end of its redirect chain, or else the entry at id itself.
+func lastHop(ctx context.Context, store Store, id ID) (Entry, error) {
+	first, err := store.Get(ctx, id)
+	if err != nil {
+		return Entry{}, err
+	}
+	first.ID = id
+	chain, err := readChain(ctx, store, first)
+	if err != nil {
+		return Entry{}, err
+	}
+	return chain[len(chain)-1], nil
+}
+
+// decideInChain is decideExisting for an operation whose key holds a recorded
+// redirect. The request retries the root, retries a hop, or starts a new hop.
+func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, root Entry, record *Record) Decision {
+	root.ID = op.ID
+	id := hopID(root.ID, op.target)
+	if from := record.redirect.from; from == id || from == "" && record.Matches(op.Fingerprint) {
+		return l.replayRedirect(ctx, op, root, record)
+	}
+	chain, err := readChain(ctx, l.store, root)
+	if err != nil {
+		return unavailable(err)
+	}
+	if i := slices.IndexFunc(chain, func(e Entry) bool { return e.ID == id }); i >= 0 {
+		return l.decideExisting(ctx, rule, op.hop(id, chain[:i]), chain[i])
+	}
+	last := chain[len(chain)-1]
+	switch {
+	case nextHop(root.ID, last) != id:
+		return l.replayRedirect(ctx, op, root, record)
+	case len(chain) > maxHops:
+		return Decision{Rejection: reject(ReasonKeyReuse, "This idempotency key has already followed %d redirects, which is the limit. The request was not forwarded.", maxHops)}
+	}
+	parent, err := DecodeRecord(last.Data)
+	if err != nil {
+		return unavailable(err)
+	}
+	if parent.ReplayScope != (ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
+		if rejection := l.requireChallenge(ctx, root); rejection != nil {
+			return Decision{Rejection: rejection}
+		}
+	}
+	return Decision{Operation: op.hop(id, chain)}
+}
+
+// hop returns op as the hop with the given ID and ancestors.
+func (op Operation) hop(id ID, ancestors []Entry) Operation {
+	op.ID, op.ancestors = id, slices.Clone(ancestors)
+	for i := range op.ancestors {
+		op.ancestors[i].Data = nil
+	}
+	op.quota = "" // the root was counted
+	return op
+}
+
+func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
+
+// ancestorTTL is the TTL that lets a hop's ancestors outlive it. In the worst
+// case the hop's lease expires, and an operator records a response just before
+// the hold time ends.
+func (c *Claim) ancestorTTL() time.Duration { return chainMargin + c.rule.Lease + 2*c.op.Hold }
+
+// extendAncestors raises the TTL of a hop's ancestors to ancestorTTL, unless this
+// claim has done so recently.
+func (c *Claim) extendAncestors(ctx context.Context) error {
+	if !c.op.isHop() || time.Since(c.extended) < chainMargin/2 {
+		return nil
+	}
+	for _, e := range slices.Backward(c.op.ancestors) { // the root expires last
+		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), Entry{TTL: max(e.TTL, c.ancestorTTL())})
+		if err != nil {
+			return fmt.Errorf("extend redirect chain: %w", err)
+		}
+		if !swapped {
+			return errChainChanged
+		}
+	}
+	c.extended = time.Now()
+	return nil
+}
+
+// challengeID names the marker that says that the upstream rejected the
+// credentials of a hop in root's chain.
+func challengeID(root Entry) ID { return ID(".challenge." + root.Token) }
+
+// ReleaseUnauthenticated is Release for a request whose credentials the upstream
+// rejected. Frameworks redirect before they authenticate, so a hop's ancestors
+// are bound to those same credentials. They are opened to other credentials, or
+// the client could never retry with a refreshed token.
+func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
+	if c.op.isHop() {
+		root := c.op.ancestors[0]
+		marker := Entry{State: Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root), Version{}, marker); err != nil {
+			return fmt.Errorf("record authentication challenge: %w", err)
+		}
+	}
+	return c.Release(ctx)
+}
+
+// requireChallenge rejects a request with different credentials, unless
+// ReleaseUnauthenticated has opened root's chain.
+func (l *Ledger) requireChallenge(ctx context.Context, root Entry) *Rejection {
+	switch marker, err := l.store.Get(ctx, challengeID(root)); {
+	case err != nil:
+		return unavailable(err).Rejection
+	case marker.State == Free:
+		return otherCredentials()
+	}
+	return nil
+}
+
+// replayRedirect is replay for a recorded redirect. After an authentication
+// challenge, a request with different credentials gets only what it needs to
+// follow the redirect: no cookies and no body.
+func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found Entry, record *Record) Decision {
+	d := l.replay(op, found, record)
+	if d.Rejection == nil || d.Rejection.Reason != ReasonReplayScope || record.NotStored {
+		return d
+	}
+	root := found
+	if op.isHop() {
+		root = op.ancestors[0]
+	}
+	if rejection := l.requireChallenge(ctx, root); rejection != nil {
+		return Decision{Rejection: rejection}
+	}
+	bare := &Record{Time: record.Time, Status: record.Status, Header: Fields{}}
+	for name, values := range record.Header {
+		if name == "Location" || strings.HasPrefix(name, "Access-Control-") {
+			bare.Header[name] = values
+		}
+	}
+	return Decision{Replay: bare, TTL: found.TTL}
+}

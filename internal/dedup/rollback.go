@@ -1,0 +1,126 @@
+package dedup
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	maxRollbacks       = 1 << 16 // about 300 bytes each
+	maxRollbackWorkers = 8
+	// rollbackPeriod is how late a claim can reach the store and still be rolled back.
+	rollbackPeriod = time.Minute
+	// maxRollbackDelay is below the default lease, so that a late claim is removed
+	// before it turns into an unknown outcome.
+	maxRollbackDelay = 16 * time.Second
+)
+
+// rollbacks tracks claims that the store may hold although their requests were
+// never forwarded. Left alone, they would turn into unknown outcomes.
+//
+// A store that hung applies its backlog when it resumes, and a network can deliver
+// a claim long after the sender gave up. Each claim is therefore released until
+// the store replies, and again after 1, 2, 4, ... seconds. While more than half of
+// the capacity is in use, each is released only twice.
+type rollbacks struct {
+	capacity    int
+	unconfirmed atomic.Int64 // claims that have not yet been released twice
+
+	mu      sync.Mutex
+	queue   []rollback
+	count   int // includes rollbacks that are running or delayed
+	workers int
+}
+
+type rollback struct {
+	id    ID
+	token Token
+	age   time.Duration // sum of the delays so far
+}
+
+// AwaitRollbacks waits until every claim whose request was never forwarded has
+// been rolled back, or until ctx is done. It returns the number that remain.
+func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
+	for l.rollbacks.unconfirmed.Load() > 0 && ctx.Err() == nil {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return l.rollbacks.unconfirmed.Load()
+}
+
+// rollBack releases a claim in the background. It returns false if too many
+// rollbacks are pending.
+func (l *Ledger) rollBack(id ID, token Token) bool {
+	r := &l.rollbacks
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.count == r.capacity {
+		return false
+	}
+	r.count++
+	r.unconfirmed.Add(1)
+	l.ending.Store(token, nil)
+	l.enqueue(rollback{id: id, token: token})
+	return true
+}
+
+// enqueue schedules a rollback. The caller must hold rollbacks.mu.
+func (l *Ledger) enqueue(next rollback) {
+	r := &l.rollbacks
+	r.queue = append(r.queue, next)
+	if r.workers < maxRollbackWorkers {
+		r.workers++
+		go l.runRollbacks()
+	}
+}
+
+// runRollbacks releases claims until the queue is empty.
+func (l *Ledger) runRollbacks() {
+	r := &l.rollbacks
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for len(r.queue) > 0 {
+		next := r.queue[0]
+		r.queue = r.queue[1:]
+		r.mu.Unlock()
+		ok := l.attemptRollback(next)
+		r.mu.Lock()
+		switch {
+		case !ok:
+			l.enqueue(next)
+		case next.age == 0, next.age < rollbackPeriod && r.count <= r.capacity/2:
+			delay := min(next.age+time.Second, maxRollbackDelay)
+			next.age += delay
+			time.AfterFunc(delay, func() {
+				r.mu.Lock()
+				defer r.mu.Unlock()
+				l.enqueue(next)
+			})
+		default:
+			r.count--
+		}
+	}
+	r.workers--
+	r.queue = nil
+}
+
+// attemptRollback releases a claim once. It returns false if the attempt must be
+// retried.
+func (l *Ledger) attemptRollback(r rollback) bool {
+	_, _, err := l.store.Swap(context.Background(), r.id, Version{r.token, Claimed}, Entry{})
+	if err != nil && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrUnreadable) {
+		time.Sleep(100 * time.Millisecond) // the next attempt would fail too
+		return false
+	}
+	l.waiting.wake(r.id)
+	// The first release is not enough: it can overtake the claim, and a request may
+	// have read the claim just before it.
+	if r.age > 0 {
+		if _, pending := l.ending.LoadAndDelete(r.token); pending {
+			l.rollbacks.unconfirmed.Add(-1)
+		}
+	}
+	return true
+}

@@ -1,0 +1,122 @@
+package proxy
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"net/http"
+	"time"
+
+	"idemproxy/internal/dedup"
+)
+
+// Two proxies in a chain, such as a gateway and a sidecar, cooperate through these headers.
+const (
+	// claimHeader carries the fencing token of the outer proxy's claim.
+	claimHeader = "Idempotency-Claim"
+	// notForwardedHeader proves that the inner proxy rejected a request without
+	// forwarding it, so the outer proxy can release its claim. The value is a digest
+	// of the outer claim, method, target and body. A service between the two that
+	// acts, makes a request of its own and relays the rejection does not produce it.
+	notForwardedHeader = "Idempotency-Not-Forwarded"
+)
+
+// Limits on reading the rest of a rejected request's body in order to hash it.
+const (
+	proofTimeout = 5 * time.Second
+	proofMaxBody = 64 << 20
+)
+
+// A proof computes the value of notForwardedHeader. The request body is written to it.
+type proof struct {
+	hash.Hash
+	body *hashedBody // set on the inner proxy
+}
+
+func newProof(claim string, r *http.Request) *proof {
+	p := &proof{Hash: sha256.New()}
+	fmt.Fprintf(p, "idemproxy not forwarded 1\n%s\n%s\n%s\n", claim, r.Method, target(r))
+	return p
+}
+
+func (p *proof) value() string { return base64.RawURLEncoding.EncodeToString(p.Sum(nil)) }
+
+// beginProof hashes the body of a request from an outer proxy while it is read. It
+// returns nil for any other request.
+func beginProof(r *http.Request) *proof {
+	claim := r.Header.Get(claimHeader)
+	if claim == "" {
+		return nil
+	}
+	p := newProof(claim, r)
+	p.body = &hashedBody{ReadCloser: r.Body, hash: p, unread: r.ContentLength}
+	r.Body = p.body
+	return p
+}
+
+// A hashedBody is a request body that is hashed while it is read.
+type hashedBody struct {
+	io.ReadCloser
+	hash   io.Writer
+	unread int64 // bytes; negative if the length is unknown
+}
+
+// Read implements io.Reader.
+func (b *hashedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	_, _ = b.hash.Write(p[:n])
+	if b.unread -= int64(n); err == io.EOF {
+		b.unread = 0
+	}
+	return n, err
+}
+
+// proveNotForwarded adds the proof to the response if the request came from an
+// outer proxy. If the body cannot be read to its end, there is no proof.
+func (x exchange) proveNotForwarded() {
+	if x.proof == nil {
+		return
+	}
+	if x.proof.body.unread != 0 {
+		setReadDeadline(x.w, time.Now().Add(proofTimeout))
+		_, _ = io.CopyN(io.Discard, x.proof.body, proofMaxBody)
+	}
+	if x.proof.body.unread == 0 {
+		x.w.Header().Set(notForwardedHeader, x.proof.value())
+	}
+}
+
+// provesNotForwarded reports whether res is an inner proxy's rejection of exactly
+// the request that was forwarded under claim.
+func provesNotForwarded(res *http.Response, claim dedup.Token, r *http.Request, body []byte) bool {
+	got := res.Header.Get(notForwardedHeader)
+	if got == "" || effectiveStatus(res.StatusCode, res.Header) < 300 {
+		return false
+	}
+	want := newProof(string(claim), r)
+	_, _ = want.Write(body)
+	return got == want.value()
+}
+
+// isNested reports whether the claim in the way of a request is that of the proxy that sent it.
+func isNested(r *http.Request, d dedup.Decision) bool {
+	return d.Holder != "" && r.Header.Get(claimHeader) == string(d.Holder)
+}
+
+var errNested = errors.New("the request came through another idemproxy with the same store and the same store.key_prefix: give each of the two a store.key_prefix of its own")
+
+// nestedProxy refuses such a request. 421 frees the key of the outer proxy. A service between the two
+// that has acted, and sends the header on with a request of its own, must not cause that.
+func nestedProxy(d dedup.Decision) *dedup.Rejection {
+	if !d.SameRequest {
+		d.Rejection.Err = errNested
+		return d.Rejection
+	}
+	return &dedup.Rejection{
+		Reason: dedup.ReasonNestedProxy, Err: errNested,
+		Detail: "The request went through two proxies that keep their idempotency keys in the same place; it was not executed. Their operator must separate them.",
+	}
+}
