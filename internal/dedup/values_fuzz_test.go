@@ -254,7 +254,7 @@ func FuzzDerivedKey(f *testing.F) {
 			if (op.ID == "") != (rejection != nil) || rejection != nil && rejection.Reason != dedup.ReasonMissingKey && rejection.Reason != dedup.ReasonInvalidKey {
 				t.Errorf("%+v of %q: %v and %v", source, text, op.ID, rejection)
 			}
-			if again, _ := r.Operation(dedup.Scope{}, "", req); again != op {
+			if again, _ := r.Operation(dedup.Scope{}, "", req); !reflect.DeepEqual(again, op) {
 				t.Errorf("%+v of %q: %v, and then %v", source, text, op, again)
 			}
 		}
