@@ -10,7 +10,7 @@ import (
 // true if the client saw the response. A record whose client disconnected
 // therefore lives for the operation's hold time, until it is first delivered.
 
-// Undelivered notes that the client disconnected before it had the whole response.
+// Undelivered notes that the client has not received the whole response.
 // It may be called before or after Complete, and concurrently with Persist. It
 // accesses the store only if a record was written with a TTL below the hold time.
 func (c *Claim) Undelivered(ctx context.Context) error {
@@ -21,6 +21,15 @@ func (c *Claim) Undelivered(ctx context.Context) error {
 		return fmt.Errorf("extend undelivered record: %w", err)
 	}
 	return nil
+}
+
+// Delivered notes that the client has received the whole response. It accesses the
+// store only if Undelivered has prolonged the record.
+func (c *Claim) Delivered(ctx context.Context) error {
+	if !c.undelivered.Swap(false) {
+		return nil
+	}
+	return c.ledger.Delivered(ctx, c.op, c.token)
 }
 
 // AwaitsDelivery reports whether the caller must call Ledger.Delivered once it

@@ -113,8 +113,8 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 // Reopen undoes a successful Complete for a response that was not stored and was later cut off.
 // The caller must then end the claim with Unknown.
 func (c *Claim) Reopen(ctx context.Context) error {
-	data := c.encode(&Record{Time: c.began, Lease: c.rule.Lease})
-	next := Entry{State: Claimed, Token: c.token, Lease: c.rule.Lease, Data: data}
+	next := c.lease()
+	next.State, next.Token, next.Data = Claimed, c.token, c.encodeClaim("")
 	switch _, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, Version{c.token, Recorded}, next); {
 	case err != nil:
 		return fmt.Errorf("reopen claim: %w", err)

@@ -67,13 +67,15 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	rp := p.reverseProxy(p.upstream.Guarded)
 	rp.Rewrite, rp.ModifyResponse, rp.ErrorHandler = e.rewrite, e.modifyResponse, e.handleError
 	e.outcome.aborted = serveReverseProxy(rp, x.w, withBody(upstream.WithWaiter(ctx, memory), x.r, body))
-	if e.outcome.aborted || x.w.gone {
+	if e.outcome.aborted || e.outcome.clientGone || x.w.gone {
 		e.undelivered()
+	} else {
+		e.outcome.err = errors.Join(e.outcome.err, claim.Delivered(context.Background()))
 	}
 	return e.outcome
 }
 
-// undelivered tells the claim that its client will not see the whole response.
+// undelivered tells the claim that its client may not get the whole response.
 func (e *execution) undelivered() {
 	e.outcome.err = errors.Join(e.outcome.err, e.claim.Undelivered(context.Background()))
 }

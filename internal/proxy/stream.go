@@ -40,6 +40,7 @@ func (e *execution) recordStream(res *http.Response, prefix []byte) {
 		return
 	}
 	e.timeout.Stop() // the recorder enforces its own timeout
+	e.undelivered()  // the recording can end long before the delivery
 	client, leave := context.WithCancel(e.r.Context())
 	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
 		return e.claim.LoadPart(client, n, e.responseTimeout())

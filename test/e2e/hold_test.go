@@ -100,6 +100,26 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 	})
 }
 
+func TestWindowStartsWhenSlowDownloadEnds(t *testing.T) {
+	t.Parallel()
+	up, p := startBoth(t, memory(), text(201, strings.Repeat("x", 20<<20)), checkout+"\n    max_response_body: 32MiB")
+	req := order()
+	stalled := p.open(t, req)
+	p.grew(t, `store_duration_seconds_count{op="complete"}`, 1)
+	up.responds(created)
+	p.outlast(t, order())
+	if res, err := p.open(t, req).wire.head(req); err != nil || res.get(replayHeader) != "true" {
+		t.Fatalf("want a replay, got %v, %v", res, err)
+	}
+	up.executed(t, req.body, 1)
+	if _, err := stalled.wire.response(req); err != nil {
+		t.Fatal(err)
+	}
+	p.awaitInFlight(t, 1)
+	p.outlast(t, order())
+	p.send(t, req).fresh(t, 201)
+}
+
 // beginPause starts a pause without waiting for the running requests.
 func (c *controlled) beginPause(t *testing.T) {
 	t.Helper()
