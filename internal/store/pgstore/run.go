@@ -10,7 +10,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
@@ -92,10 +91,8 @@ func (s *Store) migrate(ctx context.Context) error {
 	done := s.migration.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(s.life, migrationTimeout)
 		defer cancel()
-		return nil, s.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
-			// Conn.Exec would insist on particular values of client_encoding and standard_conforming_strings.
-			return conn.Conn().PgConn().Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT").Close()
-		})
+		_, err := s.pool.Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT", pgx.QueryExecModeSimpleProtocol)
+		return nil, err
 	})
 	select {
 	case result := <-done:
