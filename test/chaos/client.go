@@ -22,6 +22,7 @@ import (
 // An attempt is one request of a client, and what the client got. Times are in ns since 1970.
 type attempt struct {
 	key        int // numbers the pairs of scope and key
+	hop        int // position in the redirect chain; 0 for the original request
 	number     int
 	replica    int
 	otherBody  bool // than that of the key's first request
@@ -44,7 +45,7 @@ func (a attempt) refused() bool {
 }
 
 // delivered reports whether the client got the response of an execution.
-func (a attempt) delivered() bool { return a.status == http.StatusCreated }
+func (a attempt) delivered() bool { return a.status == http.StatusCreated || a.redirected() }
 
 // unknown reports whether the client was told that the request was sent, and nothing of its outcome.
 func (a attempt) unknown() bool {
@@ -64,10 +65,10 @@ func (a attempt) String() string {
 
 // clients send requests, and note all attempts.
 type clients struct {
-	replicas  []*replica
-	reuseKeys bool // for other requests
-	http      *http.Client
-	sent      atomic.Int64
+	replicas   []*replica
+	atMostOnce bool // the store never loses a claim
+	http       *http.Client
+	sent       atomic.Int64
 
 	mu       sync.Mutex
 	attempts [][]attempt // of each key
@@ -80,10 +81,12 @@ func (c *clients) keyCount() int {
 	return len(c.attempts)
 }
 
-func newClients(replicas []*replica, reuseKeys bool) *clients {
-	return &clients{replicas: replicas, reuseKeys: reuseKeys, http: &http.Client{Transport: &http.Transport{
-		MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second,
-	}}}
+func newClients(replicas []*replica, atMostOnce bool) *clients {
+	return &clients{replicas: replicas, atMostOnce: atMostOnce, http: &http.Client{
+		Transport: &http.Transport{MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second},
+		// Each hop is a separate attempt.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}}
 }
 
 // operate sends one operation after the other, each with a key of its own, until the context ends.
@@ -106,21 +109,34 @@ func (c *clients) operate(ctx context.Context, random *rand.Rand) {
 	}
 }
 
-// retry does what SDKs do: it gives up soon. Some clients ask again although they have a response, and
-// some use the key for another request then.
+// retry behaves like an SDK: it follows redirects and gives up after a few tries. Some clients retry
+// although they have a response, and some then reuse the key for a different request.
 func (c *clients) retry(ctx context.Context, key int, random *rand.Rand) {
-	otherBody := false
-	for try := range 1 + random.IntN(4) {
+	op, first := c.operation(key), attempt{key: key}
+	send := func(a attempt) attempt {
 		timeout := time.Second + upTo(random, responseTimeout)
-		if random.IntN(20) == 0 {
+		if random.IntN(20) == 0 || op.fingerprint && random.IntN(4) == 0 {
 			timeout = upTo(random, 20*time.Millisecond)
 		}
-		a := c.send(attempt{key: key, replica: random.IntN(len(c.replicas)), otherBody: otherBody}, timeout)
-		if otherBody || a.settled() && random.IntN(5) > 0 {
+		a.replica = random.IntN(len(c.replicas))
+		return c.send(a, timeout)
+	}
+	for try := range 1 + random.IntN(4) {
+		a := send(first)
+		for a.redirected() && a.hop < op.redirects {
+			if a.status == http.StatusPermanentRedirect && a.hop == first.hop {
+				first.hop++ // the client caches a 308
+			}
+			a = send(attempt{key: key, hop: a.hop + 1})
+		}
+		if first.otherBody || a.settled() && random.IntN(5) > 0 {
 			return
 		}
-		otherBody = c.reuseKeys && a.delivered() && random.IntN(3) == 0
+		first.otherBody = c.atMostOnce && !op.fingerprint && a.delivered() && random.IntN(3) == 0
 		backoff := 10 * time.Millisecond << (2 * try)
+		if op.fingerprint && random.IntN(4) == 0 {
+			backoff = fingerprintWindow // retry around the end of the window
+		}
 		wait(ctx, max(a.retryAfter, backoff/2+upTo(random, backoff)))
 	}
 }
@@ -139,20 +155,19 @@ func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	return a
 }
 
-// request is that of an attempt. Two accounts send the same requests with the same Idempotency-Key.
+// request builds the HTTP request of an attempt. Two accounts send the same requests with the same Idempotency-Key.
 func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 	shared, account := a.key/2, a.key%2
-	path := "/reject"
-	if shared%4 == 0 {
-		path = "/wait"
-	}
+	op := c.operation(a.key)
 	// A body without GetBody: the transport can't send it a second time.
 	body := struct{ io.Reader }{strings.NewReader(fmt.Sprint(shared, a.otherBody))}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[a.replica].addr+path, body)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[a.replica].addr+op.target(a.hop), body)
 	if err != nil {
 		panic(err) // our own address
 	}
-	req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
+	if !op.fingerprint {
+		req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
+	}
 	req.Header.Set("X-Account", strconv.Itoa(account))
 	req.Header.Set("X-Key", strconv.Itoa(a.key)) // these two are for the upstream's log
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))

@@ -11,10 +11,11 @@ import (
 
 // A history is all that is known of a key in one scope.
 type history struct {
-	attempts   []attempt // in the order in which they ended
-	executions []execution
-	events     []event // of the whole run
-	releases   bool    // on_unknown_outcome is release
+	attempts    []attempt // in the order in which they ended
+	executions  []execution
+	events      []event // of the whole run
+	releases    bool    // on_unknown_outcome is release
+	fingerprint bool    // the key is derived from a fingerprint
 }
 
 // An anomaly is what can be wrong with a key. docs/chaos.md says what each means.
@@ -34,22 +35,35 @@ func (a anomaly) String() string {
 	return [...]string{"executed twice", "changed", "stuck", "refused without cause", "forgotten", "contradictory"}[a]
 }
 
-// anomalies returns everything that is wrong with a key.
+// anomalies returns everything that is wrong with any hop of a key.
 func (h *history) anomalies() (all []anomaly) {
+	for i, hop := range h.hops() {
+		// If an earlier hop ends up rejected, clients cannot reach this one to learn its final state.
+		unreachable := i > h.last().hop
+		for a, found := range hop.check() {
+			if a := anomaly(a); found && (!unreachable || a == executedTwice || a == changed) {
+				all = append(all, a)
+			}
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// check reports which anomalies the history of a single hop has.
+func (h *history) check() [anomalyCount]bool {
+	if h.fingerprint {
+		return h.checkFingerprint()
+	}
 	last, operations := h.last(), h.operations()
-	for a, found := range [anomalyCount]bool{
+	return [anomalyCount]bool{
 		executedTwice:       len(h.executions) > 1,
 		changed:             h.changed() || slices.ContainsFunc(operations, func(o porcupine.Operation) bool { return o.Input == stepUnexpected }),
 		stuck:               !last.settled() || h.releases && last.code == "outcome_unknown",
 		refusedWithoutCause: last.code == "outcome_unknown" && !h.mustBeRecorded() && !h.mayBeUnknown(),
 		forgotten:           h.forgotten(),
 		contradictory:       !porcupine.CheckOperations(model(), operations),
-	} {
-		if found {
-			all = append(all, anomaly(a))
-		}
 	}
-	return all
 }
 
 // last is the attempt that settled the key after all faults, or failed to.
@@ -110,10 +124,10 @@ func (h *history) String() string {
 	var b strings.Builder
 	ms := func(t int64) float64 { return float64(t-h.attempts[0].begin) / 1e6 }
 	for _, a := range h.attempts {
-		fmt.Fprintf(&b, "%9.1f to %9.1f ms  attempt %d at replica %d: %v\n", ms(a.begin), ms(a.end), a.number, a.replica, a)
+		fmt.Fprintf(&b, "%9.1f to %9.1f ms  attempt %d, hop %d, at replica %d: %v\n", ms(a.begin), ms(a.end), a.number, a.hop, a.replica, a)
 	}
 	for _, e := range h.executions {
-		fmt.Fprintf(&b, "%22.1f ms  executed attempt %d: %x, %s\n", ms(e.at), e.attempt, e.digest, e.stage)
+		fmt.Fprintf(&b, "%22.1f ms  executed attempt %d: %x, %s, delay %v\n", ms(e.at), e.attempt, e.digest, e.stage, e.delay)
 	}
 	for _, e := range h.events {
 		if ms(e.to) > -10_000 && ms(e.from) < 10_000 {

@@ -15,13 +15,18 @@ import (
 // An execution is a line of the upstream's log.
 type execution struct {
 	key, attempt int
+	hop          int
 	at           int64
+	delay        time.Duration // from at until the response begins
 	digest       uint64
 	stage        string
 }
 
 // acted reports whether the upstream acted on the request.
 func (e *execution) acted() bool { return e.stage != stageBefore && e.stage != stageBusy }
+
+// respondedAt returns the earliest time at which the proxy can have received the response.
+func (e *execution) respondedAt() int64 { return e.at + int64(e.delay) }
 
 func readLog(name string) (all []execution, err error) {
 	file, err := os.Open(name)
@@ -32,7 +37,7 @@ func readLog(name string) (all []execution, err error) {
 	lines := bufio.NewScanner(file)
 	for lines.Scan() {
 		var e execution
-		if _, err := fmt.Sscanf(lines.Text(), "%d %d %d %x %s", &e.key, &e.attempt, &e.at, &e.digest, &e.stage); err != nil {
+		if _, err := fmt.Sscanf(lines.Text(), "%d %d %d %d %d %x %s", &e.key, &e.attempt, &e.hop, &e.at, &e.delay, &e.digest, &e.stage); err != nil {
 			return nil, fmt.Errorf("read the upstream's log: %w", err)
 		}
 		all = append(all, e)
@@ -46,6 +51,8 @@ type verdict struct {
 	took                           time.Duration
 	keyCount, requests, faultCount int
 	refused                        int            // keys that can have no response until their ttl ends
+	chains                         int            // redirect chains that were replayed to their end
+	repeated                       int            // fingerprint keys that executed more than once
 	injected                       map[string]int // faults of the nemesis
 	stages                         map[string]int // requests that the upstream failed by itself
 	found                          [anomalyCount]int
@@ -53,13 +60,13 @@ type verdict struct {
 }
 
 // judge reads the histories of all keys. It keeps some of those that fail the run.
-func (r *run) judge(attempts [][]attempt, events []event) (*verdict, error) {
+func (r *run) judge(c *clients, events []event) (*verdict, error) {
 	log, err := readLog(r.executionLog())
 	if err != nil {
 		return nil, err
 	}
 	v := r.newVerdict(events)
-	executions := make([][]execution, len(attempts))
+	executions := make([][]execution, len(c.attempts))
 	for _, e := range log {
 		if e.stage != stageDone && e.stage != stageStream {
 			v.stages[strings.ReplaceAll(e.stage, "-", " ")]++
@@ -68,8 +75,8 @@ func (r *run) judge(attempts [][]attempt, events []event) (*verdict, error) {
 			executions[e.key] = append(executions[e.key], e)
 		}
 	}
-	for key := range attempts {
-		if err := v.add(key, &history{attempts[key], executions[key], events, r.releases}); err != nil {
+	for key, attempts := range c.attempts {
+		if err := v.add(key, &history{attempts, executions[key], events, r.releases, c.operation(key).fingerprint}); err != nil {
 			return nil, err
 		}
 	}
@@ -99,6 +106,12 @@ func (v *verdict) add(key int, h *history) error {
 	if h.last().refused() {
 		v.refused++
 	}
+	if h.last().hop > 0 && h.last().replay {
+		v.chains++
+	}
+	if h.fingerprint && len(h.executions) > 1 {
+		v.repeated++
+	}
 	anomalies, keep := h.anomalies(), false
 	for _, a := range anomalies {
 		v.found[a]++
@@ -113,8 +126,15 @@ func (v *verdict) add(key int, h *history) error {
 	}
 	name := filepath.Join(v.folder(), fmt.Sprintf("key-%d", key))
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
-	_, info := porcupine.CheckOperationsVerbose(model(), h.operations(), time.Minute)
-	return errors.Join(os.WriteFile(name+".txt", text, 0o600), porcupine.VisualizePath(model(), info, name+".html"))
+	err := os.WriteFile(name+".txt", text, 0o600)
+	if h.fingerprint {
+		return err // the model has no expiry
+	}
+	for i, hop := range h.hops() {
+		_, info := porcupine.CheckOperationsVerbose(model(), hop.operations(), time.Minute)
+		err = errors.Join(err, porcupine.VisualizePath(model(), info, fmt.Sprintf("%s-hop-%d.html", name, i)))
+	}
+	return err
 }
 
 // keepLogs keeps the logs of all processes.
@@ -140,14 +160,17 @@ func (v *verdict) String() string {
 		}
 		found = append(found, text)
 	}
-	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome), %d requests, %d faults in %v:\n  %s",
-		v.name, v.keyCount, v.refused, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
+	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome, %d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s",
+		v.name, v.keyCount, v.refused, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
 }
 
 // err says why the run has failed, if it has.
 func (v *verdict) err() (err error) {
 	if v.refused == v.keyCount || v.faultCount == 0 {
 		return errors.New("the run shows nothing, since it had no response or no fault: give it more -time")
+	}
+	if v.atMostOnce() && (v.chains == 0 || v.repeated == 0) {
+		err = errors.New("no redirect chain completed, or no fingerprint key expired: the proxy has a bug, or -time is too short")
 	}
 	for a := range anomalyCount {
 		if v.found[a] > 0 && v.fails(a) {

@@ -13,9 +13,10 @@ import (
 
 // Settings of the program. What takes half a minute in real life should happen often here.
 const (
-	lease           = 1500 * time.Millisecond
-	storeTimeout    = time.Second
-	responseTimeout = 3 * time.Second
+	lease             = 1500 * time.Millisecond
+	storeTimeout      = time.Second
+	responseTimeout   = 3 * time.Second
+	fingerprintWindow = 2 * time.Second
 )
 
 const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s}
@@ -27,6 +28,8 @@ defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE, on_unknown_outcom
 routes:
   - {name: reject, path: /reject}
   - {name: wait, path: /wait, in_flight: wait, wait_timeout: 2s}
+  - {name: reject-fingerprint, path: /reject/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}]}
+  - {name: wait-fingerprint, path: /wait/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
 `
 
 // A replica is a process of the program, with a shim to its store and one to the upstream.
@@ -62,7 +65,8 @@ func (r *run) startReplica() (err error) {
 		policy = "release"
 	}
 	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.addr, "SERVER", server, "DIR", p.dir,
-		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy).
+		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
+		"WINDOW", fingerprintWindow.String()).
 		Replace(strings.Replace(configuration, "SECTION", r.section, 1))
 	p.file = filepath.Join(p.dir, "idemproxy.yaml")
 	if err := os.WriteFile(p.file, []byte(text), 0o600); err != nil {

@@ -60,7 +60,7 @@ func (r *run) perform(ctx context.Context) (*verdict, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	// Clients send other bodies only where keys are never lost: otherwise the other body could take the key.
+	// Where claims can be lost, clients send only plain requests: a different body or a later hop could take the key.
 	c, n := newClients(r.replicas, r.atMostOnce()), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
@@ -76,7 +76,7 @@ func (r *run) perform(ctx context.Context) (*verdict, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	return r.judge(c.attempts, n.events)
+	return r.judge(c, n.events)
 }
 
 func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }

@@ -8,6 +8,7 @@ import (
 	"hash/fnv"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"strconv"
 	"strings"
@@ -18,7 +19,7 @@ import (
 // An upstream acts on each request that reaches it. Before it does, it appends a line to a log, which
 // outlives it:
 //
-//	key attempt time digest stage
+//	key attempt hop time delay digest stage
 //
 // The digest is that of the response, whose body no other execution has. The stage is where it failed.
 type upstream struct {
@@ -95,8 +96,10 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Two executions have different bodies, also if one attempt is executed twice, by two processes.
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.acted.Add(1))
 	body := id + "\n" + strings.Repeat(id, len(id)*int(u.acted.Load()%40)) + "\n"
-	line := fmt.Sprintf("%s %s %d %x %s\n", r.Header.Get("X-Key"), attempt, time.Now().UnixNano(),
-		digest(http.StatusCreated, id, []byte(body)), stage)
+	hop, status, location := nextHop(r.URL)
+	delay := u.delay(r, stage)
+	line := fmt.Sprintf("%s %s %d %d %d %x %s\n", r.Header.Get("X-Key"), attempt, hop, time.Now().UnixNano(), delay,
+		digest(status, id, []byte(body)), stage)
 	if _, err := u.log.WriteString(line); err != nil {
 		panic(err) // without its log the upstream must not act
 	}
@@ -109,22 +112,47 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case stage503:
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
-	case stageHang:
-		time.Sleep(responseTimeout + time.Second)
-	case stageSlow:
-		time.Sleep(time.Duration(u.acted.Load()%8) * lease / 4)
 	}
-	respond(w, stage, id, body)
+	time.Sleep(delay)
+	if location != "" {
+		w.Header().Set("Location", location)
+	}
+	respond(w, status, stage, id, body)
 }
 
-func respond(w http.ResponseWriter, stage, id, body string) {
+// nextHop returns a request's position in its redirect chain, and the status and Location of its
+// response. Chains alternate between 307 and 308.
+func nextHop(u *url.URL) (hop, status int, location string) {
+	hop, _ = strconv.Atoi(u.Query().Get("hop"))
+	redirects, _ := strconv.Atoi(u.Query().Get("redirects"))
+	if hop == redirects {
+		return hop, http.StatusCreated, ""
+	}
+	return hop, http.StatusTemporaryRedirect + (redirects-hop)%2, hopTarget(u.Path, hop+1, redirects)
+}
+
+// delay returns how long the upstream works on a request before it responds.
+func (u *upstream) delay(r *http.Request, stage string) time.Duration {
+	switch n := u.acted.Load(); {
+	case stage == stageHang:
+		return responseTimeout + time.Second
+	case stage == stageSlow:
+		return time.Duration(n%8) * lease / 4
+	case stage == stageDone && n%8 == 0 && strings.HasSuffix(r.URL.Path, "/fingerprint"):
+		return time.Second // longer than disconnectMargin
+	default:
+		return 0
+	}
+}
+
+func respond(w http.ResponseWriter, status int, stage, id, body string) {
 	w.Header().Set("X-Execution", id)
 	if stage == stageStream {
 		w.Header().Set("Content-Type", "text/event-stream")
 	} else {
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	}
-	w.WriteHeader(http.StatusCreated)
+	w.WriteHeader(status)
 	if stage == stageHalf || stage == stageStream {
 		_, _ = io.WriteString(w, body[:len(body)/2])
 		_ = http.NewResponseController(w).Flush()

@@ -1,0 +1,73 @@
+package main
+
+import (
+	"fmt"
+	"net/http"
+)
+
+// An operation describes the requests that clients send for one key.
+type operation struct {
+	redirects   int  // number of 307 and 308 responses before the final one
+	fingerprint bool // clients send no key, and the proxy derives one
+	wait        bool // the route has in_flight: wait
+}
+
+// operation returns the operation for a key. Both accounts that share an Idempotency-Key get the same one.
+func (c *clients) operation(key int) operation {
+	shared := key / 2
+	op := operation{wait: shared%4 == 0}
+	if !c.atMostOnce {
+		return op
+	}
+	switch shared / 4 % 8 {
+	case 0:
+		op.redirects = 1 + shared%3
+	case 1:
+		op.fingerprint = true
+	}
+	return op
+}
+
+// target returns the path and query of a hop. Hop 0 is the original request.
+func (op operation) target(hop int) string {
+	path := "/reject"
+	if op.wait {
+		path = "/wait"
+	}
+	if op.fingerprint {
+		path += "/fingerprint"
+	}
+	return hopTarget(path, hop, op.redirects)
+}
+
+func hopTarget(path string, hop, redirects int) string {
+	if redirects == 0 {
+		return path
+	}
+	return fmt.Sprintf("%s?hop=%d&redirects=%d", path, hop, redirects)
+}
+
+// redirected reports whether the client was sent on to the next hop.
+func (a attempt) redirected() bool {
+	return a.status == http.StatusTemporaryRedirect || a.status == http.StatusPermanentRedirect
+}
+
+// hops splits the history of a key into one history for each hop that clients reached. Every hop
+// has the guarantees of an independent request.
+func (h history) hops() (hops []history) {
+	at := func(hop int) *history {
+		for len(hops) <= hop {
+			hops = append(hops, history{events: h.events, releases: h.releases, fingerprint: h.fingerprint})
+		}
+		return &hops[hop]
+	}
+	for _, a := range h.attempts {
+		hop := at(a.hop)
+		hop.attempts = append(hop.attempts, a)
+	}
+	for _, e := range h.executions {
+		hop := at(e.hop)
+		hop.executions = append(hop.executions, e)
+	}
+	return hops
+}
