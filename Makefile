@@ -9,10 +9,10 @@ TOOL    := go tool -modfile=tools/go.mod
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help build install image run test test-servers test-legacy clients test-deploy lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot docker-e2e dist chart-sync kube-e2e bench chaos soak chaos-selftest fuzz clean
+.PHONY: help build install image run test test-servers test-legacy test-differential clients test-deploy lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot docker-e2e dist chart-sync kube-e2e bench chaos soak chaos-selftest fuzz clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # Without symbols for debuggers, and without golang.org/x/net/trace, which gRPC would bring
 # along: it uses text/template, for which the linker keeps every method. 24 MB, not 50.
@@ -52,6 +52,9 @@ test-servers: ## test the stores on other versions of Redis and PostgreSQL, from
 
 test-legacy: ## test the program in front of Apache, Tomcat, gunicorn and others, from Debian (root)
 	scripts/test.sh legacy
+
+test-differential: ## compare direct and proxied requests to FastAPI, Flask, Express and Go servers
+	scripts/test.sh differential
 
 clients: ## test the program with clients from Debian and npm, and write docs/clients.md (root)
 	scripts/test.sh clients

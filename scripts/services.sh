@@ -6,6 +6,7 @@
 #   scripts/services.sh legacy    also those of make test-legacy
 #   scripts/services.sh clients   also those of make clients
 #   scripts/services.sh bench     only those of make bench
+#   scripts/services.sh differential   only those of make test-differential
 #
 # Prints, on standard output, nothing or one directory to put on PATH; tells what it
 # does on standard error. Starts nothing, stops nothing. To add a service, add a line
@@ -20,6 +21,19 @@ cd "$(dirname "$0")/.."
 
 # One line a service: the command the tests run, and the Debian package that has it.
 need() {
+	if [ "$purpose" = differential ]; then
+		cat <<-END
+			/usr/lib/python3/dist-packages/fastapi python3-fastapi
+			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
+			/usr/lib/python3/dist-packages/multipart python3-multipart
+			/usr/lib/python3/dist-packages/flask python3-flask
+			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
+			/usr/share/nodejs/express node-express
+			node nodejs
+			curl curl
+		END
+		return 0
+	fi
 	echo redis-server redis-server
 	echo initdb postgresql
 	echo postgres postgresql
@@ -64,7 +78,7 @@ say() { echo "services: $*" >&2; }
 
 missing=()
 while read -r command package; do
-	command -v "$command" >/dev/null || [ -e "$command" ] || [ -x "$cache/bin/$command" ] ||
+	command -v "$command" >/dev/null || [ -e "$command" ] || [ -e "$cache/root$command" ] || [ -x "$cache/bin/$command" ] ||
 		[[ " ${missing[*]} " == *" $package "* ]] || missing+=("$package")
 done < <(need)
 

@@ -4,6 +4,7 @@
 #   scripts/test.sh                  all tests of the program
 #   scripts/test.sh deploy           those of what is deployed: chart, image, compose files, control page
 #   scripts/test.sh legacy           the program in front of application servers
+#   scripts/test.sh differential     the same requests sent directly and through the proxy
 #   scripts/test.sh clients          the program with clients that others wrote
 #   scripts/test.sh ARGUMENTS        go test with these arguments
 #
@@ -42,6 +43,7 @@ if [ "$*" = deploy ]; then
 fi
 build "${race[@]}"
 [ "$*" != legacy ] || exec go test -count=1 -v ./test/legacy -all
+[ "$*" != differential ] || exec go test -count=1 ./test/differential
 if [ "$*" = clients ]; then
 	npm install --silent --no-save --ignore-scripts --prefix .cache/clients axios axios-retry stripe
 	exec go test -count=1 -v -run '^TestClients$' ./test/e2e -clients
@@ -49,4 +51,4 @@ fi
 [ $# = 0 ] || exec go test "${race[@]}" -shuffle=on "$@"
 # The end-to-end tests run alone: they keep two processors busy, and their timeouts are real.
 go test "${race[@]}" -shuffle=on -timeout 20m ./test/e2e && failed=0 || failed=1
-go list ./... | grep -v /test/e2e$ | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed
+go list ./... | grep -Ev '/test/(e2e|differential)$' | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed
