@@ -52,6 +52,22 @@ func mutants() []mutant {
 			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // not all: each takes long to settle
 		},
 		{
+			name: "does not follow redirects", store: "memory", finds: stuck,
+			file: "internal/dedup/redirect.go", old: "maxHops = 5", new: "maxHops = 0",
+		},
+		{
+			name: "lets a hop expire early", store: "memory", finds: executedTwice,
+			file: "internal/dedup/redirect.go", old: "op.ID, op.ancestors = id,", new: "op.TTL, op.ID, op.ancestors = time.Second, id,",
+		},
+		{
+			name: "holds a fingerprint only for its window", store: "memory", finds: executedTwice,
+			file: "internal/dedup/operation.go", old: "minFingerprintHold = 10 * time.Minute", new: "minFingerprintHold = 0",
+		},
+		{
+			name: "ignores that a client disconnected", store: "memory", finds: executedTwice,
+			file: "internal/dedup/delivery.go", old: "c.undelivered.Swap(true)", new: "true",
+		},
+		{
 			name: "records no Date", store: "memory", finds: changed,
 			file: "internal/proxy/execution.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
 		},
