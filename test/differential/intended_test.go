@@ -62,6 +62,7 @@ func differences() []difference {
 
 		{"six redirects", outcome{"201", 7}, outcome{"422 key_reuse", 6}, post(chain("/payments/", 307, 307, 307, 307, 307, 307))},
 		{"307 to the same URL", once, outcome{"error", 0}, post(redirectUnless("Cookie:a=1", 307, origin) + "&header=Set-Cookie:a%3D1")},
+		{"307 that drops credentials", twice, outcome{"409 replay_scope", 1}, post(chain("http://uploads.test/payments/", 307), "Authorization:Bearer a")},
 		{"301 followed with PUT", twice, outcome{"422 key_reuse", 1}, curl(chain("/payments/", 301), "-T", "testdata/receipt.txt")},
 		{"302 followed with PUT", twice, outcome{"422 key_reuse", 1}, curl(chain("/payments/", 302), "-T", "testdata/receipt.txt")},
 

@@ -94,6 +94,9 @@ func chain(location string, statuses ...int) string {
 	return location
 }
 
+// moved returns a target that redirects to location without executing.
+func moved(location string) string { return require("X-Never:1", 307, "Location:"+location) }
+
 // redirectUnless returns a target that redirects to itself at another origin unless the request has
 // the required header field.
 func redirectUnless(required string, status int, to string) string {
@@ -125,6 +128,14 @@ func redirects() []scenario {
 		{"307 that sets a cookie", 201, 2, post(respond(307, "Set-Cookie:region=eu", "Location:"+require("Cookie:region=eu", 403)))},
 		{"307 of a multipart upload", 201, 2, curl(chain("/upload", 307), "-F", "file=@testdata/receipt.txt")},
 		{"307 then https", 201, 2, post(chain(redirectUnless("X-Forwarded-Proto:https", 308, "https://api.test"), 307))},
+		{"307 that adds a query parameter", 201, 2, post(chain(respond(201)+"&region=eu", 307))},
+		{"307 to the root without a path", 404, 1, post(chain(origin, 307))},
+		{"307 with a chunked body", 201, 2, post(chain("/payments/", 307), "Transfer-Encoding:chunked")},
+		{"307 over HTTP 1.0", 201, 2, curl(chain("/payments/", 307), "--http1.0", "-d", payment)},
+		{"307 from another site", 201, 1, post("/payments", "Origin:http://shop.test")},
+		{"307 to a scheme-relative host", 201, 1, post(redirectUnless("Host:www", 307, "//www.api.test"))},
+		{"307 to a host with a default port", 201, 1, post(redirectUnless("Host:www", 307, "http://www.api.test:80"))},
+		{"trailing slash with a malformed query", 201, 1, post("/payments?a=1;b={c}|d&e=100%")},
 		{"300", 300, 1, post(chain("/payments/", 300))},
 	}
 	for _, status := range []int{301, 302, 303} {
@@ -174,8 +185,9 @@ func authentication() []scenario {
 		{"preemptive Basic", 201, 1, answerChallenge("Basic", "--basic")},
 		{"several challenges", 401, 0, post(require("Authorization:x", 401, "WWW-Authenticate:Bearer", `WWW-Authenticate:Basic realm="api"`))},
 		{"token refresh", 201, 1, refreshToken(bearer)},
-		{"token refresh after 307", 201, 1, refreshToken(require("X-Never:1", 307, "Location:"+bearer))},
-		{"307 that drops credentials", 201, 2, post(chain("http://uploads.test/payments/", 307), "Authorization:Bearer a")},
+		{"token refresh after 307", 201, 1, refreshToken(moved(bearer))},
+		{"token refresh after two redirects", 201, 1, refreshToken(moved(moved(bearer)))},
+		{"token refresh after a streamed 307", 201, 1, refreshToken(moved(bearer) + "&size=100&stream=1&header=Content-Type:text/event-stream")},
 		{"session cookie after 401", 201, 1, sequence(post(session), post(session))},
 		{"DPoP nonce", 201, 1, sequence(post(dpop, "Authorization:DPoP a"), post(dpop, "Authorization:DPoP a", "DPoP:nonce"))},
 	}
@@ -195,7 +207,7 @@ func refreshToken(target string) step {
 }
 
 func retries() []scenario {
-	limited := require("X-Never:1", 307, "Location:"+require("X-Attempt:2", 429))
+	limited := moved(require("X-Attempt:2", 429))
 	versioned := require(`If-Match:"v2"`, 412, `ETag:"v2"`)
 	withNewKey := func(c *client) response {
 		return send("PUT", versioned, payment, "If-Match:"+c.previous.header.Get("ETag"), "Idempotency-Key:2"+c.id)(c)
@@ -251,6 +263,7 @@ func requests() []scenario {
 		{"method override", 201, 1, post("/payments/?echo=X-HTTP-Method-Override", "X-HTTP-Method-Override:DELETE")},
 		{"quoted key", 201, 1, quotedKey},
 		{"HTTP 1.0", 201, 1, curl("/payments/", "--http1.0", "-d", payment)},
+		{"TE trailers", 201, 1, post("/payments/?echo=TE", "TE:trailers")},
 		{"Connection close", 201, 1, post("/payments/", "Connection:close")},
 		{"escaped path", 201, 1, post("/payments/a%2Fb%20%25%5C%c3%a9;v=1")},
 		{"unescaped path", 201, 1, raw("POST /payments/a|b{c}^ HTTP/1.1", "\r\n")},
@@ -283,6 +296,7 @@ func responses() []scenario {
 		{"chunked response", 200, 1, post(respond(200) + "&size=100000&stream=1")},
 		{"chunked response to HTTP 1.0", 200, 1, curl(respond(200)+"&size=100000&stream=1", "--http1.0", "-d", payment)},
 		{"event stream", 200, 1, post(respond(200, "Content-Type:text/event-stream") + "&size=1000&stream=1")},
+		{"event stream with Last-Event-ID", 200, 1, post(respond(200, "Content-Type:text/event-stream")+"&size=100&stream=1", "Last-Event-ID:7")},
 		{"empty event stream", 200, 1, post(respond(200, "Content-Type:text/event-stream"))},
 	}
 	for _, status := range []int{200, 204, 205, 304} {
@@ -316,6 +330,9 @@ func unrecorded() []scenario {
 		{"Digest challenge", 201, 1, answerChallenge("Digest", "--digest")},
 		{"Basic challenge after 307", 201, 2, curl(chain(challenge("Basic"), 307), "--anyauth", "-u", "ann:secret", "-d", payment)},
 		{"Digest challenge after 307", 201, 2, curl(chain(challenge("Digest"), 307), "--anyauth", "-u", "ann:secret", "-d", payment)},
+		{"Digest probe after 307", 201, 1, curl(moved(challenge("Digest")), "--digest", "-u", "ann:secret", "-d", payment)},
+		{"307 with an oversized body", 201, 2, post(fmt.Sprint(chain("/payments/", 307), "&size=", 2*mebibyte), "Accept-Encoding:identity")},
+		{"307 then 503", 503, 2, post(chain(respond(503), 307))},
 		{"poll after 202", 201, 2, sequence(post(respond(202, "Location:/payments/1")), get("/payments/1"))},
 		{"admin path", 404, 0, get("/metrics")},
 		{"oversized response", 200, 1, post(huge, "Accept-Encoding:identity")},
