@@ -26,6 +26,7 @@ type attempt struct {
 	number     int
 	replica    int
 	otherBody  bool // than that of the key's first request
+	slow       bool // the upstream responds only after the client has disconnected
 	begin, end int64
 	unsent     bool   // the replica refused the connection
 	status     int    // 0: no complete response
@@ -115,8 +116,11 @@ func (c *clients) retry(ctx context.Context, key int, random *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
 	send := func(a attempt) attempt {
 		timeout := time.Second + upTo(random, responseTimeout)
-		if random.IntN(20) == 0 || op.fingerprint && random.IntN(4) == 0 {
+		if random.IntN(20) == 0 {
 			timeout = upTo(random, 20*time.Millisecond)
+		}
+		if a.slow = op.fingerprint && random.IntN(3) == 0; a.slow {
+			timeout = upTo(random, disconnectMargin)
 		}
 		a.replica = random.IntN(len(c.replicas))
 		return c.send(a, timeout)
@@ -171,6 +175,7 @@ func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 	req.Header.Set("X-Account", strconv.Itoa(account))
 	req.Header.Set("X-Key", strconv.Itoa(a.key)) // these two are for the upstream's log
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
+	req.Header.Set("X-Slow", strconv.FormatBool(a.slow))
 	return req
 }
 

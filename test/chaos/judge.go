@@ -169,8 +169,9 @@ func (v *verdict) err() (err error) {
 	if v.refused == v.keyCount || v.faultCount == 0 {
 		return errors.New("the run shows nothing, since it had no response or no fault: give it more -time")
 	}
-	if v.atMostOnce() && (v.chains == 0 || v.repeated == 0) {
-		err = errors.New("no redirect chain completed, or no fingerprint key expired: the proxy has a bug, or -time is too short")
+	const enoughKeys = 1000 // with fewer, the faults may have hit every key of one kind
+	if v.atMostOnce() && v.keyCount-v.refused >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
+		err = errors.New("no redirect chain completed, or no fingerprint key expired")
 	}
 	for a := range anomalyCount {
 		if v.found[a] > 0 && v.fails(a) {

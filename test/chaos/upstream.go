@@ -133,13 +133,13 @@ func nextHop(u *url.URL) (hop, status int, location string) {
 
 // delay returns how long the upstream works on a request before it responds.
 func (u *upstream) delay(r *http.Request, stage string) time.Duration {
-	switch n := u.acted.Load(); {
+	switch {
 	case stage == stageHang:
 		return responseTimeout + time.Second
 	case stage == stageSlow:
-		return time.Duration(n%8) * lease / 4
-	case stage == stageDone && n%8 == 0 && strings.HasSuffix(r.URL.Path, "/fingerprint"):
-		return time.Second // longer than disconnectMargin
+		return time.Duration(u.acted.Load()%8) * lease / 4
+	case stage == stageDone && r.Header.Get("X-Slow") == "true":
+		return 2 * disconnectMargin
 	default:
 		return 0
 	}
