@@ -17,7 +17,10 @@ type mutant struct {
 	file, old, new string // what is replaced where in the source
 }
 
-func mutants() []mutant {
+func mutants() []mutant { return append(lifecycleMutants(), workloadMutants()...) }
+
+// lifecycleMutants have bugs that affect every kind of key.
+func lifecycleMutants() []mutant {
 	return []mutant{
 		{
 			name: "frees the key on a time-out", store: "memory", finds: executedTwice,
@@ -52,6 +55,16 @@ func mutants() []mutant {
 			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // not all: each takes long to settle
 		},
 		{
+			name: "records no Date", store: "memory", finds: changed,
+			file: "internal/proxy/execution.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
+		},
+	}
+}
+
+// workloadMutants have bugs that affect only redirect chains or fingerprint keys.
+func workloadMutants() []mutant {
+	return []mutant{
+		{
 			name: "does not follow redirects", store: "memory", finds: stuck,
 			file: "internal/dedup/redirect.go", old: "maxHops = 5", new: "maxHops = 0",
 		},
@@ -66,10 +79,6 @@ func mutants() []mutant {
 		{
 			name: "ignores that a client disconnected", store: "memory", finds: executedTwice,
 			file: "internal/dedup/delivery.go", old: "c.undelivered.Swap(true)", new: "true",
-		},
-		{
-			name: "records no Date", store: "memory", finds: changed,
-			file: "internal/proxy/execution.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
 		},
 	}
 }
