@@ -116,7 +116,7 @@ linters:
         linters: [gosec]
         text: G402
       # What a process writes for all its requests does not end with one of them.
-      - path: ^internal/dedup/live_keys\.go$
+      - path: ^internal/dedup/quota\.go$
         linters: [gosec]
         text: G118
       # A random pause needs no secret.

@@ -198,7 +198,7 @@ routes:
     event_ids: false         # true: numbers events of text/event-stream, so that a retry gets only what was missed
 
     # While the first request with the key runs
-    response_timeout: 0s     # overrides upstream.response_timeout; 0s = no override
+    # response_timeout: 10m  # overrides upstream.response_timeout
     in_flight: reject        # 409 | wait: for its response, which is then replayed
     wait_timeout: 10s        # with wait; over, or the proxy stops = 409
 

@@ -301,6 +301,7 @@ func (c *Claim) stopRenewing() {
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
 	defer cancel()
+	defer c.stopRenewing() // end may fail before it gets that far
 	c.ledger.ending.Store(c.token, nil)
 	// A request may have seen the entry just before the end, and ask only now.
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })

@@ -90,6 +90,9 @@ var errLate = errors.New("the store responded after the lease of the claim had e
 
 // decide turns the result of c.take into a decision.
 func (l *Ledger) decide(ctx context.Context, c *Claim, found Entry, err error) Decision {
+	if errors.Is(err, errChainChanged) {
+		return l.Claim(ctx, c.rule, c.op.root())
+	}
 	if err != nil {
 		return unavailable(err)
 	}

@@ -35,7 +35,7 @@ type quotaSlot struct {
 
 // newSlot returns the slot for a key that is claimed now.
 func newSlot(op *Operation) quotaSlot {
-	if op.quota == "" {
+	if op.quota == "" || op.isHop() { // a redirect chain counts as one key
 		return quotaSlot{}
 	}
 	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)

@@ -71,10 +71,7 @@ func hopID(root ID, target string) ID {
 // RedirectsTo notes that the response is a 307 or 308 to target, a path and query.
 // It must be called before Complete.
 func (c *Claim) RedirectsTo(target string) {
-	root := c.op.ID
-	if c.op.isHop() {
-		root = c.op.ancestors[0].ID
-	}
+	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.target)}
 	to := hopID(root, target)
 	if to != c.redirect.from && !slices.ContainsFunc(c.op.ancestors, func(e Entry) bool { return e.ID == to }) {
@@ -178,7 +175,14 @@ func (op Operation) hop(id ID, ancestors []Entry) Operation {
 	for i := range op.ancestors {
 		op.ancestors[i].Data = nil
 	}
-	op.quota = "" // the root was counted
+	return op
+}
+
+// root returns op with the ID of its key, undoing hop.
+func (op Operation) root() Operation {
+	if op.isHop() {
+		op.ID, op.ancestors = op.ancestors[0].ID, nil
+	}
 	return op
 }
 
@@ -220,7 +224,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
 		marker := Entry{State: Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root), Version{}, marker); err != nil {
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root), Version{}, marker); err != nil && !errors.Is(err, ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}

@@ -45,19 +45,58 @@ func TestAncestorsOutliveHop(t *testing.T) {
 	}
 }
 
-// frozenRecords is a store in which every change to a record fails.
-type frozenRecords struct{ dedup.Store }
+// hookedStore calls before ahead of each Swap, and fails with its error.
+type hookedStore struct {
+	dedup.Store
+	before func(id dedup.ID, seen dedup.Version) error
+}
 
-func (s frozenRecords) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	if seen.State == dedup.Recorded {
-		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+func (s hookedStore) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+	if err := s.before(id, seen); err != nil {
+		return dedup.Entry{}, false, err
 	}
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
+func TestHopBecomesRootWhenRootExpires(t *testing.T) {
+	bubble(t, func(t *testing.T, store dedup.Store) {
+		ledger := dedup.NewLedger(hookedStore{store, func(_ dedup.ID, seen dedup.Version) error {
+			if seen.State == dedup.Recorded {
+				time.Sleep(ttl)
+			}
+			return nil
+		}}, "a")
+		recordRedirect(t, ledger)
+		must(t, claimAt(t, ledger, "/new").Claim.Complete(t.Context(), &dedup.Record{Status: 201}))
+		if got := said(claimAt(t, ledger, "/new")); got != "replayed" {
+			t.Errorf("got %s, want a replay", got)
+		}
+	})
+}
+
+func TestUnauthenticatedHopIsReleasedInFullStore(t *testing.T) {
+	bubble(t, func(t *testing.T, store dedup.Store) {
+		ledger := dedup.NewLedger(hookedStore{store, func(id dedup.ID, _ dedup.Version) error {
+			if id[0] == '.' {
+				return dedup.ErrFull
+			}
+			return nil
+		}}, "a")
+		recordRedirect(t, ledger)
+		for range 2 {
+			must(t, claimAt(t, ledger, "/new").Claim.ReleaseUnauthenticated(t.Context()))
+		}
+	})
+}
+
 func TestHopIsNotClaimedUnlessAncestorsAreExtended(t *testing.T) {
 	bubble(t, func(t *testing.T, store dedup.Store) {
-		ledger := dedup.NewLedger(frozenRecords{store}, "a")
+		ledger := dedup.NewLedger(hookedStore{store, func(_ dedup.ID, seen dedup.Version) error {
+			if seen.State == dedup.Recorded {
+				return io.ErrUnexpectedEOF
+			}
+			return nil
+		}}, "a")
 		recordRedirect(t, ledger)
 		if got := said(claimAt(t, ledger, "/new")); got != "store_unavailable" {
 			t.Fatalf("got %s, want store_unavailable", got)

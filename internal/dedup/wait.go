@@ -82,7 +82,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place ID) Decisio
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
 		case err == nil && found.State == Claimed && (place != c.op.ID || l.firstPart(ctx, found.Token).State != Recorded):
-		case err != nil && !errors.Is(err, ErrUnreadable): // the store may be back in time
+		case err != nil && !errors.Is(err, ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may be back in time
 			c.reset()
 		default:
 			l.waiting.share(place, q, found, err)

@@ -103,7 +103,7 @@ func provesNotForwarded(res *http.Response, claim dedup.Token, r *http.Request, 
 
 // isNested reports whether the claim in the way of a request is that of the proxy that sent it.
 func isNested(r *http.Request, d dedup.Decision) bool {
-	return d.Holder != "" && r.Header.Get(claimHeader) == string(d.Holder)
+	return d.InProgress() && d.Holder != "" && r.Header.Get(claimHeader) == string(d.Holder)
 }
 
 var errNested = errors.New("the request came through another idemproxy with the same store and the same store.key_prefix: give each of the two a store.key_prefix of its own")

@@ -43,23 +43,9 @@ func (p *Proxy) guard(x exchange) outcome {
 	if x.form != nil && x.form.rejection != nil {
 		return x.refuseUnread(x.form.rejection)
 	}
-	memory, admitted := p.limits.Reserve(), false
-	defer func() {
-		memory.Release()
-		if admitted {
-			p.limits.End()
-		}
-	}()
-	req, rejection := p.validator(x.route, func() ([]byte, *dedup.Rejection) {
-		body, rejection := p.readBody(x, &memory)
-		if rejection != nil {
-			return nil, rejection
-		}
-		if admitted = p.limits.Begin(); !admitted { // only now, so that slow uploads cannot use up the limit
-			return nil, overloaded()
-		}
-		return body, nil
-	}).validate(x.r)
+	memory := p.limits.Reserve()
+	defer memory.Release()
+	req, rejection := p.validator(x.route, func() ([]byte, *dedup.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
 	switch {
 	case rejection != nil && !req.bodyRead:
 		return x.refuseUnread(rejection)
@@ -80,7 +66,12 @@ func (p *Proxy) guard(x exchange) outcome {
 // on changes nothing, unless it waits for another's request.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
-	o, d := p.claim(x, op, memory)
+	decide := p.peek
+	if p.limits.Begin() {
+		defer p.limits.End()
+		decide = p.claim
+	}
+	o, d := decide(x, op, memory)
 	if isNested(x.r, d) {
 		return x.refuse(o, nestedProxy(d))
 	}
@@ -129,6 +120,15 @@ func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *lim
 		o.err = p.ledger.Delivered(context.Background(), d.Operation, d.Holder)
 	}
 	return o
+}
+
+// peek decides a request that exceeds max_concurrent. Duplicates don't need the
+// upstream, so they get their usual response; only new keys are rejected.
+func (p *Proxy) peek(x exchange, op dedup.Operation, _ *limits.Reservation) (outcome, dedup.Decision) {
+	if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
+		return outcome{id: d.Operation.ID}, d
+	}
+	return outcome{id: op.ID}, dedup.Decision{Rejection: overloaded()}
 }
 
 // claim gets the ledger's decision, waiting for a running duplicate if the rule says

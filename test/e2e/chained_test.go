@@ -86,3 +86,13 @@ func TestRelayedRejectionIsNoProof(t *testing.T) {
 		service.executed(t, name, 1)
 	}
 }
+
+func TestRetryWithItsOwnClaimHeaderIsReplayed(t *testing.T) {
+	t.Parallel()
+	up, p := startBoth(t, memory(), created, payments)
+	req := request{key: newKey()}
+	first := p.send(t, req).fresh(t, 201)
+	req.header = []string{"Idempotency-Claim: " + up.last(t).header.Get("Idempotency-Claim")}
+	p.send(t, req).replays(t, first)
+	up.saw(t, 1)
+}

@@ -225,19 +225,23 @@ func TestRouteOverridesResponseTimeout(t *testing.T) {
 func TestHungUpstreamHitsDefaultConcurrencyLimit(t *testing.T) {
 	const limit = 1024
 	resume := make(chan struct{})
-	up, p := startBoth(t, memory(), func(w http.ResponseWriter, r *received) {
+	up, p := startBoth(t, memory(), created, payments)
+	done := request{key: newKey()}
+	first := p.send(t, done).fresh(t, 201)
+	up.responds(func(w http.ResponseWriter, r *received) {
 		select {
 		case <-resume:
 		case <-t.Context().Done():
 		}
 		created(w, r)
-	}, payments)
+	})
 	// An unfinished upload does not count.
 	p.open(t, request{key: newKey(), unframed: true, header: []string{"Content-Length: 2"}, body: "x"})
 	for range limit {
 		p.open(t, request{key: newKey()})
 	}
-	eventually(t, "all forwarded", func() bool { return len(up.all()) == limit })
+	eventually(t, "all forwarded", func() bool { return len(up.all()) == 1+limit })
+	p.send(t, done).replays(t, first)
 	req := request{key: newKey(), body: unique("payment")}
 	p.send(t, req).refused(t, 503, "overloaded")
 	close(resume)

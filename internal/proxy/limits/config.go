@@ -6,7 +6,7 @@ import "idemproxy/internal/dedup"
 // request gets 503 overloaded, and nothing is claimed.
 type Config struct {
 	// MaxConcurrent limits the number of concurrent guarded requests, counted from the end of their upload.
-	// 0 means no limit.
+	// Above it, only replays are served. 0 means no limit.
 	MaxConcurrent int `yaml:"max_concurrent"`
 	// MaxBufferedBytes bounds the bodies of guarded requests and responses in memory. 0 means a
 	// quarter of the container's memory, at most 256 MiB.

@@ -22,6 +22,8 @@ func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, ne
 	case next.State == dedup.Recorded && byHolder && s.waitReplicas > 0:
 		// The record stays after an error. The holder tries again: on the next master, if need be.
 		return s.awaitReplicas(ctx, id, dedup.Version{Token: seen.Token, State: dedup.Recorded})
+	case seen.State == dedup.Recorded && next.State == dedup.Free && next.TTL > 0:
+		return s.awaitReplicas(ctx, id, seen)
 	}
 	return nil
 }
