@@ -58,7 +58,7 @@ func TestReferenceNamesEverySetting(t *testing.T) {
 		name := path[strings.LastIndex(path, ".")+1:]
 		switch {
 		case strings.HasPrefix(path, "defaults."):
-		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store": // 0.1.0 rejects its default
+		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout": // 0.1.0 rejects these two
 			if !strings.Contains(string(text), "  # "+name+": ") {
 				t.Errorf("%s is in no comment", path)
 			}

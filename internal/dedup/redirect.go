@@ -43,7 +43,7 @@ type redirectLink struct {
 func PreservesRequest(status int) bool { return status == 307 || status == 308 }
 
 // SameTarget reports whether two request targets (path and query) differ at most
-// in percent-encoding and in the order of their query parameters.
+// in percent-encoding.
 func SameTarget(a, b string) bool { return normalizeTarget(a) == normalizeTarget(b) }
 
 // normalizeTarget removes the differences that clients introduce when they
@@ -56,8 +56,8 @@ func normalizeTarget(target string) string {
 			segments[i] = url.PathEscape(decoded)
 		}
 	}
-	if values, err := url.ParseQuery(query); err == nil {
-		query = values.Encode()
+	if decoded, err := url.QueryUnescape(query); err == nil {
+		query = decoded
 	}
 	return strings.Join(segments, "/") + "?" + query
 }

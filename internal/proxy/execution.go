@@ -220,7 +220,7 @@ func (e *execution) complete(record *dedup.Record, before ...func(context.Contex
 		return false
 	}
 	e.outcome.result = executed
-	if e.r.Context().Err() != nil {
+	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // a large delivery can stall
 		e.undelivered()
 	}
 	claim := e.claim // the end may be kept for long, and must not keep the request

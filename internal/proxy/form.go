@@ -49,7 +49,7 @@ func (rs *routes) formSearch(r *http.Request) (s formSearch) {
 	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
 	case strings.HasPrefix(media, "multipart/form-data"):
 		s.scan = rs.scanMultipart
-	case strings.HasPrefix(media, "application/x-www-form-urlencoded"):
+	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack's default
 		s.scan = rs.scanQuery
 	default:
 		return s

@@ -19,7 +19,7 @@ func progress(timeout time.Duration) int { return max(1, int(timeout.Minutes()*(
 // wrapListener applies the configured limits to l, and TLS if config is not nil. Beyond max_connections,
 // clients wait in the kernel's accept queue.
 func (s *clientServer) wrapListener(l net.Listener, c ServerConfig, config *tls.Config) net.Listener {
-	l = steadyListener{l, c.SendTimeout, &s.closed}
+	l = steadyListener{l, c.SendTimeout, &s.closed, config != nil}
 	if c.MaxConnections > 0 {
 		l = netutil.LimitListener(l, c.MaxConnections)
 	}
@@ -34,6 +34,7 @@ type steadyListener struct {
 	net.Listener
 	timeout time.Duration
 	closed  *atomic.Bool // see clientServer
+	tls     bool
 }
 
 // Accept implements net.Listener.
@@ -43,7 +44,7 @@ func (l steadyListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	boundUnsent(c.(*net.TCPConn))
-	return steadyConn{c, l.timeout, l.closed}, nil
+	return steadyConn{c, l.timeout, l.closed, l.tls}, nil
 }
 
 // steadyConn is a connection on which a write fails when the client makes no progress. Waiting
@@ -52,11 +53,15 @@ type steadyConn struct {
 	net.Conn
 	timeout time.Duration
 	closed  *atomic.Bool // see clientServer
+	tls     bool
 }
 
 // Write implements net.Conn.
 func (c steadyConn) Write(p []byte) (int, error) {
 	if c.closed.Load() {
+		if c.tls {
+			breakTLS(c.Conn.(*net.TCPConn))
+		}
 		return 0, net.ErrClosed
 	}
 	written := 0
@@ -95,12 +100,25 @@ func resetOnAbort(r *http.Request, serve func()) {
 	aborted := true
 	defer func() {
 		if aborted {
+			if r.TLS != nil {
+				breakTLS(addr.conn)
+			}
 			_ = addr.conn.Close() // before net/http can send a TLS close_notify
 		}
 	}()
 	serve()
 	aborted = false
 	_ = addr.conn.SetLinger(-1)
+}
+
+// breakTLS sends an invalid TLS record. With OpenSSL 3, nginx takes even a reset without close_notify for
+// the regular end of a response, but it does report a record that fails to decrypt.
+func breakTLS(conn *net.TCPConn) {
+	record := [5 + 32]byte{23, 3, 3, 0, 32} // application data (RFC 8446, section 5.2)
+	_ = conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
+	if _, err := conn.Write(record[:]); err == nil {
+		_ = conn.SetLinger(-1) // a reset could discard the record
+	}
 }
 
 // A clientServer is the HTTP server of the main listener.

@@ -1,9 +1,9 @@
 package proxy
 
 import (
+	"encoding/hex"
 	"maps"
 	"net/http"
-	"net/url"
 	"regexp"
 	"strings"
 )
@@ -116,17 +116,21 @@ func (rs *routes) noteParameter(seen sightings, f field) {
 	}
 }
 
-var escape = regexp.MustCompile("%[0-9A-Fa-f]{2}")
-
-// unescaped decodes what can be decoded, and leaves the rest.
+// unescaped decodes a query component, and leaves invalid escapes as they are.
 func unescaped(s string) string {
-	if plain, err := url.QueryUnescape(s); err == nil {
-		return plain
+	if !strings.ContainsAny(s, "%+") {
+		return s
 	}
-	return escape.ReplaceAllStringFunc(strings.ReplaceAll(s, "+", " "), func(e string) string {
-		plain, _ := url.PathUnescape(e)
-		return plain
-	})
+	b := []byte(strings.ReplaceAll(s, "+", " "))
+	n := 0
+	for i := 0; i < len(b); i, n = i+1, n+1 {
+		if b[n] = b[i]; b[i] == '%' && i+2 < len(b) {
+			if _, err := hex.Decode(b[n:], b[i+1:i+3]); err == nil {
+				i += 2
+			}
+		}
+	}
+	return string(b[:n])
 }
 
 var (

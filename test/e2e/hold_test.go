@@ -102,22 +102,26 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 
 func TestWindowStartsWhenSlowDownloadEnds(t *testing.T) {
 	t.Parallel()
-	up, p := startBoth(t, memory(), text(201, strings.Repeat("x", 20<<20)), checkout+"\n    max_response_body: 32MiB")
-	req := order()
-	stalled := p.open(t, req)
-	p.grew(t, `store_duration_seconds_count{op="complete"}`, 1)
-	up.responds(created)
-	p.outlast(t, order())
-	if res, err := p.open(t, req).wire.head(req); err != nil || res.get(replayHeader) != "true" {
-		t.Fatalf("want a replay, got %v, %v", res, err)
+	for name, size := range map[string]int{"buffered": 1 << 20, "in parts": 8 << 20, "not stored": 12 << 20} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			up, p := startBoth(t, memory(), text(201, strings.Repeat("x", size)), checkout+"\n    max_response_body: 10MiB")
+			req := order()
+			stalled := p.open(t, req)
+			p.grew(t, `store_duration_seconds_count{op="complete"}`, 1)
+			up.responds(created)
+			p.outlast(t, order())
+			if _, err := p.open(t, req).wire.head(req); err != nil {
+				t.Fatal(err)
+			}
+			up.executed(t, req.body, 1)
+			if _, err := stalled.wire.response(req); err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, "a deliberate repeat", func() bool { return p.send(t, req).get("Content-Type") == "application/json" })
+			up.executed(t, req.body, 2)
+		})
 	}
-	up.executed(t, req.body, 1)
-	if _, err := stalled.wire.response(req); err != nil {
-		t.Fatal(err)
-	}
-	p.awaitInFlight(t, 1)
-	p.outlast(t, order())
-	p.send(t, req).fresh(t, 201)
 }
 
 // beginPause starts a pause without waiting for the running requests.

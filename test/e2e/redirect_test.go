@@ -192,3 +192,12 @@ func TestOperatorsFollowRedirects(t *testing.T) {
 		}
 	})
 }
+
+func TestRedirectThatSortsQuery(t *testing.T) {
+	t.Parallel()
+	up, p := startBoth(t, memory(), redirecting(map[string]string{"/pay?b=1&a=2": "?a=2&b=1"}, created), wholeSite)
+	req := request{key: newKey()}
+	p.twice(t, req.to("/pay?b=1&a=2"), 307)
+	p.twice(t, req.to("/pay?a=2&b=1"), 201)
+	up.saw(t, 2)
+}

@@ -121,3 +121,10 @@ func TestFormSearchEvictsStalledUploadsWhenMemoryIsScarce(t *testing.T) {
 	res.refused(t, 408, "request_timeout")
 	up.saw(t, 1)
 }
+
+func TestFormWithoutContentTypeDoesNotBypassRules(t *testing.T) {
+	t.Parallel()
+	up, p := startBoth(t, memory(), created, frontController)
+	p.twice(t, request{target: "/index.php", key: newKey(), body: "route=pay"}, 201)
+	up.saw(t, 1)
+}

@@ -12,8 +12,8 @@ import (
 	"idemproxy/internal/store/entry"
 )
 
-// confirm checks that Redis will keep a new claim, or the record that completes a claim. Other
-// changes need no confirmation, because losing them cannot cause a duplicate execution.
+// confirm checks that Redis will keep a new claim, the record that completes a claim, or a record's
+// new TTL. Other changes need no confirmation, because losing them cannot cause a duplicate execution.
 func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) error {
 	byHolder := seen.State == dedup.Claimed && next.Token == ""
 	switch {
@@ -22,7 +22,7 @@ func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, ne
 	case next.State == dedup.Recorded && byHolder && s.waitReplicas > 0:
 		// The record stays after an error. The holder tries again: on the next master, if need be.
 		return s.awaitReplicas(ctx, id, dedup.Version{Token: seen.Token, State: dedup.Recorded})
-	case seen.State == dedup.Recorded && next.State == dedup.Free && next.TTL > 0:
+	case seen.State == dedup.Recorded && next.State == dedup.Free && next.TTL > 0 && s.waitReplicas > 0:
 		return s.awaitReplicas(ctx, id, seen)
 	}
 	return nil
