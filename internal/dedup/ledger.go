@@ -123,7 +123,7 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *Rule, op Operation, f
 		d = l.decideRunning(ctx, rule, op, found)
 	case Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
-			d.Rejection = reject(ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
+			d.Rejection = outcomeUnknown()
 		}
 	case Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)
@@ -212,6 +212,10 @@ func (l *Ledger) replay(op Operation, found Entry, record *Record) Decision {
 	default:
 		return Decision{Replay: record, Holder: found.Token, TTL: found.TTL}
 	}
+}
+
+func outcomeUnknown() *Rejection {
+	return reject(ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
 }
 
 func otherCredentials() *Rejection {

@@ -153,7 +153,15 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, ro
 	last := chain[len(chain)-1]
 	switch {
 	case nextHop(root.ID, last) != id:
-		return l.replayRedirect(ctx, op, root, record)
+		// A redirect can reach its client before it is recorded, so op may yet be the next hop.
+		switch state := l.stateOf(last); {
+		case state == Recorded, record.Matches(op.Fingerprint):
+			return l.replayRedirect(ctx, op, root, record)
+		case state == Claimed:
+			return inProgress(last.Lease)
+		default:
+			return Decision{Rejection: outcomeUnknown()}
+		}
 	case len(chain) > maxHops:
 		return Decision{Rejection: reject(ReasonKeyReuse, "This idempotency key has already followed %d redirects, which is the limit. The request was not forwarded.", maxHops)}
 	}
