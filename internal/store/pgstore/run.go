@@ -34,6 +34,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	defer cancel()
 	maybeApplied := false
 	for failures := 0; ; {
+		existed := s.found.Load() // read first: a concurrent call may create the table during the query
 		var rows []row
 		sent, err := s.query(ctx, sql, args, func(result pgx.Rows) (err error) {
 			rows, err = pgx.CollectRows(result, pgx.RowToStructByPos[row])
@@ -50,7 +51,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 		again := failures < maxRepeats
 		failures++
 		switch {
-		case again && s.autoMigrate && !s.found.Load() && isMissing(err):
+		case again && s.autoMigrate && !existed && isMissing(err):
 			err = s.migrate(ctx)
 			again = err == nil
 		case mayPass(err):
