@@ -107,10 +107,10 @@ linters:
       - path: (_test\.go$|^test/)
         linters: [staticcheck]
         text: SA1019|SA1004
-      # A loop of a test ends with the test.
+      # Tests may defer in loops, and repeat a request on purpose.
       - path: _test\.go$
         linters: [gocritic]
-        text: deferInLoop
+        text: deferInLoop|dupOption
       # What the user may switch off by a setting.
       - path: ^internal/store/redisstore/client\.go$
         linters: [gosec]

@@ -627,7 +627,7 @@ func TestTheStoresClockGoesForward(t *testing.T) {
 	}{
 		{dedup.UnknownHold, lease + 1, "outcome_unknown", "in_progress"},
 		{dedup.UnknownRelease, lease + 1, "taken over", "in_progress"},
-		{dedup.UnknownHold, ttl + 1, "claimed", "in_progress"},
+		{dedup.UnknownHold, lease + ttl + 1, "claimed", "in_progress"},
 	} {
 		bubble(t, func(t *testing.T, store dedup.Store) {
 			r := brief(t)

@@ -40,7 +40,7 @@ func (v validator) validate(r *http.Request) (req validated, rejection *dedup.Re
 		return req, missingKey(rule, statusQuery)
 	}
 	unguarded := req.key == "" && rule.MissingHeader == dedup.MissingPassThrough
-	if rejection = v.route.checkHeader(r, !unguarded && !statusQuery); rejection != nil {
+	if rejection := v.route.checkHeader(r, !unguarded && !statusQuery); rejection != nil {
 		return req, rejection
 	}
 	if unguarded {
@@ -60,7 +60,7 @@ func (v validator) validate(r *http.Request) (req validated, rejection *dedup.Re
 		return req, rejection
 	}
 	req.bodyRead = true
-	if rejection = v.route.checkTrailer(r); rejection != nil {
+	if rejection := v.route.checkTrailer(r); rejection != nil {
 		return req, rejection
 	}
 	if rule.ReadsBody() {

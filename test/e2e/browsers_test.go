@@ -156,7 +156,7 @@ func TestPeopleGetAPage(t *testing.T) {
 	up.saw(t, 1)
 
 	up.responds(dropped())
-	for method, says := range map[string]string{"GET": "Please wait a moment and reload this page.", "POST": "before you send it again."} {
+	for method, says := range map[string]string{"GET": "Please wait a moment and reload this page.", "POST": "before you submit it again."} {
 		if res := p.send(t, request{method: method, target: "/free", header: []string{"Sec-Fetch-Mode: navigate"}}); res.status != 502 || !strings.Contains(string(res.body), says) {
 			t.Errorf("%s gets\n%s", method, res)
 		}

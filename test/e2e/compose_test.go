@@ -310,7 +310,7 @@ func TestComposeWhereAClientComesFrom(t *testing.T) {
 }
 
 // Redis crashes: what it acknowledged it still knows. Meanwhile nothing is executed, and
-// what is not guarded passes, although no proxy is ready.
+// what is not guarded passes, and the proxies stay ready.
 func TestComposeRedisCrashes(t *testing.T) {
 	t.Parallel()
 	c := compose(t)
@@ -318,10 +318,12 @@ func TestComposeRedisCrashes(t *testing.T) {
 	first := c.send(req).fresh(t, 201)
 
 	c.redis.kill()
-	eventually(t, "noticed by Docker", func() bool { return !c.healthy("proxy-1", c.proxies[0].environment) })
-	eventually(t, "noticed by the entry", func() bool {
-		return strings.Contains(c.entry.log.String(), "backend ready has no server available")
-	})
+	for _, p := range c.proxies {
+		p.reportsStoreOutage()
+	}
+	if !c.healthy("proxy-1", c.proxies[0].environment) {
+		t.Error("the store outage made the container unhealthy")
+	}
 	for range 4 {
 		res := c.send(pay(newKey()))
 		res.refused(t, 503, "store_unavailable")
@@ -336,7 +338,7 @@ func TestComposeRedisCrashes(t *testing.T) {
 
 	c.redis.start()
 	for _, p := range c.proxies {
-		p.waitReady()
+		p.waitStore()
 	}
 	for range 4 {
 		c.send(req).replays(t, first)

@@ -101,7 +101,6 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 }
 
 func TestWindowStartsWhenSlowDownloadEnds(t *testing.T) {
-	t.Parallel()
 	for name, size := range map[string]int{"buffered": 1 << 20, "in parts": 8 << 20, "not stored": 12 << 20} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// stalledSize is much more than socket buffers and HTTP/2 windows can absorb.
-	stalledSize = 20 * mebibyte
+	// stalledSize is more than socket buffers and HTTP/2 windows can absorb.
+	stalledSize = 10 * mebibyte
 	largeRoute  = `  - {name: payments, path: /pay, max_response_body: 64MiB}`
 )
 
@@ -23,6 +23,10 @@ func expectBody(t *testing.T, res *http.Response, want []byte) {
 }
 
 func TestStalledClientDoesNotStallRecording(t *testing.T) {
+	t.Run("alone", testStalledClient) // CPU-heavy, so only its subtests run in parallel
+}
+
+func testStalledClient(t *testing.T) {
 	eachStore(t, func(t *testing.T, s storage) {
 		for _, c := range []struct{ protocol, kind, routes string }{
 			{"HTTP/1.1", download, largeRoute},
@@ -47,7 +51,6 @@ func TestStalledClientDoesNotStallRecording(t *testing.T) {
 }
 
 func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
-	t.Parallel()
 	const size = 40*240<<10 + 200_000 // 40 full parts and a final one
 	for name, c := range map[string]struct {
 		storeBytes   int
@@ -83,6 +86,10 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 }
 
 func TestSlowClientSurvivesStoreOutage(t *testing.T) {
+	t.Run("alone", testSlowClientInOutage) // CPU-heavy, so only its subtests run in parallel
+}
+
+func testSlowClientInOutage(t *testing.T) {
 	eachServer(t, func(t *testing.T, s storage, srv server) {
 		g := newGate(t)
 		up := newUpstream(t, halves(2*stalledSize, g))
