@@ -102,7 +102,7 @@ func TestAFrontController(t *testing.T) {
 		{target: "/index.php"},
 		{target: "/index.php?route=cart/add"},
 		{target: "/index.php?route=checkout/confirmed&x=checkout/confirm"},
-		{target: "/index.php", body: "route=checkout/confirm"},
+		with(request{target: "/index.php", body: "route=checkout/confirm"}, "Content-Type: text/plain"),
 		{target: "/other.php?route=checkout/confirm"},
 		large, chunked,
 		{target: "/soap"},
