@@ -110,6 +110,21 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 	}
 }
 
+// KeepRecordAlive restarts the TTL of the claim's record until ctx is done. A response that is not stored
+// completes its claim early, and the key must not expire while the upstream is still sending it.
+func (c *Claim) KeepRecordAlive(ctx context.Context) {
+	ticker := time.NewTicker(c.rule.Lease / 3)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C: // a failure is retried at the next tick
+			_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, Version{c.token, Recorded}, Entry{TTL: c.rule.Lease + c.TTL()})
+		}
+	}
+}
+
 // Reopen undoes a successful Complete for a response that was not stored and was later cut off.
 // The caller must then end the claim with Unknown.
 func (c *Claim) Reopen(ctx context.Context) error {

@@ -74,7 +74,9 @@ func (c *Claim) RedirectsTo(target string) {
 	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.target)}
 	to := hopID(root, target)
-	if to != c.redirect.from && !slices.ContainsFunc(c.op.ancestors, func(e Entry) bool { return e.ID == to }) {
+	// A root may redirect to another spelling of its own target, such as /~user for /%7Euser.
+	respelled := !c.op.isHop() && target != c.op.target
+	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e Entry) bool { return e.ID == to }) {
 		c.redirect.to = to
 	}
 }
@@ -140,7 +142,9 @@ func lastHop(ctx context.Context, store Store, id ID) (Entry, error) {
 func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, root Entry, record *Record) Decision {
 	root.ID = op.ID
 	id := hopID(root.ID, op.target)
-	if from := record.redirect.from; from == id || from == "" && record.Matches(op.Fingerprint) {
+	link := record.redirect
+	ambiguous := link.from == "" || link.from == id && link.to == id // the target does not tell root and hop apart
+	if ambiguous && record.Matches(op.Fingerprint) || !ambiguous && link.from == id {
 		return l.replayRedirect(ctx, op, root, record)
 	}
 	chain, err := readChain(ctx, l.store, root)
@@ -170,7 +174,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, ro
 		return unavailable(err)
 	}
 	if parent.ReplayScope != (ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
-		if rejection := l.requireChallenge(ctx, root); rejection != nil {
+		if rejection := l.requireChallenge(ctx, root, parent); rejection != nil {
 			return Decision{Rejection: rejection}
 		}
 	}
@@ -220,9 +224,12 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	return nil
 }
 
-// challengeID names the marker that says that the upstream rejected the
-// credentials of a hop in root's chain.
-func challengeID(root Entry) ID { return ID(".challenge." + root.Token) }
+// challengeID names the marker that says that the upstream rejected these
+// credentials on a hop in root's chain.
+func challengeID(root Entry, credentials ReplayScope) ID {
+	sum := sha256.Sum256(append([]byte(root.Token), credentials[:]...))
+	return ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
+}
 
 // ReleaseUnauthenticated is Release for a request whose credentials the upstream
 // rejected. Frameworks redirect before they authenticate, so a hop's ancestors
@@ -232,7 +239,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
 		marker := Entry{State: Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root), Version{}, marker); err != nil && !errors.Is(err, ErrFull) {
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), Version{}, marker); err != nil && !errors.Is(err, ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}
@@ -240,9 +247,9 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 }
 
 // requireChallenge rejects a request with different credentials, unless
-// ReleaseUnauthenticated has opened root's chain.
-func (l *Ledger) requireChallenge(ctx context.Context, root Entry) *Rejection {
-	switch marker, err := l.store.Get(ctx, challengeID(root)); {
+// the upstream has rejected the credentials that redirect is bound to.
+func (l *Ledger) requireChallenge(ctx context.Context, root Entry, redirect *Record) *Rejection {
+	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
 		return unavailable(err).Rejection
 	case marker.State == Free:
@@ -263,7 +270,7 @@ func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found Entry, 
 	if op.isHop() {
 		root = op.ancestors[0]
 	}
-	if rejection := l.requireChallenge(ctx, root); rejection != nil {
+	if rejection := l.requireChallenge(ctx, root, record); rejection != nil {
 		return Decision{Rejection: rejection}
 	}
 	bare := &Record{Time: record.Time, Status: record.Status, Header: Fields{}}

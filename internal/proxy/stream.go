@@ -129,6 +129,7 @@ func (e *execution) deliverUnstored(res *http.Response, prefix []byte, cause str
 // completeUnstored is like complete, but records only the status and why the response was not stored.
 func (e *execution) completeUnstored(res *http.Response, cause string, before ...func(context.Context) error) bool {
 	e.outcome.notKept = cause
+	go e.claim.KeepRecordAlive(e.ctx)
 	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.id(), Time: time.Now(), Status: res.StatusCode}, before...)
 }
 

@@ -251,3 +251,23 @@ func TestHungUpstreamHitsDefaultConcurrencyLimit(t *testing.T) {
 	eventually(t, "admitted", func() bool { return p.send(t, req).status == 201 })
 	up.executed(t, req.body, 1)
 }
+
+// Each renewal restarts the hold time, so a request that ran for longer than
+// lease + ttl is still held after a crash.
+func TestRenewalExtendsHold(t *testing.T) {
+	eachLasting(t, func(t *testing.T, s storage) {
+		g := newGate(t)
+		up, p := startBoth(t, s, held(g, created), `  - {name: payments, path: /pay, ttl: 8s, lease: 3s}`)
+		req := request{key: newKey(), body: unique("payment")}
+		p.begin(req)
+		g.arrived(t)
+		up.responds(created)
+		p.outlast(t, request{key: newKey()})
+		p.outlast(t, request{key: newKey()})
+		p.kill()
+		g.open()
+		p.again()
+		p.settled(t, req).refused(t, 409, "outcome_unknown")
+		up.executed(t, req.body, 1)
+	})
+}

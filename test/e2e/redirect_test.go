@@ -201,3 +201,32 @@ func TestRedirectThatSortsQuery(t *testing.T) {
 	p.twice(t, req.to("/pay?a=2&b=1"), 201)
 	up.saw(t, 2)
 }
+
+// A 401 opens only the redirects that are bound to the rejected credentials.
+func TestChallengeDoesNotOpenLaterHops(t *testing.T) {
+	t.Parallel()
+	up, p := startBoth(t, memory(), addingSlash(text(401, "")), wholeSite)
+	req := request{key: newKey()}
+	p.send(t, req.as("old")).fresh(t, 307)
+	p.send(t, req.as("old").to("/pay/")).fresh(t, 401)
+
+	up.responds(redirecting(map[string]string{"/pay/": "/receipt"}, created))
+	p.send(t, req.as("new").to("/pay/")).fresh(t, 307)
+	p.send(t, req.as("stranger").to("/pay/")).refused(t, 409, "replay_scope")
+	p.send(t, req.as("stranger").to("/receipt")).refused(t, 409, "replay_scope")
+	p.twice(t, req.as("new").to("/receipt"), 201)
+	up.saw(t, 4)
+}
+
+func TestRedirectToCanonicalSpelling(t *testing.T) {
+	t.Parallel()
+	locations := map[string]string{"/%7Eu/pay": "/~u/pay", "/pay?q=a+b": "/pay?q=a%20b", "/pay?": "/pay"}
+	up, p := startBoth(t, memory(), redirecting(locations, created), wholeSite)
+	for from, to := range locations {
+		req := request{key: newKey(), body: unique("payment")}
+		root := p.twice(t, req.to(from), 307)
+		p.twice(t, req.to(to), 201)
+		p.send(t, req.to(from)).replays(t, root)
+		up.executed(t, req.body, 2)
+	}
+}

@@ -69,3 +69,21 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 		}
 	}
 }
+
+// A response above max_response_body completes its claim early, while the upstream is still working.
+func TestUnstoredResponseHoldsKeyUntilItEnds(t *testing.T) {
+	eachStore(t, func(t *testing.T, s storage) {
+		g := newGate(t)
+		up, p := startBoth(t, s, halves(size, g), `  - {name: payments, path: /pay, ttl: 6s, lease: 3s, max_response_body: 1KiB}`)
+		req := request{key: newKey(), body: unique("export")}
+		running := p.begin(req)
+		g.arrived(t)
+		p.grew(t, `store_duration_seconds_count{op="complete"}`, 1)
+		up.responds(created)
+		p.outlast(t, request{key: newKey()})
+		p.send(t, req).refused(t, 409, "response_not_stored")
+		g.open()
+		running.wait(t).fresh(t, 200)
+		up.executed(t, req.body, 1)
+	})
+}
