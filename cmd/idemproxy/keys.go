@@ -153,6 +153,9 @@ func (k *keysFlags) id(cfg *config.Config) (dedup.ID, error) {
 	if k.key == "" {
 		return "", usageError{errors.New("name the key: --key, with --route and the headers that say who the client is, or --hash")}
 	}
+	if k.control != "" && k.path() == "" { // the built-in route would give another hash, which reads as free
+		return "", usageError{errors.New("--key needs the proxy's routes to compute the key's hash: add --config FILE, or use --hash")}
+	}
 	rule, err := k.rule(cfg)
 	if err != nil {
 		return "", err

@@ -175,7 +175,7 @@ func refusal(res *http.Response, result any) error {
 	}
 	switch status := res.StatusCode; {
 	case status == http.StatusUnauthorized:
-		return errors.New("the control listener wants its token, that of control.token_file: give --token-file")
+		return errors.New("the control listener rejected the token: check that the proxy's control.token_file exists, and pass the same token with --token-file")
 	case status == http.StatusForbidden && (problem.Code == "" || problem.Code == "read_only"):
 		return errors.New("without a token the control listener changes nothing and shows no recorded response: set control.token_file, and give --token-file")
 	case problem.Code != "":
