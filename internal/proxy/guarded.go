@@ -66,11 +66,17 @@ func (p *Proxy) guard(x exchange) outcome {
 // on changes nothing, unless it waits for another's request.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
-	decide := p.peek
-	if p.limits.Begin() {
-		defer p.limits.End()
+	decide, admitted := p.peek, p.limits.Begin()
+	if admitted {
 		decide = p.claim
 	}
+	leave := func() {
+		if admitted {
+			admitted = false
+			p.limits.End()
+		}
+	}
+	defer leave()
 	o, d := decide(x, op, memory)
 	if isNested(x.r, d) {
 		return x.refuse(o, nestedProxy(d))
@@ -91,6 +97,7 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 		o.takenOver = d.TakenOver
 		return p.execute(x, o, d.Claim, body, memory)
 	case d.Replay != nil:
+		leave() // a slow download or a follower must not block new keys
 		return p.serveReplay(x, o, d, memory)
 	case d.Rejection.Reason == dedup.ReasonStoreUnavailable && rule.OnStoreFailure == dedup.StorePassThrough:
 		o.err = d.Rejection

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -179,6 +181,38 @@ func TestAResponseThatFindsNoRoom(t *testing.T) {
 	if res, _ := f.send(post("/x", "k")); res.StatusCode != http.StatusConflict {
 		t.Errorf("the retry gets %d", res.StatusCode)
 	}
+}
+
+// largeTransport responds with 200 KiB.
+type largeTransport struct{}
+
+func (largeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	const size = 200 << 10
+	body := io.NopCloser(strings.NewReader(strings.Repeat("x", size)))
+	return &http.Response{StatusCode: 200, Header: http.Header{}, ContentLength: size, Body: body, Request: r}, nil
+}
+
+// The wait for memory must not grow with response_timeout, which defaults to minutes.
+func TestMemoryWaitIsLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := options("http://127.0.0.1:1", ruleFor("/x"))
+		defer o.Store.Close()
+		o.Limits.MaxBufferedBytes, o.Log = 1<<20, zap.NewNop()
+		p, err := New(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.upstream.Close()
+		p.upstream.Guarded = largeTransport{}
+		others := p.limits.Reserve()
+		others.Grow(1<<20 - 32<<10)
+		w, r, began := httptest.NewRecorder(), httptest.NewRequest("POST", "/x", nil), time.Now()
+		r.Header.Set("Idempotency-Key", "k")
+		p.ServeHTTP(w, r)
+		if took := time.Since(began); w.Body.Len() != 200<<10 || took != 30*time.Second {
+			t.Errorf("got %d bytes after %v, want the whole body after 30s", w.Body.Len(), took)
+		}
+	})
 }
 
 // TestARefusalKeepsTheConnection: no deadline is left on a request whose body has been read.

@@ -122,6 +122,27 @@ func TestFormSearchEvictsStalledUploadsWhenMemoryIsScarce(t *testing.T) {
 	up.saw(t, 1)
 }
 
+func TestFormSearchLeavesMemoryForStreams(t *testing.T) {
+	t.Parallel()
+	g := newGate(t)
+	g.open()
+	up := newUpstream(t, events(stream, g))
+	p := start(t, setup{store: memory(), upstream: up.url, routes: frontController + "\n" + payments, limits: "max_buffered_bytes: 4MiB"})
+	upload := uploadForm(1<<20, "photo")
+	for range 2 {
+		p.dial(t).send(t, string(upload.bytes()[:70_000]))
+	}
+	eventually(t, "a buffered form", func() bool { return p.metric(t, "idemproxy_buffered_bytes") > 0 })
+	for range 20 {
+		req := request{key: newKey()}
+		p.send(t, req)
+		if res := p.send(t, req); res.get(replayHeader) != "true" {
+			t.Fatalf("the stream was not recorded:\n%s", res)
+		}
+	}
+	up.saw(t, 20)
+}
+
 func TestFormWithoutContentTypeDoesNotBypassRules(t *testing.T) {
 	t.Parallel()
 	up, p := startBoth(t, memory(), created, frontController)

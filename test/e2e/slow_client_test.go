@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 )
@@ -148,4 +149,19 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 		t.Error("the metric doesn't count the reads of a replay")
 	}
 	up.executed(t, req.body, 1)
+}
+
+func TestSlowReplayDoesNotCountAsExecution(t *testing.T) {
+	t.Parallel()
+	up := newUpstream(t, text(201, strings.Repeat("x", 16<<20)))
+	p := start(t, setup{store: memory(), upstream: up.url, routes: limited(payments, "max_concurrent: 1"), defaults: "max_response_body: 32MiB"})
+	req := request{key: newKey()}
+	p.send(t, req).fresh(t, 201)
+	p.awaitInFlight(t, 0)
+	if _, err := p.open(t, req).wire.head(req); err != nil {
+		t.Fatal(err)
+	}
+	up.responds(created)
+	p.send(t, request{key: newKey()}).fresh(t, 201)
+	up.saw(t, 2)
 }
