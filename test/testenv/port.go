@@ -1,0 +1,69 @@
+package testenv
+
+import (
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// maxReservations limits the file descriptors that FreePort keeps open.
+const maxReservations = 500
+
+var ports = struct {
+	sync.Mutex
+	used         map[int]bool
+	reservations []net.PacketConn // oldest first
+}{used: map[int]bool{}}
+
+// FreePort returns an unused TCP port on 127.0.0.1, and never the same one twice. The
+// port is below the ephemeral range, so no outgoing connection takes it while its server
+// starts or restarts. FreePort is safe for concurrent use, and panics if it finds no port.
+func FreePort() int {
+	ports.Lock()
+	defer ports.Unlock()
+	for range 10_000 {
+		port := 15_000 + rand.IntN(17_000)
+		if !ports.used[port] && reserve(port) {
+			ports.used[port] = true
+			return port
+		}
+	}
+	panic("testenv: no free port")
+}
+
+// FreeAddr returns a FreePort as host:port.
+func FreeAddr() string { return loopback(FreePort()) }
+
+// reserve reports whether a TCP port is free. If so, it binds the UDP port with the same
+// number, which keeps FreePort in other test processes from choosing it.
+func reserve(port int) bool {
+	udp, err := net.ListenPacket("udp", loopback(port))
+	if err != nil {
+		return false
+	}
+	tcp, err := net.Listen("tcp", loopback(port))
+	if err != nil {
+		_ = udp.Close()
+		return false
+	}
+	_ = tcp.Close()
+	ports.reservations = append(ports.reservations, udp)
+	if len(ports.reservations) > maxReservations {
+		_ = ports.reservations[0].Close()
+		ports.reservations = ports.reservations[1:]
+	}
+	return true
+}
+
+func loopback(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
+
+// Dial returns nil if addr accepts TCP connections.
+func Dial(addr string) error {
+	conn, err := net.DialTimeout("tcp", addr, time.Second)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}

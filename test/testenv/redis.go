@@ -1,0 +1,156 @@
+package testenv
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Redis is a redis-server process. It persists nothing unless its arguments enable that.
+// Methods that start or stop it are not safe for concurrent use.
+type Redis struct {
+	process
+	argv []string
+}
+
+// NewRedis prepares a server that keeps its files in dir, without starting it. The args
+// are redis-server options, such as "--maxmemory", "10mb".
+func NewRedis(dir string, port int, args ...string) (*Redis, error) {
+	program, err := FindProgram("redis-server")
+	if err != nil {
+		return nil, err
+	}
+	// Sentinel and replicas rewrite their configuration, so it has to be a file.
+	conf := filepath.Join(dir, "redis.conf")
+	text := fmt.Sprintf("bind 127.0.0.1\nport %d\ndir %q\n", port, dir)
+	if !slices.Contains(args, "--sentinel") {
+		text += "save \"\"\nrepl-diskless-sync-delay 0\n"
+	}
+	s := &Redis{process{dir: dir, port: port}, append([]string{program, conf}, args...)}
+	return s, os.WriteFile(conf, []byte(text), 0o600)
+}
+
+// LaunchRedis starts a server in a temporary directory. The caller must Close it. If
+// Redis is not installed, the error wraps exec.ErrNotFound.
+func LaunchRedis(args ...string) (*Redis, error) {
+	dir, err := os.MkdirTemp("", "idemredis")
+	if err != nil {
+		return nil, err
+	}
+	s, err := NewRedis(dir, FreePort(), args...)
+	if err != nil {
+		_ = os.RemoveAll(dir)
+		return nil, err
+	}
+	if err := s.Start(); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// Configure appends lines to the server's configuration file.
+func (s *Redis) Configure(lines string) error {
+	text, err := os.ReadFile(s.argv[1])
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(s.argv[1], append(text, lines...), 0o600)
+}
+
+// Command returns the server's command line, for callers that supervise the process.
+func (s *Redis) Command() []string { return s.argv }
+
+// URL returns the server's redis:// URL.
+func (s *Redis) URL() string { return "redis://" + s.Addr() }
+
+// Start starts a stopped server, with extra arguments for this run only. It returns as
+// soon as the server replies, which can be before it has loaded its data.
+func (s *Redis) Start(args ...string) error { return s.start(slices.Concat(s.argv, args), s.ping) }
+
+// Kill simulates a crash. It does nothing if the server isn't running.
+func (s *Redis) Kill() { s.stop(syscall.SIGKILL) }
+
+// Stop shuts the server down gracefully. It does nothing if the server isn't running.
+func (s *Redis) Stop() { s.stop(syscall.SIGTERM) }
+
+// Close kills the server and removes its directory.
+func (s *Redis) Close() {
+	s.Kill()
+	_ = os.RemoveAll(s.dir)
+}
+
+// ping accepts any reply, including LOADING. It avoids go-redis, which stops dialing for
+// a second after repeated failures.
+func (s *Redis) ping() error {
+	conn, err := net.DialTimeout("tcp", s.Addr(), time.Second)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(time.Second))
+	_, _ = io.WriteString(conn, "PING\r\n")
+	_, err = conn.Read(make([]byte, 1))
+	return err
+}
+
+// RedisServer is a Redis that belongs to one test.
+type RedisServer struct {
+	*Redis
+	t      testing.TB
+	client *redis.Client
+}
+
+// StartRedis starts a server with the given redis-server options and kills it when the
+// test ends. See RequireProgram for when the test is skipped.
+func StartRedis(t testing.TB, args ...string) *RedisServer {
+	t.Helper()
+	s := newRedisServer(t, args...)
+	must(t, s.Start())
+	return s
+}
+
+// StartSentinel starts a Sentinel that monitors master under the given name and fails
+// over once the master has been unreachable for half a second.
+func StartSentinel(t testing.TB, name string, master *RedisServer) *RedisServer {
+	t.Helper()
+	s := newRedisServer(t, "--sentinel")
+	must(t, s.Configure("sentinel monitor "+name+" 127.0.0.1 "+strconv.Itoa(master.port)+" 1\n"+
+		"sentinel down-after-milliseconds "+name+" 500\nsentinel failover-timeout "+name+" 3000\n"))
+	must(t, s.Start())
+	return s
+}
+
+func newRedisServer(t testing.TB, args ...string) *RedisServer {
+	t.Helper()
+	RequireProgram(t, "redis-server")
+	s, err := NewRedis(t.TempDir(), FreePort(), args...)
+	must(t, err)
+	client := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1, DialerRetries: 1, PoolSize: 4})
+	t.Cleanup(func() {
+		_ = client.Close()
+		s.Kill()
+	})
+	return &RedisServer{s, t, client}
+}
+
+// Client returns a client that doesn't retry. It is closed when the test ends.
+func (s *RedisServer) Client() *redis.Client { return s.client }
+
+// Restart stops the server if it is running and starts it again with its saved data. The
+// extra arguments also apply to later restarts.
+func (s *RedisServer) Restart(args ...string) {
+	s.t.Helper()
+	s.Stop()
+	s.argv = append(s.argv, args...)
+	must(s.t, s.Start())
+}
