@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rogpeppe/go-internal/testscript"
+	"idemproxy/test/testenv"
 
-	"idemproxy/internal/store/storetest"
+	"github.com/rogpeppe/go-internal/testscript"
 )
 
 // TestMain lets the scripts run the program itself, and some helpers.
@@ -46,11 +46,11 @@ func TestKeysScripts(t *testing.T) {
 		runScripts(t, "testdata/keys", control(map[string]string{"IDEMPROXY_STORE_TYPE": "file", "IDEMPROXY_STORE_FILE_PATH": "$WORK/store.db"}))
 	})
 	t.Run("redis", func(t *testing.T) {
-		url := storetest.StartRedis(t).URL()
+		url := testenv.StartRedis(t).URL()
 		runScripts(t, "testdata/keys", map[string]string{"IDEMPROXY_STORE_TYPE": "redis", "IDEMPROXY_STORE_REDIS_URL": url})
 	})
 	t.Run("postgres", func(t *testing.T) {
-		url := storetest.StartPostgres(t).URL()
+		url := testenv.StartPostgres(t).URL()
 		runScripts(t, "testdata/keys", map[string]string{"IDEMPROXY_STORE_TYPE": "postgres", "IDEMPROXY_STORE_POSTGRES_URL": url})
 	})
 }
@@ -62,7 +62,7 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 		Dir: dir,
 		Setup: func(env *testscript.Env) error {
 			for _, name := range []string{"PROXY", "ADMIN", "CONTROL", "UPSTREAM", "NOBODY"} {
-				env.Setenv(name, fmt.Sprintf("127.0.0.1:%d", storetest.FreePort(t)))
+				env.Setenv(name, testenv.FreeAddr())
 			}
 			if err := os.WriteFile(filepath.Join(env.WorkDir, "control-token"), []byte("token-of-the-control-listener"), 0o600); err != nil {
 				return err

@@ -69,6 +69,9 @@ func wrong(from, imports string, test bool) bool {
 		if test {
 			allowed = append(allowed, strings.Fields(r.tests)...)
 		}
+		if ours == "test/testenv" {
+			return !test && !strings.HasPrefix(from, "test/") && from != "bench"
+		}
 		return ours != from && !slices.Contains(allowed, strings.TrimPrefix(ours, "internal/"))
 	}
 	first, _, _ := strings.Cut(imports, "/")

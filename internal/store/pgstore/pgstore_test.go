@@ -12,6 +12,7 @@ import (
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/pgstore"
 	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // open opens a store at the URL. Tests of timeouts set their own; a slow machine is none.
@@ -61,8 +62,8 @@ func has(t testing.TB, s *pgstore.Store, id dedup.ID, want dedup.State) {
 // TestStore runs what one server is enough for, side by side.
 func TestStore(t *testing.T) {
 	t.Parallel()
-	server := storetest.StartPostgres(t)
-	for name, test := range map[string]func(*testing.T, *storetest.PostgresServer){
+	server := testenv.StartPostgres(t)
+	for name, test := range map[string]func(*testing.T, *testenv.PostgresServer){
 		"conforms":                       conforms,
 		"conforms behind PgBouncer":      conformsBehindPgBouncer,
 		"a call is one round trip":       oneRoundTrip,
@@ -88,7 +89,7 @@ func TestStore(t *testing.T) {
 	}
 }
 
-func conforms(t *testing.T, server *storetest.PostgresServer) {
+func conforms(t *testing.T, server *testenv.PostgresServer) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		prefix := newPrefix()
 		s := open(t, server.URL(), prefix, nil)
@@ -99,8 +100,8 @@ func conforms(t *testing.T, server *storetest.PostgresServer) {
 	})
 }
 
-func conformsBehindPgBouncer(t *testing.T, server *storetest.PostgresServer) {
-	url := storetest.StartPgBouncer(t, server)
+func conformsBehindPgBouncer(t *testing.T, server *testenv.PostgresServer) {
+	url := testenv.StartPgBouncer(t, server)
 	t.Run("suite", func(t *testing.T) {
 		storetest.Run(t, func(t *testing.T) storetest.Harness { return storetest.Harness{Store: open(t, url, "", nil)} })
 	})

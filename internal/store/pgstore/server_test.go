@@ -12,11 +12,11 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/pgstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
-func oneRoundTrip(t *testing.T, server *storetest.PostgresServer) {
-	shim := storetest.StartShim(t, server.Addr())
+func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
+	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", func(c *pgstore.Config) { c.MaxConns = 1 })
 	c := claim()
 	has(t, s, "id", dedup.Free) // connects
@@ -44,8 +44,8 @@ func oneRoundTrip(t *testing.T, server *storetest.PostgresServer) {
 	}
 }
 
-func lostReplies(t *testing.T, server *storetest.PostgresServer) {
-	shim := storetest.StartShim(t, server.Addr())
+func lostReplies(t *testing.T, server *testenv.PostgresServer) {
+	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", nil)
 	has(t, s, "id", dedup.Free)
 	c := claim()
@@ -63,7 +63,7 @@ func lostReplies(t *testing.T, server *storetest.PostgresServer) {
 }
 
 // idleSessions: a server may end connections that nobody has used for a while.
-func idleSessions(t *testing.T, server *storetest.PostgresServer) {
+func idleSessions(t *testing.T, server *testenv.PostgresServer) {
 	if server.Query("SELECT current_setting('server_version_num')::bigint") < 140000 {
 		t.Skip("this version has no idle_session_timeout")
 	}
@@ -77,7 +77,7 @@ func idleSessions(t *testing.T, server *storetest.PostgresServer) {
 
 // locked changes all rows of a store, in a transaction that lasts until the returned function
 // is called.
-func locked(t *testing.T, server *storetest.PostgresServer, prefix string) (unlock func()) {
+func locked(t *testing.T, server *testenv.PostgresServer, prefix string) (unlock func()) {
 	t.Helper()
 	tx, err := connect(t, server.URL()).Begin(t.Context())
 	if err == nil {
@@ -93,7 +93,7 @@ func locked(t *testing.T, server *storetest.PostgresServer, prefix string) (unlo
 	}
 }
 
-func replaysTakeNoLock(t *testing.T, server *storetest.PostgresServer) {
+func replaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
 	c := claim()
@@ -121,7 +121,7 @@ func replaysTakeNoLock(t *testing.T, server *storetest.PostgresServer) {
 }
 
 // timeAfterWait: a claim that has expired while its renewal waited for a lock is gone.
-func timeAfterWait(t *testing.T, server *storetest.PostgresServer) {
+func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
 	c := claim()
@@ -152,7 +152,7 @@ func until(t *testing.T, ok func() bool) {
 	}
 }
 
-func migrates(t *testing.T, server *storetest.PostgresServer) {
+func migrates(t *testing.T, server *testenv.PostgresServer) {
 	var all sync.WaitGroup
 	for range 8 {
 		s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.order" })
@@ -171,7 +171,7 @@ func migrates(t *testing.T, server *storetest.PostgresServer) {
 	}
 }
 
-func tableByHand(t *testing.T, server *storetest.PostgresServer) {
+func tableByHand(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec("CREATE ROLE clerk LOGIN")
 	for _, auto := range []bool{false, true} {
 		s := open(t, strings.Replace(server.URL(), "postgres@", "clerk@", 1), "", func(c *pgstore.Config) { c.Table, c.AutoMigrate = "mine.keys", auto })
@@ -198,7 +198,7 @@ func tableByHand(t *testing.T, server *storetest.PostgresServer) {
 }
 
 // purges: rows that somebody works on are left for later, and the others don't wait for them.
-func purges(t *testing.T, server *storetest.PostgresServer) {
+func purges(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
 	swap(t, s, "stays", free, claim())
@@ -217,7 +217,7 @@ func purges(t *testing.T, server *storetest.PostgresServer) {
 	has(t, s, "stays", dedup.Claimed)
 }
 
-func fullDisk(t *testing.T, server *storetest.PostgresServer) {
+func fullDisk(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.full" })
 	c := claim()
 	swap(t, s, "id", free, c)
@@ -230,7 +230,7 @@ func fullDisk(t *testing.T, server *storetest.PostgresServer) {
 	swap(t, s, "id", c.Version(), record())
 }
 
-func rotatedURL(t *testing.T, server *storetest.PostgresServer) {
+func rotatedURL(t *testing.T, server *testenv.PostgresServer) {
 	path := filepath.Join(t.TempDir(), "url")
 	write := func(url string) {
 		if err := os.WriteFile(path, []byte(url+"\n"), 0o600); err != nil {
@@ -246,7 +246,7 @@ func rotatedURL(t *testing.T, server *storetest.PostgresServer) {
 	has(t, s, "id", dedup.Free)
 }
 
-func otherPrefixes(t *testing.T, server *storetest.PostgresServer) {
+func otherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	id := dedup.ID(strings.Repeat("x", 43))
 	for _, p := range []string{prefix, prefix + "a:", prefix + "z:", "a" + prefix} {
@@ -272,7 +272,7 @@ func otherPrefixes(t *testing.T, server *storetest.PostgresServer) {
 // standby, and works whenever there is a primary.
 func TestRestart(t *testing.T) {
 	t.Parallel()
-	server := storetest.StartPostgres(t)
+	server := testenv.StartPostgres(t)
 	server.Stop()
 	s := open(t, server.URL(), "", nil)
 	refused := func(when string) {

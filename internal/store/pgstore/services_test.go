@@ -13,11 +13,11 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/pgstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // poisonedPool: somebody's SET search_path stays in the connections that PgBouncer gives to all.
-func poisonedPool(t *testing.T, server *storetest.PostgresServer, url string) {
+func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
 	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // as services print it
 	swap(t, s, "id", free, claim())
 	server.Exec("CREATE SCHEMA tenant; CREATE TABLE tenant.idempotency_keys (LIKE idemproxy.idempotency_keys INCLUDING ALL)")
@@ -41,7 +41,7 @@ func poisonedPool(t *testing.T, server *storetest.PostgresServer, url string) {
 }
 
 // renewedPassword: a token in a file, as it is, is read again for each connection.
-func renewedPassword(t *testing.T, server *storetest.PostgresServer) {
+func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 	const token = "rds.example:5432/?Action=connect&X=a%2Fb@c#d"
 	server.Exec("SET password_encryption = 'scram-sha-256'; CREATE ROLE token LOGIN SUPERUSER PASSWORD '" + token + "'")
 	server.Exec("COPY (VALUES ('host all token all scram-sha-256'), ('host all all all trust'), ('local all all trust')) TO '" + server.Text("SHOW hba_file") + "'")
@@ -76,7 +76,7 @@ func warned(t *testing.T, s *pgstore.Store, text string) {
 	})
 }
 
-func warns(t *testing.T, server *storetest.PostgresServer) {
+func warns(t *testing.T, server *testenv.PostgresServer) {
 	table := func(c *pgstore.Config) { c.Table = "copied.keys" }
 	s := open(t, server.URL(), "", table)
 	swap(t, s, "id", free, claim())
@@ -95,7 +95,7 @@ func warns(t *testing.T, server *storetest.PostgresServer) {
 
 // purgesOnward: an old transaction keeps what was removed in the index, and a purge doesn't walk
 // over it again and again.
-func purgesOnward(t *testing.T, server *storetest.PostgresServer) {
+func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
 	has(t, s, "id", dedup.Free)
 	old, err := connect(t, server.URL()).BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
@@ -121,7 +121,7 @@ func purgesOnward(t *testing.T, server *storetest.PostgresServer) {
 }
 
 // waitsHalf: who finds all connections in use gives up while there is time to use one.
-func waitsHalf(t *testing.T, server *storetest.PostgresServer) {
+func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	c := claim()
 	swap(t, open(t, server.URL(), prefix, nil), "id", free, c)
@@ -154,7 +154,7 @@ func waitsHalf(t *testing.T, server *storetest.PostgresServer) {
 // TestSeveralHosts: the first one was the primary, and has come back as a standby.
 func TestSeveralHosts(t *testing.T) {
 	t.Parallel()
-	standby, primary := storetest.StartPostgres(t, "default_transaction_read_only=on"), storetest.StartPostgres(t)
+	standby, primary := testenv.StartPostgres(t, "default_transaction_read_only=on"), testenv.StartPostgres(t)
 	s := open(t, primary.URLAt(standby.Addr()+","+primary.Addr()), "", nil)
 	swap(t, s, "id", free, claim())
 }

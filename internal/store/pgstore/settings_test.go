@@ -3,12 +3,12 @@ package pgstore_test
 import (
 	"testing"
 
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 func TestUnusualSessionSettings(t *testing.T) {
 	t.Parallel()
-	server := storetest.StartPostgres(t, "DateStyle=German", "IntervalStyle=sql_standard", "TimeZone=Asia/Kathmandu",
+	server := testenv.StartPostgres(t, "DateStyle=German", "IntervalStyle=sql_standard", "TimeZone=Asia/Kathmandu",
 		"bytea_output=escape", "client_encoding=SJIS", "standard_conforming_strings=off", "search_path=mock,pg_catalog",
 		"default_transaction_isolation=serializable", "array_nulls=off", "transform_null_equals=on", "quote_all_identifiers=on")
 	t.Run("direct", func(t *testing.T) { conforms(t, server) })

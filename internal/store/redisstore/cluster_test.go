@@ -12,23 +12,23 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // slots is how many slots a Cluster has.
 const slots = 16384
 
 // startNode starts a node of a Cluster, and returns the port of its bus.
-func startNode(t *testing.T, args ...string) (node *storetest.RedisServer, bus string) {
+func startNode(t *testing.T, args ...string) (node *testenv.RedisServer, bus string) {
 	t.Helper()
-	bus = strconv.Itoa(storetest.FreePort(t))
-	return storetest.StartRedis(t, append(args, "--cluster-enabled", "yes", "--cluster-port", bus)...), bus
+	bus = strconv.Itoa(testenv.FreePort())
+	return testenv.StartRedis(t, append(args, "--cluster-enabled", "yes", "--cluster-port", bus)...), bus
 }
 
 // startCluster starts a Cluster of three masters.
-func startCluster(t *testing.T) ([]*storetest.RedisServer, redisstore.Config) {
+func startCluster(t *testing.T) ([]*testenv.RedisServer, redisstore.Config) {
 	t.Helper()
-	var nodes []*storetest.RedisServer
+	var nodes []*testenv.RedisServer
 	var c redisstore.Config
 	for i := range 3 {
 		node, bus := startNode(t)
@@ -44,7 +44,7 @@ func startCluster(t *testing.T) ([]*storetest.RedisServer, redisstore.Config) {
 	return nodes, c
 }
 
-func awaitCluster(t *testing.T, node *storetest.RedisServer, nodes int) {
+func awaitCluster(t *testing.T, node *testenv.RedisServer, nodes int) {
 	t.Helper()
 	await(t, "the Cluster has formed", func() bool {
 		info := node.Client().ClusterInfo(t.Context()).Val()
@@ -91,7 +91,7 @@ func TestStoreOnACluster(t *testing.T) {
 }
 
 // slotsMove: while a slot moves, its keys are on one node or the other, key by key (ASK).
-func slotsMove(t *testing.T, nodes []*storetest.RedisServer, c redisstore.Config) {
+func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) {
 	const prefix = "idem:{moving}:"
 	ctx, s := t.Context(), open(t, c, prefix, patient)
 	ids, claimed := []dedup.ID{newID(), newID(), newID(), newID()}, claim()
@@ -101,7 +101,7 @@ func slotsMove(t *testing.T, nodes []*storetest.RedisServer, c redisstore.Config
 	slot := int(nodes[0].Client().ClusterKeySlot(ctx, prefix).Val())
 	at := slot * 3 / slots
 	from, to := nodes[at], nodes[(at+1)%3]
-	setSlot := func(node *storetest.RedisServer, how string, other *storetest.RedisServer) {
+	setSlot := func(node *testenv.RedisServer, how string, other *testenv.RedisServer) {
 		t.Helper()
 		must(t, node.Client().Do(ctx, "cluster", "setslot", slot, how, other.Client().Do(ctx, "cluster", "myid").Val()).Err())
 	}
@@ -135,7 +135,7 @@ func slotsMove(t *testing.T, nodes []*storetest.RedisServer, c redisstore.Config
 // earlier attempt may have been applied.
 func TestLostReplyOfACluster(t *testing.T) {
 	t.Parallel()
-	shim := storetest.StartShim(t, "127.0.0.1:1")
+	shim := testenv.StartShim(t, "127.0.0.1:1")
 	_, port, err := net.SplitHostPort(shim.Addr())
 	must(t, err)
 	node, _ := startNode(t, "--cluster-announce-port", port)

@@ -20,7 +20,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 func writeFile(t *testing.T, path, text string) string {
@@ -31,8 +31,8 @@ func writeFile(t *testing.T, path, text string) string {
 
 // TestPasswordFile: the password may change while the store is open, and have what editors add.
 func TestPasswordFile(t *testing.T) {
-	server := storetest.StartRedis(t)
-	shim := storetest.StartShim(t, server.Addr())
+	server := testenv.StartRedis(t)
+	shim := testenv.StartShim(t, server.Addr())
 	c := at(shim.Addr())
 	c.PoolSize, c.PasswordFile = 1, writeFile(t, filepath.Join(t.TempDir(), "password"), "first\n")
 	admin := server.Client().Conn() // connects before there is a password
@@ -61,7 +61,7 @@ func TestPasswordFile(t *testing.T) {
 
 // TestRefusedLogin: a claim that shares its round trip says so too, and not that its entry is unreadable.
 func TestRefusedLogin(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	must(t, server.Client().ConfigSet(t.Context(), "requirepass", "new").Err())
 	c := at(server.Addr())
 	c.Password = "old"
@@ -79,7 +79,7 @@ func TestRefusedLogin(t *testing.T) {
 
 func TestUnixSocketFromAURLFile(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "redis.sock")
-	server := storetest.StartRedis(t, "--unixsocket", socket)
+	server := testenv.StartRedis(t, "--unixsocket", socket)
 	file := writeFile(t, filepath.Join(t.TempDir(), "url"), "unix://"+socket+"?db=3\n")
 	must(t, try(t.Context(), open(t, redisstore.Config{URLFile: file}, prefix, patient)))
 	if info := server.Client().Info(t.Context(), "keyspace").Val(); !strings.Contains(info, "db3:keys=1") {
@@ -90,8 +90,8 @@ func TestUnixSocketFromAURLFile(t *testing.T) {
 func TestTLS(t *testing.T) {
 	dir := t.TempDir()
 	ca, key := certificate(t, dir)
-	port := strconv.Itoa(storetest.FreePort(t))
-	storetest.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca)
+	port := strconv.Itoa(testenv.FreePort())
+	testenv.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca)
 	for name, c := range map[string]struct {
 		scheme string
 		tls    redisstore.TLSConfig

@@ -11,7 +11,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // TestNoConnectionInTime: whoever waited for one in vain has changed nothing.
@@ -30,7 +30,7 @@ func TestNoConnectionInTime(t *testing.T) {
 // must forget it when the connection is given up.
 func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 	t.Parallel()
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	s := open(t, at(server.Addr()), prefix, time.Second)
 	await(t, "a claim", func() bool { return try(t.Context(), s) == nil })
 	server.Pause()
@@ -50,11 +50,11 @@ func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 func TestSentinelsWithPasswords(t *testing.T) {
 	t.Parallel()
 	ca, key := certificate(t, t.TempDir())
-	port := strconv.Itoa(storetest.FreePort(t))
-	master := storetest.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca, "--tls-auth-clients", "no")
+	port := strconv.Itoa(testenv.FreePort())
+	master := testenv.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca, "--tls-auth-clients", "no")
 	must(t, master.Client().Do(t.Context(), "acl", "setuser", "app", "on", ">redis", "~*", "+@all").Err())
 	must(t, master.Client().Do(t.Context(), "acl", "setuser", "default", ">redis").Err())
-	sentinel := storetest.StartSentinel(t, "plain", master)
+	sentinel := testenv.StartSentinel(t, "plain", master)
 	admin := sentinel.Client().Conn()
 	defer admin.Close()
 	must(t, admin.Do(t.Context(), "sentinel", "monitor", "secure", "127.0.0.1", port, 1).Err())

@@ -11,13 +11,13 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // behindShim opens a store with one connection, which a shim can count and cut.
-func behindShim(t *testing.T, server *storetest.RedisServer) (*redisstore.Store, *storetest.Shim) {
+func behindShim(t *testing.T, server *testenv.RedisServer) (*redisstore.Store, *testenv.Shim) {
 	t.Helper()
-	shim := storetest.StartShim(t, server.Addr())
+	shim := testenv.StartShim(t, server.Addr())
 	c := at(shim.Addr())
 	c.PoolSize = 1
 	s := open(t, c, prefix, patient)
@@ -28,7 +28,7 @@ func behindShim(t *testing.T, server *storetest.RedisServer) (*redisstore.Store,
 }
 
 func TestEachCallIsOneRoundTrip(t *testing.T) {
-	s, shim := behindShim(t, storetest.StartRedis(t))
+	s, shim := behindShim(t, testenv.StartRedis(t))
 	id, c := newID(), claim()
 	before := shim.Trips()
 	swap(t, s, id, dedup.Version{}, c)
@@ -43,7 +43,7 @@ func TestEachCallIsOneRoundTrip(t *testing.T) {
 }
 
 func TestLostRepliesAreHarmless(t *testing.T) {
-	s, shim := behindShim(t, storetest.StartRedis(t))
+	s, shim := behindShim(t, testenv.StartRedis(t))
 	id, c := newID(), claim()
 	recorded := dedup.Version{Token: c.Token, State: dedup.Recorded}
 	for i, step := range []struct {
@@ -74,8 +74,8 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 
 // TestLargeRecordsHoldNobodyUp: requests that wait for large records leave the way free for claims.
 func TestLargeRecordsHoldNobodyUp(t *testing.T) {
-	server := storetest.StartRedis(t)
-	shim := storetest.StartShim(t, server.Addr())
+	server := testenv.StartRedis(t)
+	shim := testenv.StartShim(t, server.Addr())
 	c := at(shim.Addr())
 	c.PoolSize = 4
 	s := open(t, c, prefix, time.Minute)
@@ -106,10 +106,10 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 // another's first.
 func TestSlowRoundTrips(t *testing.T) {
 	t.Parallel()
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	_, err := open(t, at(server.Addr()), prefix, patient).Get(t.Context(), newID()) // the server learns the script
 	must(t, err)
-	shim := storetest.StartShim(t, server.Addr())
+	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, at(shim.Addr()), prefix, 3*time.Second)
 	shim.DelayScripts(1600 * time.Millisecond)
 	_, err = s.Get(t.Context(), newID())
@@ -128,8 +128,8 @@ func TestSlowRoundTrips(t *testing.T) {
 // TestRefusalAfterALostReply: an attempt whose reply was lost may have been applied, whatever
 // the reply to the next one is.
 func TestRefusalAfterALostReply(t *testing.T) {
-	readonly := storetest.StartRedis(t, "--replicaof", "127.0.0.1 1")
-	s, shim := behindShim(t, storetest.StartRedis(t))
+	readonly := testenv.StartRedis(t, "--replicaof", "127.0.0.1 1")
+	s, shim := behindShim(t, testenv.StartRedis(t))
 	shim.Redirect(readonly.Addr())
 	shim.LoseReplies("evalsha", 1)
 	wantOpen(t, try(t.Context(), s))
@@ -137,7 +137,7 @@ func TestRefusalAfterALostReply(t *testing.T) {
 }
 
 func TestForgottenScriptsAreSentAgain(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	s := open(t, at(server.Addr()), prefix, patient)
 	id, c := newID(), claim()
 	swap(t, s, id, dedup.Version{}, c)
@@ -152,7 +152,7 @@ func TestForgottenScriptsAreSentAgain(t *testing.T) {
 
 // TestServerThatNeverReplies: every call ends by its own time.
 func TestServerThatNeverReplies(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	const timeout = 200 * time.Millisecond
 	warm, never := open(t, at(server.Addr()), prefix, timeout), open(t, at(server.Addr()), prefix, time.Hour)
 	await(t, "a claim in time", func() bool { return try(t.Context(), warm) == nil })
@@ -180,7 +180,7 @@ func TestServerThatNeverReplies(t *testing.T) {
 }
 
 func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	c := at(server.Addr())
 	c.PoolSize = 1
 	s := open(t, c, prefix, time.Second)
@@ -197,7 +197,7 @@ func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
 }
 
 func TestServerThatIsDown(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	server.Kill()
 	s := open(t, at(server.Addr()), prefix, patient) // opens all the same
 	for range 2 {
@@ -210,7 +210,7 @@ func TestServerThatIsDown(t *testing.T) {
 }
 
 func TestServerThatLoadsItsData(t *testing.T) {
-	server := storetest.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
+	server := testenv.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
 	s := open(t, at(server.Addr()), prefix, patient)
 	id, c := newID(), claim()
 	swap(t, s, id, dedup.Version{}, c)

@@ -10,7 +10,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // TestClusterBehindOneAddress: managed services hand out one address, with TLS and a user. The
@@ -18,10 +18,10 @@ import (
 func TestClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	ca, key := certificate(t, t.TempDir())
-	var nodes []*storetest.RedisServer
+	var nodes []*testenv.RedisServer
 	var addrs, buses []string
 	for i := range 3 {
-		port := strconv.Itoa(storetest.FreePort(t))
+		port := strconv.Itoa(testenv.FreePort())
 		args := []string{"--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca, "--tls-cluster", "yes", "--tls-auth-clients", "no"}
 		if i == 2 {
 			args = append(args, "--rename-command", "hello", "")
@@ -60,7 +60,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 		})
 	}
 	t.Run("reachable later", func(t *testing.T) {
-		shim := storetest.StartShim(t, "127.0.0.1:1")
+		shim := testenv.StartShim(t, "127.0.0.1:1")
 		s := open(t, redisstore.Config{URL: entry.Secret(url + shim.Addr()), TLS: tls}, prefix, patient)
 		wantNotApplied(t, try(t.Context(), s))
 		shim.Redirect(addrs[0])

@@ -13,6 +13,7 @@ import (
 	"idemproxy/internal/store/entry"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -114,7 +115,7 @@ func suite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
 }
 
 func TestStore(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	suite(t, at(server.Addr()), server.Client())
 }
 

@@ -9,22 +9,22 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
-func portOf(s *storetest.RedisServer) string { return strconv.Itoa(s.Port()) }
+func portOf(s *testenv.RedisServer) string { return strconv.Itoa(s.Port()) }
 
 // startPair starts a master and its replica, which is in step.
-func startPair(t *testing.T) (master, replica *storetest.RedisServer) {
+func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 	t.Helper()
-	master = storetest.StartRedis(t)
-	replica = storetest.StartRedis(t, "--replicaof", "127.0.0.1 "+portOf(master))
+	master = testenv.StartRedis(t)
+	replica = testenv.StartRedis(t, "--replicaof", "127.0.0.1 "+portOf(master))
 	inStep(t, master)
 	return master, replica
 }
 
 // inStep waits until a replica has everything.
-func inStep(t *testing.T, master *storetest.RedisServer) {
+func inStep(t *testing.T, master *testenv.RedisServer) {
 	t.Helper()
 	conn := master.Client().Conn() // WAIT is for what its own connection wrote
 	defer conn.Close()
@@ -35,7 +35,7 @@ func inStep(t *testing.T, master *storetest.RedisServer) {
 	})
 }
 
-func exists(t *testing.T, server *storetest.RedisServer, id dedup.ID) bool {
+func exists(t *testing.T, server *testenv.RedisServer, id dedup.ID) bool {
 	t.Helper()
 	n, err := server.Client().Exists(t.Context(), prefix+string(id)).Result()
 	must(t, err)
@@ -80,7 +80,7 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 // TestClaimThatCanNotBeTakenBack may be there: the error must not deny it.
 func TestClaimThatCanNotBeTakenBack(t *testing.T) {
 	t.Parallel()
-	master := storetest.StartRedis(t)
+	master := testenv.StartRedis(t)
 	c := withUser(t, master, "-del", "+wait")
 	c.WaitReplicas = 1
 	s := open(t, c, prefix, 4*time.Second)
@@ -95,7 +95,7 @@ func TestClaimThatCanNotBeTakenBack(t *testing.T) {
 func TestSentinelFailover(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
-	sentinel := storetest.StartSentinel(t, "mymaster", master)
+	sentinel := testenv.StartSentinel(t, "mymaster", master)
 	await(t, "Sentinel knows the replica", func() bool {
 		replicas, _ := sentinel.Client().Do(t.Context(), "sentinel", "replicas", "mymaster").Slice()
 		return len(replicas) == 1
@@ -128,7 +128,7 @@ func TestSentinelFailover(t *testing.T) {
 func TestFailoverBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	old, replica := startPair(t)
-	shim := storetest.StartShim(t, old.Addr())
+	shim := testenv.StartShim(t, old.Addr())
 	c := at(shim.Addr())
 	c.PoolSize = 8
 	s := open(t, c, prefix, patient)

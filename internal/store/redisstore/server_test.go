@@ -10,11 +10,11 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/testenv"
 )
 
 // withUser makes the user that docs/stores.md describes, and changes to its rights.
-func withUser(t *testing.T, server *storetest.RedisServer, changes ...any) redisstore.Config {
+func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisstore.Config {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "stores.md"))
 	must(t, err)
@@ -36,7 +36,7 @@ func withUser(t *testing.T, server *storetest.RedisServer, changes ...any) redis
 // TestFull: at maxmemory new IDs are refused, and what is there can change, with no more rights
 // than docs/stores.md asks for.
 func TestFull(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, patient)
 	id, c := newID(), claim()
 	swap(t, s, id, dedup.Version{}, c)
@@ -74,7 +74,7 @@ func TestFull(t *testing.T) {
 
 // TestForeignKeys: what the suite can't plant is unreadable too, and stays.
 func TestForeignKeys(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	s, client, ctx := open(t, at(server.Addr()), prefix, patient), server.Client(), t.Context()
 	hash, empty, lasting, c := newID(), newID(), newID(), claim()
 	must(t, client.HSet(ctx, prefix+string(hash), "field", "value").Err())
@@ -100,7 +100,7 @@ func TestForeignKeys(t *testing.T) {
 }
 
 func TestCheck(t *testing.T) {
-	server := storetest.StartRedis(t)
+	server := testenv.StartRedis(t)
 	c := withUser(t, server)
 	strict, assured := c, c
 	strict.RequireNoeviction = true
@@ -145,7 +145,7 @@ func TestForbiddenCommands(t *testing.T) {
 	for _, command := range []string{"config", "info", "client", "command", "hello", "script", "wait"} {
 		args = append(args, "--rename-command", command, "")
 	}
-	s := open(t, at(storetest.StartRedis(t, args...).Addr()), prefix, patient)
+	s := open(t, at(testenv.StartRedis(t, args...).Addr()), prefix, patient)
 	id, c := newID(), claim()
 	swap(t, s, id, dedup.Version{}, c)
 	swap(t, s, id, c.Version(), record("response"))

@@ -1,3 +1,2 @@
-// Package storetest defines what a correct dedup.Store does, as tests that each store runs,
-// and starts real servers for them.
+// Package storetest is the conformance suite that every store implementation must pass.
 package storetest
