@@ -13,7 +13,7 @@ if ! command -v micromamba >/dev/null; then
 	exit 1
 fi
 
-[ $# -gt 0 ] || set -- -skip '/^(memory|file)$' ./internal/store/... ./test/e2e
+[ $# -gt 0 ] || set -- -skip '/^(memory|file)$' ./internal/store/... ./test/e2e/...
 arguments=("$@")
 
 run() ( # run NAME PACKAGE...: tests with these servers

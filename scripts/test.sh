@@ -46,9 +46,9 @@ build "${race[@]}"
 [ "$*" != differential ] || exec go test -count=1 ./test/differential
 if [ "$*" = clients ]; then
 	npm install --silent --no-save --ignore-scripts --prefix .cache/clients axios axios-retry stripe
-	exec go test -count=1 -v -run '^TestClients$' ./test/e2e -clients
+	exec go test -count=1 -v -run '^TestClients$' ./test/integration -clients
 fi
 [ $# = 0 ] || exec go test "${race[@]}" -shuffle=on "$@"
 # The end-to-end tests run alone: they keep two processors busy, and their timeouts are real.
-go test "${race[@]}" -shuffle=on -timeout 20m ./test/e2e && failed=0 || failed=1
-go list ./... | grep -Ev '/test/(e2e|differential)$' | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed
+go test "${race[@]}" -shuffle=on -timeout 20m -p 1 ./test/e2e/... && failed=0 || failed=1
+go list ./... | grep -Ev '/test/(e2e/.*|integration|differential)$' | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed

@@ -29,7 +29,7 @@ func TestGuaranteesNameTheirTests(t *testing.T) {
 		}
 		for _, m := range tests {
 			file, test := m[1], m[2]
-			if !strings.Contains(file, "/") {
+			if top, _, _ := strings.Cut(file, "/"); top != "cmd" && top != "internal" && top != "test" {
 				file = "test/e2e/" + file
 			}
 			source, err := os.ReadFile(filepath.Join(root(t), file))

@@ -64,6 +64,9 @@ func wrong(from, imports string, test bool) bool {
 	if !known && strings.HasPrefix(from, "internal/") {
 		return true // a new package is a decision, not an accident
 	}
+	if imports == module+"test/e2e/harness" {
+		return !strings.HasPrefix(from, "test/")
+	}
 	if ours, ok := strings.CutPrefix(imports, module); ok {
 		allowed := strings.Fields(r.imports)
 		if test {

@@ -1,0 +1,231 @@
+package faults
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// A client may vanish at any time. Before its whole request is here, nothing has happened;
+// from then on its request goes on without it.
+
+// leave ends a connection: by FIN, or by RST.
+func leave(c net.Conn, reset bool) {
+	if reset {
+		_ = c.(*net.TCPConn).SetLinger(0)
+	}
+	c.Close()
+}
+
+func TestFaultAClientVanishesBeforeItsBodyIsComplete(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawCreated, harness.PaymentsRoute)
+	head := func(k, framing string) string {
+		return fmt.Sprintf("POST /pay HTTP/1.1\r\nHost: x\r\nIdempotency-Key: %s\r\n%s\r\n\r\n", k, framing)
+	}
+	var keys []string
+	for _, text := range []string{
+		"Content-Length: 100|only this", "Transfer-Encoding: chunked|ff\r\nonly this", "Transfer-Encoding: chunked|9\r\nonly this\r\n", "Content-Length: 100|",
+	} {
+		for _, reset := range []bool{false, true} {
+			framing, body, _ := strings.Cut(text, "|")
+			k := harness.NewKey()
+			keys = append(keys, k)
+			c := p.Dial(t)
+			c.Send(t, head(k, framing)+body)
+			leave(c.Conn, reset)
+		}
+	}
+	for i := range 3 { // over HTTP/2: the stream is reset, or the connection ends
+		k := harness.NewKey()
+		keys = append(keys, k)
+		c := harness.NewFrameClient(t, p)
+		c.Post(t, 1, "/pay", k, "only this", false)
+		switch i {
+		case 0:
+			if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
+				t.Fatal(err)
+			}
+		case 1:
+			c.Close()
+		case 2:
+			leave(c.Conn.(*harness.Conn).Conn, true)
+		}
+	}
+	harness.Eventually(t, "all of them ended", func() bool { // those that were reset may never have come
+		m := p.Metrics(t)
+		ended := m[`idemproxy_requests_total{outcome="rejected",route="payments"}`] + m[`idemproxy_requests_total{outcome="failed",route="payments"}`]
+		return ended >= 6 && m[`idemproxy_in_flight{route="payments"}`] == 0
+	})
+	for _, k := range keys {
+		up.WantKeyExecutions(t, k, 0)
+		first := p.Send(t, harness.Request{Key: k, Body: "another one"}).WantFresh(t, 201)
+		p.Send(t, harness.Request{Key: k, Body: "another one"}).WantReplayOf(t, first)
+		up.WantKeyExecutions(t, k, 1)
+	}
+}
+
+func TestFaultAClientVanishesAfterItsBody(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		g := harness.NewGate(t)
+		cancelled := make(chan error, 10)
+		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+			g.Wait()
+			// A proxy that gave up would have closed the connection.
+			_ = c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
+			_, err := c.Read(make([]byte, 1))
+			if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
+				cancelled <- err
+			}
+			_ = c.SetReadDeadline(time.Time{})
+			harness.RawCreated(c, x)
+			return false // the reader has lost what it read
+		})
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		var keys []string
+		begin := func() string {
+			keys = append(keys, harness.NewKey())
+			return keys[len(keys)-1]
+		}
+		for _, body := range []string{"", "x"} {
+			for _, reset := range []bool{false, true} {
+				c := p.Open(t, harness.Request{Key: begin(), Body: body})
+				g.AwaitArrival(t)
+				leave(c.Conn, reset)
+			}
+		}
+		for i := range 2 {
+			c := harness.NewFrameClient(t, p)
+			c.Post(t, 1, "/pay", begin(), "x", true)
+			g.AwaitArrival(t)
+			if i == 0 {
+				if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
+					t.Fatal(err)
+				}
+			} else {
+				c.Close()
+			}
+		}
+		bodies := []string{"", "", "x", "x", "x", "x"}
+		for i, k := range keys {
+			p.Send(t, harness.Request{Key: k, Body: bodies[i]}).WantRejected(t, 409, "in_progress")
+		}
+		g.Open()
+		for i, k := range keys {
+			again := p.SendUntilFinal(t, harness.Request{Key: k, Body: bodies[i]})
+			if again.Status != 201 || again.Get(harness.ReplayHeader) != "true" || string(again.Body) != fmt.Sprintf(`{"execution":%d}`, i+1) {
+				t.Errorf("the retry got\n%s", again)
+			}
+			up.WantKeyExecutions(t, k, 1)
+		}
+		select {
+		case err := <-cancelled:
+			t.Errorf("the upstream's request was given up: %v", err)
+		default:
+		}
+		p.AwaitMetrics(t, map[string]float64{
+			`clients_gone_total{route="payments"}`:                        6,
+			`requests_total{outcome="executed",route="payments"}`:         6,
+			`requests_total{outcome="failed",route="payments"}`:           0,
+			`unknown_outcomes_total{cause="connection",route="payments"}`: 0,
+		})
+		p.AwaitLog(t, `"client_gone":true`, `"outcome":"executed"`, `"status":201`)
+		if strings.Contains(p.Log.String(), `"status":502`) {
+			t.Error("the log tells of a 502 that nobody got")
+		}
+	})
+}
+
+// The upstream is heard under its own deadline, not for ever, when the client is gone.
+func TestFaultAClientVanishesAndTheUpstreamNeverResponds(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewRawUpstream(t, harness.RawStall(g, ""))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "response_timeout: 6s", Routes: harness.PaymentsRoute})
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	c := p.Open(t, req)
+	g.AwaitArrival(t)
+	c.Close()
+	p.SendUntilFinal(t, req).WantRejected(t, 409, "outcome_unknown")
+	up.WantKeyExecutions(t, req.Key, 1)
+	p.AwaitMetrics(t, map[string]float64{
+		`clients_gone_total{route="payments"}`:                     1,
+		`unknown_outcomes_total{cause="timeout",route="payments"}`: 1,
+	})
+}
+
+// A client leaves in the middle of a response that is too large to keep, and of one that is
+// kept.
+func TestFaultAClientVanishesDuringALargeResponse(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // more than sockets take; little to store
+		part := strings.Repeat("0123456789abcdef", 4<<10)
+		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+			size := sizes[strings.Fields(x.Head)[1]]
+			_, _ = fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size)
+			for range size / len(part) {
+				if _, err := io.WriteString(c, part); err != nil {
+					return false
+				}
+			}
+			return true
+		})
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `
+  - {name: large, path: /large, max_response_body: 64KiB}
+  - {name: kept, path: /kept, max_response_body: 32MiB}`})
+		for _, target := range []string{"/large", "/kept"} {
+			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
+			c := p.Open(t, req)
+			if _, err := io.ReadFull(c, make([]byte, 100<<10)); err != nil {
+				t.Fatal(err)
+			}
+			leave(c.Conn, true)
+			again := p.SendUntilFinal(t, req)
+			if target == "/large" {
+				again.WantRejected(t, 409, "response_not_stored")
+			} else if again.Status != 200 || again.Get(harness.ReplayHeader) != "true" || string(again.Body) != strings.Repeat(part, sizes[target]/len(part)) {
+				t.Errorf("the retry got %d bytes: %.300s", len(again.Body), again)
+			}
+			up.WantKeyExecutions(t, req.Key, 1)
+		}
+		p.AwaitMetrics(t, map[string]float64{
+			`requests_total{outcome="executed",route="large"}`: 1, `requests_total{outcome="executed",route="kept"}`: 1,
+		})
+		p.AwaitMetricAtLeast(t, `clients_gone_total{route="large"}`, 1)
+	})
+}
+
+// What no rule guards ends with its client, as behind any reverse proxy.
+func TestFaultAnUnguardedRequestEndsWithItsClient(t *testing.T) {
+	t.Parallel()
+	ended := make(chan string, 10)
+	arrived := make(chan struct{}, 10)
+	up := harness.NewUpstream(t, func(_ http.ResponseWriter, r *harness.UpstreamRequest) {
+		arrived <- struct{}{}
+		<-r.Ctx.Done()
+		ended <- r.Target
+	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: optional, path: /optional, missing_header: pass-through}`})
+	for _, target := range []string{"/free", "/optional"} {
+		req := harness.Request{Target: target, Body: "x"}
+		if target == "/free" {
+			req.Key = harness.NewKey()
+		}
+		c := p.Open(t, req)
+		harness.Receive(t, "request at the upstream", arrived)
+		c.Close()
+		if got := harness.Receive(t, "end of the upstream's request", ended); got != target {
+			t.Errorf("%s ended, want %s", got, target)
+		}
+	}
+	up.WantExecutions(t, 2)
+}

@@ -1,0 +1,62 @@
+package faults
+
+import (
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// Responses that the store has not taken yet.
+
+// The store is away for longer than the lease. All responses are recorded when it is back, and
+// until then a retry is told that its request is in progress: never that nobody knows.
+func TestFaultResponsesOutliveTheirLease(t *testing.T) {
+	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
+		g := harness.NewGate(t)
+		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
+		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		p, other := harness.Start(t, conf), harness.Start(t, conf)
+		reqs, running := make([]harness.Request, 20), make([]harness.Pending, 20)
+		for i := range reqs {
+			reqs[i] = harness.Request{Target: []string{"/hold", "/release"}[i%2], Key: harness.NewKey(), Body: "x"}
+			running[i] = p.SendAsync(reqs[i])
+			g.AwaitArrival(t)
+		}
+		srv.Kill()
+		killed := time.Now()
+		g.Open()
+		var firsts []*harness.Response
+		for _, d := range running {
+			firsts = append(firsts, d.Wait(t).WantFresh(t, 201))
+		}
+		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 10, `unrecorded{route="release"}`: 10})
+		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // limits.max_buffered_bytes bounds them
+		p.AwaitLog(t, "the store confirms no responses")
+		harness.Eventually(t, "over", func() bool { return time.Since(killed) > 2*harness.ShortLease })
+		srv.Start()
+		for i, req := range reqs {
+			p.SendUntilFinal(t, req).WantReplayOf(t, firsts[i])
+		}
+		for i, req := range reqs {
+			other.Send(t, req).WantReplayOf(t, firsts[i])
+			up.WantKeyExecutions(t, req.Key, 1)
+		}
+		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 0, `unrecorded{route="release"}`: 0, "buffered_bytes": 0})
+	})
+}
+
+// A replica that must stop before the store is back says which responses are lost.
+func TestFaultStopNamesWhatWasNeverRecorded(t *testing.T) {
+	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
+		up := harness.NewRawUpstream(t, harness.RawCreated)
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Server: "shutdown_grace: 300ms", Routes: harness.PaymentsRoute})
+		req := harness.Request{Key: harness.NewKey(), Body: "x"}
+		d, g := harness.StartInFlight(t, p, up, req)
+		srv.Kill()
+		g.Open()
+		d.Wait(t).WantFresh(t, 201)
+		p.Stop()
+		p.AwaitLog(t, "the store never confirmed the end of this request", `"route":"payments"`, `"key_hash":"`)
+	})
+}

@@ -1,0 +1,92 @@
+package harness
+
+import (
+	"maps"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// Metrics scrapes /metrics, checks that it leaks no secret, and returns the values by series.
+func (p *Proxy) Metrics(t *testing.T) map[string]float64 {
+	t.Helper()
+	res, err := RoundTrip(p.AdminAddr, Request{Method: "GET", Target: "/metrics"})
+	if err != nil || res.Status != 200 {
+		t.Fatalf("scrape metrics: %v, %v", res, err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.Secrets {
+		if strings.Contains(string(res.Body), s) {
+			t.Errorf("the metrics contain %q, which a client sent", s)
+		}
+	}
+	series := map[string]float64{}
+	for line := range strings.Lines(string(res.Body)) {
+		if at := strings.LastIndexByte(line, ' '); at > 0 && line[0] != '#' {
+			series[line[:at]], _ = strconv.ParseFloat(strings.TrimSpace(line[at:]), 64)
+		}
+	}
+	return series
+}
+
+// Metric returns the value of a series, or 0 if the series doesn't exist.
+func (p *Proxy) Metric(t *testing.T, series string) float64 {
+	t.Helper()
+	return p.Metrics(t)[series]
+}
+
+// MemoryKiB returns a field of /proc/PID/status, such as VmRSS (current) or VmHWM (peak).
+func (p *Proxy) MemoryKiB(t *testing.T, name string) int {
+	t.Helper()
+	status, err := os.ReadFile("/proc/" + strconv.Itoa(p.Cmd.Process.Pid) + "/status")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(status)) {
+		if rest, ok := strings.CutPrefix(line, name+":"); ok {
+			kib, err := strconv.Atoi(strings.TrimSuffix(strings.TrimSpace(rest), " kB"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return kib
+		}
+	}
+	t.Fatalf("the process status has no %s field", name)
+	return 0
+}
+
+// AwaitMetrics waits until the series have the wanted values. Names omit the "idemproxy_" prefix.
+func (p *Proxy) AwaitMetrics(t *testing.T, want map[string]float64) {
+	t.Helper()
+	got := maps.Clone(want)
+	if !Poll(func() bool {
+		all := p.Metrics(t)
+		for series := range want {
+			got[series] = all["idemproxy_"+series]
+		}
+		return maps.Equal(got, want)
+	}) {
+		t.Fatalf("got metrics %v,\nwant %v", got, want)
+	}
+}
+
+// AwaitMetricAtLeast waits until a series reaches least. The name omits the "idemproxy_" prefix.
+func (p *Proxy) AwaitMetricAtLeast(t *testing.T, series string, least float64) {
+	t.Helper()
+	Eventually(t, series+" grown", func() bool { return p.Metric(t, "idemproxy_"+series) >= least })
+}
+
+// AwaitInFlight waits until the payments route is serving n requests.
+func (p *Proxy) AwaitInFlight(t *testing.T, n float64) {
+	t.Helper()
+	p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: n})
+}
+
+// AwaitObserved waits until observe mode has counted n requests with the given outcome on the
+// payments route.
+func (p *Proxy) AwaitObserved(t *testing.T, outcome string, n float64) {
+	t.Helper()
+	p.AwaitMetrics(t, map[string]float64{`would_total{outcome="` + outcome + `",route="payments"}`: n})
+}

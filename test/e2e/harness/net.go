@@ -1,0 +1,91 @@
+package harness
+
+import (
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"testing"
+)
+
+// SilentServer starts a server that accepts connections but never responds, and returns its
+// address.
+func SilentServer(t *testing.T) string {
+	t.Helper()
+	l := Listen(t)
+	ServeConns(t, l, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	return l.Addr().String()
+}
+
+// ServeConns calls each in a new goroutine for every connection that l accepts. It closes l and the
+// connections when the test ends.
+func ServeConns(t *testing.T, l net.Listener, each func(net.Conn)) {
+	var mu sync.Mutex
+	var conns []net.Conn
+	t.Cleanup(func() {
+		l.Close()
+		mu.Lock()
+		defer mu.Unlock()
+		for _, c := range conns {
+			c.Close()
+		}
+	})
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			conns = append(conns, c)
+			mu.Unlock()
+			go func() {
+				defer c.Close()
+				each(c)
+			}()
+		}
+	}()
+}
+
+// Listen listens on an ephemeral loopback port.
+func Listen(t *testing.T) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+var ports struct {
+	sync.Mutex
+	given map[int]bool
+}
+
+// FreePort returns a port on which nobody listens. It is below those that systems give
+// to outgoing connections, so that none of these takes it in the meantime.
+func FreePort() int {
+	ports.Lock()
+	defer ports.Unlock()
+	if ports.given == nil {
+		ports.given = map[int]bool{}
+	}
+	for range 10_000 {
+		port := 15_000 + rand.IntN(15_000)
+		if ports.given[port] {
+			continue
+		}
+		l, err := net.Listen("tcp", LocalAddr(port))
+		if err != nil {
+			continue
+		}
+		l.Close()
+		ports.given[port] = true
+		return port
+	}
+	panic("no free port")
+}
+
+// LocalAddr returns the loopback address with the given port.
+func LocalAddr(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

@@ -1,0 +1,71 @@
+package harness
+
+import (
+	"sync"
+	"testing"
+	"time"
+)
+
+// Timeout limits every wait. It is generous so that tests pass on a busy machine.
+const Timeout = time.Minute
+
+// Poll calls condition until it returns true or [Timeout] elapses, and reports whether it returned
+// true.
+func Poll(condition func() bool) bool {
+	pause := 5 * time.Millisecond
+	for end := time.Now().Add(Timeout); !condition(); time.Sleep(pause) {
+		if time.Now().After(end) {
+			return false
+		}
+		pause = min(pause*3/2, 100*time.Millisecond)
+	}
+	return true
+}
+
+// Eventually polls condition and fails the test if it doesn't become true. The failure message
+// includes what.
+func Eventually(t *testing.T, what string, condition func() bool) {
+	t.Helper()
+	if !Poll(condition) {
+		t.Fatalf("timed out after %v waiting for: %s", Timeout, what)
+	}
+}
+
+// Receive returns the next value from a channel, and fails the test after [Timeout].
+func Receive[T any](t *testing.T, what string, from <-chan T) T {
+	t.Helper()
+	select {
+	case v := <-from:
+		return v
+	case <-time.After(Timeout):
+		t.Fatalf("timed out after %v waiting for: %s", Timeout, what)
+		panic("unreachable")
+	}
+}
+
+// Gate blocks handlers until the test opens it.
+type Gate struct {
+	Arrivals chan struct{}
+	opened   chan struct{}
+	Open     func()
+}
+
+// NewGate returns a closed gate, which opens at the latest when the test ends.
+func NewGate(t *testing.T) *Gate {
+	opened := make(chan struct{})
+	g := &Gate{Arrivals: make(chan struct{}, 1000), opened: opened, Open: sync.OnceFunc(func() { close(opened) })}
+	t.Cleanup(g.Open)
+	return g
+}
+
+// Wait signals an arrival and blocks until the gate is open.
+func (g *Gate) Wait() {
+	g.Arrivals <- struct{}{}
+	<-g.opened
+}
+
+// AwaitArrival waits for one call to Wait.
+func (g *Gate) AwaitArrival(t *testing.T) {
+	t.Helper()
+	Receive(t, "arrival at the gate", g.Arrivals)
+}

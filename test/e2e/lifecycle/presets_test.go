@@ -1,0 +1,396 @@
+package lifecycle
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// These tests walk what the documents promise that idemproxy grew out of, each against the
+// configuration that is to behave like it. docs/coming-from.md says where we differ.
+
+// startLike starts a proxy with one of the shipped configurations.
+func startLike(t *testing.T, name string, up *harness.Upstream) *harness.Proxy {
+	t.Helper()
+	redis := harness.SharedRedis(t)
+	file, err := filepath.Abs("../../../configs/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := harness.NewProxy(t)
+	p.ConfigFile = file
+	return serveLike(p, "UPSTREAM_URL="+up.URL, "REDIS_URL="+redis.URL)
+}
+
+// serveLike starts it with its file, which names neither its ports nor where the others are.
+func serveLike(p *harness.Proxy, environment ...string) *harness.Proxy {
+	p.T.Helper()
+	p.Env = append(environment,
+		"IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr, "IDEMPROXY_SERVER_SHUTDOWN_GRACE=5s",
+		"IDEMPROXY_STORE_TIMEOUT=5s") // so that a busy machine fails no test
+	return p.Launch("serve", "--config", p.ConfigFile)
+}
+
+// wantSimpleMessage checks a refusal as {"error": …}.
+func wantSimpleMessage(t *testing.T, r *harness.Response, status int) {
+	t.Helper()
+	var body struct{ Error string }
+	if err := json.Unmarshal(r.Body, &body); err != nil || r.Status != status || body.Error == "" || r.Get("Content-Type") != "application/json" {
+		t.Fatalf("want a simple %d (%v); the response:\n%s", status, err, r)
+	}
+	r.WantNoSecrets(t)
+}
+
+func TestLikeActorTS(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startLike(t, "like-actor-ts.yaml", up)
+	pay := func(key, target, body string, header ...string) harness.Request {
+		return harness.Request{Target: "/api/payments" + target, Key: key, Body: body, Header: header}
+	}
+
+	// The second time the response comes from the record, whatever its status is.
+	p.SendAndReplay(t, pay(harness.NewKey(), "", "100"), 201)
+	for _, status := range []int{400, 401, 429, 500, 503} {
+		up.SetHandler(harness.Text(status, "failed"))
+		p.SendAndReplay(t, pay(harness.NewKey(), "", "100"), status)
+	}
+	up.SetHandler(harness.Created)
+	up.WantExecutions(t, 6)
+
+	// Method, path, canonical query and body are the request.
+	k := harness.NewKey()
+	first := p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "x")).WantFresh(t, 201)
+	p.Send(t, pay(k, "?b=2&tag=a&a=1&tag=b", "x")).WantReplayOf(t, first)
+	wantSimpleMessage(t, p.Send(t, pay(k, "?a=1&b=2&tag=b&tag=a", "x")), 422)
+	wantSimpleMessage(t, p.Send(t, pay(k, "?a=9999&b=2&tag=a&tag=b", "x")), 422)
+	wantSimpleMessage(t, p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "y")), 422)
+	up.WantExecutions(t, 7)
+
+	// The header and the identity are checked; the refusal repeats neither.
+	wantSimpleMessage(t, p.Send(t, pay("", "", "x")), 400)
+	wantSimpleMessage(t, p.Send(t, pay(strings.Repeat("k", 256), "", "x")), 400)
+	wantSimpleMessage(t, p.Send(t, pay("spaced out key", "", "x")), 400)
+	wantSimpleMessage(t, p.Send(t, pay(harness.NewKey(), "", "x", "X-Account: "+strings.Repeat("a", 256))), 400)
+	p.Send(t, pay(strings.Repeat("k", 255-len(k))+k, "", "x", "X-Account: "+strings.Repeat("a", 255))).WantFresh(t, 201)
+	up.WantExecutions(t, 8)
+
+	// A client never gets the response of another one.
+	k = harness.NewKey()
+	p.SendAndReplay(t, pay(k, "", "x", "X-Account: a"), 201)
+	p.SendAndReplay(t, pay(k, "", "x", "X-Account: b"), 201)
+	p.SendAndReplay(t, pay(k, "", "x"), 201)
+	up.WantExecutions(t, 11)
+
+	// Of two at the same time the second is refused at once.
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	k = harness.NewKey()
+	running := p.SendAsync(pay(k, "", "x"))
+	g.AwaitArrival(t)
+	wantSimpleError(t, p.Send(t, pay(k, "", "x")), 409, "in_progress", "idempotency-key in-flight; retry shortly")
+	g.Open()
+	first = running.Wait(t).WantFresh(t, 201)
+	p.Send(t, pay(k, "", "x")).WantReplayOf(t, first)
+	up.WantExecutions(t, 12)
+	up.SetHandler(harness.Created)
+
+	// pass-through runs the handler without deduplication; other methods are not guarded.
+	for range 2 {
+		p.Send(t, harness.Request{Target: "/api/orders/7", Body: "x"}).WantFresh(t, 201)
+		p.Send(t, harness.Request{Method: "GET", Target: "/api/payments", Key: k}).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, 16)
+	p.SendAndReplay(t, harness.Request{Method: "DELETE", Target: "/api/orders/7", Key: harness.NewKey()}, 201)
+}
+
+func TestLikeCQRSDDD(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startLike(t, "like-cqrs-ddd.yaml", up)
+	client := func(tenant, user, digest string) []string {
+		return []string{"X-Tenant-Id: " + tenant, "X-User-Id: " + user, "X-Ability-Digest: " + digest}
+	}
+	charge := func(key, body string, header []string) harness.Request {
+		return harness.Request{Target: "/commands/charge-payment", Key: key, Body: body, Header: header}
+	}
+	alice := client("acme", "alice", "may-charge-0123456789")
+
+	// Once for each key, and each of tenant, principal and action is a part of it.
+	k := harness.NewKey()
+	first := p.SendAndReplay(t, charge(k, "100", alice), 201)
+	p.SendAndReplay(t, charge(k, "100", client("acme", "bob", "may-charge-0123456789")), 201)
+	p.SendAndReplay(t, charge(k, "100", client("other", "alice", "may-charge-0123456789")), 201)
+	p.SendAndReplay(t, harness.Request{Target: "/commands/create-invoice", Key: k, Body: "100", Header: alice}, 201)
+	up.WantExecutions(t, 4)
+
+	// The three conflicts.
+	p.Send(t, charge(k, "999", alice)).WantRejected(t, 422, "key_reuse")
+	p.Send(t, charge(k, "100", client("acme", "alice", "may-nothing-0123456789"))).WantRejected(t, 409, "replay_scope")
+	p.Send(t, charge(k, "100", alice)).WantReplayOf(t, first)
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	k = harness.NewKey()
+	running := p.SendAsync(charge(k, "100", alice))
+	g.AwaitArrival(t)
+	p.Send(t, charge(k, "100", alice)).WantRejected(t, 409, "in_progress")
+	g.Open()
+	running.Wait(t).WantFresh(t, 201)
+	up.SetHandler(harness.Created)
+
+	// No partition, no execution; no operation: by the route.
+	up.WantExecutions(t, 5)
+	p.Send(t, charge(harness.NewKey(), "1", alice[1:])).WantRejected(t, 400, "missing_identity")
+	p.Send(t, charge(harness.NewKey(), "1", alice[:1])).WantRejected(t, 400, "missing_identity")
+	p.Send(t, charge("", "1", alice)).WantRejected(t, 400, "missing_key")
+	up.WantExecutions(t, 5)
+	p.Send(t, harness.Request{Target: "/commands/create-invoice", Body: "1"}).WantFresh(t, 201)
+	up.WantExecutions(t, 6)
+
+	// releaseOnError: a command that failed may be sent again.
+	k = harness.NewKey()
+	for _, status := range []int{409, 422, 500, 503} {
+		up.SetHandler(harness.Text(status, "failed"))
+		p.Send(t, charge(k, "100", alice)).WantFresh(t, status)
+	}
+	up.SetHandler(harness.Created)
+	p.SendAndReplay(t, charge(k, "100", alice), 201)
+	up.WantExecutions(t, 11)
+
+	// Where we differ: a response that was lost may have been a charge.
+	up.SetHandler(harness.DropConnection())
+	k = harness.NewKey()
+	p.Send(t, charge(k, "100", alice)).WantRejected(t, 502, "upstream_failed")
+	p.Send(t, charge(k, "100", alice)).WantRejected(t, 409, "outcome_unknown")
+	up.WantExecutions(t, 12)
+}
+
+func TestLikeCaptainDNS(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startLike(t, "like-captaindns.yaml", up)
+	const key1, key2 = "Authorization: Bearer cdns_live_0123456789abcdef", "Authorization: Bearer cdns_live_fedcba9876543210"
+	score := func(key, body string, header ...string) harness.Request {
+		return harness.Request{Target: "/public/v1/deliverability/score", Key: key, Body: body, Header: header}
+	}
+
+	// The second call gets the stored response, marked.
+	k := harness.NewKey()
+	body := `{"email":"contact@captaindns.com"}`
+	first := p.SendAndReplay(t, score(k, body, key1), 201)
+	up.WantExecutions(t, 1)
+
+	// Another body is a conflict, by a single character; another path is none.
+	conflict := p.Send(t, score(k, body+" ", key1))
+	var problem struct{ Code string }
+	if err := json.Unmarshal(conflict.Body, &problem); err != nil || conflict.Status != http.StatusConflict || problem.Code != "IDEMPOTENCY_CONFLICT" {
+		t.Errorf("want 409 IDEMPOTENCY_CONFLICT (%v); the response:\n%s", err, conflict)
+	}
+	conflict.WantNoSecrets(t)
+	other := score(k, body, key1)
+	other.Target = "/public/v1/other?x=1"
+	p.Send(t, other).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+
+	// Each API key has a name space of its own.
+	p.SendAndReplay(t, score(k, body, key2), 201)
+	p.SendAndReplay(t, score(k, body), 201)
+	up.WantExecutions(t, 3)
+
+	// The header is optional, only POST is guarded, and the key has its bounds.
+	for range 2 {
+		p.Send(t, score("", body, key1)).WantFresh(t, 201)
+		put := score(k, body, key1)
+		put.Method = "PUT"
+		p.Send(t, put).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, 7)
+	p.Send(t, score(strings.Repeat("k", 256), body, key1)).WantRejected(t, 400, "invalid_key")
+	p.Send(t, score("with space", body, key1)).WantRejected(t, 400, "invalid_key")
+	up.WantExecutions(t, 7)
+
+	// Only success is stored.
+	k = harness.NewKey()
+	for _, status := range []int{302, 401, 404, 422, 500} {
+		up.SetHandler(harness.Text(status, "no"))
+		p.Send(t, score(k, body, key1)).WantFresh(t, status)
+	}
+	up.SetHandler(harness.Created)
+	p.SendAndReplay(t, score(k, body, key1), 201)
+	up.WantExecutions(t, 13)
+}
+
+// These tests run the configurations that docs/coming-from.md shows for people who come from
+// a library or a plugin, each in front of a service that counts.
+
+// startDocumented starts a proxy with the configuration below this heading.
+func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harness.Proxy {
+	t.Helper()
+	page, err := os.ReadFile("../../../docs/coming-from.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	_, block, _ := strings.Cut(section, "\n```yaml\n")
+	block, _, found := strings.Cut(block, "\n```\n")
+	if !found {
+		t.Fatalf("docs/coming-from.md shows no configuration for %s", heading)
+	}
+	p := harness.NewProxy(t)
+	harness.WriteFile(t, p.ConfigFile, block)
+	return serveLike(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
+}
+
+// wantRepeats sends a request that was executed before: it gets the first response, marked by this header.
+func wantRepeats(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, mark string, but ...string) {
+	t.Helper()
+	res := p.Send(t, r)
+	if res.Get(mark) != "true" {
+		t.Fatalf("want a replay with %s: true; the response:\n%s", mark, res)
+	}
+	res.WantEqual(t, first, append(but, mark)...)
+}
+
+// wantRunsAgain checks that these statuses free the key.
+func wantRunsAgain(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harness.Request, statuses ...int) {
+	t.Helper()
+	before := len(up.Requests())
+	for _, status := range statuses {
+		up.SetHandler(harness.Text(status, "failed"))
+		p.Send(t, r).WantFresh(t, status)
+	}
+	up.SetHandler(harness.Created)
+	p.SendAndReplay(t, r, 201)
+	up.WantExecutions(t, before+len(statuses)+1)
+}
+
+func TestLikeExpress(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startDocumented(t, "Express", up)
+	const asJSON = "Content-Type: application/json"
+	order := harness.Request{Target: "/orders", Key: harness.NewKey(), Body: `{"tea":1,"cups":2}`, Header: []string{asJSON}}
+	first := p.SendAndReplay(t, order, 201)
+	order.Body = `{"cups": 2, "tea": 1}`
+	p.Send(t, order).WantReplayOf(t, first)
+	order.Body = `{"cups": 3, "tea": 1}`
+	p.Send(t, order).WantRejected(t, 422, "key_reuse")
+	up.WantExecutions(t, 1)
+
+	for range 2 {
+		p.Send(t, harness.Request{Target: "/orders", Body: "x"}).WantFresh(t, 201)
+		p.Send(t, harness.Request{Method: "PUT", Target: "/orders", Key: order.Key, Body: "x"}).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, 5)
+	wantRunsAgain(t, p, up, harness.Request{Target: "/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
+}
+
+func TestLikeSpring(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startDocumented(t, "Spring", up)
+	const mark = "Idempotent-Replayed"
+	pay := harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
+	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark)
+	refund := harness.Request{Target: "/refunds", Key: pay.Key, Body: "100"}
+	wantRepeats(t, p, refund, p.Send(t, refund).WantFresh(t, 201), mark)
+	up.WantExecutions(t, 2)
+
+	pay.Body = "999"
+	wantSimpleMessage(t, p.Send(t, pay), 422)
+	wantSimpleMessage(t, p.Send(t, harness.Request{Target: "/payments", Body: "100"}), 400)
+	up.WantExecutions(t, 2)
+	for _, status := range []int{401, 500, 503} {
+		up.SetHandler(harness.Text(status, "failed"))
+		pay = harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
+		wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, status), mark)
+	}
+	up.WantExecutions(t, 5)
+
+	// A second request waits for the first one's response.
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	pay.Key = harness.NewKey()
+	running := p.SendAsync(pay)
+	g.AwaitArrival(t)
+	second := p.StartWaiters(t, 1, pay)
+	g.Open()
+	first := running.Wait(t).WantFresh(t, 201)
+	second[0].Wait(t).WantEqual(t, first, mark)
+	up.WantExecutions(t, 6)
+}
+
+func TestLikeLaravel(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		w.Header().Set("Set-Cookie", "session=1")
+		harness.Created(w, r)
+	})
+	p := startDocumented(t, "Laravel", up)
+	const mark = "Idempotency-Replayed"
+	pay := harness.Request{Target: "/api/payments", Key: harness.NewKey(), Body: `{"amount":1,"to":"x"}`, Header: []string{"Content-Type: application/json", "Authorization: Bearer 1|token-of-ann"}}
+	first := p.Send(t, pay).WantFresh(t, 201)
+	pay.Body = `{"to":"x", "amount":1}`
+	wantRepeats(t, p, pay, first, mark, "Set-Cookie")
+	if res := p.Send(t, pay); res.Get("Set-Cookie") != "" {
+		t.Errorf("the replay has the cookie:\n%s", res)
+	}
+	up.WantExecutions(t, 1)
+
+	// Another user, and a guest, with the same key.
+	pay.Header = []string{"Content-Type: application/json", "Authorization: Bearer 2|token-of-bob"}
+	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark, "Set-Cookie")
+	pay.Header = pay.Header[:1]
+	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark, "Set-Cookie")
+	up.WantExecutions(t, 3)
+
+	p.Send(t, harness.Request{Method: "DELETE", Target: "/api/payments"}).WantRejected(t, 400, "missing_key")
+	for _, status := range []int{401, 404, 500, 503} {
+		up.SetHandler(harness.Text(status, "failed"))
+		pay.Key = harness.NewKey()
+		wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, status), mark)
+	}
+	up.WantExecutions(t, 7)
+}
+
+func TestLikeDotNet(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startDocumented(t, ".NET", up)
+	k := harness.NewKey()
+	for _, method := range []string{"POST", "PATCH"} {
+		p.SendAndReplay(t, harness.Request{Method: method, Target: "/api/orders", Header: []string{"IdempotencyKey: " + method + k}, Body: "x"}, 201)
+	}
+	p.Send(t, harness.Request{Target: "/api/orders", Header: []string{"IdempotencyKey: POST" + k}, Body: "y"}).WantRejected(t, 422, "key_reuse")
+	p.Send(t, harness.Request{Target: "/api/orders", Body: "x"}).WantRejected(t, 400, "missing_key")
+	up.WantExecutions(t, 2)
+	p.Send(t, harness.Request{Method: "PUT", Target: "/api/orders", Body: "x"}).WantFresh(t, 201)
+	wantRunsAgain(t, p, up, harness.Request{Target: "/api/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
+}
+
+func TestLikeKong(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startDocumented(t, "Kong", up)
+	k := "X-Idempotency-Key: " + harness.NewKey()
+	for _, header := range [][]string{{k}, {k, "X-Consumer-ID: consumer-of-ann"}, {k, "X-Consumer-ID: consumer-of-bob"}} {
+		p.SendAndReplay(t, harness.Request{Target: "/orders", Header: header, Body: "x"}, 201)
+	}
+	p.Send(t, harness.Request{Target: "/orders", Header: []string{k}, Body: "y"}).WantRejected(t, 422, "key_reuse")
+	p.Send(t, harness.Request{Target: "/refunds", Header: []string{k}, Body: "x"}).WantRejected(t, 422, "key_reuse")
+	up.WantExecutions(t, 3)
+	for range 2 {
+		p.Send(t, harness.Request{Target: "/orders", Body: "x"}).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, 5)
+
+	up.SetHandler(harness.Text(404, "none"))
+	p.SendAndReplay(t, harness.Request{Target: "/orders", Header: []string{"X-Idempotency-Key: " + harness.NewKey()}, Body: "x"}, 404)
+	wantRunsAgain(t, p, up, harness.Request{Target: "/orders", Header: []string{"X-Idempotency-Key: " + harness.NewKey()}, Body: "x"}, 500, 503)
+}

@@ -1,0 +1,52 @@
+package operations
+
+import (
+	"bytes"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestVersionVariableDoesNotAffectKeys(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{Store: harness.FileStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Env: []string{"IDEMPROXY_VERSION=0.2.0"}})
+	req := harness.Request{Key: harness.NewKey()}
+	first := p.Send(t, req).WantFresh(t, 201)
+	p.Env = []string{"IDEMPROXY_VERSION=0.3.0"}
+	p.Restart()
+	p.Send(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}
+
+// Elements of lists that the environment has and the file lacks are in force: a route guards, and
+// with a key of encryption no response lies in clear in the store.
+func TestListsOfTheEnvironment(t *testing.T) {
+	t.Parallel()
+	route := []string{"IDEMPROXY_ROUTES_0_NAME=payments", "IDEMPROXY_ROUTES_0_PATH=/pay"}
+	key := []string{"IDEMPROXY_STORE_ENCRYPTION_KEYS_0_ID=a", "IDEMPROXY_STORE_ENCRYPTION_KEYS_0_KEY=" + strings.Repeat("ab", 32)}
+	for _, encrypted := range []bool{false, true} {
+		path := filepath.Join(t.TempDir(), "idemproxy.db")
+		up := harness.NewUpstream(t, harness.Created)
+		s := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: "  []", Env: route}
+		if encrypted {
+			s.Env = append(key, route...)
+		}
+		p := harness.Start(t, s)
+		first := p.Send(t, harness.Request{Key: "k"}).WantFresh(t, http.StatusCreated)
+		p.Send(t, harness.Request{Key: "k"}).WantReplayOf(t, first)
+		up.WantExecutions(t, 1)
+		p.Stop()
+		stored, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if bytes.Contains(stored, []byte(`{"execution":1}`)) == encrypted {
+			t.Errorf("encrypted %v: that is not how the response lies in the store", encrypted)
+		}
+	}
+}

@@ -1,0 +1,17 @@
+// Package operations tests the operator interfaces: configuration reloads, the control
+// API, health checks, logs, metrics and traces.
+package operations
+
+import (
+	"os"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestMain(m *testing.M) {
+	if addr := os.Getenv("E2E_SERVICE"); addr != "" {
+		serviceMain(addr)
+	}
+	harness.Main(m)
+}

@@ -1,0 +1,65 @@
+package operations
+
+import (
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
+	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
+		up := harness.NewUpstream(t, harness.Created)
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		strict := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Admin: "ready_requires_store: true"})
+		srv.Kill()
+		p.AwaitStoreOutage()
+		harness.Eventually(t, "not ready", func() bool { return strict.Probe("/readyz") == 503 })
+		p.AwaitMetrics(t, map[string]float64{"store_unavailable": 1, "not_ready": 0})
+		status := harness.DecodeControl[struct {
+			Ready    bool
+			Troubles []struct{ Code string }
+		}](t, p.Call(t, "GET", "/api/status", ""), 200, "")
+		if !status.Ready || len(status.Troubles) != 1 || status.Troubles[0].Code != "store" {
+			t.Errorf("status %+v, want ready with a store problem", status)
+		}
+		p.Send(t, harness.Request{Method: "GET"}).WantFresh(t, 201)
+		p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
+		up.WantExecutions(t, 1)
+		srv.Start()
+		p.AwaitStore()
+		strict.AwaitReady()
+	})
+}
+
+// An emergency switch ends the wait for the store, and undoing it does not make the instance unready.
+func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
+	t.Parallel()
+	for _, setting := range []string{"mode: observe", "mode: off", "on_store_failure: pass-through"} {
+		t.Run(setting, func(t *testing.T) {
+			t.Parallel()
+			up := harness.NewUpstream(t, harness.Created)
+			closed := harness.Config{Store: harness.RedisStoreAt(harness.LocalAddr(harness.FreePort()), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true}
+			open := closed
+			open.Defaults = setting
+			harness.Start(t, open).AwaitStoreOutage()
+
+			p := harness.Start(t, closed)
+			p.AwaitMetrics(t, map[string]float64{"not_ready": 1})
+			p.Reconfigure(t, open)
+			p.AwaitMetrics(t, map[string]float64{"not_ready": 0})
+			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+			p.Reconfigure(t, closed)
+			p.AwaitReloads(t, "ok", 2)
+			p.AwaitStoreOutage()
+			up.WantExecutions(t, 1)
+		})
+	}
+}
+
+func TestFullStoreCountsAsReached(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(harness.StartRedis(t, "--maxmemory", "1").Addr(), harness.StoreTimeout), harness.Created, harness.PaymentsRoute)
+	p.AwaitStoreOutage()
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
+	up.WantExecutions(t, 0)
+}

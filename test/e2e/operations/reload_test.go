@@ -1,0 +1,374 @@
+package operations
+
+import (
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// These tests are about a configuration that changes while the proxy serves.
+
+func TestReload(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	old := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.Start(t, old)
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	first := p.Send(t, req).WantFresh(t, 201)
+	other := req
+	other.Body = "y"
+	p.Send(t, other).WantRejected(t, 422, "key_reuse")
+	p.Reload()
+	p.AwaitReloads(t, "unchanged", 1)
+
+	changed := old
+	changed.Defaults = "mismatch_status: 409"
+	p.Reconfigure(t, changed)
+	p.AwaitReloads(t, "ok", 1)
+	p.AwaitLog(t, "configuration loaded again", "the file changed", "routes[0].mismatch_status")
+	p.Send(t, other).WantRejected(t, 409, "key_reuse")
+	p.Send(t, req).WantReplayOf(t, first) // what was recorded under the old rules is there
+
+	changed.Routes += "\n  - {name: orders, path: /orders}"
+	p.Reconfigure(t, changed)
+	p.Reload() // now, without waiting for the file to settle; the file's change may come first all the same
+	p.AwaitReloads(t, "ok", 2)
+	p.AwaitLog(t, "configuration loaded again", "SIGHUP")
+	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
+
+	p.Reconfigure(t, old)
+	p.AwaitReloads(t, "ok", 3)
+	p.Send(t, harness.Request{Target: "/orders"}).WantFresh(t, 201)
+	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="missing_key",route="orders"}`: 1}) // a route that is gone keeps its counters
+	p.Send(t, req).WantReplayOf(t, first)
+	up.WantBodyExecutions(t, "x", 1)
+}
+
+// A ConfigMap's volume: the file is a symlink through ..data, which is exchanged.
+func TestReloadOfAConfigMap(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.NewProxy(t)
+	dir := filepath.Dir(p.ConfigFile)
+	mount := func(version string, s harness.Config) {
+		t.Helper()
+		if err := os.Mkdir(filepath.Join(dir, version), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		harness.WriteFile(t, filepath.Join(dir, version, "idemproxy.yaml"), s.YAML(p.Addr, p.AdminAddr))
+		if err := os.Symlink(version, filepath.Join(dir, "..data_tmp")); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Rename(filepath.Join(dir, "..data_tmp"), filepath.Join(dir, "..data")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mount("..2026_1", s)
+	if err := os.Symlink(filepath.Join("..data", "idemproxy.yaml"), p.ConfigFile); err != nil {
+		t.Fatal(err)
+	}
+	p.Launch("serve", "--config", p.ConfigFile)
+	for i, status := range []int{409, 422, 409} {
+		s.Defaults = fmt.Sprintf("mismatch_status: %d", status)
+		mount(fmt.Sprintf("..2026_%d", i+2), s)
+		_ = os.RemoveAll(filepath.Join(dir, fmt.Sprintf("..2026_%d", i+1)))
+		p.AwaitReloads(t, "ok", float64(i+1))
+		req := harness.Request{Key: harness.NewKey(), Body: "x"}
+		p.Send(t, req).WantFresh(t, 201)
+		req.Body = "y"
+		p.Send(t, req).WantRejected(t, status, "key_reuse")
+	}
+}
+
+// A request ends by the rules by which it began, and the room it takes is not forgotten.
+func TestReloadWhileARequestRuns(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
+	old := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.Start(t, old)
+	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 3000)}
+	running := p.SendAsync(req)
+	g.AwaitArrival(t)
+
+	strict := old
+	strict.Routes = `  - {name: payments, path: /pay, max_request_body: 1KiB, max_response_body: 1B}`
+	strict.Limits = "max_concurrent: 1"
+	p.Reconfigure(t, strict)
+	p.AwaitReloads(t, "ok", 1)
+	another := harness.Request{Key: harness.NewKey(), Body: "x"}
+	p.Send(t, another).WantRejected(t, 503, "overloaded")
+
+	strict.Limits = "max_buffered_bytes: 2KiB"
+	p.Reconfigure(t, strict)
+	p.AwaitReloads(t, "ok", 2)
+	p.Send(t, another).WantRejected(t, 503, "overloaded")
+	g.Open()
+	first := running.Wait(t).WantFresh(t, 201)
+	harness.Eventually(t, "room again", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
+	p.Send(t, another).WantFresh(t, 201)
+	p.Send(t, req).WantRejected(t, 413, "request_too_large")
+
+	p.Reconfigure(t, old)
+	p.AwaitReloads(t, "ok", 3)
+	p.Send(t, req).WantReplayOf(t, first) // it was recorded whole, as its rule said
+	up.WantBodyExecutions(t, req.Body, 1)
+}
+
+func TestAReloadIsRefused(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	good := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: info"}
+	p := harness.Start(t, good)
+	refused := 0.0
+	check := func(words ...string) {
+		t.Helper()
+		refused++
+		p.AwaitReloads(t, "refused", refused)
+		p.AwaitLog(t, append([]string{"the new configuration was refused"}, words...)...)
+		p.Send(t, harness.Request{}).WantRejected(t, 400, "missing_key")
+		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
+	}
+
+	bad := good
+	bad.Routes = "  - {name: payments, path: /pay, tll: 1h}\n  - {name: payments, path: pay}"
+	p.Reconfigure(t, bad)
+	at := func(line, column int) string { return fmt.Sprintf("%s:%d:%d: routes", p.ConfigFile, line, column) }
+	check(at(7, 34), at(8, 12), at(8, 28), "did you mean ttl?")
+
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
+	check(p.ConfigFile+":1:", "not YAML")
+
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // cut off, or so it seems
+	check("no routes any more")
+
+	harness.WriteFile(t, p.ConfigFile, "")
+	check("no routes any more")
+
+	if err := os.Remove(p.ConfigFile); err != nil {
+		t.Fatal(err)
+	}
+	check("read configuration", "no such file")
+
+	p.Reconfigure(t, good)
+	p.AwaitReloads(t, "unchanged", 1)
+	none := good
+	none.Routes = "  []"
+	p.Reconfigure(t, none)
+	p.AwaitReloads(t, "ok", 1)
+	p.AwaitLog(t, "there are none: every request passes through")
+	p.Send(t, harness.Request{}).WantFresh(t, 201)
+}
+
+// What a key is made of changes by a restart only: a retry would be executed again.
+func TestAReloadThatWouldForgetKeys(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.Start(t, s)
+	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: harness.AccountHeader()}
+	first := p.Send(t, req).WantFresh(t, 201)
+
+	changed := s
+	changed.Defaults = "identity_header: X-Account, mismatch_status: 409"
+	p.Reconfigure(t, changed)
+	p.AwaitReloads(t, "refused", 1)
+	p.AwaitLog(t, "the new configuration was refused", "routes[0].identity_header: gives requests of route", "a restart applies it")
+	p.Send(t, req).WantReplayOf(t, first)
+	other := req
+	other.Body = "y"
+	p.Send(t, other).WantRejected(t, 422, "key_reuse")
+	up.WantExecutions(t, 1)
+
+	p.Stop()
+	p = harness.Start(t, changed)
+	req.Header = nil
+	p.Send(t, req).WantRejected(t, 400, "missing_identity")
+}
+
+// What needs a restart is named, and the rest is applied. What the environment says stays.
+func TestAReloadThatNeedsARestart(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: warn", Env: []string{"IDEMPROXY_ROUTES_0_MISMATCH_STATUS=409"}}
+	p := harness.Start(t, s)
+
+	s.UpstreamURL = "http://127.0.0.1:1"
+	s.Server = "body_timeout: 7s"
+	s.Store.YAML = `type: redis, redis: {password: "hidden-in-the-file"}`
+	s.Defaults = "mismatch_status: 422"
+	s.Routes = `  - {name: payments, path: /pay, docs_url: "https://docs.example/keys"}`
+	p.AddSecrets("hidden-in-the-file")
+	p.Reconfigure(t, s)
+	p.AwaitReloads(t, "ok", 1)
+	p.AwaitLog(t, `"level":"warn"`, "changed settings that need a restart: server.body_timeout, upstream.url, store.type, store.redis.password")
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	p.Send(t, req).WantFresh(t, 201)
+	req.Body = "y"
+	if res := p.Send(t, req); res.Status != 409 || !strings.Contains(res.Get("Link"), "https://docs.example/keys") {
+		t.Errorf("want 409 by the environment and a link by the new file:\n%s", res)
+	}
+	before := strings.Count(p.Log.String(), "need a restart")
+	s.Routes = harness.PaymentsRoute
+	p.Reconfigure(t, s)
+	p.AwaitReloads(t, "ok", 2)
+	harness.Eventually(t, "reminded", func() bool { return strings.Count(p.Log.String(), "need a restart") == before+1 })
+}
+
+func TestReloadOfTheLogsLevel(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: info"}
+	p := harness.Start(t, s)
+	lines := func() int { return strings.Count(p.Log.String(), `"msg":"request"`) }
+	reloads := 0.0
+	for _, tc := range []struct {
+		log  string
+		more int
+	}{{"level: info, access: true", 0}, {"level: warn", 0}, {"level: info", 1}, {"level: info, access: false", 0}, {"level: debug, access: true", 1}} {
+		s.Log = tc.log
+		p.Reconfigure(t, s)
+		if reloads++; reloads == 1 {
+			p.AwaitReloads(t, "unchanged", 1)
+			continue
+		}
+		p.AwaitReloads(t, "ok", reloads-1)
+		before := lines()
+		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
+		harness.Eventually(t, "counted", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 0 })
+		harness.Eventually(t, "logged as "+tc.log, func() bool { return lines() >= before+tc.more })
+		if got := lines() - before; got != tc.more {
+			t.Errorf("%d lines with %s, want %d", got, tc.log, tc.more)
+		}
+	}
+}
+
+// Fifty clients, while the rules change all the time.
+func TestReloadUnderLoad(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	one := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: warn"}
+	other := one
+	other.Routes = `  - {name: payments, path: /pay, mismatch_status: 409, max_request_body: 2KiB}
+  - {name: orders, path: /orders}`
+	other.Limits = "max_concurrent: 60, max_buffered_bytes: 64MiB"
+	p := harness.Start(t, one)
+	var stop atomic.Bool
+	var keys atomic.Int64
+	var clients sync.WaitGroup
+	for range 50 {
+		clients.Go(func() {
+			for !stop.Load() {
+				keys.Add(1)
+				req := harness.Request{Key: harness.NewKey(), Body: "x"}
+				first, err := harness.RoundTrip(p.Addr, req)
+				if err != nil || first.Status != 201 {
+					t.Errorf("a request failed: %v, %v", first, err)
+					return
+				}
+				again, err := harness.RoundTrip(p.Addr, req)
+				if err != nil || again.Status != 201 || again.Get("X-Idempotent-Replay") != "true" || !bytes.Equal(again.Body, first.Body) {
+					t.Errorf("a replay failed: %v, %v", again, err)
+					return
+				}
+			}
+		})
+	}
+	for i := range 10 {
+		p.Reconfigure(t, []harness.Config{other, one}[i%2])
+		p.Reload()
+		p.AwaitReloads(t, "ok", float64(i+1))
+	}
+	stop.Store(true)
+	clients.Wait()
+	up.WantExecutions(t, int(keys.Load()))
+	if n := p.Metric(t, `idemproxy_config_reloads_total{result="refused"}`); n != 0 {
+		t.Errorf("%v reloads were refused", n)
+	}
+	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
+}
+
+func TestFailedCertificateReloadIsReported(t *testing.T) {
+	t.Parallel()
+	a := harness.NewCA(t)
+	p := a.StartProxy(harness.Config{Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, harness.Created).URL, Routes: harness.PaymentsRoute}, "")
+	harness.WriteFile(t, filepath.Join(a.Dir, "server.pem"), "broken")
+	harness.Eventually(t, "counted", func() bool {
+		if name, err := a.Handshake(p, &tls.Config{}); err != nil || name != "first" {
+			t.Fatalf("certificate %q, %v; want the previous one", name, err)
+		}
+		return p.Metric(t, "idemproxy_file_reload_failures_total") > 0
+	})
+	p.AwaitLog(t, `"level":"error"`, "file reload failed", "server.pem")
+}
+
+func TestRemovedControlTokenIsRevoked(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "token")
+	harness.WriteFile(t, file, harness.ControlToken)
+	c := &harness.ControlledProxy{ControlAddr: harness.LocalAddr(harness.FreePort())}
+	c.Proxy = harness.Start(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, harness.Created).URL, Routes: harness.PaymentsRoute,
+		Control: fmt.Sprintf("listen: %q, token_file: %q", c.ControlAddr, file),
+	})
+	c.AddSecrets(harness.ControlToken)
+	expect := func(status int, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		harness.Eventually(t, "status "+strconv.Itoa(status), func() bool { return c.Call(t, "GET", "/api/status", "").Status == status })
+	}
+	expect(401, os.Rename(file, file+".old"))
+	expect(200, os.Rename(file+".old", file)) // with its original modification time
+	expect(401, os.Truncate(file, 0))
+	c.AwaitLog(t, `"level":"error"`, "file reload failed", file)
+	c.AwaitMetrics(t, map[string]float64{"file_reload_failures_total": 2})
+}
+
+func TestRetriesReplayAcrossReloads(t *testing.T) {
+	t.Parallel()
+	const (
+		plain    = "  - {name: pay, path: /pay}\n"
+		byQuery  = "  - {name: card, path: /pay, query: {by: card}}\n"
+		byHeader = "  - {name: card, path: /pay, headers: {X-By: card}}\n"
+	)
+	with := func(setting string) string { return "  - {name: pay, path: /pay, " + setting + "}" }
+	for name, tc := range map[string]struct{ before, after, result string }{
+		"query route added":    {plain, plain + byQuery, "refused"},
+		"query route removed":  {plain + byQuery, plain, "refused"},
+		"header route added":   {plain, plain + byHeader, "refused"},
+		"fingerprint changed":  {plain, with("fingerprint: {body: json}"), "refused"},
+		"replay scope changed": {plain, with("replay_scope_headers: [X-By]"), "refused"},
+		"fallback route added": {byQuery, plain + byQuery, "ok"},
+		"sibling route added":  {byQuery, byQuery + "  - {name: cash, path: /pay, query: {by: cash}}", "ok"},
+		"parts reordered":      {plain, with("fingerprint: {parts: [body, query, path, method]}"), "ok"},
+		"fingerprint disabled": {plain, with("fingerprint: {enabled: false}"), "ok"},
+		"replay scope removed": {plain, with("replay_scope_headers: []"), "ok"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			up := harness.NewUpstream(t, harness.Created)
+			s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: tc.before}
+			p := harness.Start(t, s)
+			req := harness.Request{Target: "/pay?by=card", Key: harness.NewKey(), Header: []string{"X-By: card"}, Body: "{}"}
+			first := p.Send(t, req).WantFresh(t, 201)
+			s.Routes = tc.after
+			p.Reconfigure(t, s)
+			p.AwaitLog(t, "the file changed")
+			p.Send(t, req).WantReplayOf(t, first)
+			p.AwaitReloads(t, tc.result, 1)
+			up.WantExecutions(t, 1)
+		})
+	}
+}

@@ -1,0 +1,155 @@
+package operations
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// These tests are about `idemproxy keys resolve`, by which an operator tells what a service did.
+
+// runResolve runs the command on the configuration of a proxy, and returns what it prints.
+func runResolve(t *testing.T, p *harness.Proxy, flags ...string) string {
+	t.Helper()
+	out, err := harness.Command(append([]string{"keys", "resolve", "-c", p.ConfigFile}, flags...)...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("keys resolve %q: %v\n%s", flags, err, out)
+	}
+	return string(out)
+}
+
+// A service dies after it acted. It is asked what it did: the client's retry gets the response that
+// was lost, or is executed again if it did nothing.
+func TestResolveWhatTheServiceSays(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.DropConnection())
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: strings.ReplaceAll(harness.AccountPaymentsRoute, "}", ", replay_scope_headers: [Authorization]}")})
+		did := harness.Request{Key: harness.NewKey(), Body: "did", Header: []string{"X-Account: account-0123456789", "Authorization: Bearer secret-0123456789"}}
+		didNot := did
+		didNot.Key, didNot.Body = harness.NewKey(), "did not"
+		for _, r := range []harness.Request{did, didNot} {
+			p.Send(t, r).WantRejected(t, 502, "upstream_failed")
+			p.Send(t, r).WantRejected(t, 409, "outcome_unknown")
+		}
+		up.SetHandler(harness.Created)
+
+		const body = "{\"execution\": 1}\n\x00\xff"
+		file := filepath.Join(t.TempDir(), "payment.json")
+		harness.WriteFile(t, file, body)
+		said := runResolve(t, p.Proxy, "--route", "payments", "--key", did.Key, "-H", did.Header[0],
+			"--as", "201", "--body-file", file, "--response-header", "Content-Type: application/json", "--response-header", "Location: /pay/1")
+		if !strings.HasPrefix(said, "resolved ") || !strings.Contains(said, "(it was unknown, route payments") {
+			t.Errorf("it says %q", said)
+		}
+		first := p.Send(t, did)
+		if first.Status != 201 || string(first.Body) != body || first.Get("Content-Type") != "application/json" || first.Get("Location") != "/pay/1" || first.Get(harness.ReplayHeader) != "true" {
+			t.Errorf("the retry gets:\n%s", first)
+		}
+		p.Send(t, did).WantReplayOf(t, first)
+		other := did
+		other.Body = "something else"
+		p.Send(t, other).WantRejected(t, 422, "key_reuse")
+		other = did
+		other.Header = []string{did.Header[0], "Authorization: Bearer another-0123456789"}
+		p.Send(t, other).WantRejected(t, 409, "replay_scope")
+		up.WantBodyExecutions(t, "did", 1)
+
+		runResolve(t, p.Proxy, "--route", "payments", "--key", didNot.Key, "-H", did.Header[0], "--not-executed")
+		second := p.Send(t, didNot).WantFresh(t, 201)
+		p.Send(t, didNot).WantReplayOf(t, second)
+		up.WantBodyExecutions(t, "did not", 2)
+		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 2})
+		p.AwaitLog(t, "an operator changed keys", `"action":"resolve"`, `"status":201`)
+	})
+}
+
+// A replica is paused past its lease. What an operator records meanwhile stays when it comes back.
+func TestResolveWhileTheHolderIsPaused(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
+		g := harness.NewGate(t)
+		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
+		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		holder, other := harness.Start(t, conf), harness.Start(t, conf)
+		req := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}
+		late := holder.SendAsync(req)
+		g.AwaitArrival(t)
+		resume := holder.Suspend()
+		harness.SendToEach(t, req, other)[0].WantRejected(t, 409, "outcome_unknown")
+		runResolve(t, other, "--route", "hold", "--key", req.Key, "--as", "204")
+		first := other.Send(t, req)
+		g.Open()
+		resume()
+		late.Wait(t).WantFresh(t, 201)
+		holder.AwaitMetrics(t, map[string]float64{`lost_leases_total{route="hold"}`: 1})
+		for _, p := range []*harness.Proxy{holder, other} {
+			if res := p.Send(t, req).WantReplayOf(t, first); res.Status != 204 || len(res.Body) > 0 {
+				t.Errorf("the retry gets:\n%s", res)
+			}
+		}
+		up.WantKeyExecutions(t, req.Key, 1)
+	})
+}
+
+// Many keys are settled by one call. One that was used again since the operator looked stays.
+func TestResolveMany(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.DropConnection())
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute})
+		reqs := make([]harness.Request, 5)
+		for i := range reqs {
+			reqs[i] = harness.Request{Key: harness.NewKey(), Body: "x", Header: []string{"X-Account: account-0123456789"}}
+			p.Send(t, reqs[i]).WantRejected(t, 502, "upstream_failed")
+		}
+		type seen struct {
+			Hash  string `json:"key_hash"`
+			Since string `json:"since"`
+		}
+		hash := hashOf(t, p, reqs[0])
+		resolution := struct {
+			Keys        []seen `json:"keys"`
+			NotExecuted bool   `json:"not_executed"`
+		}{NotExecuted: true}
+		for _, r := range reqs {
+			k := harness.DecodeControl[seen](t, p.Call(t, "GET", "/api/keys/"+hashOf(t, p, r), ""), 200, "")
+			resolution.Keys = append(resolution.Keys, k)
+		}
+		harness.DecodeControl[harness.Object](t, p.Call(t, "DELETE", "/api/keys/"+hash, ""), 200, "")
+		p.Send(t, reqs[0]).WantRejected(t, 502, "upstream_failed")
+
+		body, err := json.Marshal(resolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		done := harness.DecodeControl[struct {
+			Resolved int
+			Kept     []struct {
+				Hash string `json:"key_hash"`
+				Code string
+			}
+		}](t, p.Call(t, "POST", "/api/keys/resolve", string(body)), 200, "")
+		if done.Resolved != 4 || len(done.Kept) != 1 || done.Kept[0].Hash != hash || done.Kept[0].Code != "key_changed" {
+			t.Errorf("resolved %+v, want all but %s", done, hash)
+		}
+		up.SetHandler(harness.Created)
+		p.Send(t, reqs[0]).WantRejected(t, 409, "outcome_unknown")
+		for _, r := range reqs[1:] {
+			p.Send(t, r).WantFresh(t, 201)
+		}
+		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 4, `operator_actions_total{action="purge"}`: 1})
+		p.AwaitLog(t, `"action":"resolve","keys":4`, `"state":"unknown","route":"payments"`)
+	})
+}
+
+// hashOf is the key_hash of a request's key.
+func hashOf(t *testing.T, c *harness.ControlledProxy, r harness.Request) string {
+	t.Helper()
+	_, account, _ := strings.Cut(r.Header[0], ": ")
+	body, err := json.Marshal(map[string]any{"route": "payments", "key": r.Key, "headers": map[string]string{"X-Account": account}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return harness.DecodeControl[harness.KeyInfo](t, c.Call(t, "POST", "/api/lookup", string(body)), 200, "").Hash
+}

@@ -1,0 +1,217 @@
+package protocol
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// What a service sends without having been asked belongs to nobody.
+func TestLeftoverBytes(t *testing.T) {
+	const stray = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nstray"
+	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+		response := x.Response()
+		switch {
+		case strings.HasPrefix(x.Head, "HEAD"):
+			response = "HTTP/1.1 200 OK\r\nContent-Length: 64\r\n\r\n" + stray
+		case strings.HasPrefix(x.Head, "DELETE"):
+			response = "HTTP/1.1 204 No Content\r\n\r\n" + stray
+		}
+		io.WriteString(c, response)
+		return true
+	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	var clients sync.WaitGroup
+	for range 16 { // a proxy that doesn't look gives a stray response to one client in some hundred
+		c := p.Dial(t)
+		clients.Go(func() {
+			for i := range 250 {
+				req := harness.Request{Method: []string{"HEAD", "GET", "DELETE", "POST"}[i%4], Target: "/free"}
+				_ = c.SetDeadline(time.Now().Add(harness.Timeout)) // for each, not for all
+				_, err := c.Write(req.Bytes())
+				if err != nil {
+					t.Errorf("%s: %v", req.Method, err)
+					return
+				}
+				if res, err := c.Reader.ReadResponse(req); err != nil || strings.Contains(string(res.Body), "stray") {
+					t.Errorf("%s got %v, %v", req.Method, res, err)
+					return
+				}
+			}
+		})
+	}
+	clients.Wait()
+}
+
+// A part of a response reaches the client when the service sends it, also of one whose length is known.
+func TestResponsesComeAsTheyAreSent(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewRawUpstream(t, func(c net.Conn, _ harness.Execution) bool {
+		io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nfirst")
+		g.Wait()
+		io.WriteString(c, " then")
+		return true
+	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: large, path: /pay, max_response_body: 4}`})
+	for _, req := range []harness.Request{{Method: "GET", Target: "/free"}, {Target: "/free"}, {Key: harness.NewKey()}} {
+		c := p.Open(t, req)
+		res, err := c.Reader.ReadHead(req)
+		if err != nil || res.Status != 200 {
+			t.Fatal(res, err)
+		}
+		first := make([]byte, 5)
+		if _, err := io.ReadFull(c.Reader.Buf, first); err != nil || string(first) != "first" {
+			t.Errorf("%q, %v", first, err)
+		}
+		c.Close()
+	}
+}
+
+// A service that is away for a moment costs nobody a response: nothing was sent, so everybody waits.
+func TestAServiceThatRestarts(t *testing.T) {
+	t.Parallel()
+	port := harness.FreePort()
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), Upstream: "connect_timeout: 1h", Routes: harness.WithLimits(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
+	type result struct {
+		harness.Request
+		*harness.Response
+		error
+	}
+	results := make(chan result)
+	send := func(r harness.Request) {
+		go func() {
+			res, err := harness.RoundTrip(p.Addr, r)
+			results <- result{r, res, err}
+		}()
+	}
+	for range 3 {
+		send(harness.Request{Key: harness.NewKey()})
+		send(harness.Request{Target: "/free"})
+	}
+	send(harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)})
+	harness.Eventually(t, "holding the large one", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= 300_000 })
+	// Half of the memory is for those who wait.
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)}).WantRejected(t, 502, "upstream_unreachable")
+	up := harness.NewUpstreamOnPort(t, port, harness.Created)
+	for range 7 {
+		if r := <-results; r.error != nil || r.Status != 201 {
+			t.Errorf("%s got %v, %v", r.Target, r.Response, r.error)
+		}
+	}
+	up.WantExecutions(t, 7)
+}
+
+// A service that keeps connections for a second only gets none that may be about to end.
+func TestTheServicesOwnKeepAliveCounts(t *testing.T) {
+	t.Parallel()
+	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+		io.WriteString(c, strings.Replace(x.Response(), "\r\n", "\r\nKeep-Alive: timeout=1, max=100\r\n", 1))
+		return true
+	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	for _, target := range []string{"/pay", "/free"} {
+		reuses := func() bool {
+			req := harness.Request{Target: target, Key: harness.NewKey()}
+			p.Send(t, req).WantFresh(t, 201)
+			return up.Executions(req.Key)[0].ConnSeq > 1
+		}
+		// On a busy machine the proxy's timer may be late once.
+		harness.Eventually(t, "a new connection in the second half of that second", func() bool {
+			harness.Eventually(t, "a connection that is used again", reuses)
+			time.Sleep(700 * time.Millisecond)
+			return !reuses()
+		})
+	}
+}
+
+// Some services send a transfer coding that means nothing, or send it twice.
+func TestNeedlessTransferEncodings(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawCreated, harness.PaymentsRoute)
+	for _, response := range []string{
+		"HTTP/1.1 201 Created\r\ntransfer-encoding: Identity\r\nContent-Length: 2\r\n\r\nok",
+		"HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+	} {
+		up.SetHandler(func(c net.Conn, _ harness.Execution) bool {
+			io.WriteString(c, response[:len(response)/2])
+			time.Sleep(time.Millisecond) // it may come in two pieces
+			io.WriteString(c, response[len(response)/2:])
+			return true
+		})
+		req := harness.Request{Key: harness.NewKey()}
+		if first := p.SendAndReplay(t, req, 201); string(first.Body) != "ok" {
+			t.Errorf("%q", first.Body)
+		}
+		p.Send(t, harness.Request{Target: "/free"}).WantFresh(t, 201)
+		up.WantKeyExecutions(t, req.Key, 1)
+	}
+}
+
+// A kept connection that ends without a response has cost nobody anything if the request asks for nothing
+// to be done: it is sent again, once. Any other is not.
+func TestOnlyHarmlessRequestsAreSentAgain(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		harness.Request
+		sent int
+	}{
+		{harness.Request{Method: "GET", Target: "/free"}, 2},
+		{harness.Request{Method: "OPTIONS", Target: "/free"}, 2},
+		{harness.Request{Method: "GET", Target: "/free", Key: harness.NewKey()}, 1},
+		{harness.Request{Method: "GET", Target: "/free", Header: []string{"X-HTTP-Method-Override: DELETE"}}, 1},
+		{harness.Request{Method: "POST", Target: "/free"}, 1},
+		{harness.Request{Method: "DELETE", Target: "/free"}, 1},
+		{harness.Request{Key: harness.NewKey()}, 1},
+	} {
+		up := harness.NewRawUpstream(t, harness.RawCreated)
+		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		var res *harness.Response
+		var sent, nth atomic.Int32
+		harness.Eventually(t, "sent on a kept connection", func() bool { // the proxy keeps one for a moment only
+			up.SetHandler(harness.RawCreated)
+			p.Send(t, harness.Request{Method: "GET", Target: "/free"}).WantFresh(t, 201)
+			if all := up.Executions(""); all[len(all)-1].ConnSeq == 1 {
+				return false
+			}
+			sent.Store(0)
+			up.SetHandler(func(_ net.Conn, x harness.Execution) bool {
+				if sent.Add(1) == 1 {
+					nth.Store(int32(x.ConnSeq))
+				}
+				return false
+			})
+			if test.Key != "" {
+				test.Key = harness.NewKey()
+			}
+			res = p.Send(t, test.Request)
+			return nth.Load() != 1
+		})
+		if res.Status != 502 || int(sent.Load()) != test.sent {
+			t.Errorf("%s %s: %d, sent %d times, want %d", test.Method, test.Target, res.Status, sent.Load(), test.sent)
+		}
+	}
+}
+
+func TestTruncationIsDetectedWithoutKeepAlive(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if r.Header.Get("Connection") == "close" { // Jetty then stops chunking
+			harness.Hijack("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhalf")(w, r)
+			return
+		}
+		harness.Hijack("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n")(w, r)
+	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Upstream: "keep_alive: false"})
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, req).WantRejected(t, 502, "upstream_failed")
+	p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
+	up.WantExecutions(t, 1)
+}

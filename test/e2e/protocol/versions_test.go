@@ -1,0 +1,112 @@
+package protocol
+
+import (
+	"net"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/net/http2"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// These tests speak HTTP/2 without TLS to the proxy, and have upstreams that speak it,
+// or listen on a socket in the file system.
+
+// A client that resets its stream cancels nothing, and the process waits for its request
+// when it ends.
+func TestAnHTTP2ClientThatLeaves(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
+		g := harness.NewGate(t)
+		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
+		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+		p, other := harness.Start(t, s), harness.Start(t, s)
+		req, c := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.NewFrameClient(t, p)
+		c.Post(t, 1, "/pay", req.Key, req.Body, true)
+		g.AwaitArrival(t)
+		if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
+			t.Fatal(err)
+		}
+		p.Terminate()
+		p.AwaitListenerClosed(t)
+		other.Send(t, req).WantRejected(t, 409, "in_progress")
+		g.Open()
+		p.AwaitExit()
+		if again := other.Send(t, req); again.Status != 201 || again.Get(harness.ReplayHeader) != "true" {
+			t.Errorf("it was not recorded:\n%s", again)
+		}
+		up.WantExecutions(t, 1)
+	})
+}
+
+func TestAnUpstreamOnASocket(t *testing.T) {
+	t.Parallel()
+	socket := filepath.Join(t.TempDir(), "up.sock")
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	up := harness.ServeUpstream(t, l, nil, harness.Created)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "unix://" + socket, Routes: harness.PaymentsRoute})
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Target: "/pay?a=1", Body: "x"}, 201)
+	up.WantExecutions(t, 1)
+	if got := up.Last(t); got.Target != "/pay?a=1" || got.Host != "service.example" {
+		t.Errorf("the upstream got %s for %s", got.Target, got.Host)
+	}
+	l.Close()
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"})
+}
+
+// A client may ask before it sends its body.
+func TestExpectContinue(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
+	k := harness.NewKey()
+	head := harness.Request{Key: k, Unframed: true, Header: []string{"Content-Length: 5", "Expect: 100-continue"}}
+	c := p.Open(t, head)
+	line, err := c.Reader.ReadLine()
+	if err != nil || !strings.HasPrefix(line, "HTTP/1.1 100") {
+		t.Fatalf("got %q, %v, want 100 Continue", line, err)
+	}
+	if _, err := c.Reader.ReadFields(); err != nil {
+		t.Fatal(err)
+	}
+	c.Send(t, "hello")
+	first, err := c.Reader.ReadResponse(head)
+	if err != nil {
+		t.Fatal(err)
+	}
+	first.WantFresh(t, 201)
+	if got := up.Last(t); string(got.Body) != "hello" || got.Header.Get("Expect") != "" {
+		t.Errorf("the upstream got %q and Expect %q", got.Body, got.Header.Get("Expect"))
+	}
+	p.Send(t, harness.Request{Key: k, Body: "hello"}).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}
+
+// The absolute form of a target is guarded as the other one.
+func TestTheAbsoluteForm(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
+	p.Send(t, harness.Request{Target: "http://service.example/pay?a=1"}).WantRejected(t, 400, "missing_key")
+	req := harness.Request{Target: "http://service.example/pay?a=1", Key: harness.NewKey()}
+	first := p.SendAndReplay(t, req, 201)
+	if got := up.Last(t).Target; got != "/pay?a=1" {
+		t.Errorf("the upstream got %q", got)
+	}
+	req.Target = "/pay?a=1"
+	p.Send(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}
+
+// OPTIONS * asks about the upstream, not about the proxy.
+func TestOptionsOfTheServer(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
+	p.Send(t, harness.Request{Method: "OPTIONS", Target: "*"}).WantFresh(t, 201)
+	up.WantExecutions(t, 1)
+	if got := up.Last(t).Target; got != "*" {
+		t.Errorf("the upstream got %q", got)
+	}
+}

@@ -1,0 +1,173 @@
+package stores
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// executed is a request and its first response.
+type executed struct {
+	harness.Request
+	first *harness.Response
+}
+
+// The store in a file: one process at a time, and whatever it said is on the disk.
+
+// The process is killed between claim and completion, and starts again on the same file.
+// What was recorded is there; what ran is in progress until its lease is over, and then
+// unknown.
+func TestFaultTheProcessWithTheFileIsKilled(t *testing.T) {
+	t.Parallel()
+	up := harness.NewRawUpstream(t, harness.RawCreated)
+	conf := harness.Config{Store: harness.FileStore(), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease) + `
+  - {name: slow, path: /slow, lease: 1h}`}
+	p := harness.Start(t, conf)
+	var done []harness.Request
+	var recorded []*harness.Response
+	for i := range 20 {
+		done = append(done, harness.Request{Target: "/hold", Key: harness.NewKey(), Body: fmt.Sprint(i)})
+		recorded = append(recorded, p.SendAndReplay(t, done[i], 201))
+	}
+	hold, release := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}, harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
+	slow := harness.Request{Target: "/slow", Key: harness.NewKey(), Body: "x"}
+	for _, req := range []harness.Request{hold, release, slow} {
+		harness.StartInFlight(t, p, up, req)
+	}
+	p.Kill()
+	p.Relaunch()
+	for i, req := range done {
+		p.Send(t, req).WantReplayOf(t, recorded[i])
+		up.WantKeyExecutions(t, req.Key, 1)
+	}
+	p.Send(t, slow).WantRejected(t, 409, "in_progress")
+	harness.SendToEach(t, hold, p)[0].WantRejected(t, 409, "outcome_unknown")
+	first := harness.SendToEach(t, release, p)[0].WantFresh(t, 201)
+	p.Send(t, release).WantReplayOf(t, first)
+	up.WantKeyExecutions(t, hold.Key, 1)
+	up.WantKeyExecutions(t, release.Key, 2)
+	up.WantKeyExecutions(t, slow.Key, 1)
+}
+
+// Killed again and again under load: nobody is executed twice, and who had a response gets
+// it again.
+func TestFaultTheProcessWithTheFileIsKilledAgainAndAgain(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithRawUpstream(t, harness.FileStore(), harness.RawCreated, `  - {name: payments, path: /pay, lease: 10m}`)
+	var reqs []harness.Request
+	firsts := map[string]*harness.Response{}
+	for round := range 4 {
+		var all []harness.Pending
+		from := len(reqs)
+		for i := range 60 {
+			reqs = append(reqs, harness.Request{Key: harness.NewKey(), Body: fmt.Sprint(round, i)})
+			all = append(all, p.SendAsync(reqs[from+i]))
+		}
+		// The kill comes while some are done and others are not.
+		first := all[round*10]
+		got := harness.Receive(t, "response", first)
+		first <- got
+		p.Kill()
+		for i, d := range all {
+			if got := harness.Receive(t, "end", d); got.Err == nil {
+				firsts[reqs[from+i].Key] = got.Response.WantFresh(t, 201)
+			}
+		}
+		p.Relaunch()
+	}
+	if len(firsts) == 0 || len(firsts) == len(reqs) {
+		t.Errorf("%d of %d got a response: this shows little", len(firsts), len(reqs))
+	}
+	for _, req := range reqs {
+		res := p.Send(t, req)
+		switch first := firsts[req.Key]; {
+		case first != nil:
+			res.WantReplayOf(t, first)
+			up.WantKeyExecutions(t, req.Key, 1)
+		case res.Status == 409:
+			res.WantRejected(t, 409, "in_progress") // claimed, and nobody knows more
+		default: // recorded and not delivered, or never claimed
+			if res.Status != 201 {
+				t.Errorf("the retry got\n%s", res)
+			}
+			up.WantKeyExecutions(t, req.Key, 1)
+		}
+	}
+}
+
+// A second process on the same file ends at once and says which file it is; the first one
+// does not notice.
+func TestFaultASecondProcessOnTheFile(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "one.db")
+	up := harness.NewUpstream(t, harness.Created)
+	conf := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.Start(t, conf)
+	second := filepath.Join(t.TempDir(), "idemproxy.yaml")
+	harness.WriteFile(t, second, conf.YAML(harness.LocalAddr(harness.FreePort()), harness.LocalAddr(harness.FreePort())))
+	exit, _, stderr := harness.Run(t, "serve", "--config", second)
+	if exit != 1 || !strings.Contains(stderr, path) || !strings.Contains(stderr, "in use") || strings.Count(stderr, "idemproxy: ") != 1 {
+		t.Errorf("exit %d, want 1 and one line that names the file:\n%s", exit, stderr)
+	}
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
+}
+
+// There is no room on the disk any more: new claims are refused, nothing else is, and
+// nothing is forgotten. When there is room again, it goes on by itself.
+func TestFaultTheDiskIsFull(t *testing.T) {
+	t.Parallel()
+	d := newSmallDisk(t)
+	up, p := harness.StartWithRawUpstream(t, harness.FileStoreAt(filepath.Join(d.dir, "idemproxy.db")), harness.RawCreatedLarge(), harness.PaymentsRoute)
+	var done []executed
+	for range 5 {
+		req := harness.Request{Key: harness.NewKey(), Body: "before"}
+		done = append(done, executed{req, p.SendAndReplay(t, req, 201)})
+	}
+	run := harness.Request{Key: harness.NewKey(), Body: "runs"}
+	g := harness.NewGate(t)
+	up.SetHandler(harness.RawGated(g, harness.RawCreatedLarge()))
+	running := p.SendAsync(run)
+	g.AwaitArrival(t)
+	up.SetHandler(harness.RawCreatedLarge())
+
+	d.fill(p)
+	var refused harness.Request
+	for i := 0; ; i++ {
+		req := harness.Request{Key: harness.NewKey(), Body: "after"}
+		res := p.Send(t, req)
+		if res.Status == 503 {
+			res.WantRejected(t, 503, "store_unavailable")
+			up.WantKeyExecutions(t, req.Key, 0)
+			refused = req
+			break
+		}
+		done = append(done, executed{req, res.WantFresh(t, 201)})
+		if i > 500 {
+			t.Fatal("it never was full")
+		}
+	}
+	check := func(all []executed) {
+		t.Helper()
+		for _, d := range all {
+			p.SendUntilFinal(t, d.Request).WantReplayOf(t, d.first)
+			up.WantKeyExecutions(t, d.Key, 1)
+		}
+	}
+	check(done[:5]) // later responses may still wait for room
+	g.Open()
+	done = append(done, executed{run, running.Wait(t).WantFresh(t, 201)})
+
+	d.free(p)
+	p.SendUntilFinal(t, refused).WantFresh(t, 201)
+	up.WantKeyExecutions(t, refused.Key, 1)
+	check(done)
+	p.AwaitStore()
+	for range 20 {
+		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "again"}, 201)
+	}
+	p.Restart()
+	check(done)
+}

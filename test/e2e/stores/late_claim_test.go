@@ -1,0 +1,118 @@
+package stores
+
+import (
+	"bytes"
+	"net"
+	"regexp"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// A command reaches Redis long after the proxy has given it up. A network can do that, and so can a
+// proxy in front of Redis.
+
+// Commands as the proxy sends them.
+const (
+	claimCommand   = `\$0\r\n\r\n\$26\r\nid2c`
+	releaseCommand = `\$26\r\nid2c.{22}\r\n\$0\r\n`
+)
+
+// A delayer is a way to Redis that can hold back one command.
+type delayer struct {
+	addr, redis string
+	pattern     atomic.Pointer[regexp.Regexp]
+	held        chan []byte
+}
+
+func newDelayer(t *testing.T, redis string) *delayer {
+	t.Helper()
+	l := harness.Listen(t)
+	d := &delayer{addr: l.Addr().String(), redis: redis, held: make(chan []byte, 1)}
+	harness.ServeConns(t, l, func(client net.Conn) {
+		server, err := net.Dial("tcp", redis)
+		if err != nil {
+			return
+		}
+		defer server.Close()
+		go each(server, func(b []byte) error {
+			_, err := client.Write(b)
+			return err
+		})
+		each(client, func(b []byte) error {
+			if p := d.pattern.Load(); p != nil && p.Match(b) && !bytes.Contains(b, []byte(".probe.")) && d.pattern.CompareAndSwap(p, nil) {
+				d.held <- bytes.Clone(b)
+				return nil
+			}
+			_, err := server.Write(b)
+			return err
+		})
+	})
+	return d
+}
+
+// hold holds back the next command of this kind.
+func (d *delayer) hold(command string) { d.pattern.Store(regexp.MustCompile(command)) }
+
+// deliver gives Redis a command, and waits until it has run.
+func (d *delayer) deliver(t *testing.T, command []byte) {
+	t.Helper()
+	c, err := harness.Dial(d.redis)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.Send(t, string(command))
+	if _, err := c.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A claim arrives after it has been withdrawn twice. Its key becomes free all the same.
+func TestFaultAClaimArrivesLate(t *testing.T) {
+	t.Parallel()
+	d := newDelayer(t, harness.StartRedis(t).Addr())
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(d.addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	d.hold(claimCommand)
+	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2)
+	d.deliver(t, harness.Receive(t, "claim", d.held))
+	p.SendUntilFinal(t, req).WantFresh(t, 201)
+	up.WantKeyExecutions(t, req.Key, 1)
+}
+
+// A waiting request claims a key that was freed. No replica of Redis gets the claim, so it is released.
+// That release arrives when the request has claimed the key again, and runs. It must not free the key.
+func TestFaultAReleaseArrivesLate(t *testing.T) {
+	t.Parallel()
+	master := harness.StartRedis(t)
+	replica := harness.StartRedisReplica(t, master)
+	d, s := newDelayer(t, master.Addr()), harness.RedisStoreAt(master.Addr(), harness.Timeout)
+	busy := harness.NewGate(t)
+	up, direct := harness.StartWithRawUpstream(t, s, harness.RawGated(busy, harness.RawResponse("HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")), harness.PaymentsRoute)
+	p := harness.Start(t, harness.Config{Store: s.Via(d.addr, harness.StoreTimeout, "wait_replicas: 1"), UpstreamURL: up.URL, Routes: harness.WaitingRoute})
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	first := direct.SendAsync(req)
+	busy.AwaitArrival(t)
+	waiter := p.SendAsync(req)
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="claim"}`, 2)
+
+	g := harness.NewGate(t)
+	up.SetHandler(harness.RawGated(g, harness.RawCreated))
+	replica.Pause()
+	d.hold(releaseCommand)
+	busy.Open()
+	first.Wait(t).WantFresh(t, 429)
+	release := harness.Receive(t, "release", d.held)
+	replica.Resume()
+	g.AwaitArrival(t)
+	up.SetHandler(harness.RawCreated)
+	d.deliver(t, release)
+
+	direct.Send(t, req).WantRejected(t, 409, "in_progress")
+	g.Open()
+	waiter.Wait(t).WantFresh(t, 201)
+	up.WantKeyExecutions(t, req.Key, 2) // the 429, and one execution
+}

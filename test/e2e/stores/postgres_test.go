@@ -1,0 +1,227 @@
+package stores
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// PostgreSQL as services offer it.
+
+// A distance lies before a server: each connection takes a while to come about. Those that are
+// there when it is lost stay open and silent, and new ones work.
+type distance struct {
+	addr        string
+	count, lost atomic.Int64 // of connections; the first ones are lost
+}
+
+func newDistance(t *testing.T, target string, delay time.Duration) *distance {
+	t.Helper()
+	l := harness.Listen(t)
+	t.Cleanup(func() { l.Close() })
+	w := &distance{addr: l.Addr().String()}
+	carry := func(client net.Conn) {
+		n := w.count.Add(1)
+		time.Sleep(delay)
+		server, err := net.Dial("tcp", target)
+		if err != nil {
+			client.Close()
+			return
+		}
+		t.Cleanup(func() { client.Close(); server.Close() })
+		pass := func(to io.Writer, from io.Reader) {
+			for buf := make([]byte, 64<<10); ; {
+				got, err := from.Read(buf)
+				if w.lost.Load() >= n {
+					return
+				}
+				if _, werr := to.Write(buf[:got]); err != nil || werr != nil {
+					client.Close()
+					server.Close()
+					return
+				}
+			}
+		}
+		go pass(server, client)
+		pass(client, server)
+	}
+	go func() {
+		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
+			go carry(client)
+		}
+	}()
+	return w
+}
+
+func TestPostgresAtADistance(t *testing.T) {
+	t.Parallel()
+	for _, delay := range []time.Duration{90 * time.Millisecond, 300 * time.Millisecond, time.Second} {
+		t.Run(delay.String(), func(t *testing.T) {
+			t.Parallel()
+			s := harness.PostgresStore(t)
+			s = s.Via(newDistance(t, s.Addr, delay).addr, 500*time.Millisecond)
+			up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
+			req := harness.Request{Key: harness.NewKey(), Body: "x"}
+			first := p.SendUntilFinal(t, req).WantFresh(t, 201)
+			p.SendUntilFinal(t, req).WantReplayOf(t, first)
+			up.WantExecutions(t, 1)
+		})
+	}
+}
+
+// A server that vanishes tells nobody. Its connections don't keep those to the next one out.
+func TestStoreThatVanishes(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
+		w := newDistance(t, s.Addr, 0)
+		size := map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]
+		up, p := harness.StartWithUpstream(t, s.Via(w.addr, 500*time.Millisecond, size), harness.Created, harness.PaymentsRoute)
+		w.lost.Store(w.count.Load())
+		start := time.Now()
+		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantRejected(t, 503, "store_unavailable")
+		p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "y"}).WantFresh(t, 201)
+		if d := time.Since(start); d > 10*time.Second { // pgx waits 15 s for the old one's goodbye
+			t.Errorf("it took %v to use the next one", d)
+		}
+		up.WantBodyExecutions(t, "x", 0)
+		up.WantBodyExecutions(t, "y", 1)
+	})
+}
+
+// Two users take turns, as rotated passwords have it. Each has a schema of its own name, which
+// comes first in its search_path. With what docs/stores.md says, the one that made the table can
+// be dropped.
+func TestPostgresUsersThatTakeTurns(t *testing.T) {
+	t.Parallel()
+	server := harness.SharedPostgres(t)
+	name := func(s string) string { return strings.ReplaceAll(harness.Unique(s), "-", "_") }
+	owner, first, second, schema := name("owner"), name("first"), name("second"), name("schema")
+	server.Exec(t, fmt.Sprintf(`CREATE ROLE %[1]q LOGIN PASSWORD 'x'; CREATE SCHEMA %[1]q AUTHORIZATION %[1]q;
+		CREATE ROLE %[2]q LOGIN PASSWORD 'x'; CREATE SCHEMA %[2]q AUTHORIZATION %[2]q`, first, second))
+	page, err := os.ReadFile("../../../docs/stores.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, sql, _ := strings.Cut(string(page), "\n```sql untested: TestPostgresUsersThatTakeTurns runs it\n")
+	sql, _, _ = strings.Cut(sql, "```")
+	server.Exec(t, strings.NewReplacer("idemproxy", schema, "app", owner, "payments_a", first, "payments_b", second).Replace(sql))
+	up := harness.NewUpstream(t, harness.Created)
+	as := func(user string) *harness.Proxy {
+		u, err := url.Parse(server.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		u.User = url.UserPassword(user, "x")
+		s := harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q, table: %s.keys}", u, schema)}
+		return harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	}
+	a, b := as(first), as(second)
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	recorded := a.Send(t, req).WantFresh(t, 201)
+	b.Send(t, req).WantReplayOf(t, recorded)
+	a.Stop()
+	server.Exec(t, fmt.Sprintf("DROP SCHEMA %[1]q; DROP ROLE %[1]q", first))
+	b.Send(t, req).WantReplayOf(t, recorded)
+	b.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "y"}, 201)
+	up.WantExecutions(t, 2)
+}
+
+// What was acknowledged survives a crash, also where the server is told not to care.
+func TestPostgresWithoutSynchronousCommit(t *testing.T) {
+	t.Parallel()
+	settings := []string{"synchronous_commit=off", "wal_writer_delay=10s"}
+	server := harness.StartPostgres(t, settings...)
+	up, p := harness.StartWithUpstream(t, harness.PostgresStoreOn(server, 30*time.Second), harness.Created, harness.PaymentsRoute)
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	first := p.Send(t, req).WantFresh(t, 201)
+	server.Kill()
+	server.Start(settings...)
+	p.SendUntilFinal(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}
+
+// Entries that can't be removed fill the disk: somebody must hear of it.
+func TestPostgresPurgesThatFail(t *testing.T) {
+	t.Parallel()
+	server, schema := harness.SharedPostgres(t), strings.ReplaceAll(harness.Unique("kept"), "-", "_")
+	s := harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q, table: %s.keys, purge_interval: 100ms}", server.URL, schema)}
+	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: "http://127.0.0.1:1", Routes: harness.PaymentsRoute})
+	server.Exec(t, fmt.Sprintf(`CREATE FUNCTION %[1]s.keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no'; END $$;
+		CREATE TRIGGER keep BEFORE DELETE ON %[1]s.keys EXECUTE FUNCTION %[1]s.keep()`, schema))
+	p.AwaitMetricAtLeast(t, `store_failures_total{op="purge"}`, 1)
+}
+
+// newRole creates a login role and a schema with the same name, and returns that name.
+func newRole(t *testing.T, s *harness.PostgresServer) string {
+	t.Helper()
+	role := strings.ReplaceAll(harness.Unique("role"), "-", "_")
+	s.Exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'x'; CREATE SCHEMA %[1]s AUTHORIZATION %[1]s", role))
+	return role
+}
+
+// storeAs returns a store that logs in as role and keeps its table in schema.
+func storeAs(t *testing.T, s *harness.PostgresServer, role, schema string) harness.Store {
+	t.Helper()
+	u, err := url.Parse(s.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.User = url.UserPassword(role, "x")
+	return harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q, table: %s.keys, max_conns: 4, purge_interval: 100ms}", u, schema)}
+}
+
+func TestPostgresSessionSettings(t *testing.T) {
+	t.Parallel()
+	server := harness.SharedPostgres(t)
+	for _, setting := range []string{
+		"DateStyle='SQL, DMY'", "IntervalStyle=iso_8601", "TimeZone='Asia/Kathmandu'", "bytea_output=escape",
+		"client_encoding=SJIS", "standard_conforming_strings=off", `search_path="$user",pg_catalog`,
+		"default_transaction_isolation=serializable",
+	} {
+		t.Run(strings.Split(setting, "=")[0], func(t *testing.T) {
+			role := newRole(t, server)
+			server.Exec(t, fmt.Sprintf(`ALTER ROLE %[1]s SET %[2]s;
+				CREATE FUNCTION %[1]s.clock_timestamp() RETURNS timestamptz LANGUAGE sql AS 'SELECT NULL::timestamptz'`, role, setting))
+			up, p := harness.StartWithUpstream(t, storeAs(t, server, role, role), harness.Text(201, "\x00\\'\xff"), harness.PaymentsRoute)
+			var all []harness.Pending
+			for range 20 {
+				req := harness.Request{Key: harness.NewKey()}
+				all = append(all, p.SendAsync(req), p.SendAsync(req), p.SendAsync(req))
+			}
+			for _, sent := range all {
+				if res := sent.Wait(t); res.Status != 201 {
+					res.WantRejected(t, 409, "in_progress")
+				}
+			}
+			p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
+			up.WantExecutions(t, 21)
+
+			server.Exec(t, "UPDATE "+role+".keys SET expires_at = now()")
+			harness.Eventually(t, "purged", func() bool { return len(server.QueryStrings(t, "SELECT id FROM "+role+".keys")) == 0 })
+			p.AwaitMetrics(t, map[string]float64{`store_failures_total{op="purge"}`: 0, `store_failures_total{op="complete"}`: 0})
+		})
+	}
+}
+
+func TestPostgresPermissionErrorNamesTheRemedy(t *testing.T) {
+	t.Parallel()
+	server := harness.SharedPostgres(t)
+	owner, rotated := newRole(t, server), newRole(t, server)
+	up, before := harness.StartWithUpstream(t, storeAs(t, server, owner, owner), harness.Created, harness.PaymentsRoute)
+	req := harness.Request{Key: harness.NewKey()}
+	first := before.Send(t, req).WantFresh(t, 201)
+
+	p := harness.Start(t, harness.Config{Store: storeAs(t, server, rotated, owner), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true})
+	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
+	p.AwaitLog(t, "permission denied for schema", "GRANT <owner> TO <this user>")
+	server.Exec(t, "GRANT "+owner+" TO "+rotated)
+	p.Send(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}

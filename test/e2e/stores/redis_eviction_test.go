@@ -1,0 +1,89 @@
+package stores
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// Not even the first request may rely on a server whose policy has not been checked.
+func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
+	t.Parallel()
+	for name, downAtStartup := range map[string]bool{"started late": true, "restarted": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server, up := harness.StartRedis(t), harness.NewUpstream(t, harness.Created)
+			if downAtStartup {
+				server.Kill()
+			}
+			s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
+			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: downAtStartup})
+			server.Kill()
+			server.Start("--maxmemory-policy", "allkeys-lru")
+
+			sent := map[string]harness.Pending{}
+			for range 20 {
+				key := harness.NewKey()
+				sent[key] = p.SendAsync(harness.Request{Key: key})
+			}
+			for _, res := range sent {
+				res.Wait(t).WantRejected(t, 503, "store_unavailable")
+			}
+			p.AwaitLog(t, "require_noeviction", "allkeys-lru")
+			up.WantExecutions(t, 0)
+
+			server.Do("config", "set", "maxmemory-policy", "noeviction")
+			for key := range sent {
+				p.SendUntilFinal(t, harness.Request{Key: key}).WantFresh(t, 201)
+			}
+			up.WantExecutions(t, len(sent))
+		})
+	}
+}
+
+func TestEvictionIsEnabledAtRuntime(t *testing.T) {
+	t.Parallel()
+	server, g := harness.StartRedis(t), harness.NewGate(t)
+	s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
+	up, p := harness.StartWithUpstream(t, s, harness.Created, "  - {name: pay, path: /pay, lease: 6s}")
+	done, slow, rejected := harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}
+	first := p.Send(t, done).WantFresh(t, 201)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	inFlight := p.SendAsync(slow)
+	g.AwaitArrival(t)
+	up.SetHandler(harness.Created)
+
+	server.Do("config", "set", "maxmemory-policy", "volatile-lru")
+	p.AwaitLog(t, "require_noeviction", "volatile-lru")
+	p.Send(t, rejected).WantRejected(t, 503, "store_unavailable")
+	p.Send(t, done).WantReplayOf(t, first)
+	const renewals = `store_duration_seconds_count{op="renew"}`
+	p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1)
+	p.AwaitMetrics(t, map[string]float64{`store_failures_total{op="renew"}`: 0})
+	p.Send(t, slow).WantRejected(t, 409, "in_progress")
+	g.Open()
+	second := inFlight.Wait(t).WantFresh(t, 201)
+	p.Send(t, slow).WantReplayOf(t, second)
+	up.WantExecutions(t, 2)
+
+	server.Do("config", "set", "maxmemory-policy", "noeviction")
+	p.SendUntilFinal(t, rejected).WantFresh(t, 201)
+	up.WantExecutions(t, 3)
+}
+
+func TestNoevictionAddsNoRoundTrip(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
+	client := server.Client()
+	harness.Eventually(t, "claiming without INFO", func() bool { // repeats if a periodic check interferes
+		server.Do("config", "resetstat")
+		for range 5 {
+			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+		}
+		stats, err := client.Info(t.Context(), "commandstats").Result()
+		return err == nil && !strings.Contains(stats, "cmdstat_info")
+	})
+}

@@ -1,0 +1,161 @@
+package stores
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// CHANGELOG.md promises that a version reads what every earlier one wrote. An upgrade that does not find
+// a key executes its retry. So testdata/released has the stores as each released version left them.
+
+var newVersion = flag.String("release", "", "add the stores of this version to testdata/released")
+
+const century = 100 * 365 * 24 * time.Hour
+
+// A snapshot is an empty store whose content can be saved and loaded while no proxy runs.
+type snapshot struct {
+	harness.Store
+	save func() ([]byte, error)
+	load func([]byte) error
+}
+
+func fileSnapshot(t *testing.T) snapshot {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "idemproxy.db")
+	return snapshot{harness.FileStoreAt(path), func() ([]byte, error) { return os.ReadFile(path) }, func(b []byte) error { return os.WriteFile(path, b, 0o600) }}
+}
+
+func redisSnapshot(t *testing.T) snapshot {
+	t.Helper()
+	server, values := harness.StartRedis(t), map[string][]byte{}
+	client := server.Client()
+	return snapshot{
+		harness.Store{YAML: fmt.Sprintf(`type: redis, timeout: 30s, redis: {url: "redis://%s"}`, server.Addr())},
+		func() ([]byte, error) {
+			for _, key := range client.Keys(t.Context(), "*").Val() {
+				values[key] = []byte(client.Get(t.Context(), key).Val())
+			}
+			return json.MarshalIndent(values, "", " ")
+		},
+		func(b []byte) error {
+			err := json.Unmarshal(b, &values)
+			for key, value := range values {
+				server.Do("set", key, value, "ex", 3600)
+			}
+			return err
+		},
+	}
+}
+
+func postgresSnapshot(t *testing.T) snapshot {
+	t.Helper()
+	server := harness.StartPostgres(t)
+	return snapshot{
+		harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q}", server.URL)},
+		func() ([]byte, error) {
+			_, schema, _ := harness.Run(t, "schema", "postgres")
+			rows := server.QueryStrings(t, `SELECT format(E'INSERT INTO %1$s SELECT (%2$L::%1$s).*;\n', k.tableoid::regclass, k) FROM idemproxy.idempotency_keys k`)
+			return []byte(schema + strings.Join(rows, "")), nil
+		},
+		func(b []byte) error {
+			server.Exec(t, string(b))
+			return nil
+		},
+	}
+}
+
+// releasedResponses are bodies by their keys: one as it is, one that is compressed, and one in parts.
+var releasedResponses = map[string]string{"small": "paid", "middle": strings.Repeat("paid", 1000), "large": strings.Repeat("paid", 300_000)}
+
+func releasedRequest(key string) harness.Request {
+	return harness.Request{Target: "/pay?b=2&a=1", Key: key, Body: key, Header: []string{"X-Account: acme", "Authorization: Bearer 1"}}
+}
+
+// withEachEncoding runs a proxy without encryption, and then one with it. Each has keys of its own.
+func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(*harness.Proxy)) {
+	t.Helper()
+	for _, more := range []string{"", ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"} {
+		p := harness.Start(t, harness.Config{
+			Store: harness.Store{YAML: s.YAML + ", compress_above: 1KiB" + more}, UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
+			Defaults: fmt.Sprintf("identity_header: X-Account, max_response_body: 2MiB, ttl: %v, scope_by_route: %v", century, more != ""),
+		})
+		use(p)
+		p.Stop()
+	}
+}
+
+// add fills the store and saves it. It never replaces what a version has left.
+func (s snapshot) add(t *testing.T, file string) {
+	t.Helper()
+	if _, err := os.Stat(file); err == nil {
+		t.Fatalf("%s is there already: give -release a new version", file)
+	}
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if body, known := releasedResponses[string(r.Body)]; known {
+			harness.Text(201, body)(w, r)
+		} else {
+			harness.DropConnection()(w, r)
+		}
+	})
+	s.withEachEncoding(t, up, func(p *harness.Proxy) {
+		for key := range releasedResponses {
+			p.Send(t, releasedRequest(key)).WantFresh(t, 201)
+		}
+		p.Send(t, releasedRequest("unknown")).WantRejected(t, 502, "upstream_failed")
+	})
+	content, err := s.save()
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.WriteFile(t, file, string(content))
+}
+
+// replays loads what a version has left, and retries its requests.
+func (s snapshot) replays(t *testing.T, file string) {
+	t.Helper()
+	content, err := os.ReadFile(file)
+	if err == nil {
+		err = s.load(content)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	up := harness.NewUpstream(t, harness.Created)
+	s.withEachEncoding(t, up, func(p *harness.Proxy) {
+		for key, body := range releasedResponses {
+			if res := p.Send(t, releasedRequest(key)); res.Status != 201 || string(res.Body) != body {
+				t.Errorf("%s: the retry of %q got %d %.200s", file, key, res.Status, res.Body)
+			}
+		}
+		p.Send(t, releasedRequest("unknown")).WantRejected(t, 409, "outcome_unknown")
+	})
+	up.WantExecutions(t, 0)
+}
+
+func TestStoresOfReleasedVersions(t *testing.T) {
+	t.Parallel()
+	for name, empty := range map[string]func(*testing.T) snapshot{"file.db": fileSnapshot, "redis.json": redisSnapshot, "postgres.sql": postgresSnapshot} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if *newVersion != "" {
+				empty(t).add(t, "testdata/released/"+*newVersion+"-"+name)
+			}
+			files, _ := filepath.Glob("testdata/released/*-" + name)
+			if files == nil {
+				t.Fatal("testdata/released has no such store")
+			}
+			for _, file := range files {
+				empty(t).replays(t, file)
+			}
+		})
+	}
+}

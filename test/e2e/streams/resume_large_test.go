@@ -1,0 +1,103 @@
+package streams
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// Clients of another replica join in the middle of a large response, and get all of it.
+func TestOthersFollowALargeResponse(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
+		for _, kind := range []string{stream, download} {
+			gates := []*harness.Gate{harness.NewGate(t), harness.NewGate(t)}
+			up := harness.NewUpstream(t, halves(size, gates...))
+			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.ResumableRoute}
+			a, b := harness.Start(t, cfg), harness.Start(t, cfg)
+			for protocol, client := range harness.HTTPClients(t) {
+				req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: kind}
+				all := []*http.Response{beginResponse(t, a, client, req), beginResponse(t, b, client, req), beginResponse(t, b, client, req)}
+				n := len(up.Requests())
+				other := req
+				other.Body = "x"
+				reused := b.SendAsync(other)
+				b.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
+				gates[n-1].Open()
+				for _, res := range all {
+					if got, err := io.ReadAll(res.Body); err != nil || sha256.Sum256(got) != sha256.Sum256(harness.RandomBody(n, size)) {
+						t.Errorf("%s over %s: %d bytes, %v", kind, protocol, len(got), err)
+					}
+				}
+				reused.Wait(t).WantRejected(t, 422, "key_reuse") // it waited for the end
+			}
+			up.WantExecutions(t, 2)
+		}
+	})
+}
+
+// Responses of all sizes, lengths and statuses are recorded, encrypted and compressed, and replayed.
+func TestLargeResponsesOfAllKinds(t *testing.T) {
+	const most = 2 * harness.MiB
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		var status, size int
+		var kind string
+		_, _ = fmt.Sscan(string(r.Body), &status, &size, &kind)
+		w.Header().Set("Content-Type", kind)
+		if kind == download {
+			w.Header().Set("Content-Length", strconv.Itoa(size))
+		} else {
+			w.Header().Set("Trailer", "X-Sum")
+			defer w.Header().Set("X-Sum", strconv.Itoa(size))
+		}
+		w.WriteHeader(status)
+		_, _ = w.Write(harness.RandomBody(1, size))
+	})
+	s := harness.RedisStore(t)
+	s.YAML += ", compress_above: 1KiB, encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"
+	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, max_response_body: 2MiB}`})
+	clients := harness.HTTPClients(t)
+	for i, c := range []struct {
+		status, size int
+		kind         string
+		retry        int // its status
+	}{
+		{200, harness.MiB, download, 200},
+		{200, harness.MiB, "text/plain", 200},
+		{200, harness.MiB, stream, 200},
+		{201, harness.MiB + 1, download, 201},
+		{201, harness.MiB + 1, "text/plain", 201},
+		{201, harness.MiB + 1, stream, 201},
+		{500, most, download, 500},
+		{500, most, "text/plain", 500},
+		{200, most, stream, 200},
+		{200, 0, stream, 200},
+		{200, most + 1, download, 409},
+		{200, most + 1, "text/plain", 409},
+		{200, most + 1, stream, 409},
+		{502, most, download, 409},
+		{503, most, "text/plain", 409},
+		{504, 100, stream, 409},
+		{429, most, download, 429},
+		{429, most, stream, 429}, // released
+	} {
+		req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: fmt.Sprint(c.status, " ", c.size, " ", c.kind)}
+		for _, want := range []int{c.status, c.retry} {
+			protocol := []string{"HTTP/1.1", "h2c"}[i%2]
+			i++
+			res := p.Post(t.Context(), t, clients[protocol], req)
+			got, err := io.ReadAll(res.Body)
+			isWhole := bytes.Equal(got, harness.RandomBody(1, c.size)) && (c.kind == download || res.Trailer.Get("X-Sum") == strconv.Itoa(c.size))
+			if err != nil || res.StatusCode != want || isWhole == (want == 409) {
+				t.Errorf("%s over %s: %d, %d bytes, %v, %v", req.Body, protocol, res.StatusCode, len(got), res.Header, err)
+			}
+		}
+		up.WantBodyExecutions(t, req.Body, map[bool]int{true: 2, false: 1}[c.status == 429])
+	}
+}

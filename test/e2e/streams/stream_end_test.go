@@ -1,0 +1,91 @@
+package streams
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// The proxy cuts an idle stream after its client has left, whether or not it is still being recorded.
+func TestCutStreamIsUnknown(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.TwoEvents(stream, harness.NewGate(t)))
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: resumableBoth})
+		ctx, leave := context.WithCancel(t.Context())
+		defer leave()
+		var reqs []harness.Request
+		for _, abandoned := range []bool{true, false} {
+			for _, target := range []string{"/hold", "/release"} {
+				req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
+				first(t, p.Post(ctx, t, harness.HTTPClients(t)["HTTP/1.1"], req))
+				reqs = append(reqs, req)
+			}
+			if abandoned {
+				p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
+			}
+		}
+		leave()
+		p.AwaitMetrics(t, map[string]float64{
+			`unknown_outcomes_total{cause="timeout",route="hold"}`:    2,
+			`unknown_outcomes_total{cause="timeout",route="release"}`: 2,
+			`requests_total{outcome="executed",route="hold"}`:         0,
+		})
+		up.SetHandler(harness.Created)
+		for _, req := range reqs {
+			if retry := p.Send(t, req); req.Target == "/hold" {
+				retry.WantRejected(t, 409, "outcome_unknown")
+			} else {
+				retry.WantFresh(t, 201)
+			}
+		}
+		up.WantExecutions(t, 6)
+	})
+}
+
+func TestFollowersGetUnannouncedTrailers(t *testing.T) {
+	t.Parallel()
+	for protocol, client := range harness.HTTPClients(t) {
+		for _, respond := range []func(*harness.Gate) harness.Handler{
+			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) }, // also has an announced trailer
+			func(g *harness.Gate) harness.Handler { return halves(size, g) },
+		} {
+			g, key := harness.NewGate(t), harness.NewKey()
+			up, p := harness.StartWithUpstream(t, harness.MemoryStore(), func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+				respond(g)(w, r)
+				w.Header().Set(http.TrailerPrefix+"X-Result", "ok")
+			}, harness.ResumableRoute)
+			check := func(who string, res *http.Response) {
+				if _, err := io.Copy(io.Discard, res.Body); err != nil || res.Trailer.Get("X-Result") != "ok" {
+					t.Errorf("%s: the %s got trailers %v and error %v", protocol, who, res.Trailer, err)
+				}
+			}
+			owner, follower := p.PostKey(t.Context(), t, client, key, stream), p.PostKey(t.Context(), t, client, key, stream)
+			g.Open()
+			check("first client", owner)
+			check("follower", follower)
+			check("replay", p.PostKey(t.Context(), t, client, key, stream))
+			up.WantExecutions(t, 1)
+		}
+	}
+}
+
+// A response above max_response_body completes its claim early, while the upstream is still working.
+func TestUnstoredResponseHoldsKeyUntilItEnds(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		g := harness.NewGate(t)
+		up, p := harness.StartWithUpstream(t, s, halves(size, g), `  - {name: payments, path: /pay, ttl: 6s, lease: 3s, max_response_body: 1KiB}`)
+		req := harness.Request{Key: harness.NewKey(), Body: harness.Unique("export")}
+		running := p.SendAsync(req)
+		g.AwaitArrival(t)
+		p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="complete"}`, 1)
+		up.SetHandler(harness.Created)
+		p.AwaitExpiry(t, harness.Request{Key: harness.NewKey()})
+		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
+		g.Open()
+		running.Wait(t).WantFresh(t, 200)
+		up.WantBodyExecutions(t, req.Body, 1)
+	})
+}

@@ -1,0 +1,257 @@
+package integration
+
+import (
+	"io"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// An otherProxy is one that others wrote. In its settings DIR, FROM and TO stand for a folder of its own,
+// the address that it listens on, and the one that it forwards to.
+type otherProxy struct {
+	name, program string
+	args, config  string // config is what DIR/config has
+	noHints       bool   // it loses a response that follows a 103
+	noWebSockets  bool
+}
+
+const nginxConfig = `
+daemon off; master_process off; pid DIR/pid; error_log stderr;
+events {}
+http {
+  access_log off; client_max_body_size 2m;
+  client_body_temp_path DIR/1; proxy_temp_path DIR/2; fastcgi_temp_path DIR/3; uwsgi_temp_path DIR/4; scgi_temp_path DIR/5;
+  map $http_upgrade $upgrade { default upgrade; "" ""; }
+  upstream next { server TO; keepalive 8; }
+  server { listen FROM; location / { proxy_pass http://next; proxy_pass_header Date; MORE } }
+}`
+
+const haproxyConfig = `
+defaults
+  mode http
+  timeout connect 5s
+  timeout client 30s
+  timeout server 30s
+listen all
+  bind FROM
+  server next TO MORE
+`
+
+var otherProxies = []otherProxy{
+	{name: "nginx HTTP1.0", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noWebSockets: true, config: strings.ReplaceAll(nginxConfig, "MORE", "")},
+	{name: "nginx HTTP1.1", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noHints: true, config: strings.ReplaceAll(nginxConfig, "MORE",
+		"proxy_http_version 1.1; proxy_request_buffering off; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;")},
+	{name: "HAProxy HTTP1.1", program: "haproxy", args: "-db -f DIR/config", config: strings.ReplaceAll(haproxyConfig, "MORE", "")},
+	{name: "HAProxy HTTP2", program: "haproxy", args: "-db -f DIR/config", noHints: true, config: strings.ReplaceAll(haproxyConfig, "MORE", "proto h2 ws h1")},
+	{name: "nghttpx HTTP2", program: "nghttpx", args: "--conf=DIR/config --workers=1 -fFROM;no-tls -bTO;;proto=h2", noWebSockets: true},
+}
+
+// start starts it, and returns what stops it.
+func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
+	t.Helper()
+	dir := t.TempDir()
+	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
+	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
+	log := &harness.SyncBuffer{}
+	cmd := exec.Command(harness.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // as nghttpx wants it
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, harness.ChildAttr()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	stop = func() {
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		_ = cmd.Wait()
+	}
+	t.Cleanup(func() {
+		stop()
+		if t.Failed() {
+			t.Logf("log of %s:\n%s", o.name, harness.Tail(log.String(), 4000))
+		}
+	})
+	harness.Eventually(t, "listening: "+o.name, func() bool {
+		c, err := harness.Dial(from)
+		if err == nil {
+			c.Close()
+		}
+		return err == nil
+	})
+	return stop
+}
+
+// TestOtherProxies has each of them in front of ours, and between ours and the service.
+func TestOtherProxies(t *testing.T) {
+	t.Parallel()
+	for _, o := range otherProxies {
+		t.Run(o.name+" in front", func(t *testing.T) {
+			t.Parallel()
+			port, from := harness.FreePort(), harness.LocalAddr(harness.FreePort())
+			up := harness.NewUpstreamOnPort(t, port, harness.Created)
+			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
+			o.start(t, from, p.Addr)
+			p.Addr = from
+			checkPayments(t, p, up)
+			checkStreams(t, p, up, o)
+			checkRestart(t, p, func() { up.Server.Close() }, func() *harness.Upstream { return harness.NewUpstreamOnPort(t, port, harness.Created) })
+		})
+		t.Run(o.name+" behind", func(t *testing.T) {
+			t.Parallel()
+			var protocols http.Protocols
+			protocols.SetHTTP1(true)
+			protocols.SetUnencryptedHTTP2(true)
+			l, from, scheme := harness.Listen(t), harness.LocalAddr(harness.FreePort()), "http://"
+			if o.program == "nghttpx" {
+				scheme = "h2c://"
+			}
+			up := harness.ServeUpstream(t, l, &protocols, harness.Created)
+			stop := o.start(t, from, l.Addr().String())
+			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: scheme + from, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
+			checkPayments(t, p, up)
+			checkStreams(t, p, up, o)
+			checkRestart(t, p, stop, func() *harness.Upstream {
+				up.SetHandler(harness.Created)
+				o.start(t, from, l.Addr().String())
+				return up
+			})
+		})
+	}
+}
+
+// checkPayments sends payments that are executed once each.
+func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
+	t.Helper()
+	for _, req := range []harness.Request{
+		{Body: "amount=1"},
+		{Body: strings.Repeat("x", 1_000_000)},
+		{Body: "5\r\nhello\r\n0\r\n\r\n", Unframed: true, Header: []string{"Transfer-Encoding: chunked"}},
+	} {
+		req.Key = harness.NewKey()
+		first := p.SendAndReplay(t, req, 201)
+		var all []harness.Pending
+		for range 8 {
+			all = append(all, p.SendAsync(req))
+		}
+		for _, again := range all {
+			again.Wait(t).WantReplayOf(t, first)
+		}
+	}
+	up.WantExecutions(t, 3)
+	if got := string(up.Last(t).Body); got != "hello" {
+		t.Errorf("the chunked body came as %q", got)
+	}
+
+	// What is refused early is told so.
+	for range 5 {
+		p.Send(t, harness.Request{Body: strings.Repeat("x", 100_000)}).WantRejected(t, 400, "missing_key")
+		p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1_800_000)}).WantRejected(t, 413, "request_too_large")
+	}
+
+	// One that runs is not begun again, and survives its client.
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	req := harness.Request{Key: harness.NewKey()}
+	c := p.Open(t, req)
+	g.AwaitArrival(t)
+	p.Send(t, req).WantRejected(t, 409, "in_progress")
+	c.Close()
+	g.Open()
+	if res := p.SendUntilFinal(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
+		t.Errorf("the client that left got\n%s", res)
+	}
+	up.WantExecutions(t, 4)
+}
+
+// checkStreams sends a 103, an event stream and a WebSocket through.
+func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherProxy) {
+	t.Helper()
+	if !o.noHints {
+		up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+			w.Header().Set("Link", "</a.css>; rel=preload")
+			w.WriteHeader(http.StatusEarlyHints)
+			harness.Created(w, r)
+		})
+		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
+		p.Send(t, harness.Request{Target: "/free"}).WantFresh(t, 201)
+	}
+
+	g := harness.NewGate(t)
+	up.SetHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds events back
+		_, _ = io.WriteString(w, "data: one\n\n")
+		_ = http.NewResponseController(w).Flush()
+		g.Wait()
+	})
+	c := p.Open(t, harness.Request{Method: "GET", Target: "/events"})
+	if _, err := c.Reader.ReadHead(harness.Request{Method: "GET"}); err != nil {
+		t.Fatal(err)
+	}
+	for line := ""; line != "data: one"; {
+		var err error
+		if line, err = c.Reader.ReadLine(); err != nil {
+			t.Fatalf("the first event is held back: %v", err)
+		}
+	}
+	g.Open()
+
+	if o.noWebSockets {
+		return
+	}
+	up.SetHandler(harness.Hijack("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\nhello"))
+	c = p.Open(t, harness.Request{Method: "GET", Target: "/socket", Header: []string{"Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="}})
+	res, err := c.Reader.ReadHead(harness.Request{Method: "GET"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var hello [5]byte
+	if _, err := io.ReadFull(c.Reader.Buf, hello[:]); err != nil || res.Status != 101 || string(hello[:]) != "hello" {
+		t.Errorf("the WebSocket: %s %q, %v", res, hello, err)
+	}
+}
+
+// checkRestart has the server behind ours go away for a second.
+func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *harness.Upstream) {
+	t.Helper()
+	stop()
+	var all []harness.Pending
+	body := harness.Unique("restart")
+	for range 4 {
+		all = append(all, p.SendAsync(harness.Request{Key: harness.NewKey(), Body: body}), p.SendAsync(harness.Request{Target: "/free", Body: body}))
+	}
+	time.Sleep(time.Second) // this is what takes a second
+	up := start()
+	for _, one := range all {
+		one.Wait(t).WantFresh(t, 201)
+	}
+	up.WantBodyExecutions(t, body, len(all))
+}
+
+// A service that upgrades to HTTP/2 would open a tunnel past every rule. nghttpx does so for exactly
+// these three lines.
+func TestNoUpgradeToAnotherHTTP(t *testing.T) {
+	t.Parallel()
+	up, port := harness.NewUpstream(t, harness.Created), harness.FreePort()
+	_, backend, _ := strings.Cut(up.Addr, ":")
+	harness.StartCommand(t, exec.Command(harness.RequireProgram(t, "nghttpx"), "--conf=/dev/null", "--single-process", "--frontend=127.0.0.1,"+strconv.Itoa(port)+";no-tls", "--backend=127.0.0.1,"+backend))
+	h2c := []string{"Connection: Upgrade", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAAQAoAAAAAIAAAAA"}
+	harness.Eventually(t, "nghttpx upgrades", func() bool {
+		res, err := harness.RoundTrip(harness.LocalAddr(port), harness.Request{Method: "GET", Header: h2c})
+		return err == nil && res.Status == http.StatusSwitchingProtocols
+	})
+	p, before := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), Routes: harness.PaymentsRoute}), len(up.Requests())
+	for i, upgrade := range []string{"Upgrade: h2c", "Upgrade: H2C", "Upgrade: HTTP/2.0, h2c", "Upgrade: TLS/1.2\r\nUpgrade: h2c", "Upgrade: x,h2c"} {
+		p.Send(t, harness.Request{Method: "GET", Target: "/free", Header: []string{h2c[0], upgrade, h2c[2]}}).WantFresh(t, 201)
+		up.WantExecutions(t, before+i+1)
+		if got := up.Last(t).Header; strings.Contains(strings.ToLower(got.Get("Upgrade")), "h2c") || got.Get("HTTP2-Settings") != "" {
+			t.Errorf("%s: the service got %v", upgrade, got)
+		}
+	}
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Header: h2c}, 201) // Java's HttpClient sends them with every request
+}

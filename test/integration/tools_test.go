@@ -1,0 +1,120 @@
+package integration
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestFaithfulToH2load(t *testing.T) {
+	t.Parallel()
+	h2load, up := harness.RequireProgram(t, "h2load"), harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	body := t.TempDir() + "/body"
+	harness.WriteFile(t, body, "amount=100")
+	p.SendAndReplay(t, harness.Request{Key: "h2load", Body: "amount=100"}, 201)
+	for _, protocol := range []string{"--h1", "-ph2c"} {
+		cmd := exec.CommandContext(t.Context(), h2load, "-n", "400", "-c", "8", "-m", "10", protocol, "-d", body, "-H", "idempotency-key: h2load", "http://"+p.Addr+"/pay")
+		out, err := cmd.CombinedOutput()
+		if err != nil || !strings.Contains(string(out), "400 succeeded, 0 failed, 0 errored, 0 timeout") || !strings.Contains(string(out), "400 2xx") {
+			t.Errorf("%s: %v\n%s", protocol, err, out)
+		}
+	}
+	up.WantExecutions(t, 1)
+}
+
+func TestConfigurationFromAPipe(t *testing.T) {
+	t.Parallel()
+	harness.RequireProgram(t, "bash")
+	up, p := harness.NewUpstream(t, harness.Created), harness.NewProxy(t)
+	harness.WriteFile(t, p.ConfigFile, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}.YAML(p.Addr, p.AdminAddr))
+	p.Binary, _ = exec.LookPath("bash")
+	p.Launch("-c", `exec "$0" serve -c <(cat "$1")`, harness.Suite.Binary, p.ConfigFile)
+	p.Reload()
+	p.AwaitLog(t, "read from a pipe and cannot be reloaded")
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
+	up.WantExecutions(t, 1)
+}
+
+// ntlmChallenge is what a server sends in the middle of an NTLM login.
+const ntlmChallenge = "NTLM TlRMTVNTUAACAAAADAAMADAAAAABAoEAASNFZ4mrze8AAAAAAAAAAGIAYgA8AAAARABPAE0AQQBJAE4AAgAMAEQATwBNAEEASQBOAAEADABTAEUAUgBWAEUAUgAEABQAZABvAG0AYQBpAG4ALgBjAG8AbQADACIAcwBlAHIAdgBlAHIALgBkAG8AbQBhAGkAbgAuAGMAbwBtAAAAAAA="
+
+// An ntlmServer logs in whoever ends a login, and serves what comes by the same connection as theirs.
+type ntlmServer struct {
+	logins   sync.Map // by connection
+	executed atomic.Int32
+}
+
+func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	step := "" // the type of the message
+	if message, ok := strings.CutPrefix(r.Header.Get("Authorization"), "NTLM TlRMTVNTUAA"); ok {
+		step = message[:1]
+	}
+	switch _, in := s.logins.Load(r.RemoteAddr); {
+	case step == "B":
+		w.Header().Set("WWW-Authenticate", ntlmChallenge)
+		w.WriteHeader(401)
+	case step == "D" || in:
+		s.logins.Store(r.RemoteAddr, true)
+		s.executed.Add(1)
+		fmt.Fprintf(w, "alice sent %d bytes", len(body))
+	default:
+		w.Header().Set("WWW-Authenticate", "NTLM")
+		w.WriteHeader(401)
+	}
+}
+
+// A login with NTLM holds for a connection. It goes on over one that nobody else gets.
+func TestLoginsStayWithTheirClient(t *testing.T) {
+	t.Parallel()
+	service := &ntlmServer{}
+	server := httptest.NewServer(service)
+	t.Cleanup(server.Close)
+	for _, keepAlive := range []string{"true", "false"} {
+		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: server.URL, Routes: harness.PaymentsRoute, Upstream: "keep_alive: " + keepAlive})
+		for _, target := range []string{"/pay", "/free"} {
+			for _, size := range []int{10, 300_000} {
+				before := service.executed.Load()
+				login := exec.Command("curl", "-sS", "--max-time", "60", "--ntlm", "-u", "alice:secret", "-H", "Idempotency-Key: "+harness.NewKey(), "--data-binary", "@-",
+					"http://"+p.Addr+target, "--next", "-sS", "--ntlm", "-u", "alice:secret", "-X", "POST", "http://"+p.Addr+"/free")
+				login.Stdin = strings.NewReader(strings.Repeat("x", size))
+				out, err := login.CombinedOutput()
+				if want := fmt.Sprintf("alice sent %d bytesalice sent 0 bytes", size); err != nil || string(out) != want {
+					t.Errorf("%s: Alice got %q, %v, want %q", target, out, err, want)
+				}
+				if n := service.executed.Load() - before; n != 2 {
+					t.Errorf("%s: executed %d of 2", target, n)
+				}
+				for range 5 {
+					p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 401)
+				}
+			}
+		}
+	}
+}
+
+// curl makes a new boundary for each attempt, as every client does.
+func TestAnUploadThatCurlRetries(t *testing.T) {
+	t.Parallel()
+	curl, up := harness.RequireProgram(t, "curl"), harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	file, k := t.TempDir()+"/scan.pdf", harness.NewKey()
+	for _, tc := range []struct{ content, want string }{{"%PDF\r\n1", "201 "}, {"%PDF\r\n1", "201 true"}, {"%PDF\r\n2", "422 "}} {
+		harness.WriteFile(t, file, tc.content)
+		out, err := exec.CommandContext(t.Context(), curl, "-sS", "-m", "20", "--noproxy", "*", "-H", "Idempotency-Key: "+k, "-F", "item=chair", "-F", "scan=@"+file,
+			"-o", t.TempDir()+"/response", "-w", "%{http_code} %header{x-idempotent-replay}", "http://"+p.Addr+"/pay").CombinedOutput()
+		if err != nil || string(out) != tc.want {
+			t.Errorf("%q: %q, %v, want %q", tc.content, out, err, tc.want)
+		}
+	}
+	up.WantExecutions(t, 1)
+}
