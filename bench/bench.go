@@ -11,6 +11,8 @@ import (
 	"runtime"
 	"slices"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -114,8 +116,7 @@ func (b *bench) place(name string) (dir, addr string, err error) {
 	if err := os.Mkdir(dir, 0o711); err != nil {
 		return "", "", err
 	}
-	addr, err = freeAddress()
-	return dir, addr, err
+	return dir, testenv.FreeAddr(), nil
 }
 
 // started remembers a process, to stop it in the end.

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // TestMain lets the test's program start itself as the upstream, as the benchmark does.
@@ -22,6 +24,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestBench(t *testing.T) {
+	testenv.SkipShort(t, "builds the program")
 	b, err := parse([]string{"-only", "unguarded,memory", "-rounds", "1", "-time", "100ms"})
 	if err != nil {
 		t.Fatal(err)

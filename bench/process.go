@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // A process is something the benchmark started and will stop.
@@ -62,19 +62,13 @@ func start(ctx context.Context, dir, addr string, as *syscall.Credential, serves
 		}
 	}
 	p.ready = time.Since(began)
-	p.pids = family(p.cmd.Process.Pid)
+	p.pids = append(testenv.Children(p.cmd.Process.Pid), p.cmd.Process.Pid)
 	return p, nil
 }
 
 // listens says whether somebody accepts connections there.
 func listens(addr string) func() error {
-	return func() error {
-		conn, err := net.DialTimeout("tcp", addr, time.Second)
-		if err == nil {
-			err = conn.Close()
-		}
-		return err
-	}
+	return func() error { return testenv.Dial(addr) }
 }
 
 // failed says that the process failed, with the end of what it wrote.
@@ -102,19 +96,6 @@ func stat(pid int) ([]string, error) {
 		return nil, err
 	}
 	return strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:])), nil
-}
-
-// family is a process and its children, such as the workers of nginx.
-func family(parent int) []int {
-	all := []int{parent}
-	files, _ := filepath.Glob("/proc/[0-9]*")
-	for _, file := range files {
-		pid, _ := strconv.Atoi(filepath.Base(file))
-		if fields, err := stat(pid); err == nil && fields[1] == strconv.Itoa(parent) {
-			all = append(all, pid)
-		}
-	}
-	return all
 }
 
 // processorTime is what the process has used so far, its threads and children and the kernel
@@ -151,30 +132,4 @@ func (p *process) memory(field string) (mib float64, err error) {
 		mib += kib / 1024
 	}
 	return mib, nil
-}
-
-// freeAddress is a loopback address nobody listens on now.
-func freeAddress() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", fmt.Errorf("find a free port: %w", err)
-	}
-	return l.Addr().String(), l.Close()
-}
-
-// find returns where a program is: Debian keeps some off a user's PATH.
-func find(program string) (string, error) {
-	path, err := exec.LookPath(program)
-	if err == nil {
-		return path, nil
-	}
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/" + program)
-	found = append(found, "/usr/sbin/"+program)
-	slices.Reverse(found) // the newest PostgreSQL first
-	for _, path := range found {
-		if _, err := os.Stat(path); err == nil {
-			return path, nil
-		}
-	}
-	return "", err
 }

@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"strings"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // Files that -write changes, from the root of the repository.
@@ -108,7 +110,7 @@ func (b *bench) conditions() string {
 	text := fmt.Sprintf("%s, %s with %d processors, %d rounds of %v. %s", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.NumCPU(), b.rounds, b.time, runtime.Version())
 	for _, command := range []string{"nginx -v", "haproxy -v", "caddy version", "redis-server --version", "postgres --version"} {
 		program, argument, _ := strings.Cut(command, " ")
-		if path, err := find(program); err == nil {
+		if path, err := testenv.FindProgram(program); err == nil {
 			out, _ := exec.Command(path, argument).CombinedOutput()
 			text += fmt.Sprintf(", %s %s", program, regexp.MustCompile(`\d+(\.\d+)+`).Find(out))
 		}

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // Paths of the requests, equally long. idemproxy has a rule for one of them.
@@ -83,9 +85,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	if err != nil {
 		return err
 	}
-	if s.admin, err = freeAddress(); err != nil {
-		return err
-	}
+	s.admin = testenv.FreeAddr()
 	ttl := "60s" // no real service takes this many new keys for a day
 	if s.live > 0 {
 		ttl = "1h"
@@ -104,7 +104,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
 	command := strings.Fields(fill(cmp.Or(s.command, "IDEMPROXY serve -c DIR/idemproxy.yaml")))
-	if command[0], err = find(command[0]); err != nil {
+	if command[0], err = testenv.FindProgram(command[0]); err != nil {
 		return err
 	}
 	s.proxy, err = start(ctx, dir, listen, nil, func() error { return s.tries(listen) }, command...)

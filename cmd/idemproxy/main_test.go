@@ -60,6 +60,12 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 	t.Parallel()
 	testscript.Run(t, testscript.Params{
 		Dir: dir,
+		Condition: func(name string) (bool, error) {
+			if name != "netns" {
+				return false, fmt.Errorf("unknown condition %q", name)
+			}
+			return exec.Command("unshare", "--map-root-user", "--net", "true").Run() == nil, nil
+		},
 		Setup: func(env *testscript.Env) error {
 			for _, name := range []string{"PROXY", "ADMIN", "CONTROL", "UPSTREAM", "NOBODY"} {
 				env.Setenv(name, testenv.FreeAddr())
@@ -70,7 +76,8 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 			for name, value := range variables {
 				env.Setenv(name, os.Expand(value, env.Getenv))
 			}
-			env.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector's second at every exit
+			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // for sh, cat and env
+			env.Setenv("GORACE", "atexit_sleep_ms=0")               // the race detector's second at every exit
 			return nil
 		},
 	})

@@ -111,11 +111,11 @@ func (r *run) upstreamFaults() []fault {
 // restartUpstream ends the upstream and starts it again. Meanwhile it refuses connections.
 func (r *run) restartUpstream(end func() error) error {
 	for _, p := range r.replicas {
-		p.upstream.close()
+		p.upstream.Refuse()
 	}
 	err := errors.Join(end(), r.upstream.start())
 	for _, p := range r.replicas {
-		err = errors.Join(err, p.upstream.open())
+		err = errors.Join(err, p.upstream.Listen())
 	}
 	return err
 }
@@ -131,7 +131,7 @@ type network struct {
 func (n network) faults() []fault {
 	return []fault{
 		{n.to + ": connections cut", n.effect, func(_ context.Context, p *replica, random *rand.Rand) error {
-			n.shim(p, random).cut()
+			n.shim(p, random).Cut()
 			return nil
 		}},
 		n.fault("network slow", time.Second, func(random *rand.Rand) impairment {

@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // patience is how long a process may take to start or to end on a busy machine.
@@ -105,14 +105,7 @@ func (p *process) pids() []int {
 		return nil
 	default:
 	}
-	pids := []int{p.cmd.Process.Pid}
-	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pids[0]))
-	for child := range strings.FieldsSeq(string(children)) {
-		if pid, err := strconv.Atoi(child); err == nil {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
+	return append([]int{p.cmd.Process.Pid}, testenv.Children(p.cmd.Process.Pid)...)
 }
 
 // signal sends a signal to the process and its children.
@@ -185,38 +178,8 @@ func wait(ctx context.Context, d time.Duration) {
 
 // listens says whether somebody accepts connections there.
 func listens(addr string) func() error {
-	return func() error {
-		conn, err := net.DialTimeout("tcp", addr, time.Second)
-		if err == nil {
-			err = conn.Close()
-		}
-		return err
-	}
+	return func() error { return testenv.Dial(addr) }
 }
-
-// freeAddress is a loopback address on which nobody listens. It is below the ports that systems give to
-// outgoing connections, so a process that is started again finds its port free.
-func freeAddress() string {
-	given.Lock()
-	defer given.Unlock()
-	for port := 15_000 + os.Getpid()%100*100; ; port++ { // far from those of another run
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-		if given.addresses[addr] {
-			continue
-		}
-		if l, err := net.Listen("tcp", addr); err == nil {
-			given.addresses[addr] = true
-			_ = l.Close()
-			return addr
-		}
-	}
-}
-
-// given are the addresses that freeAddress has returned.
-var given = struct {
-	sync.Mutex
-	addresses map[string]bool
-}{addresses: map[string]bool{}}
 
 func port(addr string) string {
 	_, port, _ := net.SplitHostPort(addr)

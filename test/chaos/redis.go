@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
+
+	"idemproxy/test/testenv"
 
 	goredis "github.com/redis/go-redis/v9"
 )
@@ -31,21 +31,20 @@ func redis(settings, maxmemory string) setup {
 }
 
 func (s *server) configureRedis(settings string, args ...string) error {
-	program, err := find("redis-server")
+	redis, err := testenv.NewRedis(s.dir, testenv.Port(s.addr), args...)
 	if err != nil {
 		return err
 	}
-	file := filepath.Join(s.dir, "redis.conf")
-	s.command = append([]string{program, file}, args...)
-	s.ready = func() error { return s.expect("PING", "PONG") } // then it has loaded its data
-	return os.WriteFile(file, fmt.Appendf(nil, "bind 127.0.0.1\nport %s\ndir %s\n%s", port(s.addr), s.dir, settings), 0o600)
+	s.command = redis.Command()
+	s.ready = func() error { return s.expect("PING", "PONG") } // PONG means that the data is loaded
+	return redis.Configure(settings)
 }
 
 // clusterNode is a master of a Cluster, with the slots from one to another.
 func clusterNode(slots string) setup {
 	return func(s, first *server) error {
-		bus := port(freeAddress())
-		err := redis(durable+"cluster-enabled yes\ncluster-port "+bus+"\ncluster-announce-port "+port(s.shim.addr)+"\n", "0")(s, first)
+		bus := port(testenv.FreeAddr())
+		err := redis(durable+"cluster-enabled yes\ncluster-port "+bus+"\ncluster-announce-port "+port(s.shim.Addr())+"\n", "0")(s, first)
 		s.ready = func() error {
 			if err := s.expect("PING", "PONG"); err != nil {
 				return err
@@ -67,17 +66,17 @@ func clusterServes(nodes []*server) (err error) {
 
 // replicatedRedis is the master if it is the first server, and otherwise its copy.
 func replicatedRedis(s, first *server) error {
-	settings := durable + "replica-announce-port " + port(s.shim.addr) + "\n" +
+	settings := durable + "replica-announce-port " + port(s.shim.Addr()) + "\n" +
 		"repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 3\nrepl-backlog-size 16mb\n"
 	if s != first {
-		settings += "replicaof 127.0.0.1 " + port(first.shim.addr) + "\n"
+		settings += "replicaof 127.0.0.1 " + port(first.shim.Addr()) + "\n"
 	}
 	return redis(settings, "0")(s, first)
 }
 
 // sentinel needs no other Sentinel to replace a master that is away for a second.
 func sentinel(s, master *server) error {
-	return s.configureRedis("sentinel monitor chaos 127.0.0.1 "+port(master.shim.addr)+" 1\n"+
+	return s.configureRedis("sentinel monitor chaos 127.0.0.1 "+port(master.shim.Addr())+" 1\n"+
 		"sentinel down-after-milliseconds chaos 1000\nsentinel failover-timeout chaos 3000\n", "--sentinel")
 }
 
@@ -88,7 +87,7 @@ func replicates(servers []*server) error {
 		master, other = other, master
 	}
 	return errors.Join(
-		sentinel.expect("INFO sentinel", "status=ok,address="+master.shim.addr),
+		sentinel.expect("INFO sentinel", "status=ok,address="+master.shim.Addr()),
 		other.expect("INFO replication", "master_link_status:up"))
 }
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // Settings of the program. What takes half a minute in real life should happen often here.
@@ -43,7 +45,7 @@ type replica struct {
 
 // startReplica starts one more replica.
 func (r *run) startReplica() (err error) {
-	number, p := len(r.replicas), &replica{admin: freeAddress()}
+	number, p := len(r.replicas), &replica{admin: testenv.FreeAddr()}
 	if err := r.adopt(&p.process, fmt.Sprintf("replica-%d", number)); err != nil {
 		return err
 	}
@@ -52,19 +54,19 @@ func (r *run) startReplica() (err error) {
 	}
 	var server string
 	if n := len(r.servers); n > 1 {
-		server = r.servers[n-1].shim.addr
+		server = r.servers[n-1].shim.Addr()
 	} else if n == 1 {
 		if p.store, err = r.newShim(r.servers[0].addr); err != nil {
 			return err
 		}
-		server = p.store.addr
+		server = p.store.Addr()
 	}
 	protocol := []string{"http", "h2c"}[number%2]
 	policy := "hold"
 	if r.releases {
 		policy = "release"
 	}
-	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.addr, "SERVER", server, "DIR", p.dir,
+	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
 		"WINDOW", fingerprintWindow.String()).
 		Replace(strings.Replace(configuration, "SECTION", r.section, 1))

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // options are those of one run. It lasts until time, keys and faults are all reached.
@@ -141,7 +143,7 @@ func (r *run) startStore() (err error) {
 
 // adopt gives a process a name, a folder and an address. It ends with the run.
 func (r *run) adopt(p *process, name string) error {
-	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), freeAddress(), r.fail
+	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), testenv.FreeAddr(), r.fail
 	r.processes = append(r.processes, p)
 	return os.Mkdir(p.dir, 0o711)
 }
@@ -168,8 +170,7 @@ func (r *run) stop() {
 		p.kill()
 	}
 	for _, s := range r.shims {
-		s.close()
-		s.cut()
+		s.Close()
 	}
 	_ = os.RemoveAll(r.dir)
 }

@@ -50,7 +50,7 @@ func storages() []storage {
 		{name: "postgres", about: "PostgreSQL", section: onPostgres, setups: one(postgres())},
 		{
 			name: "postgres-async", about: "PostgreSQL with `synchronous_commit=off`", section: onPostgres,
-			setups: one(postgres("-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s")), // the program overrides it
+			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")), // the program overrides it
 		},
 		{
 			name: "redis-sentinel", about: "Redis that fails over, `wait_replicas: 1`",

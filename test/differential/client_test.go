@@ -19,6 +19,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -153,12 +155,9 @@ func send(method, target, body string, fields ...string) step {
 // curl runs curl, which follows redirects and answers authentication challenges itself.
 func curl(target string, args ...string) step {
 	return func(c *client) response {
-		cmd := exec.Command("curl", "--disable", "--silent", "--location", "--noproxy", "*", "--max-time", fmt.Sprint(timeout.Seconds()),
+		cmd := exec.Command(testenv.RequireProgram(c.t, "curl"), "--disable", "--silent", "--location", "--noproxy", "*", "--max-time", fmt.Sprint(timeout.Seconds()),
 			"--connect-to", "::"+c.addr, "-H", "Idempotency-Key: "+c.id, "-H", "X-Run: "+c.id,
 			"--write-out", `%{stderr}{"Status": %{http_code}, "Header": %{header_json}}`, origin+target)
-		if cmd.Err != nil {
-			skipMissing(c.t, "curl", cmd.Err)
-		}
 		var stderr bytes.Buffer
 		cmd.Args, cmd.Stderr = append(cmd.Args, args...), &stderr
 		body, err := cmd.Output()

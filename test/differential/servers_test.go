@@ -4,8 +4,6 @@ package differential
 
 import (
 	"bytes"
-	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -15,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // timeout limits every wait. It is generous so that the tests pass on a busy machine.
@@ -49,6 +49,7 @@ type deployment struct {
 
 // forEachServer runs test against a new deployment of each server.
 func forEachServer(t *testing.T, test func(*testing.T, deployment)) {
+	testenv.SkipShort(t, "builds the program")
 	program := os.Getenv("TEST_PROGRAM")
 	if program == "" {
 		program = filepath.Join(t.TempDir(), "idemproxy")
@@ -66,15 +67,6 @@ func forEachServer(t *testing.T, test func(*testing.T, deployment)) {
 	}
 }
 
-// skipMissing skips a test whose dependency is not installed, or fails it in CI.
-func skipMissing(t *testing.T, name string, err error) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatalf("%s is required in CI: %v", name, err)
-	}
-	t.Skipf("%s is not installed; run make test-differential: %v", name, err)
-}
-
 func (s server) start(t *testing.T, executionDir string) (addr string) {
 	if s.command == nil {
 		app := httptest.NewServer(goApp{executionDir}.handler())
@@ -82,7 +74,7 @@ func (s server) start(t *testing.T, executionDir string) (addr string) {
 		return app.Listener.Addr().String()
 	}
 	if out, err := serverCommand(s.probe).CombinedOutput(); err != nil {
-		skipMissing(t, s.name, fmt.Errorf("%w\n%s", err, out))
+		testenv.Unavailable(t, "%s is not installed; run make test-differential: %v\n%s", s.name, err, out)
 	}
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	must(t, err)
@@ -108,23 +100,11 @@ func serverCommand(args []string) *exec.Cmd {
 }
 
 func startProxy(t *testing.T, program, upstream string) (addr string) {
-	addr, admin := freeAddress(t), freeAddress(t)
+	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
 	cmd := exec.Command(program, "serve", "--upstream", "http://"+upstream)
 	cmd.Env = append(os.Environ(), "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, "GORACE=halt_on_error=1")
 	startProcess(t, cmd, "http://"+admin+"/readyz")
 	return addr
-}
-
-// freeAddress picks a port below the ephemeral range, so that no outgoing connection takes it first.
-func freeAddress(t *testing.T) string {
-	for range 1000 {
-		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 15_000+rand.IntN(15_000))); err == nil {
-			l.Close()
-			return l.Addr().String()
-		}
-	}
-	t.Fatal("no free port")
-	return ""
 }
 
 // startProcess runs cmd until the test ends, and waits for readyURL to return 200.

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 var (
@@ -40,7 +42,7 @@ func run(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	bin = dir
-	if root, err = filepath.Abs("../.."); err == nil {
+	if root, err = filepath.Abs("../.."); err == nil && !testing.Short() {
 		build := exec.Command("bash", "-c", `make build && cp bin/idemproxy "$0"`, bin)
 		build.Dir = root
 		var out []byte
@@ -124,7 +126,7 @@ idemproxy serve -c idemproxy.yaml
 // TestDocuments reads every document as its reader does: the commands are run, one after the
 // other, the configurations used, the responses compared.
 func TestDocuments(t *testing.T) {
-	need(t, "curl")
+	testenv.RequireProgram(t, "curl")
 	var skipped []string
 	names := documents(t)
 	for _, name := range names {
@@ -212,7 +214,7 @@ var programs = map[string]struct{ file, with string }{
 func (s *session) program(b block) {
 	p := programs[b.info]
 	tool, _, _ := strings.Cut(p.with, " ")
-	need(s.t, tool)
+	testenv.RequireProgram(s.t, tool)
 	if err := os.WriteFile(filepath.Join(s.dir, p.file), []byte(s.here(b.text)), 0o600); err != nil {
 		s.t.Fatal(err)
 	}

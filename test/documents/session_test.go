@@ -5,7 +5,6 @@ package documents
 import (
 	"bytes"
 	"context"
-	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -18,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // What should take a moment, and what compiles, on a machine that may be busy.
@@ -80,7 +81,7 @@ func (s *session) here(text string) string {
 // are named: Redis on 6379, an application on 8000, a gRPC service on 50051.
 func (s *session) port(number string) int {
 	if s.ports[number] == 0 {
-		s.ports[number] = freePort(s.t)
+		s.ports[number] = testenv.FreePort()
 		switch number {
 		case "6379":
 			s.startRedis(s.ports[number])
@@ -93,48 +94,15 @@ func (s *session) port(number string) int {
 	return s.ports[number]
 }
 
-var ports struct {
-	sync.Mutex
-	given map[int]bool
-}
-
-// freePort is one that no session has, below those that the kernel gives to connections.
-func freePort(t *testing.T) int {
-	ports.Lock()
-	defer ports.Unlock()
-	if ports.given == nil {
-		ports.given = map[int]bool{}
-	}
-	for range 10_000 {
-		port := 30_000 + rand.IntN(2_700)
-		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
-		if err != nil {
-			continue
-		}
-		l.Close()
-		if ports.given[port] {
-			continue
-		}
-		ports.given[port] = true
-		return port
-	}
-	t.Fatal("no free port")
-	return 0
-}
-
 func (s *session) startRedis(port int) {
-	need(s.t, "redis-server")
-	s.others = append(s.others, s.start("redis-server --save '' --appendonly no --bind 127.0.0.1 --maxmemory-policy noeviction --port "+strconv.Itoa(port), port))
-}
-
-// need skips the test if a command is missing, or, in CI, fails it.
-func need(t *testing.T, command string) {
-	t.Helper()
-	if _, err := exec.LookPath(command); err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal(err)
-		}
-		t.Skip(err)
+	testenv.RequireProgram(s.t, "redis-server")
+	redis, err := testenv.NewRedis(s.t.TempDir(), port)
+	if err == nil {
+		s.t.Cleanup(redis.Kill)
+		err = redis.Start()
+	}
+	if err != nil {
+		s.t.Fatal(err)
 	}
 }
 

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 }
 
 func run(m *testing.M) int {
-	if program = os.Getenv("TEST_PROGRAM"); program != "" {
+	if program = os.Getenv("TEST_PROGRAM"); program != "" || testing.Short() {
 		return m.Run()
 	}
 	dir, err := os.MkdirTemp("", "idemproxy-legacy-")

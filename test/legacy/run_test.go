@@ -5,8 +5,6 @@ package legacy
 import (
 	"bytes"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -17,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // patience bounds every wait: long, so that a busy machine fails no test.
@@ -29,20 +29,6 @@ func eventually(t *testing.T, what string, condition func() bool) {
 			t.Fatalf("%v later: not %s", patience, what)
 		}
 	}
-}
-
-// freePort returns a port below those that systems give to outgoing connections: a server that restarts
-// must get it again.
-func freePort(t *testing.T) string {
-	for range 1000 {
-		port := strconv.Itoa(15_000 + rand.IntN(15_000))
-		if l, err := net.Listen("tcp", "127.0.0.1:"+port); err == nil {
-			l.Close()
-			return port
-		}
-	}
-	t.Fatal("no free port")
-	return ""
 }
 
 // A child is a running process, which leads a group of its own.
@@ -91,14 +77,7 @@ type service struct {
 
 func (s server) run(t *testing.T) *service {
 	t.Helper()
-	if _, err := exec.LookPath(s.needs); err != nil {
-		if _, err = exec.LookPath("/usr/sbin/" + s.needs); err != nil { // not on everybody's PATH
-			if os.Getenv("CI") != "" {
-				t.Fatalf("no %s on PATH: scripts/services.sh should have seen to it", s.needs)
-			}
-			t.Skipf("NO %s ON PATH: THIS TEST IS SKIPPED", s.needs)
-		}
-	}
+	testenv.RequireProgram(t, s.needs)
 	dir := t.TempDir()
 	root, err := filepath.Abs("../../.cache/services/root") // see scripts/services.sh
 	if err != nil {
@@ -107,7 +86,7 @@ func (s server) run(t *testing.T) *service {
 	if !exists(root + "/usr/lib/apache2/modules") {
 		root = ""
 	}
-	port := freePort(t)
+	port := strconv.Itoa(testenv.FreePort())
 	v := &service{server: s, t: t, dir: dir, addr: "127.0.0.1:" + port}
 	v.replacer = strings.NewReplacer("{dir}", dir, "{port}", port, "{root}", root)
 	s.files["executed"] = ""
@@ -191,7 +170,7 @@ func (s *service) executions() map[string]int {
 // proxy starts the program in front of a service, and returns its address.
 func (s *service) proxy(t *testing.T, keepAlive bool) (addr string) {
 	t.Helper()
-	addr, admin := "127.0.0.1:"+freePort(t), "127.0.0.1:"+freePort(t)
+	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
 	p := start(t, program+" serve --upstream http://"+s.addr, "GORACE=atexit_sleep_ms=0",
 		"IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
 	t.Cleanup(func() {

@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
@@ -16,6 +15,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -58,7 +59,8 @@ type shop struct {
 
 func openShop(t *testing.T) *shop {
 	t.Helper()
-	front, proxy := "127.0.0.1:"+freePort(t), "127.0.0.1:"+freePort(t)
+	testenv.RequireProgram(t, "nginx")
+	front, proxy := testenv.FreeAddr(), testenv.FreeAddr()
 	copied := func(name string, replace ...string) string {
 		b, err := os.ReadFile("../../deploy/docker/legacy/" + name)
 		if err != nil {
@@ -93,13 +95,7 @@ func openShop(t *testing.T) *shop {
 	return s
 }
 
-func listens(addr string) bool {
-	c, err := net.Dial("tcp", addr)
-	if err == nil {
-		c.Close()
-	}
-	return err == nil
-}
+func listens(addr string) bool { return testenv.Dial(addr) == nil }
 
 func (s *shop) startProxy() {
 	s.t.Helper()

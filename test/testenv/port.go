@@ -3,6 +3,7 @@ package testenv
 import (
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"strconv"
 	"sync"
 	"time"
@@ -35,6 +36,9 @@ func FreePort() int {
 
 // FreeAddr returns a FreePort as host:port.
 func FreeAddr() string { return loopback(FreePort()) }
+
+// Port returns the port of an IP:port address. It panics if addr is malformed.
+func Port(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 
 // reserve reports whether a TCP port is free. If so, it binds the UDP port with the same
 // number, which keeps FreePort in other test processes from choosing it.

@@ -41,14 +41,20 @@ func FindProgram(name string) (string, error) {
 // calls Unavailable if the program is missing.
 func RequireProgram(t testing.TB, name string) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skipf("needs %s, which -short excludes", name)
-	}
+	SkipShort(t, "needs "+name)
 	path, err := FindProgram(name)
 	if err != nil {
 		Unavailable(t, "%s is not installed", name)
 	}
 	return path
+}
+
+// SkipShort skips the test under -short. The reason states why the test is slow or what it needs.
+func SkipShort(t testing.TB, reason string) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("-short: " + reason)
+	}
 }
 
 // Unavailable stops a test whose dependency is missing. The test fails in CI and is

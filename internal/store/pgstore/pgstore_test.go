@@ -65,7 +65,6 @@ func TestStore(t *testing.T) {
 	server := testenv.StartPostgres(t)
 	for name, test := range map[string]func(*testing.T, *testenv.PostgresServer){
 		"conforms":                       conforms,
-		"conforms behind PgBouncer":      conformsBehindPgBouncer,
 		"a call is one round trip":       oneRoundTrip,
 		"lost replies are harmless":      lostReplies,
 		"idle sessions are ended":        idleSessions,
@@ -98,6 +97,12 @@ func conforms(t *testing.T, server *testenv.PostgresServer) {
 			server.Exec(`INSERT INTO idemproxy.idempotency_keys VALUES ($1, $2, '', now(), now() + interval '1 hour', $3)`, prefix+string(id), 256+len(raw)%2, raw)
 		}}
 	})
+}
+
+// Tests with PgBouncer in their name run in make test-integration instead of make test.
+func TestPgBouncer(t *testing.T) {
+	t.Parallel()
+	conformsBehindPgBouncer(t, testenv.StartPostgres(t))
 }
 
 func conformsBehindPgBouncer(t *testing.T, server *testenv.PostgresServer) {

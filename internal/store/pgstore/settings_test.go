@@ -6,11 +6,18 @@ import (
 	"idemproxy/test/testenv"
 )
 
+var unusualSettings = []string{
+	"DateStyle=German", "IntervalStyle=sql_standard", "TimeZone=Asia/Kathmandu",
+	"bytea_output=escape", "client_encoding=SJIS", "standard_conforming_strings=off", "search_path=mock,pg_catalog",
+	"default_transaction_isolation=serializable", "array_nulls=off", "transform_null_equals=on", "quote_all_identifiers=on",
+}
+
 func TestUnusualSessionSettings(t *testing.T) {
 	t.Parallel()
-	server := testenv.StartPostgres(t, "DateStyle=German", "IntervalStyle=sql_standard", "TimeZone=Asia/Kathmandu",
-		"bytea_output=escape", "client_encoding=SJIS", "standard_conforming_strings=off", "search_path=mock,pg_catalog",
-		"default_transaction_isolation=serializable", "array_nulls=off", "transform_null_equals=on", "quote_all_identifiers=on")
-	t.Run("direct", func(t *testing.T) { conforms(t, server) })
-	t.Run("PgBouncer", func(t *testing.T) { conformsBehindPgBouncer(t, server) })
+	conforms(t, testenv.StartPostgres(t, unusualSettings...))
+}
+
+func TestUnusualSessionSettingsBehindPgBouncer(t *testing.T) {
+	t.Parallel()
+	conformsBehindPgBouncer(t, testenv.StartPostgres(t, unusualSettings...))
 }

@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,25 +15,10 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // The files that the containers read, checked by those that read them.
-
-// tool is the path of a program of this machine. In CI a missing one is a failure.
-func tool(t *testing.T, name string) string {
-	t.Helper()
-	path, err := exec.LookPath(name)
-	if errors.Is(err, exec.ErrNotFound) {
-		path, err = exec.LookPath("/usr/sbin/" + name) // not on everybody's PATH
-	}
-	switch {
-	case err != nil && os.Getenv("CI") == "":
-		t.Skipf("no %s on PATH", name)
-	case err != nil:
-		t.Fatal(err)
-	}
-	return path
-}
 
 func run(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
@@ -192,7 +176,7 @@ func TestHAProxyReadsItsConfiguration(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run(t, exec.Command(tool(t, "haproxy"), "-c", "-dW", "-f", file)) // -dW: a warning is a failure
+	run(t, exec.Command(testenv.RequireProgram(t, "haproxy"), "-c", "-dW", "-f", file)) // -dW: a warning is a failure
 	eachProject(t, func(t *testing.T, p *types.Project) {
 		entry := p.Services["entry"]
 		if inside(p, entry, "/usr/local/etc/haproxy/haproxy.cfg") == "" || len(entry.Command) > 0 {
@@ -226,7 +210,7 @@ func TestPrometheusReadsItsConfiguration(t *testing.T) {
 	if !slices.Contains(s.Command, "--config.file=/etc/prometheus/prometheus.yml") {
 		t.Errorf("command: %q", s.Command)
 	}
-	out := run(t, exec.Command(tool(t, "promtool"), "check", "config", root+"/etc/prometheus/prometheus.yml"))
+	out := run(t, exec.Command(testenv.RequireProgram(t, "promtool"), "check", "config", root+"/etc/prometheus/prometheus.yml"))
 	if !strings.Contains(out, "SUCCESS: 1 rule files found") {
 		t.Error(out)
 	}

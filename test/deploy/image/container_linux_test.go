@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // patience bounds every wait; a busy machine takes seconds for what takes milliseconds.
@@ -22,15 +23,9 @@ const patience = time.Minute
 // needRoot skips, or fails in CI, where containers can't be made.
 func needRoot(t *testing.T) {
 	t.Helper()
-	if os.Getuid() == 0 {
-		return
+	if os.Getuid() != 0 {
+		testenv.Unavailable(t, "running the image needs root, to give it its own file system")
 	}
-	const message = "NOT TESTED: whether the image's content runs. That needs root, for a file system of its own"
-	if os.Getenv("CI") == "true" {
-		t.Fatal(message)
-	}
-	fmt.Fprintln(os.Stderr, message)
-	t.Skip(message)
 }
 
 // A container is the image's content, running.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // TestVersion runs the smallest command there is.
@@ -109,17 +109,17 @@ func TestStores(t *testing.T) {
 		"memory": func(*testing.T) (string, string) { return "", "" },
 		"file":   func(t *testing.T) (string, string) { return "", volume(t) },
 		"redis": func(t *testing.T) (string, string) {
-			return fmt.Sprintf(", redis: {url: %q}", "redis://"+startRedis(t)+"/0"), ""
+			return fmt.Sprintf(", redis: {url: %q}", testenv.StartRedis(t).URL()+"/0"), ""
 		},
 		"postgres": func(t *testing.T) (string, string) {
-			return fmt.Sprintf(", postgres: {url: %q}", "postgres://postgres@"+startPostgres(t)+"/postgres?sslmode=disable"), ""
+			return fmt.Sprintf(", postgres: {url: %q}", testenv.StartPostgres(t).URL()), ""
 		},
 	}
 	for name, prepare := range stores {
 		t.Run(name, func(t *testing.T) {
 			needRoot(t)
 			settings, state := prepare(t)
-			listen, admin, upstream := process.FreeAddress(t), process.FreeAddress(t), process.FreeAddress(t)
+			listen, admin, upstream := testenv.FreeAddr(), testenv.FreeAddr(), testenv.FreeAddr()
 			file := filepath.Join(volume(t), "idemproxy.yaml")
 			text := fmt.Sprintf(`server: {listen: %q}
 admin: {listen: %q}

@@ -18,6 +18,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // suite is what all tests share.
@@ -45,7 +46,7 @@ func run(m *testing.M) int {
 	}
 	program, err := exec.LookPath("chromium")
 	switch {
-	case err != nil && os.Getenv("CI") == "":
+	case err != nil && !testenv.InCI():
 		fmt.Fprintln(os.Stderr, "page: NO chromium ON PATH: THE CONTROL PAGE IS NOT TESTED")
 		return m.Run()
 	case err != nil:
@@ -150,7 +151,7 @@ func start(t *testing.T, s setup) *proxy {
 	t.Helper()
 	dir := t.TempDir()
 	p := &proxy{tokenFile: filepath.Join(dir, "token")}
-	listen, admin, control := process.FreeAddress(t), process.FreeAddress(t), process.FreeAddress(t)
+	listen, admin, control := testenv.FreeAddr(), testenv.FreeAddr(), testenv.FreeAddr()
 	p.url, p.admin, p.control, p.config = "http://"+listen, "http://"+admin, "http://"+control, filepath.Join(dir, "idemproxy.yaml")
 	p.setToken(t, token)
 	file := ""

@@ -6,6 +6,8 @@ import (
 	"os"
 	"sync"
 	"testing"
+
+	"idemproxy/test/testenv"
 )
 
 // unknownOutcomes leaves n unknown outcomes of requests that are sent at the same time.
@@ -136,7 +138,7 @@ const axe = "../../../.cache/pages/node_modules/axe-core/axe.min.js"
 func (b *tab) accessible(name string) {
 	b.t.Helper()
 	script, err := os.ReadFile(axe)
-	if err != nil && os.Getenv("CI") == "" {
+	if err != nil && !testenv.InCI() {
 		b.t.Logf("NOT CHECKED with axe-core: %v", err)
 		return
 	} else if err != nil {

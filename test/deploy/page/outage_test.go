@@ -2,51 +2,19 @@ package page
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 
-	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
-
-// startRedis starts a server, and returns what stops it.
-func startRedis(t *testing.T, address string) (stop func()) {
-	t.Helper()
-	program, err := exec.LookPath("redis-server")
-	if err != nil && os.Getenv("CI") == "" {
-		t.Skip("no redis-server")
-	} else if err != nil {
-		t.Fatal(err)
-	}
-	_, port, _ := net.SplitHostPort(address)
-	server := exec.Command(program, "--port", port, "--bind", "127.0.0.1", "--save", "", "--dir", t.TempDir())
-	if err := server.Start(); err != nil {
-		t.Fatal(err)
-	}
-	stop = func() {
-		_ = server.Process.Signal(syscall.SIGKILL)
-		_ = server.Wait()
-	}
-	t.Cleanup(stop)
-	eventually(t, "redis listens", func() bool {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			c.Close()
-		}
-		return err == nil
-	})
-	return stop
-}
 
 // Whoever looks while requests fail reads first, and in red, why.
 func TestAnOutage(t *testing.T) {
 	t.Parallel()
-	u, address := newUpstream(t), process.FreeAddress(t)
-	stop := startRedis(t, address)
-	p := start(t, setup{upstream: u.URL, routes: routes, needsStore: true, store: `{type: redis, redis: {url: "redis://` + address + `/0"}}`})
+	u, redis := newUpstream(t), testenv.StartRedis(t)
+	p := start(t, setup{upstream: u.URL, routes: routes, needsStore: true, store: `{type: redis, redis: {url: "` + redis.URL() + `/0"}}`})
 	const unavailable = `|network: Failed to load resource: the server responded with a status of 503 \(Service Unavailable\)`
 	b := open(t, p.control, "/", refused+unavailable)
 	b.signIn()
@@ -55,7 +23,7 @@ func TestAnOutage(t *testing.T) {
 	p.sends(t, 201, "/api/payments", "pay-1", "{}")
 	b.says("#glance-upstream", "ms")
 
-	stop()
+	redis.Kill()
 	const why = "the store can't be reached: connection refused"
 	b.says("#notices > [data-tone=bad]:first-child", "Not ready since ")
 	b.says("#notices > [data-tone=bad]:first-child", why)
@@ -80,7 +48,7 @@ func TestAnOutage(t *testing.T) {
 		}
 	}
 
-	startRedis(t, address)
+	redis.Restart()
 	b.says("#health", "serving")
 	b.until("document.querySelector('#notices').children.length === 0")
 	p.sends(t, 201, "/api/payments", "pay-2", "{}")

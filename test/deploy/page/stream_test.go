@@ -14,7 +14,7 @@ import (
 
 	"github.com/chromedp/cdproto/browser"
 
-	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // Pages that lose their connection while a response comes.
@@ -43,8 +43,8 @@ const (
 // newModel serves the model, and a page that asks it. The page's program is that of the cookbook.
 func newModel(t *testing.T) *model {
 	t.Helper()
-	if _, err := os.Stat(eventSource); err != nil && os.Getenv("CI") == "" {
-		t.Skip(err)
+	if _, err := os.Stat(eventSource); err != nil {
+		testenv.Unavailable(t, "%v; run make test-deploy", err)
 	}
 	cookbook, err := os.ReadFile("../../../docs/cookbook.md")
 	if err != nil {
@@ -163,7 +163,7 @@ func TestAResponseBreaksOff(t *testing.T) {
 // `idemproxy demo` has a page on which people break the connection.
 func TestDemo(t *testing.T) {
 	t.Parallel()
-	address := process.FreeAddress(t)
+	address := testenv.FreeAddr()
 	demo := exec.Command(suite.binary, "demo", "--listen", address)
 	if err := demo.Start(); err != nil {
 		t.Fatal(err)

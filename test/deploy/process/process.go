@@ -4,13 +4,10 @@ package process
 import (
 	"bytes"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
-	"testing"
 )
 
 // An Output is what a process prints, to be read while it does. Its zero value is ready.
@@ -45,24 +42,4 @@ func Program(dir string) (string, error) {
 		return "", fmt.Errorf("build the program: %w\n%s", err, out)
 	}
 	return program, nil
-}
-
-var given sync.Map // the ports that FreeAddress returned
-
-// FreeAddress is one on loopback that nobody listens on, and that no outgoing connection takes.
-func FreeAddress(t testing.TB) string {
-	t.Helper()
-	for range 1000 {
-		address := fmt.Sprintf("127.0.0.1:%d", 15_000+rand.IntN(15_000))
-		l, err := net.Listen("tcp", address)
-		if err != nil {
-			continue
-		}
-		l.Close()
-		if _, taken := given.LoadOrStore(address, true); !taken {
-			return address
-		}
-	}
-	t.Fatal("no free port")
-	return ""
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 const root = "../../.."
@@ -28,14 +30,7 @@ func read(t *testing.T, name string) string {
 
 func analyze(t *testing.T, args ...string) string {
 	t.Helper()
-	program, err := exec.LookPath("systemd-analyze")
-	if err != nil {
-		const message = "NOT TESTED: the systemd unit. systemd-analyze is missing; scripts/services.sh installs it"
-		if os.Getenv("CI") == "true" {
-			t.Fatal(message)
-		}
-		t.Skip(message)
-	}
+	program := testenv.RequireProgram(t, "systemd-analyze")
 	out, err := exec.Command(program, args...).CombinedOutput()
 	if err != nil {
 		t.Errorf("systemd-analyze %v: %v", args, err)
