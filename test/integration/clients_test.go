@@ -16,6 +16,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 var runClients = flag.Bool("clients", false, "run the clients that others wrote, and write docs/clients.md")
@@ -75,20 +76,20 @@ func inClients(t *testing.T, command string, args ...string) []string {
 type trial struct {
 	*harness.Proxy
 	up      *harness.Upstream
-	way     *harness.Shim // from the client to the proxy
+	way     *testenv.Shim // from the client to the proxy
 	command string
 }
 
 func newTrial(t *testing.T, command, limits string) *trial {
 	up := harness.NewUpstream(t, sold)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Limits: limits, Routes: "  - {name: all, path: /, max_request_body: 4MiB}"})
-	return &trial{p, up, harness.NewShim(t, p.Addr), command}
+	return &trial{p, up, testenv.StartShim(t, p.Addr), command}
 }
 
 // sends lets the client send requests, each a key and an item.
 func (c *trial) sends(t *testing.T, requests ...string) <-chan []string {
 	got := make(chan []string, 1)
-	args := append([]string{"http://" + c.way.Addr + "/pay"}, requests...)
+	args := append([]string{"http://" + c.way.Addr() + "/pay"}, requests...)
 	go func() { got <- inClients(t, c.command, args...) }()
 	return got
 }
@@ -123,9 +124,7 @@ func ordinary(t *testing.T, name, command string) {
 	first := make(chan []byte, 1)
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 1 {
-			c.way.Mu.Lock()
-			first <- bytes.Clone(c.way.Sent)
-			c.way.Mu.Unlock()
+			first <- c.way.Sent()
 		}
 		sold(w, r)
 	})
@@ -142,10 +141,8 @@ func ordinary(t *testing.T, name, command string) {
 	c.up.WantExecutions(t, 2)
 	file := strings.Trim(regexp.MustCompile(`\W+`).ReplaceAllString(strings.ToLower(name), "_"), "_") + ".request"
 	harness.WriteFile(t, filepath.Join(clientFiles, file), string(harness.Receive(t, "first request", first)))
-	c.way.Mu.Lock()
-	defer c.way.Mu.Unlock()
-	if c.way.Accepted > 2 { // Node's fetch takes turns with two
-		t.Errorf("five requests took %d connections", c.way.Accepted)
+	if c.way.Accepted() > 2 { // Node's fetch takes turns with two
+		t.Errorf("five requests took %d connections", c.way.Accepted())
 	}
 }
 
@@ -182,7 +179,7 @@ func cutOff(t *testing.T, command string) string {
 	c := newTrial(t, command, "")
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 2 {
-			c.way.Hold()
+			c.way.Pause()
 		}
 		sold(w, r)
 	})

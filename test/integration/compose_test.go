@@ -14,6 +14,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests run what deploy/docker/compose.yaml describes with real processes on
@@ -34,7 +35,7 @@ type composed struct {
 type composition struct {
 	t        *testing.T
 	services map[string]composed
-	redis    *harness.RedisProcess
+	redis    *testenv.RedisServer
 	proxies  [2]*harness.Proxy
 	legacy   string // its address
 	entry    *entry
@@ -106,12 +107,12 @@ func (c *composition) startRedis() {
 		}
 		args = append(args, arg)
 	}
-	c.redis = harness.StartRedis(c.t, args...)
+	c.redis = testenv.StartRedis(c.t, args...)
 }
 
 func (c *composition) startLegacy() {
 	c.t.Helper()
-	c.legacy = harness.LocalAddr(harness.FreePort())
+	c.legacy = testenv.FreeAddr()
 	var args []string
 	for _, arg := range c.service("legacy", "demo").Command {
 		args = append(args, strings.Replace(arg, ":3000", c.legacy, 1))
@@ -208,13 +209,13 @@ type entry struct {
 
 func (c *composition) startEntry() {
 	c.t.Helper()
-	path := harness.RequireProgram(c.t, "haproxy")
+	path := testenv.RequireProgram(c.t, "haproxy")
 	s := c.services["entry"]
 	text, err := os.ReadFile(c.mounted(s, "/usr/local/etc/haproxy/haproxy.cfg"))
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	e := &entry{addr: harness.LocalAddr(harness.FreePort()), health: harness.LocalAddr(harness.FreePort()), log: &harness.SyncBuffer{}}
+	e := &entry{addr: testenv.FreeAddr(), health: testenv.FreeAddr(), log: &harness.SyncBuffer{}}
 	config := string(text)
 	replace := func(times int, pattern, with string) {
 		c.t.Helper()
@@ -233,7 +234,7 @@ func (c *composition) startEntry() {
 	file := filepath.Join(c.t.TempDir(), "haproxy.cfg")
 	harness.WriteFile(c.t, file, config)
 	cmd := exec.Command(path, "-db", "-f", file)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = e.log, e.log, harness.ChildAttr()
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = e.log, e.log, testenv.ChildAttr()
 	if err := cmd.Start(); err != nil {
 		c.t.Fatal(err)
 	}
@@ -339,7 +340,7 @@ func TestComposeRedisCrashes(t *testing.T) {
 	}
 	c.charged(1)
 
-	c.redis.Start()
+	c.redis.Restart()
 	for _, p := range c.proxies {
 		p.AwaitStore()
 	}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // A reader is a server of others that responds with the host and the path that it has read.
@@ -222,12 +223,12 @@ func readers(t *testing.T) []reader {
 	t.Helper()
 	dir, all := t.TempDir(), []reader{}
 	add := func(name string) (port int) {
-		port = harness.FreePort()
+		port = testenv.FreePort()
 		all = append(all, reader{name, harness.LocalAddr(port)})
 		return port
 	}
 	run := func(name string, args ...string) {
-		cmd := exec.Command(harness.RequireProgram(t, name), args...)
+		cmd := exec.Command(testenv.RequireProgram(t, name), args...)
 		cmd.Stderr = os.Stderr
 		harness.StartCommand(t, cmd)
 	}

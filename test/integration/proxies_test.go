@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // An otherProxy is one that others wrote. In its settings DIR, FROM and TO stand for a folder of its own,
@@ -61,8 +62,8 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
 	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
 	log := &harness.SyncBuffer{}
-	cmd := exec.Command(harness.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // as nghttpx wants it
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, harness.ChildAttr()
+	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // as nghttpx wants it
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, testenv.ChildAttr()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +93,7 @@ func TestOtherProxies(t *testing.T) {
 	for _, o := range otherProxies {
 		t.Run(o.name+" in front", func(t *testing.T) {
 			t.Parallel()
-			port, from := harness.FreePort(), harness.LocalAddr(harness.FreePort())
+			port, from := testenv.FreePort(), testenv.FreeAddr()
 			up := harness.NewUpstreamOnPort(t, port, harness.Created)
 			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
 			o.start(t, from, p.Addr)
@@ -106,7 +107,7 @@ func TestOtherProxies(t *testing.T) {
 			var protocols http.Protocols
 			protocols.SetHTTP1(true)
 			protocols.SetUnencryptedHTTP2(true)
-			l, from, scheme := harness.Listen(t), harness.LocalAddr(harness.FreePort()), "http://"
+			l, from, scheme := harness.Listen(t), testenv.FreeAddr(), "http://"
 			if o.program == "nghttpx" {
 				scheme = "h2c://"
 			}
@@ -237,9 +238,9 @@ func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *har
 // these three lines.
 func TestNoUpgradeToAnotherHTTP(t *testing.T) {
 	t.Parallel()
-	up, port := harness.NewUpstream(t, harness.Created), harness.FreePort()
+	up, port := harness.NewUpstream(t, harness.Created), testenv.FreePort()
 	_, backend, _ := strings.Cut(up.Addr, ":")
-	harness.StartCommand(t, exec.Command(harness.RequireProgram(t, "nghttpx"), "--conf=/dev/null", "--single-process", "--frontend=127.0.0.1,"+strconv.Itoa(port)+";no-tls", "--backend=127.0.0.1,"+backend))
+	harness.StartCommand(t, exec.Command(testenv.RequireProgram(t, "nghttpx"), "--conf=/dev/null", "--single-process", "--frontend=127.0.0.1,"+strconv.Itoa(port)+";no-tls", "--backend=127.0.0.1,"+backend))
 	h2c := []string{"Connection: Upgrade", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAAQAoAAAAAIAAAAA"}
 	harness.Eventually(t, "nghttpx upgrades", func() bool {
 		res, err := harness.RoundTrip(harness.LocalAddr(port), harness.Request{Method: "GET", Header: h2c})

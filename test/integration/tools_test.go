@@ -12,11 +12,12 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 func TestFaithfulToH2load(t *testing.T) {
 	t.Parallel()
-	h2load, up := harness.RequireProgram(t, "h2load"), harness.NewUpstream(t, harness.Created)
+	h2load, up := testenv.RequireProgram(t, "h2load"), harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	body := t.TempDir() + "/body"
 	harness.WriteFile(t, body, "amount=100")
@@ -33,7 +34,7 @@ func TestFaithfulToH2load(t *testing.T) {
 
 func TestConfigurationFromAPipe(t *testing.T) {
 	t.Parallel()
-	harness.RequireProgram(t, "bash")
+	testenv.RequireProgram(t, "bash")
 	up, p := harness.NewUpstream(t, harness.Created), harness.NewProxy(t)
 	harness.WriteFile(t, p.ConfigFile, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}.YAML(p.Addr, p.AdminAddr))
 	p.Binary, _ = exec.LookPath("bash")
@@ -76,6 +77,7 @@ func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // A login with NTLM holds for a connection. It goes on over one that nobody else gets.
 func TestLoginsStayWithTheirClient(t *testing.T) {
 	t.Parallel()
+	testenv.RequireProgram(t, "curl")
 	service := &ntlmServer{}
 	server := httptest.NewServer(service)
 	t.Cleanup(server.Close)
@@ -105,7 +107,7 @@ func TestLoginsStayWithTheirClient(t *testing.T) {
 // curl makes a new boundary for each attempt, as every client does.
 func TestAnUploadThatCurlRetries(t *testing.T) {
 	t.Parallel()
-	curl, up := harness.RequireProgram(t, "curl"), harness.NewUpstream(t, harness.Created)
+	curl, up := testenv.RequireProgram(t, "curl"), harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	file, k := t.TempDir()+"/scan.pdf", harness.NewKey()
 	for _, tc := range []struct{ content, want string }{{"%PDF\r\n1", "201 "}, {"%PDF\r\n1", "201 true"}, {"%PDF\r\n2", "422 "}} {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 func TestTruncationIsVisibleOverTLSAndHTTP10(t *testing.T) {
@@ -45,7 +46,7 @@ func streamOverTLS(t *testing.T, client, target, ending string) error {
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Server: server})
 	var conn io.Reader
 	if client == "nginx" {
-		front := harness.LocalAddr(harness.FreePort())
+		front := testenv.FreeAddr()
 		nginx := otherProxies[0]
 		nginx.config = strings.NewReplacer("http://next", "https://next", "MORE", "proxy_buffering off;").Replace(nginxConfig)
 		nginx.start(t, front, p.Addr)

@@ -146,6 +146,14 @@ func newRedisServer(t testing.TB, args ...string) *RedisServer {
 // Client returns a client that doesn't retry. It is closed when the test ends.
 func (s *RedisServer) Client() *redis.Client { return s.client }
 
+// Do runs a command and returns its reply. It fails the test on an error.
+func (s *RedisServer) Do(args ...any) any {
+	s.t.Helper()
+	reply, err := s.client.Do(s.t.Context(), args...).Result()
+	must(s.t, err)
+	return reply
+}
+
 // Restart stops the server if it is running and starts it again with its saved data. The
 // extra arguments also apply to later restarts.
 func (s *RedisServer) Restart(args ...string) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // A claim is its owner's as long as the owner renews it, and no longer.
@@ -173,17 +174,17 @@ func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
 // An owner is cut off from the store for longer than its lease, while its request runs.
 func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		k := harness.NewShim(t, s.Addr)
+		k := testenv.StartShim(t, s.Addr)
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		owner := harness.Start(t, harness.Config{Store: s.Via(k.Addr, harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
+		owner := harness.Start(t, harness.Config{Store: s.Via(k.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
 		other := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
 		hold, release := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}, harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		lateHold, lateRelease := owner.SendAsync(hold), owner.SendAsync(release)
 		g.AwaitArrival(t)
 		g.AwaitArrival(t)
 		up.SetHandler(harness.RawCreated)
-		k.Hold()
+		k.Pause()
 		harness.SendToEach(t, hold, other)[0].WantRejected(t, 409, "outcome_unknown")
 		second := harness.SendToEach(t, release, other)[0].WantFresh(t, 201)
 		owner.AwaitMetricAtLeast(t, `store_failures_total{op="renew"}`, 1)
@@ -214,7 +215,7 @@ func TestFaultALeaseSurvivesLostRenewals(t *testing.T) {
 		req := harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		d, g := harness.StartInFlight(t, p, up, req)
 		for range 3 {
-			harness.Receive(t, "loss of a renewal", k.DropNextReply(false))
+			harness.Receive(t, "loss of a renewal", harness.LoseSwapReply(k, false))
 			const renewals = `store_duration_seconds_count{op="renew"}`
 			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // never two in a row
 			direct.Send(t, req).WantRejected(t, 409, "in_progress")

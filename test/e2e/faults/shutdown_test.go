@@ -48,7 +48,7 @@ func TestFaultStopWaitsForTheRecord(t *testing.T) {
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		d, g := harness.StartInFlight(t, p, up, req)
-		k.Hold()
+		k.Pause()
 		g.Open()
 		first := d.Wait(t).WantFresh(t, 201)
 		p.Terminate()
@@ -68,7 +68,7 @@ func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
 		store, p, other := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: harness.PaymentsRoute})
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
-		store.Hold()
+		store.Pause()
 		rejected := map[string]harness.Pending{}
 		for range 50 {
 			key := harness.NewKey()
@@ -93,7 +93,7 @@ func TestShutdownReportsClaimsNotRolledBack(t *testing.T) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	store, p, _ := harness.StartWithShim(t, harness.RedisStore(t), harness.Config{UpstreamURL: up.URL, Server: "shutdown_grace: 1s", Routes: harness.PaymentsRoute})
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
-	store.Hold()
+	store.Pause()
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
 	p.Stop()
 	p.AwaitLog(t, "claims not rolled back before shutdown", `"claims":1`)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests spoil the store.
@@ -32,7 +33,7 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 		p.AwaitMetrics(t, map[string]float64{`requests_total{outcome="passed_through",route="pass"}`: 2})
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="claim"}`, 3)
 
-		srv.Start()
+		srv.Restart()
 		harness.Eventually(t, "served again", func() bool { return p.Send(t, req).Status == 201 })
 		if got := p.Send(t, req); len(got.Values(harness.ReplayHeader)) != 1 {
 			t.Errorf("no replay after the store came back:\n%s", got)
@@ -53,7 +54,7 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 			t.Errorf("readyz %d, want 503", ready)
 		}
 		up.WantExecutions(t, 0)
-		srv.Start()
+		srv.Restart()
 		p.AwaitStore()
 		p.SendAndReplay(t, req, 201)
 		up.WantExecutions(t, 1)
@@ -65,7 +66,7 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 func TestReadyWithoutTheStore(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	harness.Start(t, harness.Config{Store: harness.RedisStoreAt(harness.LocalAddr(harness.FreePort()), harness.StoreTimeout), UpstreamURL: up.URL, Admin: "ready_requires_store: false", Routes: bothPolicies})
+	harness.Start(t, harness.Config{Store: harness.RedisStoreAt(testenv.FreeAddr(), harness.StoreTimeout), UpstreamURL: up.URL, Admin: "ready_requires_store: false", Routes: bothPolicies})
 }
 
 // A full store refuses what is new. It forgets nothing that lives.
@@ -116,7 +117,7 @@ func TestAMemoryStoreEndsWithItsProcess(t *testing.T) {
 // What Redis forgets of scripts and connections, the proxy knows to make again.
 func TestRedisForgetsScriptsAndConnections(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t)
+	server := testenv.StartRedis(t)
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	for i := range 5 {

@@ -18,7 +18,7 @@ func TestFaultTheReplyOfAClaimIsLost(t *testing.T) {
 		for _, target := range []string{"/hold", "/release"} {
 			p.SendAndReplay(t, harness.Request{Target: target, Key: harness.NewKey()}, 201)
 			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-			lost := k.DropNextReply(false)
+			lost := harness.LoseSwapReply(k, false)
 			first := p.Send(t, req).WantFresh(t, 201)
 			harness.Receive(t, "loss of the reply", lost)
 			up.WantKeyExecutions(t, req.Key, 1)
@@ -38,7 +38,7 @@ func TestFaultTheReplyOfAClaimNeverComes(t *testing.T) {
 		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		lost := k.DropNextReply(true)
+		lost := harness.LoseSwapReply(k, true)
 		p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 		harness.Receive(t, "loss of the reply", lost)
 		up.WantKeyExecutions(t, req.Key, 0)
@@ -60,7 +60,7 @@ func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
 		for _, stall := range []bool{false, true} {
 			req := harness.Request{Key: harness.NewKey(), Body: "x"}
 			d, g := harness.StartInFlight(t, p, up, req)
-			lost := k.DropNextReply(stall)
+			lost := harness.LoseSwapReply(k, stall)
 			g.Open()
 			harness.Receive(t, "loss of the reply", lost)
 			first := d.Wait(t).WantFresh(t, 201)
@@ -94,7 +94,7 @@ func TestFaultTheReplyOfAnotherEndIsLost(t *testing.T) {
 				req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
 				running := p.SendAsync(req)
 				g.AwaitArrival(t)
-				lost := k.DropNextReply(stall)
+				lost := harness.LoseSwapReply(k, stall)
 				g.Open()
 				harness.Receive(t, "loss of the reply", lost)
 				running.Wait(t).WantRejected(t, 502, "upstream_failed")
@@ -139,7 +139,7 @@ func neverResponds(t *testing.T, s harness.Store, more ...string) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}, more...)
 	p.SendUntilFinal(t, harness.Request{Target: "/hold", Key: harness.NewKey()}).WantFresh(t, 201)
-	k.Hold()
+	k.Pause()
 	var reqs []harness.Request
 	for i := range 40 {
 		reqs = append(reqs, harness.Request{Target: []string{"/hold", "/release"}[i%2], Key: harness.NewKey(), Body: "x"})

@@ -34,7 +34,7 @@ func TestFaultResponsesOutliveTheirLease(t *testing.T) {
 		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // limits.max_buffered_bytes bounds them
 		p.AwaitLog(t, "the store confirms no responses")
 		harness.Eventually(t, "over", func() bool { return time.Since(killed) > 2*harness.ShortLease })
-		srv.Start()
+		srv.Restart()
 		for i, req := range reqs {
 			p.SendUntilFinal(t, req).WantReplayOf(t, firsts[i])
 		}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // A keyed is a request with a key, in one of the headers by which net/http's Transport
@@ -134,7 +135,7 @@ func TestFaultAReusedConnectionDiesWhileTheStoreIsAway(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{
-		Store: harness.RedisStoreAt(harness.LocalAddr(harness.FreePort()), harness.StoreTimeout), UpstreamURL: up.URL, SkipReadyWait: true,
+		Store: harness.RedisStoreAt(testenv.FreeAddr(), harness.StoreTimeout), UpstreamURL: up.URL, SkipReadyWait: true,
 		Routes: `  - {name: pass, path: /pass, on_store_failure: pass-through}`,
 	})
 	for _, body := range []string{"", `{"amount":100}`} {

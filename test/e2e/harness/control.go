@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"idemproxy/test/testenv"
 )
 
 // ControlToken is the bearer token of a ControlledProxy's control API.
@@ -22,7 +24,7 @@ type ControlledProxy struct {
 // StartWithControl is like [Start], but also enables the control API.
 func StartWithControl(t *testing.T, s Config) *ControlledProxy {
 	t.Helper()
-	c := &ControlledProxy{ControlAddr: LocalAddr(FreePort())}
+	c := &ControlledProxy{ControlAddr: testenv.FreeAddr()}
 	file := filepath.Join(t.TempDir(), "token")
 	WriteFile(t, file, ControlToken+"\n")
 	s.Control = fmt.Sprintf("listen: %q, token_file: %q", c.ControlAddr, file)

@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -12,16 +11,18 @@ import (
 	"testing"
 
 	"github.com/redis/go-redis/v9"
+
+	"idemproxy/test/testenv"
 )
 
-// Suite is what all tests share.
+// Suite holds the files that a package's tests share. [Main] initializes it.
 var Suite struct {
-	Dir      string          // for files that all use
-	Binary   string          // the program, built
-	redis    *RedisServer    // nil on a machine without redis-server
-	postgres *PostgresServer // nil on a machine without PostgreSQL
+	Dir    string // temporary directory
+	Binary string // path of the idemproxy binary
 }
 
+// Main runs a package's tests and exits. It tests the binary that TEST_PROGRAM names, or
+// else builds one. With -short, it runs no tests.
 func Main(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
@@ -29,15 +30,15 @@ func Main(m *testing.M) {
 		return
 	}
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		// Most tests wait more than they compute. Those that keep the processors busy are not parallel:
-		// they would make the others miss their timeouts.
+		// Most tests wait rather than compute. CPU-bound tests don't call t.Parallel,
+		// because they would make the others miss their timeouts.
 		_ = f.Value.Set("16")
 	}
 	os.Exit(run(m))
 }
 
-func run(m *testing.M) (code int) {
-	redis.SetLogger(quiet{})
+func run(m *testing.M) int {
+	redis.SetLogger(discardLogger{})
 	var err error
 	if Suite.Dir, err = os.MkdirTemp("", "idemproxy-e2e-"); err != nil {
 		return fail(err)
@@ -48,29 +49,47 @@ func run(m *testing.M) (code int) {
 			return fail(err)
 		}
 	}
-	Suite.redis, err = startRedis()
-	switch {
-	case errors.Is(err, exec.ErrNotFound) && os.Getenv("CI") == "":
-		fmt.Fprintln(os.Stderr, "e2e: NO redis-server ON PATH: EVERY TEST ON REDIS IS SKIPPED")
-	case err != nil:
-		return fail(err)
-	default:
-		defer Suite.redis.kill()
-	}
-	if url := os.Getenv("TEST_POSTGRES"); url != "" {
-		Suite.postgres = &PostgresServer{URL: url}
-		return m.Run()
-	}
-	Suite.postgres, err = startPostgres()
-	switch {
-	case errors.Is(err, exec.ErrNotFound) && os.Getenv("CI") == "":
-		fmt.Fprintln(os.Stderr, "e2e: NO PostgreSQL: EVERY TEST ON IT IS SKIPPED")
-	case err != nil:
-		return fail(err)
-	default:
-		defer Suite.postgres.remove()
-	}
+	defer sharedRedis.close()
+	defer sharedPostgres.close()
 	return m.Run()
+}
+
+type server interface {
+	URL() string
+	Close()
+}
+
+// A sharedServer is launched by the first test that needs it.
+type sharedServer struct {
+	launch func() (server, error)
+	once   sync.Once
+	server server
+	err    error
+}
+
+var (
+	sharedRedis    = &sharedServer{launch: func() (server, error) { return testenv.LaunchRedis() }}
+	sharedPostgres = &sharedServer{launch: func() (server, error) { return testenv.LaunchPostgres("max_connections=500") }}
+)
+
+// sharedURL returns the URL in the environment variable, or else the URL of s.
+func sharedURL(t *testing.T, variable, program string, s *sharedServer) string {
+	t.Helper()
+	if url := os.Getenv(variable); url != "" {
+		return url
+	}
+	testenv.RequireProgram(t, program)
+	s.once.Do(func() { s.server, s.err = s.launch() })
+	if s.err != nil {
+		t.Fatal(s.err)
+	}
+	return s.server.URL()
+}
+
+func (s *sharedServer) close() {
+	if s.server != nil && s.err == nil {
+		s.server.Close()
+	}
 }
 
 func fail(err error) int {
@@ -78,20 +97,20 @@ func fail(err error) int {
 	return 1
 }
 
-// buildRace builds the program with the race detector, if there is a C compiler for it.
+// buildRace builds idemproxy with the race detector, or without it if there is no C compiler.
 func buildRace() (string, error) {
 	cc, err := exec.Command("go", "env", "CC").Output()
 	if err != nil {
 		return "", fmt.Errorf("run go env: %w", err)
 	}
 	if _, err := exec.LookPath(strings.Fields(string(cc) + " cc")[0]); err != nil {
-		fmt.Fprintln(os.Stderr, "e2e: NO C COMPILER: the program runs without the race detector")
+		fmt.Fprintln(os.Stderr, "e2e: no C compiler; testing without the race detector")
 		return build("idemproxy", "")
 	}
 	return build("idemproxy", "CGO_ENABLED=1", "-race")
 }
 
-// build builds the program under a name, with a variable and flags.
+// build builds idemproxy as name, with an additional environment variable and build flags.
 func build(name, variable string, flags ...string) (string, error) {
 	binary := filepath.Join(Suite.Dir, name)
 	cmd := exec.Command("go", append(append([]string{"build", "-o", binary}, flags...), "idemproxy/cmd/idemproxy")...)
@@ -102,7 +121,8 @@ func build(name, variable string, flags ...string) (string, error) {
 	return binary, nil
 }
 
-// ReleaseBinary is the program without the race detector, which takes many times the memory.
+// ReleaseBinary builds idemproxy without the race detector, which multiplies memory use,
+// and returns its path.
 var ReleaseBinary = sync.OnceValues(func() (string, error) {
 	return build("plain", "CGO_ENABLED=0", "-trimpath", "-tags", "grpcnotrace,noman")
 })

@@ -3,7 +3,6 @@ package harness
 import (
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"testing"
@@ -56,35 +55,6 @@ func Listen(t *testing.T) net.Listener {
 		t.Fatal(err)
 	}
 	return l
-}
-
-var ports struct {
-	sync.Mutex
-	given map[int]bool
-}
-
-// FreePort returns a port on which nobody listens. It is below those that systems give
-// to outgoing connections, so that none of these takes it in the meantime.
-func FreePort() int {
-	ports.Lock()
-	defer ports.Unlock()
-	if ports.given == nil {
-		ports.given = map[int]bool{}
-	}
-	for range 10_000 {
-		port := 15_000 + rand.IntN(15_000)
-		if ports.given[port] {
-			continue
-		}
-		l, err := net.Listen("tcp", LocalAddr(port))
-		if err != nil {
-			continue
-		}
-		l.Close()
-		ports.given[port] = true
-		return port
-	}
-	panic("no free port")
 }
 
 // LocalAddr returns the loopback address with the given port.

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // Command returns a command that runs idemproxy without any inherited IDEMPROXY_ variables.
@@ -17,7 +19,7 @@ func Command(args ...string) *exec.Cmd {
 	cmd := exec.Command(Suite.Binary, args...)
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "IDEMPROXY_") })
 	cmd.Env = append(cmd.Env, "GORACE=atexit_sleep_ms=0") // the race detector otherwise delays exit by a second
-	cmd.SysProcAttr = ChildAttr()
+	cmd.SysProcAttr = testenv.ChildAttr()
 	return cmd
 }
 
@@ -39,28 +41,11 @@ func Run(t *testing.T, args ...string) (exit int, stdout, stderr string) {
 	return cmd.ProcessState.ExitCode(), out.String(), errs.String()
 }
 
-// RequireProgram is where a program is that others wrote; without it a test is skipped, but not in CI.
-func RequireProgram(t *testing.T, name string) string {
-	t.Helper()
-	path, err := exec.LookPath(name)
-	if err != nil {
-		path, err = exec.LookPath("/usr/sbin/" + name) // not on everybody's PATH
-	}
-	switch {
-	case err == nil:
-	case os.Getenv("CI") != "":
-		t.Fatalf("no %s on PATH: scripts/services.sh should have seen to it", name)
-	default:
-		t.Skipf("NO %s ON PATH: THIS TEST IS SKIPPED", name)
-	}
-	return path
-}
-
 // StartCommand starts cmd and kills it when the test ends.
 func StartCommand(t *testing.T, cmd *exec.Cmd) {
 	t.Helper()
 	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = ChildAttr()
+		cmd.SysProcAttr = testenv.ChildAttr()
 	}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

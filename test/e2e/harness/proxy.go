@@ -14,6 +14,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"idemproxy/test/testenv"
 )
 
 // Proxy is an idemproxy process.
@@ -37,7 +39,7 @@ type Proxy struct {
 func NewProxy(t *testing.T) *Proxy {
 	return &Proxy{
 		T: t, Binary: Suite.Binary, ConfigFile: filepath.Join(t.TempDir(), "idemproxy.yaml"),
-		Addr: LocalAddr(FreePort()), AdminAddr: LocalAddr(FreePort()), Secrets: []string{APIKey},
+		Addr: testenv.FreeAddr(), AdminAddr: testenv.FreeAddr(), Secrets: []string{APIKey},
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // Store describes the store of a proxy under test.
@@ -51,8 +53,8 @@ func RedisStoreAt(addr string, timeout time.Duration, more ...string) Store {
 }
 
 // PostgresStoreOn returns a store on the test's own PostgreSQL server.
-func PostgresStoreOn(s *PostgresProcess, timeout time.Duration) Store {
-	return newStore("postgres", s.URL, timeout)
+func PostgresStoreOn(s *testenv.PostgresServer, timeout time.Duration) Store {
+	return newStore("postgres", s.URL(), timeout)
 }
 
 // newStore returns a store with a unique prefix on the server at the given URL.
@@ -113,7 +115,7 @@ func forStores(t *testing.T, test func(t *testing.T, s Store), kinds ...string) 
 type StoreServer interface {
 	Addr() string
 	Kill()
-	Start(settings ...string)
+	Restart(settings ...string)
 	Pause()
 	Resume()
 }
@@ -125,12 +127,12 @@ func ForEachServer(t *testing.T, test func(t *testing.T, s Store, srv StoreServe
 	t.Parallel()
 	t.Run("redis", func(t *testing.T) {
 		t.Parallel()
-		srv := StartRedis(t, DurableRedisArgs...)
+		srv := testenv.StartRedis(t, DurableRedisArgs...)
 		test(t, RedisStoreAt(srv.Addr(), StoreTimeout), srv)
 	})
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
-		srv := StartPostgres(t)
+		srv := testenv.StartPostgres(t)
 		test(t, PostgresStoreOn(srv, StoreTimeout), srv)
 	})
 }

@@ -119,7 +119,7 @@ func TestTheStoreHasNoCredentials(t *testing.T) {
 	k := harness.NewKey()
 	secrets := []string{"tenant-0123456789", "account-0123456789", "bearer-0123456789", "request-0123456789", k}
 	p.Send(t, harness.Request{Key: k, Body: secrets[3], Header: []string{"X-Tenant: " + secrets[0], "X-Account: " + secrets[1], "Authorization: Bearer " + secrets[2]}}).WantFresh(t, 201)
-	key := harness.OnlyRedisKey(t, server, s.Prefix)
+	key := server.OnlyKey(t, s.Prefix)
 	value, err := server.Client(t).Get(t.Context(), key).Result()
 	if err != nil {
 		t.Fatal(err)

@@ -36,7 +36,7 @@ func TestOuterProxiesReleaseWhatInnerRejected(t *testing.T) {
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 500_000)}
 	rejected(req, 400, "missing_identity") // before the inner proxy has read the body
 	req.Header = []string{"X-Account: a"}
-	store.Hold()
+	store.Pause()
 	rejected(req, 503, "store_unavailable")
 	store.Resume()
 	outer.SendUntilFinal(t, req).WantFresh(t, 201)

@@ -15,6 +15,7 @@ import (
 	"github.com/stripe/stripe-go/v82/paymentintent"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests drive the official Go client of a payments API, with its own retries and
@@ -189,14 +190,14 @@ func TestStripeMeetsAKeyInFlight(t *testing.T) {
 func TestStripeLosesTheResponse(t *testing.T) {
 	t.Parallel()
 	l := &ledger{}
-	var k *harness.Shim
+	var k *testenv.Shim
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		k.Hold()
+		k.Pause()
 		l.pay(w, r)
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: stripeRoutes})
-	k = harness.NewShim(t, p.Addr)
-	c := newShopper(k.Addr, harness.Timeout, nil)
+	k = testenv.StartShim(t, p.Addr)
+	c := newShopper(k.Addr(), harness.Timeout, nil)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests have rules with in_flight: wait.
@@ -260,13 +261,13 @@ func TestTerminationEndsWaiting(t *testing.T) {
 // The connections to the store may break meanwhile.
 func TestWaitersSurviveTheirRedis(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(*harness.RedisProcess){
-		"restarted":   func(s *harness.RedisProcess) { s.Kill(); s.Start() },
-		"connections": func(s *harness.RedisProcess) { s.Do("client", "kill", "skipme", "yes") },
+	for name, trouble := range map[string]func(*testenv.RedisServer){
+		"restarted":   func(s *testenv.RedisServer) { s.Kill(); s.Restart() },
+		"connections": func(s *testenv.RedisServer) { s.Do("client", "kill", "skipme", "yes") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := harness.StartRedis(t, harness.DurableRedisArgs...)
+			server := testenv.StartRedis(t, harness.DurableRedisArgs...)
 			g := harness.NewGate(t)
 			up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
 			cfg := harness.Config{Store: harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.WaitingRoute}

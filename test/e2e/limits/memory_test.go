@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // wantMemoryBelow checks that the process never took more memory than this.
@@ -34,7 +35,7 @@ func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 		g.Wait()
 		_, _ = w.Write(body[100_000:])
 	})
-	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.RedisStoreAt(harness.StartRedis(t).Addr(), harness.Timeout), UpstreamURL: up.URL, Routes: harness.ResumableRoute})
+	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.RedisStoreAt(testenv.StartRedis(t).Addr(), harness.Timeout), UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 	client, want := harness.HTTPClients(t)["HTTP/1.1"], sha256.Sum256(body)
 	client.Timeout = 0 // on a busy machine 1.4 GB take their time
 	var keys [responses]string

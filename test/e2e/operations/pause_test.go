@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // serviceMain is a service in a process of its own. It responds with 503 while it starts, and then writes
@@ -61,7 +62,7 @@ func killed(t *testing.T, file string) {
 // The service is killed and started again under load: no request fails, and each is executed once.
 func TestPauseWhileTheServiceRestarts(t *testing.T) {
 	onLinux(t)
-	service, pid, log := harness.LocalAddr(harness.FreePort()), filepath.Join(t.TempDir(), "pid"), filepath.Join(t.TempDir(), "log")
+	service, pid, log := testenv.FreeAddr(), filepath.Join(t.TempDir(), "pid"), filepath.Join(t.TempDir(), "log")
 	begin := fmt.Sprintf("E2E_SERVICE=%s %s </dev/null >>%s 2>&1 & echo $! >%s", service, os.Args[0], log, pid)
 	if err := exec.Command("sh", "-c", begin).Run(); err != nil {
 		t.Fatal(err)

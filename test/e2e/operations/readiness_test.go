@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
@@ -25,7 +26,7 @@ func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
 		p.Send(t, harness.Request{Method: "GET"}).WantFresh(t, 201)
 		p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
 		up.WantExecutions(t, 1)
-		srv.Start()
+		srv.Restart()
 		p.AwaitStore()
 		strict.AwaitReady()
 	})
@@ -38,7 +39,7 @@ func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
 		t.Run(setting, func(t *testing.T) {
 			t.Parallel()
 			up := harness.NewUpstream(t, harness.Created)
-			closed := harness.Config{Store: harness.RedisStoreAt(harness.LocalAddr(harness.FreePort()), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true}
+			closed := harness.Config{Store: harness.RedisStoreAt(testenv.FreeAddr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true}
 			open := closed
 			open.Defaults = setting
 			harness.Start(t, open).AwaitStoreOutage()
@@ -58,7 +59,7 @@ func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
 
 func TestFullStoreCountsAsReached(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(harness.StartRedis(t, "--maxmemory", "1").Addr(), harness.StoreTimeout), harness.Created, harness.PaymentsRoute)
+	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(testenv.StartRedis(t, "--maxmemory", "1").Addr(), harness.StoreTimeout), harness.Created, harness.PaymentsRoute)
 	p.AwaitStoreOutage()
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
 	up.WantExecutions(t, 0)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests are about a configuration that changes while the proxy serves.
@@ -316,7 +317,7 @@ func TestRemovedControlTokenIsRevoked(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "token")
 	harness.WriteFile(t, file, harness.ControlToken)
-	c := &harness.ControlledProxy{ControlAddr: harness.LocalAddr(harness.FreePort())}
+	c := &harness.ControlledProxy{ControlAddr: testenv.FreeAddr()}
 	c.Proxy = harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, harness.Created).URL, Routes: harness.PaymentsRoute,
 		Control: fmt.Sprintf("listen: %q, token_file: %q", c.ControlAddr, file),

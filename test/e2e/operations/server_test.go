@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests are about the life of the process.
@@ -19,7 +20,7 @@ func TestAPortThatIsTaken(t *testing.T) {
 	l := harness.Listen(t)
 	defer l.Close()
 	taken := l.Addr().String()
-	for _, addresses := range [][2]string{{taken, harness.LocalAddr(harness.FreePort())}, {harness.LocalAddr(harness.FreePort()), taken}} {
+	for _, addresses := range [][2]string{{taken, testenv.FreeAddr()}, {testenv.FreeAddr(), taken}} {
 		file := filepath.Join(t.TempDir(), "idemproxy.yaml")
 		harness.WriteFile(t, file, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://127.0.0.1:1", Routes: harness.PaymentsRoute}.YAML(addresses[0], addresses[1]))
 		exit, stdout, stderr := harness.Run(t, "serve", "--config", file)

@@ -10,6 +10,7 @@ import (
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // These tests are about spans, as a collector receives them.
@@ -231,7 +232,7 @@ func TestNoTracing(t *testing.T) {
 func TestACollectorThatIsAway(t *testing.T) {
 	t.Parallel()
 	for name, endpoint := range map[string]string{
-		"http": "http://" + harness.LocalAddr(harness.FreePort()), "grpc": harness.LocalAddr(harness.FreePort()),
+		"http": "http://" + testenv.FreeAddr(), "grpc": testenv.FreeAddr(),
 		"http that hangs": "http://" + harness.SilentServer(t), "grpc that hangs": "grpc://" + harness.SilentServer(t),
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // What a service sends without having been asked belongs to nobody.
@@ -78,7 +79,7 @@ func TestResponsesComeAsTheyAreSent(t *testing.T) {
 // A service that is away for a moment costs nobody a response: nothing was sent, so everybody waits.
 func TestAServiceThatRestarts(t *testing.T) {
 	t.Parallel()
-	port := harness.FreePort()
+	port := testenv.FreePort()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), Upstream: "connect_timeout: 1h", Routes: harness.WithLimits(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
 	type result struct {
 		harness.Request

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // How much is asked of Redis before a claim counts.
@@ -13,7 +14,7 @@ import (
 // With wait_replicas a claim counts only when a replica has it.
 func TestFaultAClaimWaitsForReplicas(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
 	s := harness.RedisStoreAt(master.Addr(), harness.StoreTimeout, "wait_replicas: 1")
 	up, p := harness.StartWithRawUpstream(t, s, harness.RawCreated, harness.PaymentsRoute)
@@ -39,7 +40,7 @@ func TestFaultAClaimWaitsForReplicas(t *testing.T) {
 	p.Send(t, req).WantReplayOf(t, first)
 	p.Send(t, done).WantReplayOf(t, recorded)
 
-	replica.Start()
+	replica.Restart()
 	p.SendUntilFinal(t, lost).WantFresh(t, 201)
 
 	replica.Pause() // it is there, and silent
@@ -57,7 +58,7 @@ func TestFaultAClaimWaitsForReplicas(t *testing.T) {
 // outcome is unknown, and still nothing is executed again.
 func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
 	s := harness.RedisStoreAt(master.Addr(), harness.StoreTimeout, "wait_replicas: 1")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -84,7 +85,7 @@ func TestFaultAClaimSurvivesTheFailoverItWaitedFor(t *testing.T) {
 // are refused then; what runs is recorded when there is a replica again.
 func TestFaultRedisWantsReplicas(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(master.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	req, lost := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 	d, g := harness.StartInFlight(t, p, up, req)
@@ -103,7 +104,7 @@ func TestFaultRedisWantsReplicas(t *testing.T) {
 // A Redis that may evict claims is told of, loudly.
 func TestFaultAnEvictingRedisIsWarnedOf(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--maxmemory-policy", "volatile-ttl")
+	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-ttl")
 	_, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	p.AwaitLog(t, `"level":"warn"`, "REDIS MAY EVICT CLAIMS", "volatile-ttl")
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201) // it serves all the same
@@ -119,11 +120,11 @@ func TestFaultAnEvictingRedisIsWarnedOf(t *testing.T) {
 // not ready on one that doesn't say.
 func TestFaultNoevictionIsRequired(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
+	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "require_noeviction: true")
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, file, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}.YAML(harness.LocalAddr(harness.FreePort()), harness.LocalAddr(harness.FreePort())))
+	harness.WriteFile(t, file, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
 	exit, _, stderr := harness.Run(t, "serve", "--config", file)
 	if exit != 1 || !strings.Contains(stderr, "allkeys-lru") || !strings.Contains(stderr, "require_noeviction") {
 		t.Errorf("exit %d:\n%s", exit, stderr)
@@ -139,7 +140,7 @@ func TestFaultNoevictionIsRequired(t *testing.T) {
 // A user who may not ask for the policy: that is said, too.
 func TestFaultTheEvictionPolicyIsForbiddenToKnow(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t)
+	server := testenv.StartRedis(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
 	server.Do("acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~"+s.Prefix+"*",

@@ -5,15 +5,16 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // A master takes a record, and dies before its replica has it. With wait_replicas the new master gets it too.
 func TestFaultARecordSurvivesAFailover(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
-	address := harness.NewShim(t, master.Addr())
-	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(address.Addr, harness.StoreTimeout, "wait_replicas: 1"), harness.RawCreated, `  - {name: payments, path: /pay, lease: 2s}`)
+	address := testenv.StartShim(t, master.Addr())
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(address.Addr(), harness.StoreTimeout, "wait_replicas: 1"), harness.RawCreated, `  - {name: payments, path: /pay, lease: 2s}`)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	d, g := harness.StartInFlight(t, p, up, req)
 	replica.Do("replicaof", "no", "one") // it has the claim, and will not have the record
@@ -28,7 +29,7 @@ func TestFaultARecordSurvivesAFailover(t *testing.T) {
 // Records that wait for a silent replica of Redis leave connections for replays.
 func TestFaultWaitingRecordsLeaveConnections(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
 	g := harness.NewGate(t)
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(master.Addr(), time.Hour, "wait_replicas: 1", "pool_size: 2"), harness.RawGated(g, harness.RawCreated), harness.PaymentsRoute)
@@ -69,7 +70,7 @@ func TestFaultTheServerIsKilledBetweenClaimAndCompletion(t *testing.T) {
 		first := d.Wait(t).WantFresh(t, 201)
 		p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 		up.WantKeyExecutions(t, req.Key, 1)
-		srv.Start()
+		srv.Restart()
 		for _, at := range []*harness.Proxy{other, p} {
 			at.SendUntilFinal(t, req).WantReplayOf(t, first)
 			at.SendUntilFinal(t, old).WantReplayOf(t, recorded)
@@ -97,7 +98,7 @@ func TestFaultTheServerIsAwayUntilTheLeaseIsOver(t *testing.T) {
 		g.Open()
 		first := d.Wait(t).WantFresh(t, 201)
 		harness.Eventually(t, "over", func() bool { return time.Since(killed) > harness.ShortLease })
-		srv.Start()
+		srv.Restart()
 		for _, at := range []*harness.Proxy{other, p, other} {
 			if res := at.SendUntilFinal(t, req); res.Status == 201 {
 				res.WantReplayOf(t, first)
@@ -138,10 +139,10 @@ func TestFaultTheServerIsPaused(t *testing.T) {
 // and has everything when it is promoted.
 func TestFaultAFailoverOfPostgres(t *testing.T) {
 	t.Parallel()
-	primary := harness.StartPostgres(t)
-	standby := harness.StartPostgresStandby(t, primary)
-	k := harness.NewShim(t, primary.Addr())
-	up, p := harness.StartWithRawUpstream(t, harness.PostgresStoreOn(primary, harness.StoreTimeout).Via(k.Addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	primary := testenv.StartPostgres(t)
+	standby := harness.StartSyncStandby(t, primary)
+	k := testenv.StartShim(t, primary.Addr())
+	up, p := harness.StartWithRawUpstream(t, harness.PostgresStoreOn(primary, harness.StoreTimeout).Via(k.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done, req := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 	recorded := p.SendAndReplay(t, done, 201)
 	d, g := harness.StartInFlight(t, p, up, req)
@@ -155,7 +156,7 @@ func TestFaultAFailoverOfPostgres(t *testing.T) {
 	up.WantKeyExecutions(t, lost.Key, 0)
 	g.Open()
 	first := d.Wait(t).WantFresh(t, 201)
-	standby.Exec(t, "SELECT pg_promote()")
+	standby.Exec("SELECT pg_promote()")
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
 	p.SendUntilFinal(t, done).WantReplayOf(t, recorded)
 	p.SendUntilFinal(t, lost).WantFresh(t, 201)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // executed is a request and its first response.
@@ -107,7 +108,7 @@ func TestFaultASecondProcessOnTheFile(t *testing.T) {
 	conf := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
 	p := harness.Start(t, conf)
 	second := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, second, conf.YAML(harness.LocalAddr(harness.FreePort()), harness.LocalAddr(harness.FreePort())))
+	harness.WriteFile(t, second, conf.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
 	exit, _, stderr := harness.Run(t, "serve", "--config", second)
 	if exit != 1 || !strings.Contains(stderr, path) || !strings.Contains(stderr, "in use") || strings.Count(stderr, "idemproxy: ") != 1 {
 		t.Errorf("exit %d, want 1 and one line that names the file:\n%s", exit, stderr)

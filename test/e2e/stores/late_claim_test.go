@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // A command reaches Redis long after the proxy has given it up. A network can do that, and so can a
@@ -72,7 +73,7 @@ func (d *delayer) deliver(t *testing.T, command []byte) {
 // A claim arrives after it has been withdrawn twice. Its key becomes free all the same.
 func TestFaultAClaimArrivesLate(t *testing.T) {
 	t.Parallel()
-	d := newDelayer(t, harness.StartRedis(t).Addr())
+	d := newDelayer(t, testenv.StartRedis(t).Addr())
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(d.addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	d.hold(claimCommand)
@@ -87,7 +88,7 @@ func TestFaultAClaimArrivesLate(t *testing.T) {
 // That release arrives when the request has claimed the key again, and runs. It must not free the key.
 func TestFaultAReleaseArrivesLate(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
 	d, s := newDelayer(t, master.Addr()), harness.RedisStoreAt(master.Addr(), harness.Timeout)
 	busy := harness.NewGate(t)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // PostgreSQL as services offer it.
@@ -137,12 +138,12 @@ func TestPostgresUsersThatTakeTurns(t *testing.T) {
 func TestPostgresWithoutSynchronousCommit(t *testing.T) {
 	t.Parallel()
 	settings := []string{"synchronous_commit=off", "wal_writer_delay=10s"}
-	server := harness.StartPostgres(t, settings...)
+	server := testenv.StartPostgres(t, settings...)
 	up, p := harness.StartWithUpstream(t, harness.PostgresStoreOn(server, 30*time.Second), harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	first := p.Send(t, req).WantFresh(t, 201)
 	server.Kill()
-	server.Start(settings...)
+	server.Restart(settings...)
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 }
@@ -159,7 +160,7 @@ func TestPostgresPurgesThatFail(t *testing.T) {
 }
 
 // newRole creates a login role and a schema with the same name, and returns that name.
-func newRole(t *testing.T, s *harness.PostgresServer) string {
+func newRole(t *testing.T, s harness.Postgres) string {
 	t.Helper()
 	role := strings.ReplaceAll(harness.Unique("role"), "-", "_")
 	s.Exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'x'; CREATE SCHEMA %[1]s AUTHORIZATION %[1]s", role))
@@ -167,7 +168,7 @@ func newRole(t *testing.T, s *harness.PostgresServer) string {
 }
 
 // storeAs returns a store that logs in as role and keeps its table in schema.
-func storeAs(t *testing.T, s *harness.PostgresServer, role, schema string) harness.Store {
+func storeAs(t *testing.T, s harness.Postgres, role, schema string) harness.Store {
 	t.Helper()
 	u, err := url.Parse(s.URL)
 	if err != nil {

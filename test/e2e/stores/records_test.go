@@ -45,7 +45,7 @@ func spoilRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]
 	switch s.Kind {
 	case "redis":
 		server := harness.SharedRedis(t)
-		key := harness.OnlyRedisKey(t, server, s.Prefix)
+		key := server.OnlyKey(t, s.Prefix)
 		record, err := server.Client(t).Get(t.Context(), key).Bytes()
 		if err == nil {
 			err = server.Client(t).Set(t.Context(), key, damage(record), time.Hour).Err()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // slowly is the address of a way to target that takes its time for each new connection.
@@ -40,8 +41,8 @@ func TestRedisThatIsSlowToConnect(t *testing.T) {
 	for _, delay := range []time.Duration{90 * time.Millisecond, 300 * time.Millisecond, time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
 			t.Parallel()
-			k := harness.NewShim(t, strings.TrimPrefix(redis.URL, "redis://"))
-			s := harness.RedisStoreAt(slowly(t, k.Addr, delay), 500*time.Millisecond)
+			k := testenv.StartShim(t, strings.TrimPrefix(redis.URL, "redis://"))
+			s := harness.RedisStoreAt(slowly(t, k.Addr(), delay), 500*time.Millisecond)
 			up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 			large := strings.Repeat("x", 20_000) // has a connection of its own
 			var reqs []harness.Request
@@ -71,17 +72,17 @@ func TestRedisThatIsSlowToConnect(t *testing.T) {
 func TestRedisClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	const slots = 16384
-	var nodes []*harness.RedisProcess
+	var nodes []*testenv.RedisServer
 	for i := range 3 {
-		bus := harness.FreePort()
-		node := harness.StartRedis(t, "--cluster-enabled", "yes", "--cluster-port", fmt.Sprint(bus), "--cluster-require-full-coverage", "no")
+		bus := testenv.FreePort()
+		node := testenv.StartRedis(t, "--cluster-enabled", "yes", "--cluster-port", fmt.Sprint(bus), "--cluster-require-full-coverage", "no")
 		add := []any{"cluster", "addslots"}
 		for slot := i * slots / 3; slot < (i+1)*slots/3; slot++ {
 			add = append(add, slot)
 		}
 		node.Do(add...)
 		for _, other := range nodes {
-			other.Do("cluster", "meet", "127.0.0.1", node.Port, bus)
+			other.Do("cluster", "meet", "127.0.0.1", node.Port(), bus)
 		}
 		nodes = append(nodes, node)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // Not even the first request may rely on a server whose policy has not been checked.
@@ -14,14 +15,14 @@ func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 	for name, downAtStartup := range map[string]bool{"started late": true, "restarted": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server, up := harness.StartRedis(t), harness.NewUpstream(t, harness.Created)
+			server, up := testenv.StartRedis(t), harness.NewUpstream(t, harness.Created)
 			if downAtStartup {
 				server.Kill()
 			}
 			s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
 			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: downAtStartup})
 			server.Kill()
-			server.Start("--maxmemory-policy", "allkeys-lru")
+			server.Restart("--maxmemory-policy", "allkeys-lru")
 
 			sent := map[string]harness.Pending{}
 			for range 20 {
@@ -45,7 +46,7 @@ func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 
 func TestEvictionIsEnabledAtRuntime(t *testing.T) {
 	t.Parallel()
-	server, g := harness.StartRedis(t), harness.NewGate(t)
+	server, g := testenv.StartRedis(t), harness.NewGate(t)
 	s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
 	up, p := harness.StartWithUpstream(t, s, harness.Created, "  - {name: pay, path: /pay, lease: 6s}")
 	done, slow, rejected := harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}
@@ -75,7 +76,7 @@ func TestEvictionIsEnabledAtRuntime(t *testing.T) {
 
 func TestNoevictionAddsNoRoundTrip(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t)
+	server := testenv.StartRedis(t)
 	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
 	client := server.Client()
 	harness.Eventually(t, "claiming without INFO", func() bool { // repeats if a periodic check interferes

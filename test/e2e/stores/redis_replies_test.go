@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // What a server in the place of Redis says, and what the proxy makes of it.
@@ -58,7 +59,7 @@ func TestAnErrorThatIsNotOfRedis(t *testing.T) {
 	t.Parallel()
 	for _, reply := range []string{"-upstream failure\r\n", "-ERR Connection timed out\r\n"} {
 		var fails atomic.Bool
-		addr := replying(t, harness.StartRedis(t).Addr(), func(request, b []byte) []byte {
+		addr := replying(t, testenv.StartRedis(t).Addr(), func(request, b []byte) []byte {
 			if bytes.Contains(request, []byte("evalsha")) && fails.CompareAndSwap(true, false) {
 				return []byte(reply)
 			}
@@ -88,7 +89,7 @@ func instead(t *testing.T, of, say string) func(request, reply []byte) []byte {
 // silence, and where that is forbidden the proxy rejects new keys.
 func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--maxmemory-policy", "volatile-lru")
+	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-lru")
 	addr := replying(t, server.Addr(), instead(t, "maxmemory_policy", "maxmemory_secret"))
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	p.AwaitLog(t, `"level":"warn"`, "does not report its maxmemory-policy", "store.redis.eviction_policy")
@@ -118,9 +119,9 @@ func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 // Two active replicas of KeyDB accept the same key at the same time.
 func TestSeveralMasters(t *testing.T) {
 	t.Parallel()
-	addr := replying(t, harness.StartRedis(t).Addr(), instead(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
+	addr := replying(t, testenv.StartRedis(t).Addr(), instead(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, file, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute}.YAML(harness.LocalAddr(harness.FreePort()), harness.LocalAddr(harness.FreePort())))
+	harness.WriteFile(t, file, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute}.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
 	exit, _, stderr := harness.Run(t, "serve", "--config", file)
 	if exit != 1 || !strings.Contains(stderr, "active-replica") {
 		t.Errorf("exit %d:\n%s", exit, stderr)
@@ -130,7 +131,7 @@ func TestSeveralMasters(t *testing.T) {
 // Redis Cloud has no WAIT.
 func TestWaitReplicasWithoutWait(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--rename-command", "wait", "")
+	server := testenv.StartRedis(t, "--rename-command", "wait", "")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "wait_replicas: 1"), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true})
 	if ready := p.Probe("/readyz"); ready != 503 {
@@ -146,7 +147,7 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 // their responses, and replays them.
 func TestReadyMeansServed(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t)
+	server := testenv.StartRedis(t)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
 	rights := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
 	server.Do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.Prefix + "*"}, rights...)...)

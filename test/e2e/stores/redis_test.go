@@ -7,19 +7,20 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // Redis reads its data back, and refuses everything meanwhile.
 func TestFaultRedisIsLoading(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
+	server := testenv.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	req, next := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 	first := p.SendAndReplay(t, req, 201)
 	server.Do("eval", "for i = 1, 6000 do redis.call('set', 'ballast' .. i, string.rep('x', 1024)) end return 1", 0)
 	server.Do("save")
 	server.Kill()
-	server.Start("--key-load-delay", "20000") // two minutes, unless the test ends it
+	server.Restart("--key-load-delay", "20000") // two minutes, unless the test ends it
 	p.Send(t, next).WantRejected(t, 503, "store_unavailable")
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	p.AwaitStoreOutage()
@@ -41,16 +42,16 @@ func TestFaultRedisIsLoading(t *testing.T) {
 // live on; they are left for the new one, also by what is running.
 func TestFaultAFailoverToAReplica(t *testing.T) {
 	t.Parallel()
-	old := harness.StartRedis(t)
+	old := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, old)
-	k := harness.NewShim(t, old.Addr())
-	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(k.Addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	k := testenv.StartShim(t, old.Addr())
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(k.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done, req := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 	recorded := p.SendAndReplay(t, done, 201)
 	d, g := harness.StartInFlight(t, p, up, req)
 	harness.Eventually(t, "replicated", func() bool { n, _ := old.Do("wait", 1, 1000).(int64); return n == 1 })
 
-	old.Do("replicaof", "127.0.0.1", fmt.Sprint(replica.Port)) // READONLY from now on
+	old.Do("replicaof", "127.0.0.1", fmt.Sprint(replica.Port())) // READONLY from now on
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "z"}).WantRejected(t, 503, "store_unavailable")
 	replica.Do("replicaof", "no", "one")
 	k.Redirect(replica.Addr())
@@ -68,7 +69,7 @@ func TestFaultAFailoverToAReplica(t *testing.T) {
 // is recorded, or remembered as not stored; records are replayed.
 func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--maxmemory-policy", "noeviction")
+	server := testenv.StartRedis(t, "--maxmemory-policy", "noeviction")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done := harness.Request{Key: harness.NewKey(), Body: "done"}
 	recorded := p.SendAndReplay(t, done, 201)
@@ -136,10 +137,10 @@ func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 // What the store loses is executed again: nobody can know of it. See docs/guarantees.md.
 func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
 	t.Parallel()
-	server := harness.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
+	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	for name, lose := range map[string]func(){
-		"restarted without persistence": func() { server.Kill(); server.Start() },
+		"restarted without persistence": func() { server.Kill(); server.Restart() },
 		"evicted": func() {
 			server.Do("config", "set", "maxmemory", "1")
 			_ = server.Client().Set(t.Context(), "ballast", "x", 0).Err()
@@ -166,7 +167,7 @@ func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
 	runs := harness.Request{Key: harness.NewKey(), Body: "y"}
 	d, g := harness.StartInFlight(t, p, up, runs)
 	server.Kill()
-	server.Start()
+	server.Restart()
 	g.Open()
 	first := d.Wait(t).WantFresh(t, 201)
 	p.SendUntilFinal(t, runs).WantReplayOf(t, first)

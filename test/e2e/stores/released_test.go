@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // CHANGELOG.md promises that a version reads what every earlier one wrote. An upgrade that does not find
@@ -36,7 +37,7 @@ func fileSnapshot(t *testing.T) snapshot {
 
 func redisSnapshot(t *testing.T) snapshot {
 	t.Helper()
-	server, values := harness.StartRedis(t), map[string][]byte{}
+	server, values := testenv.StartRedis(t), map[string][]byte{}
 	client := server.Client()
 	return snapshot{
 		harness.Store{YAML: fmt.Sprintf(`type: redis, timeout: 30s, redis: {url: "redis://%s"}`, server.Addr())},
@@ -58,7 +59,7 @@ func redisSnapshot(t *testing.T) snapshot {
 
 func postgresSnapshot(t *testing.T) snapshot {
 	t.Helper()
-	server := harness.StartPostgres(t)
+	server := harness.Postgres{URL: testenv.StartPostgres(t).URL()}
 	return snapshot{
 		harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q}", server.URL)},
 		func() ([]byte, error) {

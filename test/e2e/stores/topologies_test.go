@@ -10,16 +10,17 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // Sentinels, poolers and lists of hosts lead to a store's server.
 
 // sentinelOf starts a Sentinel with a password that knows a master, as "m", and its replica.
-func sentinelOf(t *testing.T, master *harness.RedisProcess, password string) (addr string) {
+func sentinelOf(t *testing.T, master *testenv.RedisServer, password string) (addr string) {
 	t.Helper()
-	port, file := harness.FreePort(), filepath.Join(t.TempDir(), "sentinel.conf")
+	port, file := testenv.FreePort(), filepath.Join(t.TempDir(), "sentinel.conf")
 	harness.WriteFile(t, file, fmt.Sprintf("port %d\nrequirepass %s\nsentinel monitor m 127.0.0.1 %d 1\n"+
-		"sentinel down-after-milliseconds m 6000\nsentinel failover-timeout m 3000\n", port, password, master.Port))
+		"sentinel down-after-milliseconds m 6000\nsentinel failover-timeout m 3000\n", port, password, master.Port()))
 	harness.StartCommand(t, exec.Command("redis-server", file, "--sentinel"))
 	c := redis.NewClient(&redis.Options{Addr: harness.LocalAddr(port), Password: password})
 	defer c.Close()
@@ -31,9 +32,9 @@ func sentinelOf(t *testing.T, master *harness.RedisProcess, password string) (ad
 
 func TestSentinelsWithPasswords(t *testing.T) {
 	t.Parallel()
-	master := harness.StartRedis(t)
+	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
-	for _, s := range []*harness.RedisProcess{master, replica} {
+	for _, s := range []*testenv.RedisServer{master, replica} {
 		s.Do("acl", "setuser", "app", "on", ">password-of-redis", "~*", "&*", "+@all")
 	}
 	sentinel := sentinelOf(t, master, "password-of-sentinels")
@@ -53,19 +54,19 @@ func TestSentinelsWithPasswords(t *testing.T) {
 // The first of two hosts fails and comes back as a standby: it is the second that takes claims.
 func TestPostgresOfTwoHosts(t *testing.T) {
 	t.Parallel()
-	primary := harness.StartPostgres(t)
-	standby := harness.StartPostgresStandby(t, primary)
+	primary := testenv.StartPostgres(t)
+	standby := harness.StartSyncStandby(t, primary)
 	s := harness.PostgresStoreOn(primary, harness.StoreTimeout).Via(primary.Addr()+","+standby.Addr(), harness.StoreTimeout)
 	up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	first := p.SendAndReplay(t, req, 201)
 	primary.Kill()
-	standby.Exec(t, "SELECT pg_promote()")
+	standby.Exec("SELECT pg_promote()")
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
 	harness.WriteFile(t, filepath.Join(primary.DataDir(), "standby.signal"), "")
-	primary.Start()
+	primary.Restart()
 	for range 5 {
-		standby.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()")
+		standby.Exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()")
 		next := harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
 		recorded := p.SendUntilFinal(t, next).WantFresh(t, 201)
 		p.SendUntilFinal(t, next).WantReplayOf(t, recorded)

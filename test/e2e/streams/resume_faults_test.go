@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // Large responses that others follow, and what fails in the middle of them.
@@ -145,7 +146,7 @@ func TestTheStoreStopsInTheMiddleOfAResponse(t *testing.T) {
 			{"is back in time", download, harness.Timeout, srv.Pause, srv.Resume, size / 2, size/2 + 100_000, true},
 			{"hangs at the end", "nearly " + download, brief, srv.Pause, srv.Resume, size - lastBytes, size, true},
 			{"hangs", stream, brief, srv.Pause, srv.Resume, size / 2, size, false},
-			{"is killed", stream, brief, srv.Kill, func() { srv.Start() }, size / 2, size, false},
+			{"is killed", stream, brief, srv.Kill, func() { srv.Restart() }, size / 2, size, false},
 		} {
 			g := harness.NewGate(t)
 			up := harness.NewUpstream(t, halves(size, g))
@@ -204,7 +205,7 @@ func TestAResponseFillsTheStore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			if s.Kind == "redis" {
-				srv := harness.StartRedis(t, "--maxmemory-policy", "noeviction")
+				srv := testenv.StartRedis(t, "--maxmemory-policy", "noeviction")
 				s = harness.RedisStoreAt(srv.Addr(), harness.Timeout)
 				srv.Do("config", "set", "maxmemory", "4mb")
 			}
