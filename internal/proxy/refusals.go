@@ -3,7 +3,6 @@ package proxy
 import (
 	"cmp"
 	"encoding/json"
-	"math"
 	"net/http"
 	"strconv"
 	"strings"
@@ -115,8 +114,9 @@ func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedu
 	if rejection.RetryAfter > 0 {
 		// Whole seconds and at least one (RFC 9110, 10.2.3); the SDKs that know
 		// retry-after-ms prefer it.
-		h.Set("Retry-After", strconv.FormatInt(max(1, int64(rejection.RetryAfter/time.Second)), 10))
-		h.Set("Retry-After-Ms", strconv.FormatInt(int64(math.Ceil(float64(rejection.RetryAfter)/float64(time.Millisecond))), 10))
+		ms := (rejection.RetryAfter + time.Millisecond - 1).Milliseconds()
+		h.Set("Retry-After", strconv.FormatInt(max(1, ms/1000), 10))
+		h.Set("Retry-After-Ms", strconv.FormatInt(ms, 10))
 	}
 	if is.retry != "" {
 		h.Set("X-Should-Retry", is.retry)

@@ -72,7 +72,8 @@ func TestEveryReason(t *testing.T) {
 
 func TestRetryAfter(t *testing.T) {
 	for after, want := range map[time.Duration][]string{
-		0: {"", ""}, time.Nanosecond: {"1", "1"}, 1500 * time.Microsecond: {"1", "2"}, 1999 * time.Millisecond: {"1", "1999"}, 90 * time.Second: {"90", "90000"},
+		0: {"", ""}, time.Nanosecond: {"1", "1"}, 1500 * time.Microsecond: {"1", "2"}, 1999 * time.Millisecond: {"1", "1999"},
+		5*time.Second - time.Microsecond: {"5", "5000"}, 90 * time.Second: {"90", "90000"},
 	} {
 		w := httptest.NewRecorder()
 		refusalsOf(nil).write(w, httptest.NewRequest("POST", "/", nil), &dedup.Rejection{Reason: dedup.ReasonInProgress, RetryAfter: after})
