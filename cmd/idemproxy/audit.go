@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 )
@@ -16,7 +16,7 @@ const auditInterval = 5 * time.Second
 
 // followAudit logs and counts what operators do to keys by hand, from now on and until ctx ends.
 // Every replica does. Where no request tells it that the store is away, this does.
-func followAudit(ctx context.Context, keys dedup.Keys, p *proxy.Proxy, m *metrics.Metrics, log *zap.Logger) {
+func followAudit(ctx context.Context, keys keyadmin.Admin, p *proxy.Proxy, m *metrics.Metrics, log *zap.Logger) {
 	ticker := time.NewTicker(auditInterval)
 	defer ticker.Stop()
 	for last := -1; ; {
@@ -39,7 +39,7 @@ func followAudit(ctx context.Context, keys dedup.Keys, p *proxy.Proxy, m *metric
 	}
 }
 
-func logAction(a dedup.Action, m *metrics.Metrics, log *zap.Logger) {
+func logAction(a keyadmin.Action, m *metrics.Metrics, log *zap.Logger) {
 	m.OperatorAction(a.Action, a.Keys)
 	fields := []zap.Field{zap.String("action", a.Action), zap.Int("keys", a.Keys), zap.Time("at", a.At), zap.String("by", a.By)}
 	text := func(key, value string) {

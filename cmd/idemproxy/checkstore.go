@@ -7,10 +7,10 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -22,7 +22,7 @@ const (
 
 // A storeCheck is what was logged of a store.
 type storeCheck struct {
-	store   dedup.Store
+	store   driver.Store
 	metrics *metrics.Metrics
 	log     *zap.Logger
 	warned  map[string]time.Time
@@ -31,14 +31,14 @@ type storeCheck struct {
 
 // checkStore fails if the store's server is known to lose what it acknowledges, and that is not
 // allowed.
-func checkStore(ctx context.Context, s dedup.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
+func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
 	check := &storeCheck{store: s, metrics: m, log: log}
-	checker, ok := s.(dedup.Checker)
+	checker, ok := s.(driver.Checker)
 	if !ok {
 		return check, nil
 	}
 	warnings, err := checker.Check(ctx)
-	if errors.Is(err, dedup.ErrUnsafe) {
+	if errors.Is(err, driver.ErrUnsafe) {
 		return nil, err
 	}
 	if err != nil {
@@ -50,7 +50,7 @@ func checkStore(ctx context.Context, s dedup.Store, m *metrics.Metrics, log *zap
 
 // repeat goes on checking, until ctx ends.
 func (c *storeCheck) repeat(ctx context.Context, p *proxy.Proxy) {
-	checker, ok := c.store.(dedup.Checker)
+	checker, ok := c.store.(driver.Checker)
 	if !ok {
 		return
 	}
@@ -65,7 +65,7 @@ func (c *storeCheck) repeat(ctx context.Context, p *proxy.Proxy) {
 			if err != nil {
 				p.WatchStore() // which logs it
 			}
-			if errors.Is(err, dedup.ErrUnsafe) {
+			if errors.Is(err, driver.ErrUnsafe) {
 				warnings = append(warnings, err.Error())
 			}
 			c.tell(warnings)

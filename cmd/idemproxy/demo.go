@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"idemproxy/internal/config"
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 )
 
@@ -102,7 +102,7 @@ func demoConfig(listen, upstream string) *config.Config {
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}
 	model := cfg.Defaults
 	model.Name, model.Path, model.Methods = "model", "/v1/chat/completions", []string{http.MethodPost}
-	model.InFlight, model.EventIDs = dedup.InFlightWait, true
+	model.InFlight, model.EventIDs = policy.InFlightWait, true
 	cfg.Routes = append(cfg.Routes, rule, model)
 	return &cfg
 }

@@ -8,13 +8,13 @@ import (
 	"strings"
 
 	"idemproxy/internal/config"
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 )
 
 // operation describes the result of validating the request under its rule.
-func (e *explained) operation(cfg *config.Config, rule *dedup.Rule, r *http.Request, body []byte, found proxy.Explanation) {
-	e.fingerprint(rule, dedup.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
+func (e *explained) operation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
+	e.fingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
 	e.Scope = scopeParts(rule, r)
 	e.Key = "missing"
 	if found.HasKey {
@@ -23,7 +23,7 @@ func (e *explained) operation(cfg *config.Config, rule *dedup.Rule, r *http.Requ
 	switch op := found.Operation; {
 	case found.Rejection != nil:
 		e.refused(found.Rejection)
-		if found.Rejection.Reason == dedup.ReasonMissingKey && len(body) == 0 && rule.FindsInBody() {
+		if found.Rejection.Reason == policy.ReasonMissingKey && len(body) == 0 && rule.KeyInBody() {
 			e.Result += " Name a file with its body: --body FILE"
 		}
 	case op.ID == "":
@@ -37,12 +37,12 @@ func (e *explained) operation(cfg *config.Config, rule *dedup.Rule, r *http.Requ
 		}
 		e.storeKey(cfg, rule, op)
 	}
-	if rule.Mode == dedup.ModeObserve {
+	if rule.Mode == policy.ModeObserve {
 		e.Result = "passes through unguarded (mode: observe); with mode: enforce it " + cmp.Or(e.Result, "is guarded")
 	}
 }
 
-func (e *explained) storeKey(cfg *config.Config, rule *dedup.Rule, op dedup.Operation) {
+func (e *explained) storeKey(cfg *config.Config, rule *policy.Rule, op policy.Operation) {
 	if rule.Identity.JWT.Claim != "" {
 		e.StoreKey = "depends on the client whom the token names; explain verifies no tokens"
 		return
@@ -50,7 +50,7 @@ func (e *explained) storeKey(cfg *config.Config, rule *dedup.Rule, op dedup.Oper
 	e.KeyHash, e.StoreKey = string(op.ID), cfg.Store.KeyPrefix+string(op.ID)
 }
 
-func (e *explained) fingerprint(rule *dedup.Rule, request dedup.Request) {
+func (e *explained) fingerprint(rule *policy.Rule, request policy.Request) {
 	e.Fingerprint, e.Covers = "none", "nothing is compared"
 	if rule.Fingerprint.Enabled {
 		sum := rule.FingerprintOf(request)
@@ -58,21 +58,21 @@ func (e *explained) fingerprint(rule *dedup.Rule, request dedup.Request) {
 	}
 }
 
-func (e *explained) refused(refused *dedup.Rejection) {
+func (e *explained) refused(refused *policy.Rejection) {
 	e.Result = fmt.Sprintf("is refused: %s. %s", refused.Reason, refused.Detail)
 }
 
 // covers says what a fingerprint is made of.
-func covers(f dedup.FingerprintRule, request dedup.Request) string {
+func covers(f policy.FingerprintRule, request policy.Request) string {
 	var parts []string
 	for _, p := range f.Parts {
 		part := string(p)
-		if p == dedup.PartBody {
+		if p == policy.PartBody {
 			part = fmt.Sprintf("body (%s, %d bytes)", f.Body, len(request.Body))
 		}
 		parts = append(parts, part)
 	}
-	for _, h := range f.Covered(request.Header) {
+	for _, h := range f.CoveredHeaders(request.Header) {
 		parts = append(parts, "header "+h)
 	}
 	for _, name := range f.Cookies {
@@ -82,7 +82,7 @@ func covers(f dedup.FingerprintRule, request dedup.Request) string {
 }
 
 // scopeParts names what makes the scope, and whether the request has it.
-func scopeParts(rule *dedup.Rule, r *http.Request) []string {
+func scopeParts(rule *policy.Rule, r *http.Request) []string {
 	var parts []string
 	add := func(what string, given bool) {
 		state := "missing"

@@ -64,7 +64,7 @@ Exit codes: 0 yes, 1 no.`,
 func probeURL(file string, ready bool) (string, error) {
 	cfg, err := config.Load(config.Sources{File: file})
 	if wrong := (*config.Error)(nil); errors.As(err, &wrong) {
-		for _, f := range wrong.Faults {
+		for _, f := range wrong.Diagnostics {
 			if f.Path == "" || strings.HasPrefix(f.Path, "admin") {
 				return "", fmt.Errorf("the configuration is wrong, so that the admin port is not known; validate it, or give --url: %s", f)
 			}

@@ -15,16 +15,19 @@ import (
 
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
 )
 
 // A keysAPI shows keys and frees them: dedup.Keys on a store, or the API of a running proxy.
 type keysAPI interface {
-	Show(ctx context.Context, id dedup.ID, response bool) (dedup.KeyDetails, error)
-	List(ctx context.Context, f dedup.Filter, cursor string, limit int) (dedup.KeyPage, error)
-	Resolve(ctx context.Context, r dedup.Resolution) (dedup.Resolved, error)
-	Remove(ctx context.Context, seen dedup.SeenKey) (dedup.KeyDetails, error)
-	Purge(ctx context.Context, f dedup.Filter, cursor string, limit int) (dedup.Purged, error)
+	Show(ctx context.Context, id driver.ID, response bool) (keyadmin.KeyDetails, error)
+	List(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.KeyPage, error)
+	Resolve(ctx context.Context, r keyadmin.Resolution) (keyadmin.ResolveResult, error)
+	Remove(ctx context.Context, seen keyadmin.KeyRef) (keyadmin.KeyDetails, error)
+	Purge(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.PurgeResult, error)
 }
 
 func newKeys() *cobra.Command {
@@ -85,7 +88,7 @@ func (k *keysFlags) addKey(cmd *cobra.Command) {
 }
 
 // withKey is withAPI for the key that the flags name.
-func (k *keysFlags) withKey(do func(keysAPI, dedup.ID) error) error {
+func (k *keysFlags) withKey(do func(keysAPI, driver.ID) error) error {
 	cfg, err := k.load()
 	if err != nil {
 		return err
@@ -126,7 +129,7 @@ func (k *keysFlags) withAPI(cfg *config.Config, do func(keysAPI) error) error {
 		return err
 	}
 	defer s.Close()
-	return do(dedup.Keys{Store: s, By: operator()})
+	return do(keyadmin.Admin{Store: s, By: operator()})
 }
 
 // operator is who runs this, for the audit log.
@@ -142,9 +145,9 @@ func operator() string {
 }
 
 // id is the key that the flags name.
-func (k *keysFlags) id(cfg *config.Config) (dedup.ID, error) {
+func (k *keysFlags) id(cfg *config.Config) (driver.ID, error) {
 	if k.hash != "" {
-		id, err := dedup.ParseKeyHash(k.hash)
+		id, err := keyadmin.ParseKeyHash(k.hash)
 		if err != nil {
 			return "", usageError{fmt.Errorf("--hash: %w", err)}
 		}
@@ -164,7 +167,7 @@ func (k *keysFlags) id(cfg *config.Config) (dedup.ID, error) {
 	if err != nil {
 		return "", err
 	}
-	id, refused := rule.FindID(k.key, header.Values)
+	id, refused := rule.LookupID(k.key, header.Values)
 	if refused != nil {
 		return "", usageError{fmt.Errorf("route %s: %s", rule.Name, refused.Detail)}
 	}
@@ -172,7 +175,7 @@ func (k *keysFlags) id(cfg *config.Config) (dedup.ID, error) {
 }
 
 // rule is the route that the flags name, or the only one there is.
-func (k *keysFlags) rule(cfg *config.Config) (*dedup.Rule, error) {
+func (k *keysFlags) rule(cfg *config.Config) (*policy.Rule, error) {
 	var names []string
 	for i := range cfg.Routes {
 		if r := &cfg.Routes[i]; r.Name == k.route || k.route == "" && len(cfg.Routes) == 1 {
@@ -209,14 +212,14 @@ func (f *filterFlags) add(cmd *cobra.Command) {
 }
 
 // filter is what the flags mean.
-func (f *filterFlags) filter(cmd *cobra.Command, route string, states ...dedup.KeyState) (dedup.Filter, error) {
+func (f *filterFlags) filter(cmd *cobra.Command, route string, states ...dedup.KeyState) (keyadmin.Filter, error) {
 	if cmd.Flags().Changed("older-than") && f.olderThan <= 0 || cmd.Flags().Changed("since") && f.since <= 0 {
-		return dedup.Filter{}, usageError{errors.New("--older-than, --since: must be more than 0, such as 1h")}
+		return keyadmin.Filter{}, usageError{errors.New("--older-than, --since: must be more than 0, such as 1h")}
 	}
 	for _, s := range states {
 		if f.state == "" || f.state == string(s) {
-			return dedup.Filter{State: dedup.KeyState(f.state), Route: route, Cause: f.cause, OlderThan: f.olderThan, Since: f.since}, nil
+			return keyadmin.Filter{State: dedup.KeyState(f.state), Route: route, Cause: f.cause, OlderThan: f.olderThan, Since: f.since}, nil
 		}
 	}
-	return dedup.Filter{}, usageError{fmt.Errorf("--state: must be one of %v", states)}
+	return keyadmin.Filter{}, usageError{fmt.Errorf("--state: must be one of %v", states)}
 }

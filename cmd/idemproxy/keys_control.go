@@ -13,8 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/store/driver"
 )
 
 // controlClient asks the control listener of a running proxy, as
@@ -61,7 +62,7 @@ func newLocalClient(listen string) (*controlClient, error) {
 const keysPath = "/api/keys"
 
 // Show implements keysAPI.
-func (c *controlClient) Show(ctx context.Context, id dedup.ID, response bool) (k dedup.KeyDetails, err error) {
+func (c *controlClient) Show(ctx context.Context, id driver.ID, response bool) (k keyadmin.KeyDetails, err error) {
 	query := url.Values{}
 	if response {
 		query.Set("body", "1")
@@ -71,13 +72,13 @@ func (c *controlClient) Show(ctx context.Context, id dedup.ID, response bool) (k
 }
 
 // List implements keysAPI.
-func (c *controlClient) List(ctx context.Context, f dedup.Filter, cursor string, limit int) (page dedup.KeyPage, err error) {
+func (c *controlClient) List(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (page keyadmin.KeyPage, err error) {
 	err = c.call(ctx, http.MethodGet, keysPath, filterQuery(f, cursor, limit), nil, &page)
 	return page, err
 }
 
 // Resolve implements keysAPI.
-func (c *controlClient) Resolve(ctx context.Context, r dedup.Resolution) (done dedup.Resolved, err error) {
+func (c *controlClient) Resolve(ctx context.Context, r keyadmin.Resolution) (done keyadmin.ResolveResult, err error) {
 	body, err := json.Marshal(r)
 	if err != nil {
 		return done, fmt.Errorf("write request to control listener: %w", err)
@@ -87,7 +88,7 @@ func (c *controlClient) Resolve(ctx context.Context, r dedup.Resolution) (done d
 }
 
 // Remove implements keysAPI.
-func (c *controlClient) Remove(ctx context.Context, seen dedup.SeenKey) (k dedup.KeyDetails, err error) {
+func (c *controlClient) Remove(ctx context.Context, seen keyadmin.KeyRef) (k keyadmin.KeyDetails, err error) {
 	query := url.Values{}
 	if !seen.Since.IsZero() {
 		query.Set("since", seen.Since.Format(time.RFC3339Nano))
@@ -97,12 +98,12 @@ func (c *controlClient) Remove(ctx context.Context, seen dedup.SeenKey) (k dedup
 }
 
 // Purge implements keysAPI.
-func (c *controlClient) Purge(ctx context.Context, f dedup.Filter, cursor string, limit int) (done dedup.Purged, err error) {
+func (c *controlClient) Purge(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (done keyadmin.PurgeResult, err error) {
 	err = c.call(ctx, http.MethodDelete, keysPath, filterQuery(f, cursor, limit), nil, &done)
 	return done, err
 }
 
-func filterQuery(f dedup.Filter, cursor string, limit int) url.Values {
+func filterQuery(f keyadmin.Filter, cursor string, limit int) url.Values {
 	query := url.Values{"limit": {strconv.Itoa(limit)}}
 	set := func(name, value string) {
 		if value != "" {

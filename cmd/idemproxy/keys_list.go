@@ -15,6 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 // keysAtOnce is how many keys are asked for at a time.
@@ -62,7 +64,7 @@ of the proxy that claimed the key or recorded its response.`,
 	return cmd
 }
 
-func listKeys(cmd *cobra.Command, api keysAPI, f dedup.Filter, limit int, asJSON bool) error {
+func listKeys(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, limit int, asJSON bool) error {
 	keys, all, err := oldestKeys(cmd.Context(), api, f, limit)
 	if err != nil {
 		return err
@@ -89,8 +91,8 @@ func listKeys(cmd *cobra.Command, api keysAPI, f dedup.Filter, limit int, asJSON
 
 // oldestKeys returns the oldest keys that are meant, in their order, and counts all. Beyond the limit (0: none)
 // it keeps none, however many there are.
-func oldestKeys(ctx context.Context, api keysAPI, f dedup.Filter, limit int) ([]dedup.KeyDetails, keyCounts, error) {
-	var keys []dedup.KeyDetails
+func oldestKeys(ctx context.Context, api keysAPI, f keyadmin.Filter, limit int) ([]keyadmin.KeyDetails, keyCounts, error) {
+	var keys []keyadmin.KeyDetails
 	all := keyCounts{}
 	limit = cmp.Or(limit, math.MaxInt)
 	for cursor, more := "", true; more; {
@@ -112,15 +114,15 @@ func oldestKeys(ctx context.Context, api keysAPI, f dedup.Filter, limit int) ([]
 
 // inOrder sorts keys by their age, those of unknown age last. A store that rearranges itself names some twice:
 // each stays once.
-func inOrder(keys []dedup.KeyDetails) []dedup.KeyDetails {
-	slices.SortStableFunc(keys, func(a, b dedup.KeyDetails) int {
+func inOrder(keys []keyadmin.KeyDetails) []keyadmin.KeyDetails {
+	slices.SortStableFunc(keys, func(a, b keyadmin.KeyDetails) int {
 		if a.Since.IsZero() != b.Since.IsZero() {
 			return b.Since.Compare(a.Since)
 		}
 		return a.Since.Compare(b.Since)
 	})
-	seen := make(map[dedup.ID]bool, len(keys))
-	return slices.DeleteFunc(keys, func(k dedup.KeyDetails) bool {
+	seen := make(map[driver.ID]bool, len(keys))
+	return slices.DeleteFunc(keys, func(k keyadmin.KeyDetails) bool {
 		again := seen[k.ID]
 		seen[k.ID] = true
 		return again
@@ -130,11 +132,11 @@ func inOrder(keys []dedup.KeyDetails) []dedup.KeyDetails {
 // keyCounts is how many keys there are, by what they have in common.
 type keyCounts map[string]int
 
-func (c keyCounts) add(keys []dedup.KeyDetails) {
+func (c keyCounts) add(keys []keyadmin.KeyDetails) {
 	for _, k := range keys {
 		kind := string(k.State)
 		if k.State == dedup.KeyUnknown {
-			kind += " (" + cmp.Or(plain(k.Cause), dedup.NoCause) + ")"
+			kind += " (" + cmp.Or(plain(k.Cause), keyadmin.NoCause) + ")"
 		}
 		c[kind+" of "+cmp.Or(plain(k.Route), "no known route")]++
 	}
@@ -162,7 +164,7 @@ func (c keyCounts) String() string {
 }
 
 // printLine prints a key as a line of a table, with a hyphen for what is not known.
-func printLine(w io.Writer, k dedup.KeyDetails, first bool) error {
+func printLine(w io.Writer, k keyadmin.KeyDetails, first bool) error {
 	const line = "%-43s  %-11s  %-10s  %10s  %10s  %10s  %6s  %9s  %-20s  %s\n"
 	if first {
 		fmt.Fprintf(w, line, "KEY_HASH", "STATE", "CAUSE", "AGE", "LEASE LEFT", "TTL LEFT", "STATUS", "BYTES", "ROUTE", "REPLICA")

@@ -8,7 +8,10 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
 
@@ -26,32 +29,32 @@ func TestOldestKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var claimed []dedup.ID
+	var claimed []driver.ID
 	for i := range 5000 {
-		id := dedup.Scope{}.ID(dedup.Key([]byte{'k', byte('0' + i/1000), byte('0' + i/100%10), byte('0' + i/10%10), byte('0' + i%10)}))
+		id := policy.Scope{}.ID(policy.Key([]byte{'k', byte('0' + i/1000), byte('0' + i/100%10), byte('0' + i/10%10), byte('0' + i%10)}))
 		record := dedup.Record{Route: []string{"payments", "orders"}[i%2], Cause: []string{"gateway", ""}[i%2], Time: time.Unix(1e9+int64(i), 0)}
-		if _, swapped, err := m.Swap(t.Context(), id, dedup.Version{}, dedup.Entry{State: dedup.Unknown, Token: dedup.NewToken(), TTL: time.Hour, Data: record.Encode()}); !swapped {
+		if _, swapped, err := m.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Unknown, Token: driver.NewToken(), TTL: time.Hour, Data: record.Encode()}); !swapped {
 			t.Fatal(err)
 		}
 		claimed = append(claimed, id)
 	}
 	for _, c := range []struct {
-		filter      dedup.Filter
+		filter      keyadmin.Filter
 		limit, want int
 		all         string
 	}{
-		{dedup.Filter{}, 20, 20, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
-		{dedup.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
-		{dedup.Filter{Cause: dedup.NoCause}, 20, 20, "2500 keys: 2500 unknown (none) of orders"},
-		{dedup.Filter{Cause: "reset"}, 20, 0, "0 keys: "},
+		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
+		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
+		{keyadmin.Filter{Cause: keyadmin.NoCause}, 20, 20, "2500 keys: 2500 unknown (none) of orders"},
+		{keyadmin.Filter{Cause: "reset"}, 20, 0, "0 keys: "},
 	} {
 		keys, all, err := oldestKeys(t.Context(), api, c.filter, c.limit)
 		if err != nil || len(keys) != c.want || all.String() != c.all {
 			t.Errorf("%+v: %d keys of %s (%v), want %d of %s", c.filter, len(keys), all, err, c.want, c.all)
 		}
 		want := claimed
-		if c.filter.Cause == dedup.NoCause {
-			want = slices.DeleteFunc(slices.Clone(claimed), func(id dedup.ID) bool { return slices.Index(claimed[:100], id)%2 == 0 })
+		if c.filter.Cause == keyadmin.NoCause {
+			want = slices.DeleteFunc(slices.Clone(claimed), func(id driver.ID) bool { return slices.Index(claimed[:100], id)%2 == 0 })
 		}
 		for i, k := range keys {
 			if k.ID != want[i] {
@@ -67,14 +70,14 @@ func TestOldestKeys(t *testing.T) {
 
 // A key that a store names twice is listed once; one of unknown age is last.
 func TestInOrder(t *testing.T) {
-	at := func(id dedup.ID, second int64) dedup.KeyDetails {
-		return dedup.KeyDetails{ID: id, Since: time.Unix(second, 0)}
+	at := func(id driver.ID, second int64) keyadmin.KeyDetails {
+		return keyadmin.KeyDetails{ID: id, Since: time.Unix(second, 0)}
 	}
-	var got []dedup.ID
-	for _, k := range inOrder([]dedup.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("c", 3)}) {
+	var got []driver.ID
+	for _, k := range inOrder([]keyadmin.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("c", 3)}) {
 		got = append(got, k.ID)
 	}
-	if want := []dedup.ID{"a", "b", "c", "no age"}; !slices.Equal(got, want) {
+	if want := []driver.ID{"a", "b", "c", "no age"}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 func newKeysPurge() *cobra.Command {
@@ -33,17 +35,17 @@ It asks first; without a terminal it needs --yes.`,
 			}
 			one := k.key != "" || k.hash != ""
 			switch {
-			case one && (all || filter != dedup.Filter{Route: k.route}):
+			case one && (all || filter != keyadmin.Filter{Route: k.route}):
 				return usageError{errors.New("name one key, or say which are meant, not both")}
 			case !one && len(k.headers) > 0:
 				return usageError{errors.New("--header: goes with --key")}
-			case !one && !all && filter == (dedup.Filter{}):
+			case !one && !all && filter == (keyadmin.Filter{}):
 				return usageError{errors.New("say what to remove: a key, --state, --route, --cause, --older-than, --since, or --all")}
 			case !yes && !canAsk(cmd):
 				return errNoTerminal
 			}
 			if one {
-				return k.withKey(func(api keysAPI, id dedup.ID) error { return k.remove(cmd, api, id, yes) })
+				return k.withKey(func(api keysAPI, id driver.ID) error { return k.remove(cmd, api, id, yes) })
 			}
 			cfg, err := k.load()
 			if err != nil {
@@ -62,14 +64,14 @@ It asks first; without a terminal it needs --yes.`,
 }
 
 // purge removes what is meant, page by page.
-func (k *keysFlags) purge(cmd *cobra.Command, api keysAPI, f dedup.Filter, yes bool) error {
+func (k *keysFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes bool) error {
 	if !yes && !ask(cmd, "Remove %s? Their next requests are executed.", describe(f)) {
 		return errNotAgreed
 	}
-	var done dedup.Purged
+	var done keyadmin.PurgeResult
 	var err error
 	for cursor := ""; ; {
-		var page dedup.Purged
+		var page keyadmin.PurgeResult
 		page, err = api.Purge(cmd.Context(), f, cursor, keysAtOnce)
 		done.Removed += page.Removed
 		if cursor = page.Next; err != nil || cursor == "" {
@@ -92,7 +94,7 @@ func soFar(n int, err error) string {
 }
 
 // describe is a filter in words.
-func describe(f dedup.Filter) string {
+func describe(f keyadmin.Filter) string {
 	words := []string{"all recorded responses and unknown outcomes"}
 	switch f.State {
 	case "":
@@ -117,8 +119,8 @@ func describe(f dedup.Filter) string {
 }
 
 // remove removes what is under one key.
-func (k *keysFlags) remove(cmd *cobra.Command, api keysAPI, id dedup.ID, yes bool) error {
-	seen := dedup.SeenKey{ID: id}
+func (k *keysFlags) remove(cmd *cobra.Command, api keysAPI, id driver.ID, yes bool) error {
+	seen := keyadmin.KeyRef{ID: id}
 	if !yes {
 		known, err := api.Show(cmd.Context(), id, false)
 		if err != nil {
@@ -126,17 +128,17 @@ func (k *keysFlags) remove(cmd *cobra.Command, api keysAPI, id dedup.ID, yes boo
 		}
 		seen.Since = known.Since
 		if known.State == dedup.KeyFree {
-			return dedup.ErrKeyFree
+			return keyadmin.ErrKeyFree
 		}
 		if !ask(cmd, "Remove %s? Its next request is executed.", summary(known)) {
 			return errNotAgreed
 		}
 	}
 	known, err := api.Remove(cmd.Context(), seen)
-	if errors.Is(err, dedup.ErrKeyLive) {
+	if errors.Is(err, keyadmin.ErrKeyLive) {
 		return fmt.Errorf("%w: %s; see `idemproxy keys resolve`", err, summary(known))
 	}
-	if err != nil && !errors.Is(err, dedup.ErrNotAudited) {
+	if err != nil && !errors.Is(err, keyadmin.ErrNotAudited) {
 		return err
 	}
 	if k.json {

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 // resolveFlags are the flags of `keys resolve`.
@@ -72,21 +74,21 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 		}
 		return f.withAPI(cfg, func(api keysAPI) error { return f.freeAll(cmd, api, filter) })
 	}
-	r := dedup.Resolution{NotExecuted: f.notExecuted}
+	r := keyadmin.Resolution{NotExecuted: f.notExecuted}
 	if !f.notExecuted {
 		if r.Response, err = f.response(); err != nil {
 			return err
 		}
 	}
-	return f.withKey(func(api keysAPI, id dedup.ID) error { return f.resolve(cmd, api, id, r) })
+	return f.withKey(func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
 }
 
 // check says what is wrong with the flags, or which keys they mean.
-func (f *resolveFlags) check(cmd *cobra.Command) (dedup.Filter, error) {
+func (f *resolveFlags) check(cmd *cobra.Command) (keyadmin.Filter, error) {
 	one := f.key != "" || f.hash != ""
 	f.state = string(dedup.KeyUnknown)
 	filter, err := f.filter(cmd, f.route, dedup.KeyUnknown)
-	filtered := filter != dedup.Filter{State: dedup.KeyUnknown, Route: f.route}
+	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
 	switch {
 	case err != nil:
 		return filter, err
@@ -107,7 +109,7 @@ func (f *resolveFlags) check(cmd *cobra.Command) (dedup.Filter, error) {
 }
 
 // response is what the flags say of the response to record.
-func (f *resolveFlags) response() (*dedup.KnownResponse, error) {
+func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
 	body, err := readBody(f.body)
 	if err != nil {
 		return nil, err
@@ -119,7 +121,7 @@ func (f *resolveFlags) response() (*dedup.KnownResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &dedup.KnownResponse{Status: f.as, Header: dedup.Fields(header), Body: body}
+	r := &keyadmin.ManualResponse{Status: f.as, Header: dedup.Fields(header), Body: body}
 	if err := r.Validate(); err != nil {
 		return nil, usageError{errors.New(strings.NewReplacer("status:", "--as:", "header:", "--response-header:", "body:", "--body-file:").Replace(err.Error()))}
 	}
@@ -127,15 +129,15 @@ func (f *resolveFlags) response() (*dedup.KnownResponse, error) {
 }
 
 // resolve settles one key.
-func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id dedup.ID, r dedup.Resolution) error {
+func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r keyadmin.Resolution) error {
 	known, err := api.Show(cmd.Context(), id, false)
 	if err != nil {
 		return err
 	}
 	if known.State == dedup.KeyFree { // a request that comes just now is none that was looked at
-		return dedup.ErrKeyFree
+		return keyadmin.ErrKeyFree
 	}
-	r.Keys = []dedup.SeenKey{{ID: id, Since: known.Since}}
+	r.Keys = []keyadmin.KeyRef{{ID: id, Since: known.Since}}
 	if known.State == dedup.KeyInProgress && !f.yes && canAsk(cmd) {
 		then := "The next one will be executed beside it."
 		if r.Response != nil {
@@ -148,9 +150,9 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id dedup.ID, r d
 	}
 	done, err := api.Resolve(cmd.Context(), r)
 	switch {
-	case errors.Is(err, dedup.ErrKeyLive):
+	case errors.Is(err, keyadmin.ErrKeyLive):
 		return fmt.Errorf("%w: %s; on a terminal and without --yes this asks whether to settle it all the same", err, summary(known))
-	case errors.Is(err, dedup.ErrKeyCompleted):
+	case errors.Is(err, keyadmin.ErrKeyCompleted):
 		return fmt.Errorf("%w: %s; `idemproxy keys purge --hash %s` removes it", err, summary(known), id)
 	case done.Resolved == 0:
 		return err
@@ -162,7 +164,7 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id dedup.ID, r d
 }
 
 // freeAll frees the unknown outcomes that are meant, after a question.
-func (f *resolveFlags) freeAll(cmd *cobra.Command, api keysAPI, filter dedup.Filter) error {
+func (f *resolveFlags) freeAll(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter) error {
 	found, _, err := oldestKeys(cmd.Context(), api, filter, 0)
 	if err != nil {
 		return err
@@ -197,16 +199,16 @@ Free these %d keys, so that their next requests are executed?`, len(found)) {
 }
 
 // free frees keys, but for those that have changed since they were found.
-func free(ctx context.Context, api keysAPI, found []dedup.KeyDetails) (dedup.Resolved, error) {
-	all := dedup.Resolved{Kept: []dedup.KeptKey{}}
+func free(ctx context.Context, api keysAPI, found []keyadmin.KeyDetails) (keyadmin.ResolveResult, error) {
+	all := keyadmin.ResolveResult{Kept: []keyadmin.SkippedKey{}}
 	for some := range slices.Chunk(found, keysAtOnce) {
-		r := dedup.Resolution{NotExecuted: true}
+		r := keyadmin.Resolution{NotExecuted: true}
 		for _, known := range some {
-			r.Keys = append(r.Keys, dedup.SeenKey{ID: known.ID, Since: known.Since})
+			r.Keys = append(r.Keys, keyadmin.KeyRef{ID: known.ID, Since: known.Since})
 		}
 		done, err := api.Resolve(ctx, r)
 		all.Resolved, all.Kept = all.Resolved+done.Resolved, append(all.Kept, done.Kept...)
-		if _, stays := errors.AsType[dedup.KeyError](err); err != nil && !stays {
+		if _, stays := errors.AsType[keyadmin.KeyError](err); err != nil && !stays {
 			return all, err
 		}
 	}

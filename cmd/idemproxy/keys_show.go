@@ -15,6 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 func newKeysShow() *cobra.Command {
@@ -30,7 +32,7 @@ response itself, headers and body, is printed only with --body.`,
   idemproxy keys show -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU`,
 		Args: nothingEmpty,
 		RunE: running(func(cmd *cobra.Command, _ []string) error {
-			return k.withKey(func(api keysAPI, id dedup.ID) error {
+			return k.withKey(func(api keysAPI, id driver.ID) error {
 				known, err := api.Show(cmd.Context(), id, body)
 				if err != nil {
 					return err
@@ -55,7 +57,7 @@ func printJSON(w io.Writer, v any) error {
 }
 
 // printKnown writes what is known of a key for people.
-func printKnown(w io.Writer, k dedup.KeyDetails) error {
+func printKnown(w io.Writer, k keyadmin.KeyDetails) error {
 	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	row := func(name, text string) {
 		if text != "" {
@@ -89,7 +91,7 @@ func printKnown(w io.Writer, k dedup.KeyDetails) error {
 }
 
 // printResponse writes a recorded response, made harmless where there is a terminal.
-func printResponse(w io.Writer, r *dedup.Response) error {
+func printResponse(w io.Writer, r *keyadmin.Response) error {
 	text := "\n" + fieldLines(r.Header) + "\n" + string(r.Body)
 	if r.NotShown > 0 {
 		text += fmt.Sprintf("(a body of %d bytes is not shown: repeat the request to get it)", r.NotShown)
@@ -116,14 +118,14 @@ func fieldLines(fields dedup.Fields) string {
 }
 
 // age is how long ago a key was claimed or completed.
-func age(k dedup.KeyDetails) string {
+func age(k keyadmin.KeyDetails) string {
 	if k.Since.IsZero() {
 		return ""
 	}
 	return max(0, time.Since(k.Since)).Truncate(time.Second).String()
 }
 
-func left(s dedup.Seconds) string {
+func left(s keyadmin.Seconds) string {
 	switch d := time.Duration(s); {
 	case d <= 0:
 		return ""
@@ -134,7 +136,7 @@ func left(s dedup.Seconds) string {
 	}
 }
 
-func status(k dedup.KeyDetails) string {
+func status(k keyadmin.KeyDetails) string {
 	if k.Status == 0 {
 		return ""
 	}
@@ -142,7 +144,7 @@ func status(k dedup.KeyDetails) string {
 }
 
 // summary is a key in one line, for who has just freed it.
-func summary(k dedup.KeyDetails) string {
+func summary(k keyadmin.KeyDetails) string {
 	var more []string
 	add := func(name, text string) {
 		if text != "" {

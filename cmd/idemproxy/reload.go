@@ -17,6 +17,7 @@ import (
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/proxy/health"
 )
 
 // A reloader loads the configuration again while the program serves, and puts in force
@@ -32,9 +33,9 @@ type reloader struct {
 	changes <-chan struct{} // of the file
 
 	mu      sync.Mutex
-	started *config.Config   // what needs a restart is still as it was here
-	loaded  *config.Config   // the last that was not refused
-	refused *control.Trouble // of those after it
+	started *config.Config    // what needs a restart is still as it was here
+	loaded  *config.Config    // the last that was not refused
+	refused *health.Condition // of those after it
 }
 
 // newReloader notes signals and changes of the file from now on, so that none is missed while
@@ -78,13 +79,13 @@ func (r *reloader) Reload(by string) (result string, faults []string) {
 		r.refused = nil
 	} else {
 		state = isOutdated
-		result, faults = metrics.ReloadRefused, strings.Split(err.Error(), "\n")
+		result, faults = metrics.ReloadRejected, strings.Split(err.Error(), "\n")
 		r.log.Error("the new configuration was refused; the old one stays in force", zap.String("because", by), zap.Strings("faults", faults))
 		since := time.Now()
 		if r.refused != nil {
 			since = r.refused.Since
 		}
-		r.refused = &control.Trouble{Code: "config_refused", Since: since, Detail: "the new configuration was refused, and the old one stays in force", Faults: faults}
+		r.refused = &health.Condition{Code: "config_refused", Since: since, Detail: "the new configuration was refused, and the old one stays in force", Errors: faults}
 	}
 	r.metrics.ConfigReload(result)
 	return result, faults
@@ -120,13 +121,10 @@ func (r *reloader) apply(next *config.Config, by string) (result string, err err
 	return result, nil
 }
 
-// Troubles implements control.Program.
-func (r *reloader) Troubles() (ready bool, all []control.Trouble) {
-	ready, found := r.Proxy.Troubles()
-	all = []control.Trouble{}
-	for _, t := range found {
-		all = append(all, control.Trouble{Code: t.Code, Since: t.Since, Detail: t.Detail})
-	}
+// Conditions implements control.Program.
+func (r *reloader) Conditions() (ready bool, all []health.Condition) {
+	ready, found := r.Proxy.Conditions()
+	all = append([]health.Condition{}, found...) // never null in JSON
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.refused != nil {

@@ -13,11 +13,12 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/config"
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
 )
 
 func newServe() *cobra.Command {
@@ -92,7 +93,7 @@ func serve(ctx context.Context, cfg *config.Config, r *reloader) error {
 	sv.introduce(cfg, log)
 	sv.proxy.WatchStore() // reach the store even if nobody polls /readyz
 	go sv.check.repeat(ctx, sv.proxy)
-	go followAudit(ctx, dedup.Keys{Store: sv.store}, sv.proxy, r.metrics, log)
+	go followAudit(ctx, keyadmin.Admin{Store: sv.store}, sv.proxy, r.metrics, log)
 	told := make(chan struct{})
 	context.AfterFunc(ctx, func() { tellSystemd(log, isStopping); close(told) })
 	go func() {
@@ -110,7 +111,7 @@ func serve(ctx context.Context, cfg *config.Config, r *reloader) error {
 
 // A service is everything that serves.
 type service struct {
-	store   dedup.Store
+	store   driver.Store
 	check   *storeCheck
 	proxy   *proxy.Proxy
 	control net.Addr // nil: there is no control listener
@@ -122,7 +123,7 @@ func wire(ctx context.Context, cfg *config.Config, log *zap.Logger, m *metrics.M
 	if err != nil {
 		return nil, err
 	}
-	sv := &service{store: store.Measured(opened, m)}
+	sv := &service{store: store.Instrument(opened, m)}
 	if sv.check, err = checkStore(ctx, sv.store, m, log); err != nil { // before anything else can fail: a new file is told of once
 		sv.close(log)
 		return nil, err

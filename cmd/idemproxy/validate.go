@@ -13,11 +13,11 @@ import (
 
 // A verdict is what validate --json prints.
 type verdict struct {
-	File     string         `json:"file"`
-	Valid    bool           `json:"valid"`
-	Routes   int            `json:"routes"`
-	Faults   []config.Fault `json:"faults"`
-	Warnings []config.Fault `json:"warnings"`
+	File     string              `json:"file"`
+	Valid    bool                `json:"valid"`
+	Routes   int                 `json:"routes"`
+	Faults   []config.Diagnostic `json:"faults"`
+	Warnings []config.Diagnostic `json:"warnings"`
 }
 
 func newValidate() *cobra.Command {
@@ -79,11 +79,11 @@ func printOK(stdout io.Writer, file string, routes int) error {
 
 // validateJSON prints what loading a file came to. Faults make it an error that was told.
 func validateJSON(stdout io.Writer, file string, cfg *config.Config, err error) error {
-	v := verdict{File: file, Faults: []config.Fault{}, Warnings: []config.Fault{}}
+	v := verdict{File: file, Faults: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
 	var wrong *config.Error
 	switch {
 	case errors.As(err, &wrong):
-		v.Faults = wrong.Faults
+		v.Faults = wrong.Diagnostics
 		err = toldError{err}
 	case err != nil:
 		return err

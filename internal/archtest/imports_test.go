@@ -32,24 +32,29 @@ const (
 // rows has a row for each package that imports something below internal/, or is there. Imports
 // point down and never sideways: no store knows its sister.
 func rows() map[string]row {
-	ofStore := row{imports: "dedup store/entry", tests: "store/storetest", forbids: noHTTP}
+	const core = "dedup dedup/policy store/driver metrics "
+	ofStore := row{imports: "store/driver", tests: "store/storetest", forbids: noHTTP}
 	return map[string]row{
-		"cmd/idemproxy":             {imports: "config proxy proxy/control store store/pgstore dedup metrics", tests: "store/memstore store/storetest"},
-		"internal/config":           {imports: "proxy proxy/control proxy/limits proxy/upstream store dedup", forbids: "flag github.com/spf13/cobra"},
-		"internal/proxy":            {imports: "proxy/bearer proxy/limits proxy/livefile proxy/upstream dedup metrics", tests: "store/memstore", forbids: commandLine},
-		"internal/proxy/bearer":     {imports: "proxy/livefile dedup metrics", forbids: commandLine},
-		"internal/proxy/control":    {imports: "proxy/livefile dedup metrics", tests: "store/memstore", forbids: commandLine},
-		"internal/proxy/limits":     {imports: "dedup metrics", forbids: noHTTP},
+		"cmd/idemproxy":             {imports: core + "config proxy proxy/control proxy/health proxy/router dedup/keyadmin store store/pgstore", tests: "store/memstore store/storetest"},
+		"internal/config":           {imports: "proxy proxy/control proxy/health proxy/limits proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
+		"internal/config/setting":   {forbids: noHTTP},
+		"internal/proxy":            {imports: core + "proxy/bearer proxy/health proxy/limits proxy/livefile proxy/upstream", tests: "store/memstore", forbids: commandLine},
+		"internal/proxy/bearer":     {imports: "proxy/livefile dedup/policy metrics", forbids: commandLine},
+		"internal/proxy/control":    {imports: core + "proxy/health proxy/livefile dedup/keyadmin", tests: "store/memstore", forbids: commandLine},
+		"internal/proxy/health":     {imports: "store/driver metrics", forbids: commandLine},
+		"internal/proxy/limits":     {imports: "metrics", forbids: noHTTP},
 		"internal/proxy/livefile":   {forbids: noHTTP},
-		"internal/proxy/upstream":   {imports: "proxy/livefile dedup", forbids: commandLine},
-		"internal/store":            {imports: "store/entry store/filestore store/memstore store/pgstore store/redisstore dedup metrics", tests: "store/storetest", forbids: noHTTP},
+		"internal/proxy/upstream":   {imports: "proxy/livefile dedup/policy", forbids: commandLine},
+		"internal/store":            {imports: "store/driver store/filestore store/memstore store/pgstore store/redisstore metrics", tests: "store/storetest dedup", forbids: noHTTP},
+		"internal/store/driver":     {forbids: noHTTP},
 		"internal/store/filestore":  ofStore,
 		"internal/store/memstore":   ofStore,
 		"internal/store/pgstore":    ofStore,
 		"internal/store/redisstore": ofStore,
-		"internal/store/entry":      {imports: "dedup", forbids: noHTTP},
-		"internal/store/storetest":  {imports: "dedup", forbids: noHTTP},
-		"internal/dedup":            {tests: "store/memstore", forbids: "flag net/http"}, // and all modules: see wrong
+		"internal/store/storetest":  {imports: "store/driver", forbids: noHTTP},
+		"internal/dedup":            {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"}, // and all modules: see wrong
+		"internal/dedup/keyadmin":   {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
+		"internal/dedup/policy":     {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":          {forbids: commandLine},
 		"internal/archtest":         {},
 	}
@@ -69,6 +74,9 @@ func wrong(from, imports string, test bool) bool {
 	}
 	if ours, ok := strings.CutPrefix(imports, module); ok {
 		allowed := strings.Fields(r.imports)
+		if known {
+			allowed = append(allowed, "config/setting") // a leaf that every section of the configuration needs
+		}
 		if test {
 			allowed = append(allowed, strings.Fields(r.tests)...)
 		}
@@ -136,7 +144,7 @@ func TestWrongImportsAreFound(t *testing.T) {
 		{from: "internal/proxy", imports: "idemproxy/internal/proxy/control", wrong: true},
 		{from: "internal/proxy/upstream", imports: "idemproxy/internal/proxy/limits", wrong: true},
 		{from: "internal/store", imports: "idemproxy/internal/proxy", wrong: true},
-		{from: "internal/store/entry", imports: "net/http/httptest", wrong: true},
+		{from: "internal/store/driver", imports: "net/http/httptest", wrong: true},
 		{from: "internal/dedup", imports: "go.uber.org/zap", wrong: true},
 		{from: "internal/dedup", imports: "net/http", wrong: true},
 		{from: "internal/dedup", imports: httpguts},

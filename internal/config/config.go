@@ -8,7 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/limits"
@@ -40,10 +41,10 @@ type Config struct {
 	// Defaults is what every route starts from; name, methods, host, path, query, headers and
 	// release_redirects are no part of it. It is checked in the routes. What a route sets replaces
 	// other spellings of the same here, as identity does identity_header.
-	Defaults dedup.Rule `yaml:"defaults"`
+	Defaults policy.Rule `yaml:"defaults"`
 	// Routes are the rules; what one doesn't say is taken from defaults. The most specific
 	// path wins; what none matches passes through unguarded.
-	Routes []dedup.Rule `yaml:"routes"`
+	Routes []policy.Rule `yaml:"routes"`
 
 	origins map[string]Origin
 }
@@ -88,7 +89,7 @@ func Default() Config {
 		Store:    store.DefaultConfig(),
 		Log:      LogConfig{Level: LevelInfo, Format: FormatJSON, Access: true},
 		Tracing:  proxy.DefaultTracingConfig(),
-		Defaults: dedup.DefaultRule(),
+		Defaults: policy.DefaultRule(),
 	}
 }
 
@@ -114,25 +115,25 @@ func (c *Config) given(path string) string {
 }
 
 // Validate returns everything that is wrong.
-func (c *Config) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Below("server", c.Server.Validate())
-	f.Below("admin", c.Admin.Validate())
-	f.Below("control", c.Control.Validate())
-	f.Below("upstream", c.Upstream.Validate())
-	f.Below("limits", c.Limits.Validate())
-	f.Below("store", c.Store.Validate())
-	f.Below("log", c.Log.Validate())
-	f.Below("tracing", c.Tracing.Validate())
+func (c *Config) Validate() setting.Errors {
+	var f setting.Errors
+	f.Nest("server", c.Server.Validate())
+	f.Nest("admin", c.Admin.Validate())
+	f.Nest("control", c.Control.Validate())
+	f.Nest("upstream", c.Upstream.Validate())
+	f.Nest("limits", c.Limits.Validate())
+	f.Nest("store", c.Store.Validate())
+	f.Nest("log", c.Log.Validate())
+	f.Nest("tracing", c.Tracing.Validate())
 	for i := range c.Routes {
 		rule := fmt.Sprintf("routes[%d]", i)
-		f.Below(rule, c.Routes[i].Validate())
+		f.Nest(rule, c.Routes[i].Validate())
 		c.checkStatuses(&f, rule, &c.Routes[i])
 	}
 	for _, conflict := range proxy.CheckRoutes(c.Routes) {
 		methods := strings.TrimSuffix(conflict.Path, "path") + "methods"
-		known := slices.ContainsFunc(f, func(other dedup.Fault) bool { return other.Path == conflict.Path || within(methods, other.Path) })
-		f.Unless(known, conflict.Path, "%s", conflict.Message)
+		known := slices.ContainsFunc(f, func(other setting.Error) bool { return other.Path == conflict.Path || within(methods, other.Path) })
+		f.Require(known, conflict.Path, "%s", conflict.Message)
 	}
 	c.checkNames(&f)
 	c.checkBodies(&f)
@@ -141,10 +142,10 @@ func (c *Config) Validate() []dedup.Fault {
 }
 
 // Validate returns what is wrong with the log section.
-func (c LogConfig) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn or error")
-	f.Unless(c.Format == FormatJSON || c.Format == FormatConsole, "format", "must be json or console")
+func (c LogConfig) Validate() setting.Errors {
+	var f setting.Errors
+	f.Require(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn or error")
+	f.Require(c.Format == FormatJSON || c.Format == FormatConsole, "format", "must be json or console")
 	return f
 }
 
@@ -154,26 +155,26 @@ func ownKeys() []string {
 }
 
 // checkNames checks that no two routes share a name.
-func (c *Config) checkNames(f *dedup.Faults) {
+func (c *Config) checkNames(f *setting.Errors) {
 	first := map[string]int{}
 	for i, r := range c.Routes {
 		j, taken := first[r.Name]
 		if !taken {
 			first[r.Name] = i
 		}
-		f.Unless(!taken || r.Name == "", fmt.Sprintf("routes[%d].name", i), "is the name of routes[%d] too; names tell routes apart in metrics and logs", j)
+		f.Require(!taken || r.Name == "", fmt.Sprintf("routes[%d].name", i), "is the name of routes[%d] too; names tell routes apart in metrics and logs", j)
 	}
 }
 
 // checkStatuses checks that no status is in both lists of a rule. What nobody wrote into
 // unknown_statuses, or only into that of defaults, doesn't count beside a route's own release_statuses.
-func (c *Config) checkStatuses(f *dedup.Faults, rule string, r *dedup.Rule) {
+func (c *Config) checkStatuses(f *setting.Errors, rule string, r *policy.Rule) {
 	path := rule + ".unknown_statuses"
 	if _, own := c.origins[rule+".release_statuses"]; own && c.given(path) != path {
 		return
 	}
 	for status := 200; status < 600; status++ {
-		unknown := slices.ContainsFunc(r.UnknownStatuses, func(s dedup.StatusSet) bool { return s.Has(status) })
+		unknown := slices.ContainsFunc(r.UnknownStatuses, func(s policy.StatusSet) bool { return s.Has(status) })
 		if unknown && r.Releases(status) && c.Origin(path) != "default" {
 			f.Add(path, "has %d, and release_statuses has it too; take it out of one of them", status)
 			return
@@ -183,9 +184,9 @@ func (c *Config) checkStatuses(f *dedup.Faults, rule string, r *dedup.Rule) {
 
 // checkBodies checks that the largest body that a route takes fits into memory: there
 // would be no room for it however often a client came back.
-func (c *Config) checkBodies(f *dedup.Faults) {
+func (c *Config) checkBodies(f *setting.Errors) {
 	for i, r := range c.Routes {
-		if r.Mode == dedup.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrShare() {
+		if r.Mode == policy.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrMemoryShare() {
 			f.Add("limits.max_buffered_bytes", "must be more than max_request_body of every route, and routes[%d].max_request_body (%d bytes) is not less: such a body would be refused as overloaded for ever; raise the one or lower the other", i, int64(r.MaxRequestBody))
 			return
 		}
@@ -194,18 +195,18 @@ func (c *Config) checkBodies(f *dedup.Faults) {
 
 // checkAddresses checks that the proxy doesn't forward to itself, and that its listeners
 // differ.
-func (c *Config) checkAddresses(f *dedup.Faults) {
+func (c *Config) checkAddresses(f *setting.Errors) {
 	if u, err := url.Parse(c.Upstream.URL); err == nil && u.Scheme != "unix" {
 		port := cmp.Or(u.Port(), map[string]string{"http": "80", "h2c": "80", "https": "443"}[u.Scheme])
 		ours := []string{c.Server.Listen, c.Admin.Listen, c.Control.Listen}
 		own := slices.ContainsFunc(ours, func(listen string) bool { return reaches(u.Hostname(), port, listen) })
-		f.Unless(!own, "upstream.url", "leads to this proxy itself, to server.listen, admin.listen or control.listen; it must lead to the service behind it")
+		f.Require(!own, "upstream.url", "leads to this proxy itself, to server.listen, admin.listen or control.listen; it must lead to the service behind it")
 	}
 	const taken = "needs the same port as %s; give each its own"
-	f.Unless(!overlap(c.Admin.Listen, c.Server.Listen), "admin.listen", taken, "server.listen")
+	f.Require(!overlap(c.Admin.Listen, c.Server.Listen), "admin.listen", taken, "server.listen")
 	withServer := overlap(c.Control.Listen, c.Server.Listen)
-	f.Unless(!withServer, "control.listen", taken, "server.listen")
-	f.Unless(withServer || !overlap(c.Control.Listen, c.Admin.Listen), "control.listen", taken, "admin.listen")
+	f.Require(!withServer, "control.listen", taken, "server.listen")
+	f.Require(withServer || !overlap(c.Control.Listen, c.Admin.Listen), "control.listen", taken, "admin.listen")
 }
 
 // overlap reports whether only one of two addresses can be listened on.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 const reference = "../../configs/idemproxy.yaml"
@@ -34,9 +34,9 @@ func TestReferenceEqualsDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := Default()
-	route := dedup.DefaultRule()
+	route := policy.DefaultRule()
 	route.Name, route.Path = "payments", "/api/payments"
-	want.Routes = []dedup.Rule{route}
+	want.Routes = []policy.Rule{route}
 	want.origins = got.origins
 	if !reflect.DeepEqual(*got, want) {
 		t.Errorf("got  %+v\nwant %+v", *got, want)

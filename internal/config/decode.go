@@ -9,28 +9,28 @@ import (
 	"slices"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // A decoder writes a document over a Config that holds the defaults.
 type decoder struct {
-	rule     *dedup.Rule       // what every route starts from
+	rule     *policy.Rule      // what every route starts from
 	origins  map[string]Origin // where each path was set
 	expanded map[string]bool   // the variables that the file refers to
 	failed   map[string]bool   // the paths that kept what they had
-	faults   []Fault
+	faults   []Diagnostic
 }
 
 // fault notes what is wrong at a path, and that it was not set.
 func (d *decoder) fault(at Origin, path, format string, args ...any) {
 	d.failed[path] = true
-	d.faults = append(d.faults, Fault{at, path, fmt.Sprintf(format, args...)})
+	d.faults = append(d.faults, Diagnostic{at, path, fmt.Sprintf(format, args...)})
 }
 
 // decode writes a node into a field.
 func (d *decoder) decode(n *node, field reflect.Value, path string) {
 	t := field.Type()
-	if t == reflect.TypeFor[dedup.KeySource]() && n.kind == scalar && n.text == "pass" { // short for {pass: true}
+	if t == reflect.TypeFor[policy.KeySource]() && n.kind == scalar && n.text == "pass" { // short for {pass: true}
 		n = &node{kind: mapping, origin: n.origin, pairs: []pair{{"pass", n.origin, &node{kind: scalar, origin: n.origin, text: "true"}}}}
 	}
 	switch {

@@ -50,16 +50,16 @@ func (n *node) get(key string) (pair, bool) {
 }
 
 // document parses a file into its tree. A nil node is an empty document.
-func document(file string, data []byte) (*node, []Fault) {
+func document(file string, data []byte) (*node, []Diagnostic) {
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
 	if i := bytes.IndexFunc(data, func(r rune) bool { return r == utf8.RuneError || r == 0 }); i >= 0 {
 		line := bytes.LastIndexByte(data[:i], '\n') + 1
 		at := Origin{file, 1 + bytes.Count(data[:i], []byte("\n")), 1 + utf8.RuneCount(data[line:i])}
-		return nil, []Fault{{Origin: at, Message: "not text in UTF-8; save the file as UTF-8"}}
+		return nil, []Diagnostic{{Origin: at, Message: "not text in UTF-8; save the file as UTF-8"}}
 	}
 	docs, fault := parse(file, data)
 	if fault != nil {
-		return nil, []Fault{*fault}
+		return nil, []Diagnostic{*fault}
 	}
 	t := tree{file: file, anchors: map[string]*node{}}
 	if len(docs) == 0 {
@@ -73,15 +73,15 @@ func document(file string, data []byte) (*node, []Fault) {
 }
 
 // parse returns the bodies of the documents that have one.
-func parse(file string, data []byte) (docs []ast.Node, fault *Fault) {
+func parse(file string, data []byte) (docs []ast.Node, fault *Diagnostic) {
 	defer func() {
 		if recover() != nil { // the parser's own bug on some malformed input
-			docs, fault = nil, &Fault{Origin: Origin{file, 1, 1}, Message: "not YAML"}
+			docs, fault = nil, &Diagnostic{Origin: Origin{file, 1, 1}, Message: "not YAML"}
 		}
 	}()
 	f, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
-		fault = &Fault{Origin: Origin{file, 1, 1}, Message: "not YAML: " + firstLine(err.Error())}
+		fault = &Diagnostic{Origin: Origin{file, 1, 1}, Message: "not YAML: " + firstLine(err.Error())}
 		var syntax *yaml.SyntaxError
 		if errors.As(err, &syntax) && syntax.Token != nil {
 			at := syntax.Token.Position
@@ -110,11 +110,11 @@ func firstLine(s string) string {
 type tree struct {
 	file    string
 	anchors map[string]*node
-	faults  []Fault
+	faults  []Diagnostic
 }
 
 func (t *tree) fault(at Origin, format string, args ...any) {
-	t.faults = append(t.faults, Fault{Origin: at, Message: fmt.Sprintf(format, args...)})
+	t.faults = append(t.faults, Diagnostic{Origin: at, Message: fmt.Sprintf(format, args...)})
 }
 
 // origin is where a node begins; the parser places a block mapping at its first colon.

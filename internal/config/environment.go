@@ -47,7 +47,7 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 		if meant := meantVariable(name, known); meant != "" {
 			message += "did you mean " + meant + "? "
 		}
-		d.faults = append(d.faults, Fault{Origin{Source: "environment " + name}, "", message + "docs/configuration.md lists the settings"})
+		d.faults = append(d.faults, Diagnostic{Origin{Source: "environment " + name}, "", message + "docs/configuration.md lists the settings"})
 	}
 }
 

@@ -24,8 +24,8 @@ func (o Origin) String() string {
 	return fmt.Sprintf("%s:%d:%d", o.Source, o.Line, o.Column)
 }
 
-// A Fault is one thing that is wrong with a configuration, with its place.
-type Fault struct {
+// A Diagnostic is one thing that is wrong with a configuration, with its place.
+type Diagnostic struct {
 	Origin
 	// Path names the setting, such as routes[2].ttl; empty for the document itself.
 	Path string `json:"setting,omitempty"`
@@ -34,33 +34,33 @@ type Fault struct {
 }
 
 // String is one line: place, path and message.
-func (f Fault) String() string { return f.Origin.String() + ": " + f.text() }
+func (f Diagnostic) String() string { return f.Origin.String() + ": " + f.text() }
 
 // Warning is the same line for what is only a warning.
-func (f Fault) Warning() string { return f.Origin.String() + ": warning: " + f.text() }
+func (f Diagnostic) Warning() string { return f.Origin.String() + ": warning: " + f.text() }
 
-func (f Fault) text() string { return strings.TrimPrefix(f.Path+": ", ": ") + f.Message }
+func (f Diagnostic) text() string { return strings.TrimPrefix(f.Path+": ", ": ") + f.Message }
 
 // An Error is everything that is wrong with a configuration, in the order of the file;
 // environment and flags come after it.
 type Error struct {
-	Faults []Fault
+	Diagnostics []Diagnostic
 	// Understood is what the rest of it says; nil where nothing could be read.
 	Understood *Config
 }
 
 // Error is one line a fault.
 func (e *Error) Error() string {
-	lines := make([]string, len(e.Faults))
-	for i, f := range e.Faults {
+	lines := make([]string, len(e.Diagnostics))
+	for i, f := range e.Diagnostics {
 		lines[i] = f.String()
 	}
 	return strings.Join(lines, "\n")
 }
 
 // sorted orders faults by place, and drops those said twice.
-func sorted(faults []Fault) []Fault {
-	slices.SortStableFunc(faults, func(a, b Fault) int {
+func sorted(faults []Diagnostic) []Diagnostic {
+	slices.SortStableFunc(faults, func(a, b Diagnostic) int {
 		return cmp.Or(
 			-cmp.Compare(min(a.Line, 1), min(b.Line, 1)),
 			cmp.Compare(a.Line, b.Line),

@@ -31,11 +31,11 @@ func FuzzLoad(f *testing.F) {
 			return
 		}
 		bad, ok := errors.AsType[*Error](err)
-		if !ok || len(bad.Faults) == 0 {
+		if !ok || len(bad.Diagnostics) == 0 {
 			t.Fatalf("an error without faults: %v", err)
 		}
 		lines := strings.Count(text, "\n") + strings.Count(text, "\r") + 1
-		for _, fault := range bad.Faults {
+		for _, fault := range bad.Diagnostics {
 			at := fault.Origin
 			if at.Source == "" || at.Line < 1 || at.Column < 1 || at.Line > lines+1 || fault.Message == "" || strings.ContainsAny(fault.Message, "\n\r") {
 				t.Errorf("a fault without a place or a line of text: %+v", fault)

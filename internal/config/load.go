@@ -11,7 +11,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 )
 
 // Sources are where a configuration comes from, besides the environment.
@@ -35,7 +36,7 @@ func readFile(name string) ([]byte, error) {
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxFile+1))
 	if err == nil && len(data) > maxFile {
-		err = fmt.Errorf("it is larger than %v, and no configuration", dedup.Size(maxFile))
+		err = fmt.Errorf("it is larger than %v, and no configuration", setting.Size(maxFile))
 	}
 	return data, err
 }
@@ -46,7 +47,7 @@ func Load(from Sources) (*Config, error) {
 	if from.File != "" {
 		var err error
 		if data, err = readFile(from.File); err != nil {
-			return nil, &Error{Faults: []Fault{{Origin{Source: from.File}, "", "read configuration: " + err.Error()}}}
+			return nil, &Error{Diagnostics: []Diagnostic{{Origin{Source: from.File}, "", "read configuration: " + err.Error()}}}
 		}
 		name = from.File
 	}
@@ -54,9 +55,9 @@ func Load(from Sources) (*Config, error) {
 	isEmpty := root == nil || root.kind == null
 	switch {
 	case root == nil && len(faults) > 0:
-		return nil, &Error{Faults: sorted(faults)} // nothing was understood: what else is wrong can't be said
+		return nil, &Error{Diagnostics: sorted(faults)} // nothing was understood: what else is wrong can't be said
 	case isEmpty && len(faults) == 0 && from.File != "":
-		return nil, &Error{Faults: []Fault{{Origin{name, 1, 1}, "", "is empty, as a file that was cut off is; a configuration that guards nothing says `routes: []`"}}}
+		return nil, &Error{Diagnostics: []Diagnostic{{Origin{name, 1, 1}, "", "is empty, as a file that was cut off is; a configuration that guards nothing says `routes: []`"}}}
 	}
 	cfg := Default()
 	d := &decoder{
@@ -71,7 +72,7 @@ func Load(from Sources) (*Config, error) {
 	d.checkEnvironment(cfg, os.Environ())
 	d.check(&cfg)
 	if len(d.faults) > 0 {
-		return nil, &Error{Faults: sorted(d.faults), Understood: &cfg}
+		return nil, &Error{Diagnostics: sorted(d.faults), Understood: &cfg}
 	}
 	return &cfg, nil
 }
@@ -102,7 +103,7 @@ func (d *decoder) all(root *node, cfg *Config, flags map[string]*pflag.Flag) {
 }
 
 // exclude takes from a route what it has from defaults and its own settings exclude.
-func (d *decoder) exclude(route *dedup.Rule, prefix string) {
+func (d *decoder) exclude(route *policy.Rule, prefix string) {
 	leaves(reflect.ValueOf(route).Elem(), "", func(by string, _ reflect.Value) {
 		at, own := d.origins[prefix+by]
 		if !own {
@@ -119,7 +120,7 @@ func (d *decoder) exclude(route *dedup.Rule, prefix string) {
 }
 
 // fieldAt is the field of a setting, such as fingerprint.body.
-func fieldAt(rule *dedup.Rule, setting string) reflect.Value {
+func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 	v := reflect.ValueOf(rule).Elem()
 	for name := range strings.SplitSeq(setting, ".") {
 		v = v.Field(slices.Index(fieldNames(v.Type()), name))
@@ -130,10 +131,10 @@ func fieldAt(rule *dedup.Rule, setting string) reflect.Value {
 // check adds what the packages find wrong, each at its setting or the nearest place
 // around it. What routes took from defaults is said there, once.
 func (d *decoder) check(cfg *Config) {
-	said := map[dedup.Fault]bool{}
+	said := map[setting.Error]bool{}
 	wrong := slices.Collect(maps.Keys(d.failed))
 	for _, f := range cfg.Validate() {
-		at := dedup.Fault{Path: cfg.given(f.Path), Message: f.Message}
+		at := setting.Error{Path: cfg.given(f.Path), Message: f.Message}
 		if said[at] || d.unread(f.Path) || follows(f, wrong) {
 			continue
 		}
@@ -143,13 +144,13 @@ func (d *decoder) check(cfg *Config) {
 			route, _, _ := strings.Cut(f.Path, ".")
 			f.Message += " (in " + route + ")"
 		}
-		d.faults = append(d.faults, Fault{placeOf(d.origins, at.Path), at.Path, f.Message})
+		d.faults = append(d.faults, Diagnostic{placeOf(d.origins, at.Path), at.Path, f.Message})
 	}
 }
 
 // follows reports whether a fault speaks of another setting of its section that is wrong: once that is
 // right, the fault may be gone.
-func follows(f dedup.Fault, wrong []string) bool {
+func follows(f setting.Error, wrong []string) bool {
 	return slices.ContainsFunc(wrong, func(path string) bool {
 		around := parent(path)
 		name := strings.TrimPrefix(path[len(around):], ".")

@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 func load(t *testing.T, text string) *Config {
@@ -233,7 +233,7 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 
 func TestEverySettingHasItsOwnVariable(t *testing.T) {
 	cfg := Default()
-	cfg.Routes = make([]dedup.Rule, 12)
+	cfg.Routes = make([]policy.Rule, 12)
 	seen := map[string]string{}
 	leaves(reflect.ValueOf(&cfg).Elem(), "", func(path string, _ reflect.Value) {
 		if other, taken := seen[envName(path)]; taken {

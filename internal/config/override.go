@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/spf13/viper"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // override writes environment and flags over everything at and below a value. A viper
@@ -52,7 +52,7 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 
 // extend appends elements to every list of sections at and below a value, as long as one more is
 // wanted. What it changes is shared with no other value.
-func extend(value reflect.Value, path string, rule *dedup.Rule, wanted func(item reflect.Value, path string) bool) {
+func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(item reflect.Value, path string) bool) {
 	switch t := value.Type(); {
 	case isSections(t):
 		value.Set(reflect.AppendSlice(reflect.Zero(t), value))
@@ -79,9 +79,9 @@ func extend(value reflect.Value, path string, rule *dedup.Rule, wanted func(item
 }
 
 // element is what an element of a list is before anything is set.
-func element(t reflect.Type, rule *dedup.Rule) reflect.Value {
+func element(t reflect.Type, rule *policy.Rule) reflect.Value {
 	item := reflect.New(t).Elem()
-	if route, ok := item.Addr().Interface().(*dedup.Rule); ok {
+	if route, ok := item.Addr().Interface().(*policy.Rule); ok {
 		*route = *rule
 	}
 	return item

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // setScalar reads text into a field by the field's type. Its errors don't repeat the
@@ -93,4 +93,4 @@ func isSections(t reflect.Type) bool {
 }
 
 // isNames reports whether a list may also be written as its only element.
-func isNames(t reflect.Type) bool { return t == reflect.TypeFor[dedup.Names]() }
+func isNames(t reflect.Type) bool { return t == reflect.TypeFor[policy.Names]() }

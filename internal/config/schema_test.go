@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -23,7 +24,8 @@ import (
 	"github.com/invopop/jsonschema"
 	checker "github.com/santhosh-tekuri/jsonschema/v6"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 )
 
@@ -145,7 +147,7 @@ func newSchema(t *testing.T) *jsonschema.Schema {
 	t.Helper()
 	r := &jsonschema.Reflector{FieldNameTag: "yaml", RequiredFromJSONSchemaTags: true, DoNotReference: true, Anonymous: true}
 	words := map[string][]any{}
-	for _, room := range []string{"config", "dedup", "proxy", "store"} {
+	for _, room := range []string{"config", "dedup/policy", "proxy", "proxy/health", "store"} {
 		if err := r.AddGoComments("idemproxy/internal/config", "../"+room, jsonschema.WithFullComment()); err != nil {
 			t.Fatal(err)
 		}
@@ -193,15 +195,15 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 	switch {
 	case t == reflect.TypeFor[time.Duration]():
 		return either(&jsonschema.Schema{Type: "string", Pattern: aDuration})
-	case t == reflect.TypeFor[dedup.Size]():
+	case t == reflect.TypeFor[setting.Size]():
 		return either(&jsonschema.Schema{Type: "integer", Minimum: "0"}, &jsonschema.Schema{Type: "string", Pattern: aSize})
-	case t == reflect.TypeFor[dedup.StatusSet]():
+	case t == reflect.TypeFor[policy.StatusSet]():
 		return either(&jsonschema.Schema{Type: "integer", Minimum: "200", Maximum: "599"}, &jsonschema.Schema{Type: "string", Pattern: "^[2-5]([0-9][0-9]|xx)$"})
-	case t == reflect.TypeFor[dedup.Names]():
+	case t == reflect.TypeFor[policy.Names]():
 		return &jsonschema.Schema{AnyOf: []*jsonschema.Schema{{Type: "string"}, {Type: "array", Items: &jsonschema.Schema{Type: "string"}}}}
-	case t.Kind() == reflect.Map && t.Key() == reflect.TypeFor[dedup.Reason]():
+	case t.Kind() == reflect.Map && t.Key() == reflect.TypeFor[policy.Reason]():
 		names := &jsonschema.Schema{}
-		for _, reason := range dedup.Reasons() {
+		for _, reason := range policy.Reasons() {
 			names.Enum = append(names.Enum, string(reason))
 		}
 		return &jsonschema.Schema{Type: "object", PropertyNames: names, AdditionalProperties: &jsonschema.Schema{Type: "string"}}
@@ -215,7 +217,7 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 		return either(&jsonschema.Schema{Type: "number"})
 	case t == reflect.TypeFor[proxy.StoreRequirement]():
 		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Type: "boolean"})
-	case t == reflect.TypeFor[dedup.Mode]():
+	case t == reflect.TypeFor[policy.Mode]():
 		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 reads off so
 	case t.Kind() == reflect.String && words[t.String()] != nil:
 		return either(&jsonschema.Schema{Enum: words[t.String()]})
@@ -234,7 +236,7 @@ func constants(t *testing.T, room string, words map[string][]any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range packages[room].Files {
+	for _, file := range packages[path.Base(room)].Files {
 		ast.Inspect(file, func(n ast.Node) bool {
 			spec, ok := n.(*ast.ValueSpec)
 			if !ok || len(spec.Values) != 1 {
@@ -244,7 +246,8 @@ func constants(t *testing.T, room string, words map[string][]any) {
 			literal, isText := spec.Values[0].(*ast.BasicLit)
 			if named && isText && literal.Kind == token.STRING && kind.Name != "Reason" {
 				word, _ := strconv.Unquote(literal.Value)
-				words[room+"."+kind.Name] = append(words[room+"."+kind.Name], word)
+				name := path.Base(room) + "." + kind.Name
+				words[name] = append(words[name], word)
 			}
 			return true
 		})
@@ -261,8 +264,8 @@ func withDefaults(s *jsonschema.Schema, v reflect.Value) {
 		case field.Kind() == reflect.Struct && !isScalar(field.Type()):
 			withDefaults(property, field)
 		case isSections(field.Type()):
-			if field.Type().Elem() == reflect.TypeFor[dedup.Rule]() {
-				withDefaults(property.Items, reflect.ValueOf(dedup.DefaultRule()))
+			if field.Type().Elem() == reflect.TypeFor[policy.Rule]() {
+				withDefaults(property.Items, reflect.ValueOf(policy.DefaultRule()))
 			}
 		case field.Kind() == reflect.Pointer:
 		case field.Kind() == reflect.Map:

@@ -7,8 +7,8 @@ import (
 )
 
 // others are the warnings but for that of TestWarningOfClientsWithoutNames.
-func others(c *Config, environment ...string) []Fault {
-	return slices.DeleteFunc(c.Warnings(environment), func(f Fault) bool { return strings.Contains(f.Message, " are not told apart: ") })
+func others(c *Config, environment ...string) []Diagnostic {
+	return slices.DeleteFunc(c.Warnings(environment), func(f Diagnostic) bool { return strings.Contains(f.Message, " are not told apart: ") })
 }
 
 func TestWarningOfClientsWithoutNames(t *testing.T) {

@@ -7,15 +7,18 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A Claim is the right to execute an operation once. It renews its lease by itself until one of
 // Complete, Unknown and Release ends it. Each of these may be called again when it has failed.
 type Claim struct {
 	ledger    *Ledger
-	rule      *Rule
+	rule      *policy.Rule
 	op        Operation
-	token     Token
+	token     driver.Token
 	began     time.Time
 	takenOver bool
 	inDoubt   bool // the store may hold the claim, so it must be rolled back unless it executes
@@ -42,34 +45,34 @@ var ErrFenced = errors.New("the claim belongs to another holder by now")
 
 // take tries to reserve the key. It returns the conflicting entry, or a zero Entry
 // on success.
-func (c *Claim) take(ctx context.Context) (Entry, error) {
+func (c *Claim) take(ctx context.Context) (driver.Entry, error) {
 	if err := c.extendAncestors(ctx); err != nil {
-		return Entry{}, err
+		return driver.Entry{}, err
 	}
 	c.began = time.Now()
 	c.leaseEnd = c.began.Add(c.rule.Lease)
 	c.slot = newSlot(&c.op)
-	for seen := (Version{}); ; {
+	for seen := (driver.Version{}); ; {
 		next := c.lease()
-		next.State, next.Token, next.Data = Claimed, c.token, c.encodeClaim("")
+		next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")
 		found, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, seen, next)
 		found.State = c.ledger.stateOf(found)
 		switch {
 		case err != nil:
-			c.inDoubt = !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrUnreadable)
-			return Entry{}, fmt.Errorf("claim key: %w", err)
+			c.inDoubt = !errors.Is(err, driver.ErrNotApplied) && !errors.Is(err, driver.ErrUnreadable)
+			return driver.Entry{}, fmt.Errorf("claim key: %w", err)
 		case swapped:
-			c.takenOver = seen != Version{}
-			return Entry{}, nil
-		case found.State == Free:
-			seen, c.slot = Version{}, newSlot(&c.op)
-		case found.State == Unknown:
+			c.takenOver = seen != driver.Version{}
+			return driver.Entry{}, nil
+		case found.State == driver.Free:
+			seen, c.slot = driver.Version{}, newSlot(&c.op)
+		case found.State == driver.Unknown:
 			old, ok := mayTakeOver(c.rule, found)
 			if !ok {
 				return found, nil
 			}
 			seen, c.slot = found.Version(), old.slot
-		case found.State == Claimed:
+		case found.State == driver.Claimed:
 			return c.ledger.shortenLease(ctx, c.op.ID, found), nil
 		default:
 			return found, nil
@@ -79,8 +82,8 @@ func (c *Claim) take(ctx context.Context) (Entry, error) {
 
 // lease returns the change that starts a new lease. If the holder dies, the entry
 // remains for the full hold time after that lease expires.
-func (c *Claim) lease() Entry {
-	return Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
+func (c *Claim) lease() driver.Entry {
+	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
 }
 
 // encodeClaim returns the Data of the claim or, with a cause, of its unknown outcome.
@@ -128,15 +131,15 @@ func (c *Claim) rollBackIfInDoubt() {
 // one may be on its way to the store, and would free the key while the request runs.
 func (c *Claim) reset() {
 	c.rollBackIfInDoubt()
-	c.token = NewToken()
+	c.token = driver.NewToken()
 }
 
 // stateOf is the state of an entry. A claim whose end this replica is still telling the store is
 // in progress, though its lease may have ended meanwhile.
-func (l *Ledger) stateOf(e Entry) State {
-	if e.State == Unknown {
+func (l *Ledger) stateOf(e driver.Entry) driver.State {
+	if e.State == driver.Unknown {
 		if _, ending := l.ending.Load(e.Token); ending {
-			return Claimed
+			return driver.Claimed
 		}
 	}
 	return e.State
@@ -145,10 +148,10 @@ func (l *Ledger) stateOf(e Entry) State {
 // shortenLease renews the lease of another's claim, once and for its holder, if that is clearly
 // longer than the holder made it. The store's clock was set back then, and the key of a dead
 // replica must not stay in progress for as long.
-func (l *Ledger) shortenLease(ctx context.Context, id ID, found Entry) Entry {
+func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
-		if _, swapped, _ := l.store.Swap(ctx, id, found.Version(), Entry{Lease: record.Lease}); swapped {
+		if _, swapped, _ := l.store.Swap(ctx, id, found.Version(), driver.Entry{Lease: record.Lease}); swapped {
 			found.Lease = record.Lease
 		}
 	}
@@ -160,7 +163,7 @@ const smallBody = 64 << 10
 
 // Complete records the response of the operation, once the steps before it have succeeded: they store the
 // last parts. If the store has no room for a large response, a small record says so in its place, so that
-// the key never runs again: r.NotStored tells that. For a small response Complete returns ErrFull; see Persist.
+// the key never runs again: r.NotStored tells that. For a small response Complete returns driver.ErrFull; see Persist.
 func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
 	var err error
 	for i := 0; i < len(before) && err == nil; i++ {
@@ -168,10 +171,10 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	}
 	c.completed.Store(true)
 	if err == nil {
-		err = c.end(ctx, Entry{State: Recorded, TTL: c.TTL(), Data: c.encode(r)})
+		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r)})
 	}
-	if errors.Is(err, ErrFull) && !r.NotStored && (len(r.Body) > smallBody || r.Parts.Count > 0) {
-		err = c.end(ctx, Entry{State: Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("no room in the store"))})
+	if errors.Is(err, driver.ErrFull) && !r.NotStored && (len(r.Body) > smallBody || r.Parts.Count > 0) {
+		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("no room in the store"))})
 		r.NotStored = err == nil
 	}
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
@@ -183,39 +186,39 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 // Unknown ends the claim of an operation that may have been executed and has no response, by
 // the rule's policy: it is held, with the cause for operators, or released.
 func (c *Claim) Unknown(ctx context.Context, cause string) error {
-	if c.rule.OnUnknownOutcome == UnknownRelease {
+	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
 	}
-	return c.end(ctx, Entry{State: Unknown, TTL: c.op.Hold, Data: c.encodeClaim(cause)})
+	return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: c.op.Hold, Data: c.encodeClaim(cause)})
 }
 
 // Release frees the key of an operation that was provably not executed.
 func (c *Claim) Release(ctx context.Context) error {
-	err := c.end(ctx, Entry{})
+	err := c.end(ctx, driver.Entry{})
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.releaseSlot(ctx)
-	} else if !errors.Is(err, ErrNotApplied) && !errors.Is(err, ErrFenced) {
+	} else if !errors.Is(err, driver.ErrNotApplied) && !errors.Is(err, ErrFenced) {
 		c.mayBeFree = true
 	}
 	return err
 }
 
 // end puts next in the place of the claim, and stops renewing it.
-func (c *Claim) end(ctx context.Context, next Entry) error {
+func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 	c.stopRenewing()
-	for seen := (Version{c.token, Claimed}); ; {
+	for seen := c.version(driver.Claimed); ; {
 		found, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, seen, next)
 		switch {
 		case err != nil:
 			return fmt.Errorf("end claim: %w", err)
 		case swapped:
-			if next.State == Unknown { // nobody needs to wait for it any more
+			if next.State == driver.Unknown { // nobody needs to wait for it any more
 				c.ledger.ending.Delete(c.token)
 			}
 			c.ledger.waiting.wake(c.op.ID)
 			return nil
-		case found.State == Free && next.State == Recorded && seen.State != Free:
-			seen, next.Token = Version{}, c.token // the claim is gone, and the response must not be lost
+		case found.State == driver.Free && next.State == driver.Recorded && seen.State != driver.Free:
+			seen, next.Token = driver.Version{}, c.token // the claim is gone, and the response must not be lost
 		default:
 			c.mu.Lock()
 			c.lost = true
@@ -226,7 +229,7 @@ func (c *Claim) end(ctx context.Context, next Entry) error {
 }
 
 // Token is the claim's fencing token.
-func (c *Claim) Token() Token { return c.token }
+func (c *Claim) Token() driver.Token { return c.token }
 
 // TTL returns how long the operation's record lives after its completion.
 func (c *Claim) TTL() time.Duration {
@@ -262,7 +265,7 @@ func (c *Claim) keepRenewing() {
 // renew runs on the timer. A renewal that fails is soon tried again.
 func (c *Claim) renew() {
 	sent := time.Now()
-	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, Version{c.token, Claimed}, c.lease())
+	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), c.lease())
 	if swapped {
 		_ = c.extendAncestors(context.Background()) // retried at the next renewal
 	}
@@ -316,4 +319,9 @@ func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) er
 		case <-time.After(pause):
 		}
 	}
+}
+
+// version returns the version of this claim's entry in the given state.
+func (c *Claim) version(state driver.State) driver.Version {
+	return driver.Version{Token: c.token, State: state}
 }

@@ -3,6 +3,8 @@ package dedup
 import (
 	"context"
 	"fmt"
+
+	"idemproxy/internal/store/driver"
 )
 
 // A key derived from a fingerprint has a short TTL, its window, because an
@@ -17,7 +19,7 @@ func (c *Claim) Undelivered(ctx context.Context) error {
 	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
 	}
-	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, Version{c.token, Recorded}, Entry{TTL: c.op.Hold}); err != nil {
+	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.op.Hold}); err != nil {
 		return fmt.Errorf("extend undelivered record: %w", err)
 	}
 	return nil
@@ -41,10 +43,10 @@ func (d *Decision) AwaitsDelivery() bool {
 
 // Delivered lowers the TTL of the record that holder wrote to op's window. It
 // never raises the TTL, and keeps the token, which the record's parts refer to.
-func (l *Ledger) Delivered(ctx context.Context, op Operation, holder Token) error {
-	e, err := lastHop(ctx, l.store, op.ID) // a redirect with a successor keeps its TTL
-	if err == nil && e.Version() == (Version{holder, Recorded}) && e.TTL > op.TTL {
-		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), Entry{TTL: op.TTL})
+func (l *Ledger) Delivered(ctx context.Context, op Operation, holder driver.Token) error {
+	e, err := LastHop(ctx, l.store, op.ID) // a redirect with a successor keeps its TTL
+	if err == nil && e.Version() == (driver.Version{Token: holder, State: driver.Recorded}) && e.TTL > op.TTL {
+		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})
 	}
 	if err != nil {
 		return fmt.Errorf("shorten delivered record: %w", err)

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A follower is a retry that receives a response while it is still being recorded. It replays the stored
@@ -14,12 +17,12 @@ const lookAgain = 200 * time.Millisecond
 
 // follow decides whether a request can follow the response of a running one. The decision is empty if there
 // is nothing to follow yet. barred reports that the request is not entitled to a replay of that response.
-func (l *Ledger) follow(ctx context.Context, rule *Rule, op Operation, running Entry) (d Decision, barred bool) {
-	if rule.InFlight != InFlightWait {
+func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, barred bool) {
+	if rule.InFlight != policy.InFlightWait {
 		return Decision{}, false
 	}
 	first := l.firstPart(ctx, running.Token)
-	if first.State != Recorded {
+	if first.State != driver.Recorded {
 		return Decision{}, false
 	}
 	record, err := DecodeRecord(first.Data)
@@ -34,24 +37,24 @@ func (l *Ledger) follow(ctx context.Context, rule *Rule, op Operation, running E
 }
 
 // firstPart returns part 0 of a running request's response. Its state is Recorded if it can be followed.
-func (l *Ledger) firstPart(ctx context.Context, holder Token) Entry {
+func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entry {
 	first, err := l.store.Get(ctx, partID(holder, 0))
 	if err != nil {
-		return Entry{}
+		return driver.Entry{}
 	}
 	return first
 }
 
 // A reply is the result of a store read that is shared by the followers in this process.
 type reply struct {
-	Entry
+	driver.Entry
 	err  error
 	done chan struct{} // closed when Entry and err are set
 }
 
 // look reads a store entry. Followers of a live recording share one read. The read ignores the client's
 // context, because canceling it would cost a store connection.
-func (r *Recording) look(id ID) (Entry, error) {
+func (r *Recording) look(id driver.ID) (driver.Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
 	}
@@ -63,7 +66,7 @@ func (r *Recording) look(id ID) (Entry, error) {
 	}
 	defer close(mine.done)
 	mine.Entry, mine.err = r.ledger.store.Get(context.Background(), id)
-	if mine.State == Recorded { // too large to cache
+	if mine.State == driver.Recorded { // too large to cache
 		r.ledger.replies.Delete(key)
 	} else {
 		time.AfterFunc(lookAgain/2, func() { r.ledger.replies.Delete(key) })
@@ -74,22 +77,22 @@ func (r *Recording) look(id ID) (Entry, error) {
 // A replyKey identifies a shared read. It includes the token, so that a reply about an earlier claim
 // of the same key is never reused.
 type replyKey struct {
-	holder Token
-	id     ID
+	holder driver.Token
+	id     driver.ID
 }
 
 // lookForEnd checks whether the followed request has ended, and sleeps for one interval if it has not.
 func (r *Recording) lookForEnd(ctx context.Context) error {
 	e, err := r.look(r.id)
 	switch {
-	case errors.Is(err, ErrUnreadable):
+	case errors.Is(err, driver.ErrUnreadable):
 		return err
 	case err != nil: // the next call to get handles a store outage
 	case e.Token != r.holder:
-		return ErrBrokenOff
-	case r.ledger.stateOf(e) == Claimed:
-	case e.State != Recorded:
-		return ErrBrokenOff
+		return ErrTruncated
+	case r.ledger.stateOf(e) == driver.Claimed:
+	case e.State != driver.Recorded:
+		return ErrTruncated
 	default:
 		return r.end(e)
 	}
@@ -101,7 +104,7 @@ func (r *Recording) lookForEnd(ctx context.Context) error {
 
 // end switches from the live recording to its final record. A small body is inside that record, and its
 // parts may already have been removed.
-func (r *Recording) end(e Entry) error {
+func (r *Recording) end(e driver.Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {
 		return err
@@ -109,7 +112,7 @@ func (r *Recording) end(e Entry) error {
 	r.Live, r.Record, r.complete = false, record, record.Parts
 	switch {
 	case record.NotStored, int64(len(record.Body)) < r.read.Length && record.Parts.Count == 0:
-		return ErrBrokenOff
+		return ErrTruncated
 	case record.Parts.Count == 0:
 		rest := record.Body[r.read.Length:]
 		r.complete = r.read

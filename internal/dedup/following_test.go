@@ -10,24 +10,26 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A counted store counts what it is asked. It can't read one ID.
 type counted struct {
-	dedup.Store
+	driver.Store
 	calls      atomic.Int64
-	unreadable dedup.ID
+	unreadable driver.ID
 }
 
-func (c *counted) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
+func (c *counted) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	c.calls.Add(1)
 	if id == c.unreadable {
-		return dedup.Entry{}, dedup.ErrUnreadable
+		return driver.Entry{}, driver.ErrUnreadable
 	}
 	return c.Store.Get(ctx, id)
 }
 
-func (c *counted) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+func (c *counted) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	c.calls.Add(1)
 	return c.Store.Swap(ctx, id, seen, next)
 }
@@ -60,9 +62,9 @@ func read(ctx context.Context, r *dedup.Recording) (string, error) {
 // TestFollowing: a hundred clients follow a response that is silent, and a hundred with another request wait
 // for its end. They ask the store no more often than one.
 func TestFollowing(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		s, r := &counted{Store: store}, brief(t)
-		r.InFlight = dedup.InFlightWait
+		r.InFlight = policy.InFlightWait
 		ledger, op, other := dedup.NewLedger(s, "a"), operation(t, r, "key", "a"), operation(t, r, "key", "b")
 		c := ledger.Claim(t.Context(), r, op).Claim
 		var parts dedup.Parts
@@ -78,8 +80,8 @@ func TestFollowing(t *testing.T) {
 					t.Errorf("who may follow is told %s", said(d))
 					return
 				}
-				if body, err := read(t.Context(), d.Recording); body != "one, two, three" || err != nil || d.Recording.Holds() != dedup.PartSize {
-					t.Errorf("a follower got %q, %v, and holds %d bytes", body, err, d.Recording.Holds())
+				if body, err := read(t.Context(), d.Recording); body != "one, two, three" || err != nil || d.Recording.BufferSize() != dedup.PartSize {
+					t.Errorf("a follower got %q, %v, and holds %d bytes", body, err, d.Recording.BufferSize())
 				}
 			})
 			all.Go(func() {
@@ -105,7 +107,7 @@ func TestFollowing(t *testing.T) {
 // TestAPartIsGone: the response is refused from then on, and its other parts are removed. A part that can't be
 // read may be readable elsewhere: it is refused at once, and stays.
 func TestAPartIsGone(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		s, r := &counted{Store: store}, brief(t)
 		ledger, op := dedup.NewLedger(s, "a"), operation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
@@ -114,24 +116,24 @@ func TestAPartIsGone(t *testing.T) {
 		if err := c.Complete(t.Context(), &dedup.Record{Status: 200, Parts: parts}); err != nil {
 			t.Fatal(err)
 		}
-		part := func(n string) dedup.ID { return "." + dedup.ID(c.Token()) + "." + dedup.ID(n) }
+		part := func(n string) driver.ID { return "." + driver.ID(c.Token()) + "." + driver.ID(n) }
 		s.unreadable = part("1")
 		began := time.Now()
-		if rejection := ledger.Claim(t.Context(), r, op).Recording.Begin(t.Context()); rejection == nil || rejection.Reason != dedup.ReasonRecordUnreadable || time.Since(began) > 0 {
+		if rejection := ledger.Claim(t.Context(), r, op).Recording.Begin(t.Context()); rejection == nil || rejection.Reason != policy.ReasonRecordUnreadable || time.Since(began) > 0 {
 			t.Errorf("an unreadable part: %v after %v", rejection, time.Since(began))
 		}
 		s.unreadable = ""
-		if _, _, err := store.Swap(t.Context(), part("2"), dedup.Version{Token: c.Token(), State: dedup.Recorded}, dedup.Entry{}); err != nil {
+		if _, _, err := store.Swap(t.Context(), part("2"), driver.Version{Token: c.Token(), State: driver.Recorded}, driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		if body, err := read(t.Context(), ledger.Claim(t.Context(), r, op).Recording); body != "one" || !errors.Is(err, dedup.ErrBrokenOff) {
+		if body, err := read(t.Context(), ledger.Claim(t.Context(), r, op).Recording); body != "one" || !errors.Is(err, dedup.ErrTruncated) {
 			t.Errorf("a missing part: %q, %v", body, err)
 		}
 		if d := ledger.Claim(t.Context(), r, op); said(d) != "response_not_stored" {
 			t.Errorf("then: %s", said(d))
 		}
 		for _, n := range []string{"1", "3"} {
-			if e, err := store.Get(t.Context(), part(n)); err != nil || e.State != dedup.Free {
+			if e, err := store.Get(t.Context(), part(n)); err != nil || e.State != driver.Free {
 				t.Errorf("part %s is left: %v, %v", n, e.State, err)
 			}
 		}
@@ -140,9 +142,9 @@ func TestAPartIsGone(t *testing.T) {
 
 // TestPartsOfALostClaim: nobody will name them, so they are removed.
 func TestPartsOfALostClaim(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		r.OnUnknownOutcome = dedup.UnknownRelease
+		r.OnUnknownOutcome = policy.UnknownRelease
 		op := operation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
 		var parts dedup.Parts
@@ -154,7 +156,7 @@ func TestPartsOfALostClaim(t *testing.T) {
 		if err := c.Complete(t.Context(), &dedup.Record{Status: 200, Parts: parts}); !errors.Is(err, dedup.ErrFenced) {
 			t.Errorf("the end of a lost claim: %v", err)
 		}
-		if e, err := store.Get(t.Context(), "."+dedup.ID(c.Token())+".1"); err != nil || e.State != dedup.Free {
+		if e, err := store.Get(t.Context(), "."+driver.ID(c.Token())+".1"); err != nil || e.State != driver.Free {
 			t.Errorf("its part is left: %v, %v", e.State, err)
 		}
 	})

@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // headers makes a dedup.Header of "Name: value" lines, as net/http would: names have no
 // case, the values of one name keep their order.
-func headers(lines ...string) dedup.Header {
+func headers(lines ...string) policy.Header {
 	h := map[string][]string{}
 	for _, line := range lines {
 		name, value, _ := strings.Cut(line, ": ")
@@ -19,9 +19,9 @@ func headers(lines ...string) dedup.Header {
 }
 
 // rule is the default rule as changed, and valid.
-func rule(t testing.TB, change func(*dedup.Rule)) *dedup.Rule {
+func rule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
-	r := dedup.DefaultRule()
+	r := policy.DefaultRule()
 	r.Name, r.Path = "payments", "/payments"
 	if change != nil {
 		change(&r)
@@ -32,17 +32,11 @@ func rule(t testing.TB, change func(*dedup.Rule)) *dedup.Rule {
 	return &r
 }
 
-// wantRejection checks a rejection's reason and that its detail contains a fragment; an
-// empty reason wants none.
-func wantRejection(t testing.TB, got *dedup.Rejection, reason dedup.Reason, fragment string) {
-	t.Helper()
-	switch {
-	case got == nil && reason == "":
-	case got == nil:
-		t.Errorf("not rejected, want %s", reason)
-	case got.Reason != reason:
-		t.Errorf("rejected: %v, want reason %q", got, reason)
-	case !strings.Contains(got.Detail, fragment):
-		t.Errorf("detail %q does not contain %q", got.Detail, fragment)
+// allBytes is every byte value once.
+func allBytes() []byte {
+	b := make([]byte, 256)
+	for i := range b {
+		b[i] = byte(i)
 	}
+	return b
 }

@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A Ledger decides whether a guarded request is executed, gets the recorded response, or is refused.
@@ -18,7 +21,7 @@ import (
 //	release     my claim for nothing
 //	take over   the unknown outcome that I saw for my claim
 type Ledger struct {
-	store     Store
+	store     driver.Store
 	replica   string
 	waiting   waiting
 	quotas    quotaWriter
@@ -29,26 +32,26 @@ type Ledger struct {
 }
 
 // NewLedger returns a Ledger over a store. Claims and records carry the name of this replica.
-func NewLedger(store Store, replica string) *Ledger {
+func NewLedger(store driver.Store, replica string) *Ledger {
 	return &Ledger{
 		store: store, replica: replica,
-		quotas:    quotaWriter{store: store, pending: map[ID][]*quotaChange{}},
+		quotas:    quotaWriter{store: store, pending: map[driver.ID][]*quotaChange{}},
 		rollbacks: rollbacks{capacity: maxRollbacks},
 	}
 }
 
 // A Decision is what becomes of an operation. Exactly one of Claim, Replay and Rejection is set.
 type Decision struct {
-	Claim     *Claim     // execute the request, then end the claim
-	Replay    *Record    // respond with this
-	Rejection *Rejection // refuse it
+	Claim     *Claim            // execute the request, then end the claim
+	Replay    *Record           // respond with this
+	Rejection *policy.Rejection // refuse it
 
 	// Operation is the subject of the decision. If the request follows a recorded
 	// redirect, it is that hop and has the hop's ID.
 	Operation Operation
 
 	Recording   *Recording    // has the body of Replay, if that is in parts
-	Holder      Token         // of the conflicting claim, or of the replayed record
+	Holder      driver.Token  // of the conflicting claim, or of the replayed record
 	SameRequest bool          // that one is the same as this one
 	TTL         time.Duration // how long the record of a Replay will still live
 	TakenOver   bool          // Claim was taken from an unknown outcome
@@ -64,7 +67,7 @@ type Decision struct {
 //
 // A store error is returned as a Rejection. The caller must end a returned claim
 // with Complete, Release, Unknown or RollBack. Claim is safe for concurrent use.
-func (l *Ledger) Claim(ctx context.Context, rule *Rule, op Operation) Decision {
+func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
 	found, err := c.take(ctx)
 	return c.finish(l.decide(ctx, c, found, err))
@@ -72,7 +75,7 @@ func (l *Ledger) Claim(ctx context.Context, rule *Rule, op Operation) Decision {
 
 // Peek is like Claim, but never claims. It returns false if Claim would try to
 // reserve the key, or if the store failed.
-func (l *Ledger) Peek(ctx context.Context, rule *Rule, op Operation) (Decision, bool) {
+func (l *Ledger) Peek(ctx context.Context, rule *policy.Rule, op Operation) (Decision, bool) {
 	found, err := l.store.Get(ctx, op.ID)
 	if err != nil {
 		return Decision{}, false
@@ -81,22 +84,22 @@ func (l *Ledger) Peek(ctx context.Context, rule *Rule, op Operation) (Decision, 
 	return d, !d.claimable() && d.Err() == nil
 }
 
-func (l *Ledger) newClaim(rule *Rule, op Operation) *Claim {
-	return &Claim{ledger: l, rule: rule, op: op, token: NewToken()}
+func (l *Ledger) newClaim(rule *policy.Rule, op Operation) *Claim {
+	return &Claim{ledger: l, rule: rule, op: op, token: driver.NewToken()}
 }
 
 // errLate says that a claim was ours, and that by now it may be another's.
 var errLate = errors.New("the store responded after the lease of the claim had ended")
 
 // decide turns the result of c.take into a decision.
-func (l *Ledger) decide(ctx context.Context, c *Claim, found Entry, err error) Decision {
+func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err error) Decision {
 	if errors.Is(err, errChainChanged) {
 		return l.Claim(ctx, c.rule, c.op.root())
 	}
 	if err != nil {
 		return unavailable(err)
 	}
-	if found.State != Free {
+	if found.State != driver.Free {
 		d := l.decideExisting(ctx, c.rule, c.op, found)
 		if d.claimable() { // a new hop, or an entry that a waiter on another route could not take over
 			return l.Claim(ctx, c.rule, d.Operation)
@@ -116,16 +119,16 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found Entry, err error) D
 
 // decideExisting decides op from the entry under its ID, without writing to the
 // store. If the request should execute, the decision has only its Operation set.
-func (l *Ledger) decideExisting(ctx context.Context, rule *Rule, op Operation, found Entry) (d Decision) {
+func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) (d Decision) {
 	switch l.stateOf(found) {
-	case Free:
-	case Claimed:
+	case driver.Free:
+	case driver.Claimed:
 		d = l.decideRunning(ctx, rule, op, found)
-	case Unknown:
+	case driver.Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
 			d.Rejection = outcomeUnknown()
 		}
-	case Recorded:
+	case driver.Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)
 	}
 	if d.Operation.ID == "" {
@@ -140,15 +143,15 @@ func (d *Decision) claimable() bool { return d.Replay == nil && d.Rejection == n
 // mayTakeOver reports whether a request under rule may replace an unknown outcome,
 // and returns the old claim's record. Only the route that made the claim decides
 // this, so a route that releases cannot free a key that another route holds.
-func mayTakeOver(rule *Rule, unknown Entry) (*Record, bool) {
-	if rule.OnUnknownOutcome != UnknownRelease {
+func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
+	if rule.OnUnknownOutcome != policy.UnknownRelease {
 		return nil, false
 	}
 	claim, err := DecodeRecord(unknown.Data)
 	return claim, err == nil && claim.Route == rule.Name
 }
 
-func (l *Ledger) decideRunning(ctx context.Context, rule *Rule, op Operation, found Entry) Decision {
+func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
 	following, barred := l.follow(ctx, rule, op, found)
 	if following.Replay != nil {
 		return following
@@ -160,7 +163,7 @@ func (l *Ledger) decideRunning(ctx context.Context, rule *Rule, op Operation, fo
 	return d
 }
 
-func (l *Ledger) decideRecorded(ctx context.Context, rule *Rule, op Operation, found Entry) Decision {
+func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
 	switch record, err := DecodeRecord(found.Data); {
 	case err != nil:
 		return unavailable(err)
@@ -176,33 +179,33 @@ func (l *Ledger) decideRecorded(ctx context.Context, rule *Rule, op Operation, f
 // inProgress is the decision about a key whose claim has this lease; 0 if that has ended, and the store
 // is still to be told how the claim did.
 func inProgress(lease time.Duration) Decision {
-	r := reject(ReasonInProgress, "A request with this idempotency key is being processed; retry shortly to get its response.")
+	r := policy.Reject(policy.ReasonInProgress, "A request with this idempotency key is being processed; retry shortly to get its response.")
 	r.RetryAfter = min(time.Second, cmp.Or(lease, time.Second))
 	return Decision{Rejection: r}
 }
 
 // unavailable is the decision when the store gave no response that can be used.
 func unavailable(err error) Decision {
-	if errors.Is(err, ErrUnreadable) {
-		r := reject(ReasonRecordUnreadable, "What is recorded for this idempotency key can't be read; nothing was sent on.")
+	if errors.Is(err, driver.ErrUnreadable) {
+		r := policy.Reject(policy.ReasonRecordUnreadable, "What is recorded for this idempotency key can't be read; nothing was sent on.")
 		r.Err, r.RetryAfter = err, time.Second
 		return Decision{Rejection: r}
 	}
-	r := reject(ReasonStoreUnavailable, "The record of idempotency keys can't be reached; nothing was sent on. Retry with the same key.")
+	r := policy.Reject(policy.ReasonStoreUnavailable, "The record of idempotency keys can't be reached; nothing was sent on. Retry with the same key.")
 	r.Err, r.RetryAfter = err, time.Second
 	return Decision{Rejection: r}
 }
 
 // replay decides whether op gets the response in record, which was decoded from found.
-func (l *Ledger) replay(op Operation, found Entry, record *Record) Decision {
+func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {
 	switch {
 	case record.Status == 0:
-		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", ErrUnreadable))
+		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
-		if op.place != "" { // its client may know nothing of keys
-			return Decision{Rejection: reject(ReasonKeyReuse, "This request takes its key from %s, and another request had the same there; send a new one for a new request.", op.place)}
+		if op.KeyLocation != "" { // its client may know nothing of keys
+			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This request takes its key from %s, and another request had the same there; send a new one for a new request.", op.KeyLocation)}
 		}
-		return Decision{Rejection: reject(ReasonKeyReuse, "This idempotency key was used for another request; use a new key for a new request.")}
+		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key was used for another request; use a new key for a new request.")}
 	case !record.inReplayScope(op.ReplayScope):
 		return Decision{Rejection: otherCredentials()}
 	case record.NotStored:
@@ -214,27 +217,27 @@ func (l *Ledger) replay(op Operation, found Entry, record *Record) Decision {
 	}
 }
 
-func outcomeUnknown() *Rejection {
-	return reject(ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
+func outcomeUnknown() *policy.Rejection {
+	return policy.Reject(policy.ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
 }
 
-func otherCredentials() *Rejection {
-	return reject(ReasonReplayScope, "This idempotency key was used with other credentials; its response is given only to those.")
+func otherCredentials() *policy.Rejection {
+	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with other credentials; its response is given only to those.")
 }
 
 // refusal is the response in the place of one that was not kept.
-func (r *Record) refusal() *Rejection {
-	return reject(ReasonResponseNotStored, "The request with this idempotency key was executed and answered with status %d; its response was not kept (%s), and it is not executed again.", r.Status, r.Cause)
+func (r *Record) refusal() *policy.Rejection {
+	return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key was executed and answered with status %d; its response was not kept (%s), and it is not executed again.", r.Status, r.Cause)
 }
 
 // InProgress reports whether another request with the key is running.
 func (d *Decision) InProgress() bool {
-	return d.Rejection != nil && d.Rejection.Reason == ReasonInProgress
+	return d.Rejection != nil && d.Rejection.Reason == policy.ReasonInProgress
 }
 
 // RevealsResponse reports whether the decision tells something of a recorded response.
 func (d *Decision) RevealsResponse() bool {
-	return d.Replay != nil || d.Rejection != nil && d.Rejection.Reason == ReasonResponseNotStored
+	return d.Replay != nil || d.Rejection != nil && d.Rejection.Reason == policy.ReasonResponseNotStored
 }
 
 // Err is why the store could not be asked, if it could not.
@@ -250,20 +253,20 @@ var errProbeLost = errors.New("the store has lost or changed it")
 // Probe claims, completes, reads back and removes an ID of its own, as requests do.
 func (l *Ledger) Probe(ctx context.Context) error {
 	const ttl = 10 * time.Second
-	id, token := ID(".probe."+NewToken()), NewToken()
+	id, token := driver.ID(".probe."+driver.NewToken()), driver.NewToken()
 	for _, step := range []struct {
 		what       string
-		seen, next Entry
+		seen, next driver.Entry
 	}{
-		{"claim", Entry{}, Entry{State: Claimed, Token: token, Lease: ttl, TTL: ttl, Data: []byte("probe")}},
-		{"complete", Entry{Token: token, State: Claimed}, Entry{State: Recorded, TTL: ttl, Data: []byte("probe")}},
-		{"remove", Entry{Token: token, State: Recorded}, Entry{}},
+		{"claim", driver.Entry{}, driver.Entry{State: driver.Claimed, Token: token, Lease: ttl, TTL: ttl, Data: []byte("probe")}},
+		{"complete", driver.Entry{Token: token, State: driver.Claimed}, driver.Entry{State: driver.Recorded, TTL: ttl, Data: []byte("probe")}},
+		{"remove", driver.Entry{Token: token, State: driver.Recorded}, driver.Entry{}},
 	} {
 		if step.what == "remove" {
 			switch e, err := l.store.Get(ctx, id); {
 			case err != nil:
 				return fmt.Errorf("read back a probe: %w", err)
-			case e.State != Recorded || string(e.Data) != "probe":
+			case e.State != driver.Recorded || string(e.Data) != "probe":
 				return fmt.Errorf("read back a probe: %w", errProbeLost)
 			}
 		}
@@ -275,7 +278,7 @@ func (l *Ledger) Probe(ctx context.Context) error {
 			return fmt.Errorf("%s a probe: %w", step.what, errProbeLost)
 		}
 	}
-	if checker, ok := l.store.(Checker); ok {
+	if checker, ok := l.store.(driver.Checker); ok {
 		if _, err := checker.Check(ctx); err != nil {
 			return fmt.Errorf("check store: %w", err)
 		}

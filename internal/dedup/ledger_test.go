@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
 
@@ -23,27 +25,27 @@ const (
 )
 
 // brief is a rule of this file's durations.
-func brief(t testing.TB) *dedup.Rule {
-	return rule(t, func(r *dedup.Rule) { r.Lease, r.TTL = lease, ttl })
+func brief(t testing.TB) *policy.Rule {
+	return rule(t, func(r *policy.Rule) { r.Lease, r.TTL = lease, ttl })
 }
 
 // operation is what a request with a key asks for.
-func operation(t testing.TB, r *dedup.Rule, key, body string) dedup.Operation {
+func operation(t testing.TB, r *policy.Rule, key, body string) dedup.Operation {
 	t.Helper()
 	none := func(string) []string { return nil }
 	scope, rejection := r.Scope(none, nil)
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	op, rejection := r.Operation(scope, dedup.Key(key), dedup.Request{Method: "POST", Target: "/payments", Header: none, Body: []byte(body)})
+	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Header: none, Body: []byte(body)})
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	return op
+	return dedup.Operation{Operation: op}
 }
 
 // bubble runs a test in which time costs nothing, with a store in memory.
-func bubble(t *testing.T, run func(t *testing.T, store dedup.Store)) {
+func bubble(t *testing.T, run func(t *testing.T, store driver.Store)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memstore.Open(memstore.DefaultConfig())
 		defer store.Close()
@@ -69,7 +71,7 @@ func said(d dedup.Decision) string {
 // sequences of events up to a length are tried.
 type life struct {
 	ledgers [2]*dedup.Ledger
-	rule    *dedup.Rule
+	rule    *policy.Rule
 	op      dedup.Operation
 	claims  [2]*dedup.Claim
 
@@ -139,7 +141,7 @@ func (l *life) play(ctx context.Context, event string) (got, want string) {
 	case "claim":
 		d := l.ledgers[i].Claim(ctx, l.rule, l.op)
 		want = map[string]string{"free": "claimed", "claimed": "in_progress", "unknown": "outcome_unknown", "recorded": "replayed"}[l.state]
-		if l.state == "unknown" && l.rule.OnUnknownOutcome == dedup.UnknownRelease {
+		if l.state == "unknown" && l.rule.OnUnknownOutcome == policy.UnknownRelease {
 			want = "taken over"
 		}
 		if want == "claimed" || want == "taken over" {
@@ -159,7 +161,7 @@ func (l *life) play(ctx context.Context, event string) (got, want string) {
 func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, want string) {
 	c, err := l.claims[i], error(nil)
 	l.claims[i] = nil
-	releases := verb == "release" || verb == "unknown" && l.rule.OnUnknownOutcome == dedup.UnknownRelease
+	releases := verb == "release" || verb == "unknown" && l.rule.OnUnknownOutcome == policy.UnknownRelease
 	switch {
 	case releases:
 		err = c.Release(ctx)
@@ -187,10 +189,10 @@ func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, wan
 // TestLifeOfAKey tries every sequence of events: what two replicas are told of a key is what
 // contract and model say.
 func TestLifeOfAKey(t *testing.T) {
-	for _, policy := range []dedup.UnknownOutcome{dedup.UnknownHold, dedup.UnknownRelease} {
+	for _, policy := range []policy.UnknownOutcome{policy.UnknownHold, policy.UnknownRelease} {
 		t.Run(string(policy), func(t *testing.T) {
 			t.Parallel()
-			bubble(t, func(t *testing.T, store dedup.Store) {
+			bubble(t, func(t *testing.T, store driver.Store) {
 				r := brief(t)
 				r.OnUnknownOutcome = policy
 				ledgers := [2]*dedup.Ledger{dedup.NewLedger(store, "a"), dedup.NewLedger(store, "b")}
@@ -225,7 +227,7 @@ func TestLifeOfAKey(t *testing.T) {
 
 // A faulty store does what it is told and loses the reply, or fails first.
 type faulty struct {
-	dedup.Store
+	driver.Store
 	lose, fail atomic.Int64
 	calls      atomic.Int64
 	late       func() // does what failed
@@ -238,9 +240,9 @@ type faulty struct {
 	sent    []func() // while it hangs
 }
 
-func (f *faulty) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
+func (f *faulty) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	if f.forgets {
-		return dedup.Entry{}, nil
+		return driver.Entry{}, nil
 	}
 	return f.Store.Get(ctx, id)
 }
@@ -267,22 +269,22 @@ func (f *faulty) hangs(do func()) bool {
 	return f.hanging
 }
 
-func (f *faulty) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+func (f *faulty) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	f.calls.Add(1)
 	if f.hangs(func() { _, _, _ = f.Store.Swap(context.Background(), id, seen, next) }) {
-		return dedup.Entry{}, false, context.DeadlineExceeded
+		return driver.Entry{}, false, context.DeadlineExceeded
 	}
 	time.Sleep(f.slow)
 	if f.room > 0 && len(next.Data) > f.room {
-		return dedup.Entry{}, false, fmt.Errorf("%w: %w", dedup.ErrNotApplied, dedup.ErrFull)
+		return driver.Entry{}, false, fmt.Errorf("%w: %w", driver.ErrNotApplied, driver.ErrFull)
 	}
 	if f.fail.Add(-1) >= 0 {
 		f.late = func() { _, _, _ = f.Store.Swap(context.WithoutCancel(ctx), id, seen, next) }
-		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	found, swapped, err := f.Store.Swap(ctx, id, seen, next)
 	if f.lose.Add(-1) >= 0 {
-		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	return found, swapped, err
 }
@@ -292,10 +294,10 @@ func (f *faulty) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next
 // which are told.
 func TestClaimsInDoubt(t *testing.T) {
 	const keys, room = 1100, 1000
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		ledger, other, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), brief(t)
-		op := func(i int) dedup.Operation { return dedup.Operation{ID: dedup.ID(fmt.Sprint("key-", i)), TTL: ttl} }
+		op := func(i int) dedup.Operation { return dedup.Operation{ID: driver.ID(fmt.Sprint("key-", i)), TTL: ttl} }
 		ledger.BoundWithdrawals(room)
 		f.hang(true)
 		for i := range keys {
@@ -324,7 +326,7 @@ func TestClaimsInDoubt(t *testing.T) {
 
 // TestAClaimThatComesLate is withdrawn, also if another had the key when it was to be.
 func TestAClaimThatComesLate(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		ledger, r := dedup.NewLedger(f, "a"), brief(t)
 		op := operation(t, r, "key", "")
@@ -349,7 +351,7 @@ func TestAClaimThatComesAMinuteLate(t *testing.T) {
 		2 * time.Second: "claimed", 25 * time.Second: "claimed", 32 * time.Second: "claimed", time.Minute: "claimed",
 		2 * time.Minute: "outcome_unknown",
 	} {
-		bubble(t, func(t *testing.T, store dedup.Store) {
+		bubble(t, func(t *testing.T, store driver.Store) {
 			f := &faulty{Store: store}
 			r := brief(t)
 			op := operation(t, r, "key", "")
@@ -367,20 +369,20 @@ func TestAClaimThatComesAMinuteLate(t *testing.T) {
 
 // noReleases is a store that no release reaches, while failing is set.
 type noReleases struct {
-	dedup.Store
+	driver.Store
 	failing atomic.Bool
 }
 
-func (s *noReleases) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	if next.State == dedup.Free && s.failing.Load() {
-		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+func (s *noReleases) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if next.State == driver.Free && s.failing.Load() {
+		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
 // TestAClaimThatIsBeingWithdrawn is in progress after its lease too: its replica knows that nothing was executed.
 func TestAClaimThatIsBeingWithdrawn(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		s := &noReleases{Store: f}
 		ledger, r := dedup.NewLedger(s, "a"), brief(t)
@@ -400,12 +402,12 @@ func TestAClaimThatIsBeingWithdrawn(t *testing.T) {
 
 // TestASmallResponseWaitsForRoom: a store that is full for a moment does not cost a client its response.
 func TestASmallResponseWaitsForRoom(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store, room: 500}
 		ledger, r := dedup.NewLedger(f, "a"), brief(t)
 		op := operation(t, r, "key", "")
 		c, record := ledger.Claim(t.Context(), r, op).Claim, &dedup.Record{Status: 201, Body: make([]byte, 10_000)}
-		if err := c.Complete(t.Context(), record); !errors.Is(err, dedup.ErrFull) {
+		if err := c.Complete(t.Context(), record); !errors.Is(err, driver.ErrFull) {
 			t.Fatalf("without room: %v", err)
 		}
 		f.room = 0
@@ -421,7 +423,7 @@ func TestASmallResponseWaitsForRoom(t *testing.T) {
 // TestARecordIsPersisted: a store that fails at the end of a request gets the record later, also
 // after the lease.
 func TestARecordIsPersisted(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		ledger, r := dedup.NewLedger(f, "a"), brief(t)
 		op := operation(t, r, "key", "")
@@ -448,7 +450,7 @@ func TestARecordIsPersisted(t *testing.T) {
 // TestAnUnknownOutcomeIsPersisted: until the store takes it the key is in progress, also after the
 // lease, and then its outcome is unknown at once.
 func TestAnUnknownOutcomeIsPersisted(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
 		op := operation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
@@ -471,7 +473,7 @@ func TestAnUnknownOutcomeIsPersisted(t *testing.T) {
 
 // TestALateClaim: who learns of its claim after the lease does not execute.
 func TestALateClaim(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r := brief(t)
 		op := operation(t, r, "key", "")
 		d := dedup.NewLedger(&faulty{Store: store, slow: lease + time.Second}, "a").Claim(t.Context(), r, op)
@@ -480,7 +482,7 @@ func TestALateClaim(t *testing.T) {
 		}
 		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
 		time.Sleep(3 * lease)       // until it has been withdrawn
-		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != dedup.Free {
+		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != driver.Free {
 			t.Errorf("afterwards there is state %d, %v", e.State, err)
 		}
 	})
@@ -489,7 +491,7 @@ func TestALateClaim(t *testing.T) {
 // TestARecordThatDoesNotFit, as on a full disk, is replaced by a small one, so that the key never
 // runs again.
 func TestARecordThatDoesNotFit(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(&faulty{Store: store, room: 500}, "a"), brief(t)
 		op := operation(t, r, "key", "")
 		record := &dedup.Record{Status: 201, Body: make([]byte, 100_000)}
@@ -505,7 +507,7 @@ func TestARecordThatDoesNotFit(t *testing.T) {
 // TestWait: however many wait for a key, the store is asked a few times a second, and all get
 // the response.
 func TestWait(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		here, elsewhere, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), brief(t)
 		for _, holder := range []*dedup.Ledger{here, elsewhere} {
@@ -538,7 +540,7 @@ func TestWait(t *testing.T) {
 // TestWaitTakesAFreeKey: when the running request provably did not happen, one of those who wait
 // executes, and the others go on waiting. One whose client leaves holds nothing.
 func TestWaitTakesAFreeKey(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
 		op := operation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
@@ -578,7 +580,7 @@ func TestWaitTakesAFreeKey(t *testing.T) {
 
 // TestWhoLeavesDuringItsClaim executes nothing, and the key is free again.
 func TestWhoLeavesDuringItsClaim(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r := brief(t)
 		op := operation(t, r, "key", "")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -588,7 +590,7 @@ func TestWhoLeavesDuringItsClaim(t *testing.T) {
 		}
 		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
 		time.Sleep(lease / 2)       // until it has been withdrawn
-		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != dedup.Free {
+		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != driver.Free {
 			t.Errorf("afterwards there is state %d, %v", e.State, err)
 		}
 	})
@@ -597,7 +599,7 @@ func TestWhoLeavesDuringItsClaim(t *testing.T) {
 // TestTheStoresClockGoesBack: a claim whose lease is much longer than its holder made it is
 // given the right one, so that the key of a dead replica is not in progress for an hour.
 func TestTheStoresClockGoesBack(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
 		op := operation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
@@ -606,7 +608,7 @@ func TestTheStoresClockGoesBack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, swapped, err := store.Swap(t.Context(), op.ID, e.Version(), dedup.Entry{Lease: time.Hour, TTL: 24 * time.Hour}); err != nil || !swapped {
+		if _, swapped, err := store.Swap(t.Context(), op.ID, e.Version(), driver.Entry{Lease: time.Hour, TTL: 24 * time.Hour}); err != nil || !swapped {
 			t.Fatal(swapped, err)
 		}
 		for _, want := range []string{"in_progress", "in_progress", "outcome_unknown"} {
@@ -621,15 +623,15 @@ func TestTheStoresClockGoesBack(t *testing.T) {
 // TestTheStoresClockGoesForward: what docs/guarantees.md says that doesn't hold then.
 func TestTheStoresClockGoesForward(t *testing.T) {
 	for _, tc := range []struct {
-		policy   dedup.UnknownOutcome
+		policy   policy.UnknownOutcome
 		step     time.Duration
 		at, then string // once the holder has renewed its lease
 	}{
-		{dedup.UnknownHold, lease + 1, "outcome_unknown", "in_progress"},
-		{dedup.UnknownRelease, lease + 1, "taken over", "in_progress"},
-		{dedup.UnknownHold, lease + ttl + 1, "claimed", "in_progress"},
+		{policy.UnknownHold, lease + 1, "outcome_unknown", "in_progress"},
+		{policy.UnknownRelease, lease + 1, "taken over", "in_progress"},
+		{policy.UnknownHold, lease + ttl + 1, "claimed", "in_progress"},
 	} {
-		bubble(t, func(t *testing.T, store dedup.Store) {
+		bubble(t, func(t *testing.T, store driver.Store) {
 			r := brief(t)
 			r.OnUnknownOutcome = tc.policy
 			op := operation(t, r, "key", "")
@@ -639,7 +641,7 @@ func TestTheStoresClockGoesForward(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			after := dedup.Entry{Lease: max(e.Lease-tc.step, time.Millisecond), TTL: max(e.TTL-tc.step, time.Millisecond)}
+			after := driver.Entry{Lease: max(e.Lease-tc.step, time.Millisecond), TTL: max(e.TTL-tc.step, time.Millisecond)}
 			if _, swapped, err := store.Swap(t.Context(), op.ID, e.Version(), after); err != nil || !swapped {
 				t.Fatal(swapped, err)
 			}
@@ -660,7 +662,7 @@ func TestTheStoresClockGoesForward(t *testing.T) {
 
 // TestReplay: who gets a record, and who does not.
 func TestReplay(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
 		op := operation(t, r, "key", "pay")
 		c := ledger.Claim(t.Context(), r, op).Claim
@@ -669,7 +671,7 @@ func TestReplay(t *testing.T) {
 		}
 		other, observing := op, *r
 		other.ReplayScope[0]++
-		observing.Mode = dedup.ModeObserve
+		observing.Mode = policy.ModeObserve
 		for _, tc := range []struct {
 			op   dedup.Operation
 			want string
@@ -683,11 +685,11 @@ func TestReplay(t *testing.T) {
 
 // TestAClaimIsNoResponse: whoever can write to the store can say that a claim was a response.
 func TestAClaimIsNoResponse(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r := brief(t)
 		op := operation(t, r, "key", "")
 		claim := dedup.Record{Fingerprint: op.Fingerprint, Lease: lease}
-		if _, swapped, err := store.Swap(t.Context(), op.ID, dedup.Version{}, dedup.Entry{State: dedup.Recorded, TTL: ttl, Data: claim.Encode()}); err != nil || !swapped {
+		if _, swapped, err := store.Swap(t.Context(), op.ID, driver.Version{}, driver.Entry{State: driver.Recorded, TTL: ttl, Data: claim.Encode()}); err != nil || !swapped {
 			t.Fatal(swapped, err)
 		}
 		if d := dedup.NewLedger(store, "a").Claim(t.Context(), r, op); said(d) != "record_unreadable" {
@@ -698,7 +700,7 @@ func TestAClaimIsNoResponse(t *testing.T) {
 
 // TestProbe: readiness is a whole life of an entry.
 func TestProbe(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		f := &faulty{Store: store}
 		ledger := dedup.NewLedger(f, "a")
 		if err := ledger.Probe(t.Context()); err != nil {

@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"idemproxy/internal/store/driver"
 )
 
 // Metadata is the ledger's own bookkeeping in a Record. All fields are zero in
@@ -48,13 +50,13 @@ func (m *Metadata) parseName(name string) bool {
 		ms, _ := strconv.ParseInt(value, 10, 64)
 		m.hold = time.Duration(ms) * time.Millisecond
 	case "quota":
-		m.slot.quota = ID(value)
+		m.slot.quota = driver.ID(value)
 	case "bucket":
 		m.slot.bucket, _ = strconv.ParseInt(value, 10, 64)
 	case "from":
-		m.redirect.from = ID(value)
+		m.redirect.from = driver.ID(value)
 	case "to":
-		m.redirect.to = ID(value)
+		m.redirect.to = driver.ID(value)
 	}
 	return true
 }

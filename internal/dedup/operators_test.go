@@ -7,14 +7,17 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // TestKeys: what operators see of keys, and what they may free.
 func TestKeys(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "replica-1"), brief(t)
-		keys := dedup.Keys{Store: store, By: "me@here"}
-		claim := func(key string) (dedup.ID, *dedup.Claim) {
+		keys := keyadmin.Admin{Store: store, By: "me@here"}
+		claim := func(key string) (driver.ID, *dedup.Claim) {
 			op := operation(t, r, key, "")
 			return op.ID, ledger.Claim(t.Context(), r, op).Claim
 		}
@@ -26,7 +29,7 @@ func TestKeys(t *testing.T) {
 		must(t, c.Complete(t.Context(), &dedup.Record{Status: 201, Time: time.Now(), Body: []byte("paid")}))
 		free := operation(t, r, "free", "").ID
 
-		for id, want := range map[dedup.ID]dedup.KeyDetails{
+		for id, want := range map[driver.ID]keyadmin.KeyDetails{
 			free:     {State: dedup.KeyFree},
 			running:  {State: dedup.KeyInProgress},
 			unknown:  {State: dedup.KeyUnknown, Cause: "timeout"},
@@ -39,26 +42,26 @@ func TestKeys(t *testing.T) {
 				t.Errorf("shown is %+v, want %+v", got, want)
 			}
 		}
-		resolve := func(id dedup.ID, force bool) func() error {
+		resolve := func(id driver.ID, force bool) func() error {
 			return func() error {
-				_, err := keys.Resolve(t.Context(), dedup.Resolution{Keys: []dedup.SeenKey{{ID: id}}, NotExecuted: true, Force: force})
+				_, err := keys.Resolve(t.Context(), keyadmin.Resolution{Keys: []keyadmin.KeyRef{{ID: id}}, NotExecuted: true, Force: force})
 				return err
 			}
 		}
-		remove := func(id dedup.ID) func() error {
-			return func() error { _, err := keys.Remove(t.Context(), dedup.SeenKey{ID: id}); return err }
+		remove := func(id driver.ID) func() error {
+			return func() error { _, err := keys.Remove(t.Context(), keyadmin.KeyRef{ID: id}); return err }
 		}
 		for _, tc := range []struct {
 			what string
 			free func() error
 			want error
 		}{
-			{"resolve free", resolve(free, true), dedup.ErrKeyFree},
-			{"resolve running", resolve(running, false), dedup.ErrKeyLive},
-			{"remove running", remove(running), dedup.ErrKeyLive},
-			{"resolve recorded", resolve(recorded, true), dedup.ErrKeyCompleted},
+			{"resolve free", resolve(free, true), keyadmin.ErrKeyFree},
+			{"resolve running", resolve(running, false), keyadmin.ErrKeyLive},
+			{"remove running", remove(running), keyadmin.ErrKeyLive},
+			{"resolve recorded", resolve(recorded, true), keyadmin.ErrKeyCompleted},
 			{"resolve unknown", resolve(unknown, false), nil},
-			{"resolve unknown again", resolve(unknown, false), dedup.ErrKeyFree},
+			{"resolve unknown again", resolve(unknown, false), keyadmin.ErrKeyFree},
 			{"remove recorded", remove(recorded), nil},
 			{"resolve running by force", resolve(running, true), nil},
 		} {
@@ -68,7 +71,7 @@ func TestKeys(t *testing.T) {
 		}
 		actions, err := keys.Actions(t.Context())
 		must(t, err)
-		if len(actions) != 3 || actions[0].ID != unknown || actions[1].Action != dedup.ActionPurge || actions[2].Number != 3 || actions[2].By != "me@here" {
+		if len(actions) != 3 || actions[0].ID != unknown || actions[1].Action != keyadmin.ActionPurge || actions[2].Number != 3 || actions[2].By != "me@here" {
 			t.Errorf("the audit log has %+v", actions)
 		}
 	})
@@ -76,10 +79,10 @@ func TestKeys(t *testing.T) {
 
 // TestPurge removes what is meant, page by page, and nothing of a running request.
 func TestPurge(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		other := rule(t, func(r *dedup.Rule) { r.Name = "orders" })
-		keys := dedup.Keys{Store: store}
+		other := rule(t, func(r *policy.Rule) { r.Name = "orders" })
+		keys := keyadmin.Admin{Store: store}
 		for i := range 150 {
 			use := r
 			if i%3 == 0 {
@@ -92,7 +95,7 @@ func TestPurge(t *testing.T) {
 				defer c.Die()
 			}
 		}
-		purge := func(f dedup.Filter) (n int) {
+		purge := func(f keyadmin.Filter) (n int) {
 			for cursor := ""; ; {
 				done, err := keys.Purge(t.Context(), f, cursor, 10)
 				must(t, err)
@@ -103,9 +106,9 @@ func TestPurge(t *testing.T) {
 			}
 		}
 		for _, tc := range []struct {
-			filter dedup.Filter
+			filter keyadmin.Filter
 			want   int
-		}{{dedup.Filter{OlderThan: time.Hour}, 0}, {dedup.Filter{State: dedup.KeyUnknown}, 0}, {dedup.Filter{State: dedup.KeyInProgress}, 0}, {dedup.Filter{Route: "orders"}, 25}, {dedup.Filter{}, 50}, {dedup.Filter{}, 0}} {
+		}{{keyadmin.Filter{OlderThan: time.Hour}, 0}, {keyadmin.Filter{State: dedup.KeyUnknown}, 0}, {keyadmin.Filter{State: dedup.KeyInProgress}, 0}, {keyadmin.Filter{Route: "orders"}, 25}, {keyadmin.Filter{}, 50}, {keyadmin.Filter{}, 0}} {
 			if got := purge(tc.filter); got != tc.want {
 				t.Errorf("%+v purges %d, want %d", tc.filter, got, tc.want)
 			}
@@ -120,12 +123,12 @@ func TestPurge(t *testing.T) {
 
 // TestStatus: what a client may learn of a key of its own.
 func TestStatus(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
 		none := headers()
 		scope, _ := r.Scope(none, nil)
-		status := func(r *dedup.Rule, header dedup.Header) dedup.KeyStatus {
-			_, s, rejection := ledger.Status(t.Context(), r, func(string) *dedup.Rule { return nil }, scope, "key", header)
+		status := func(r *policy.Rule, header policy.Header) dedup.KeyStatus {
+			_, s, rejection := ledger.Status(t.Context(), r, func(string) *policy.Rule { return nil }, scope, "key", header)
 			if rejection != nil {
 				t.Fatal(rejection)
 			}
@@ -145,10 +148,10 @@ func TestStatus(t *testing.T) {
 		if s := status(r, headers("Authorization: Bearer x")); s != (dedup.KeyStatus{State: dedup.KeyFree}) {
 			t.Errorf("with other credentials: %+v", s)
 		}
-		if s := status(rule(t, func(r *dedup.Rule) { r.ReplayScopeHeaders = nil }), none); s != (dedup.KeyStatus{State: dedup.KeyCompleted}) {
+		if s := status(rule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = nil }), none); s != (dedup.KeyStatus{State: dedup.KeyCompleted}) {
 			t.Errorf("through a route that cannot check the credentials: %+v", s)
 		}
-		asks := rule(t, func(r *dedup.Rule) { r.ReplayAuth.URL = "http://auth" })
+		asks := rule(t, func(r *policy.Rule) { r.ReplayAuth.URL = "http://auth" })
 		if s := status(asks, none); s != (dedup.KeyStatus{State: dedup.KeyCompleted}) {
 			t.Errorf("where replay_auth has a say: %+v", s)
 		}

@@ -8,11 +8,12 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 const (
-	// quotaPrefix starts the ID of the entry that counts a scope's keys.
-	quotaPrefix = ".live."
 	// bucketsPerTTL is the resolution of a quota: a key is counted for at most
 	// TTL/bucketsPerTTL after it has expired.
 	bucketsPerTTL = 64
@@ -29,18 +30,18 @@ type quotaBucket struct {
 
 // A quotaSlot says where a key is counted. It is zero for a key without a quota.
 type quotaSlot struct {
-	quota  ID
+	quota  driver.ID
 	bucket int64 // the bucket's Until
 }
 
 // newSlot returns the slot for a key that is claimed now.
 func newSlot(op *Operation) quotaSlot {
-	if op.quota == "" || op.isHop() { // a redirect chain counts as one key
+	if op.QuotaID == "" || op.isHop() { // a redirect chain counts as one key
 		return quotaSlot{}
 	}
 	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)
 	expiry := time.Now().Add(op.TTL).UnixMilli()
-	return quotaSlot{op.quota, (expiry + width - 1) / width * width}
+	return quotaSlot{op.QuotaID, (expiry + width - 1) / width * width}
 }
 
 // prune removes empty and expired buckets. It also removes buckets that end well
@@ -89,14 +90,14 @@ func (c *quotaChange) apply(u quotaUsage) quotaUsage {
 }
 
 // writeQuota applies changes to a quota entry atomically.
-func writeQuota(ctx context.Context, store Store, quota ID, changes ...*quotaChange) error {
+func writeQuota(ctx context.Context, store driver.Store, quota driver.ID, changes ...*quotaChange) error {
 	ttl := time.Millisecond
 	for _, c := range changes {
 		if !c.remove {
 			ttl = max(ttl, time.Until(time.UnixMilli(c.bucket)))
 		}
 	}
-	return update(ctx, store, quota, ttl, func(old Entry) ([]byte, error) {
+	return driver.Update(ctx, store, quota, ttl, func(old driver.Entry) ([]byte, error) {
 		var usage quotaUsage
 		_ = json.Unmarshal(old.Data, &usage) // a missing or unreadable entry counts as empty
 		usage = usage.prune(time.Now(), old.TTL)
@@ -110,14 +111,14 @@ func writeQuota(ctx context.Context, store Store, quota ID, changes ...*quotaCha
 // A quotaWriter batches changes. It has at most one write in flight per quota,
 // and the changes that arrive meanwhile share the next write.
 type quotaWriter struct {
-	store Store
+	store driver.Store
 
 	mu      sync.Mutex
-	pending map[ID][]*quotaChange // has a key while a write is in flight
+	pending map[driver.ID][]*quotaChange // has a key while a write is in flight
 }
 
 // submit applies c and waits for the result.
-func (w *quotaWriter) submit(ctx context.Context, quota ID, c *quotaChange) error {
+func (w *quotaWriter) submit(ctx context.Context, quota driver.ID, c *quotaChange) error {
 	c.done = make(chan struct{})
 	w.mu.Lock()
 	queued, writing := w.pending[quota]
@@ -135,7 +136,7 @@ func (w *quotaWriter) submit(ctx context.Context, quota ID, c *quotaChange) erro
 }
 
 // flush writes a quota's pending changes until none are left.
-func (w *quotaWriter) flush(quota ID) {
+func (w *quotaWriter) flush(quota driver.ID) {
 	for {
 		w.mu.Lock()
 		changes := w.pending[quota]
@@ -157,13 +158,13 @@ func (w *quotaWriter) flush(quota ID) {
 
 // acquireSlot counts a new claim against its scope's quota, if there is one. It
 // runs after the key was claimed, so that a replay still takes one round trip.
-func (c *Claim) acquireSlot(ctx context.Context) *Rejection {
+func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 	if c.slot.quota == "" || c.takenOver { // a takeover inherits its predecessor's slot
 		return nil
 	}
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
 	err := c.ledger.quotas.submit(ctx, c.slot.quota, change)
-	if errors.Is(err, errInDoubt) { // the key may have been counted, so let it run
+	if errors.Is(err, driver.ErrInDoubt) { // the key may have been counted, so let it run
 		err = nil
 	}
 	if err == nil && change.retryAfter == 0 {
@@ -171,14 +172,14 @@ func (c *Claim) acquireSlot(ctx context.Context) *Rejection {
 	}
 	c.slot = quotaSlot{}
 	switch {
-	case err != nil && c.rule.OnStoreFailure == StorePassThrough:
+	case err != nil && c.rule.OnStoreFailure == policy.StorePassThrough:
 		return nil // guarded, but not counted
 	case err != nil:
 		c.inDoubt = true
 		return unavailable(err).Rejection
 	}
 	c.inDoubt = c.Release(ctx) != nil
-	r := reject(ReasonTooManyKeys, "The quota of %d idempotency keys is exhausted. The request was not forwarded. Retry with the same key after another key has expired.", change.limit)
+	r := policy.Reject(policy.ReasonTooManyKeys, "The quota of %d idempotency keys is exhausted. The request was not forwarded. Retry with the same key after another key has expired.", change.limit)
 	r.RetryAfter = change.retryAfter
 	return r
 }

@@ -8,17 +8,19 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // bounded is a rule that lets so many keys live in a scope.
-func bounded(t *testing.T, keys int) *dedup.Rule {
-	return rule(t, func(r *dedup.Rule) { r.Lease, r.TTL, r.MaxLiveKeysPerScope = lease, ttl, keys })
+func bounded(t *testing.T, keys int) *policy.Rule {
+	return rule(t, func(r *policy.Rule) { r.Lease, r.TTL, r.MaxLiveKeysPerScope = lease, ttl, keys })
 }
 
 // TestLiveKeys: with many clients and two replicas at once no more keys live than may; a key that
 // is released, or expires, leaves its place, and what lives already needs none.
 func TestLiveKeys(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r := bounded(t, 100)
 		ledgers := []*dedup.Ledger{dedup.NewLedger(store, "a"), dedup.NewLedger(store, "b")}
 		var claimed sync.Map
@@ -81,12 +83,12 @@ func TestLiveKeys(t *testing.T) {
 
 // TestLiveKeysOfAWrongClock: a replica whose clock is wrong locks nobody out for longer than a ttl.
 func TestLiveKeysOfAWrongClock(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r, ledger := bounded(t, 1), dedup.NewLedger(store, "a")
 		ahead := fmt.Sprintf(`[{"until":%d,"keys":5}]`, time.Now().Add(100*time.Hour).UnixMilli())
 		id := dedup.LiveKeysOf(operation(t, r, "key", ""))
-		next := dedup.Entry{State: dedup.Recorded, Token: dedup.NewToken(), TTL: ttl, Data: []byte(ahead)}
-		if _, swapped, err := store.Swap(t.Context(), id, dedup.Version{}, next); err != nil || !swapped {
+		next := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: []byte(ahead)}
+		if _, swapped, err := store.Swap(t.Context(), id, driver.Version{}, next); err != nil || !swapped {
 			t.Fatal(swapped, err)
 		}
 		d := ledger.Claim(t.Context(), r, operation(t, r, "key", ""))
@@ -99,7 +101,7 @@ func TestLiveKeysOfAWrongClock(t *testing.T) {
 
 // Each TTL has a quiet phase with 64 keys and a busy phase with 400, so a quota of 600 is never reached.
 func TestQuotaDoesNotCountExpiredKeys(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		r, ledger := bounded(t, 600), dedup.NewLedger(store, "a")
 		for phase, keys := range []int{64, 400, 64, 400, 64, 400} {
 			for i := range keys {

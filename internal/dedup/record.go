@@ -8,13 +8,16 @@ import (
 	"slices"
 	"time"
 	"unsafe"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A Record is what is stored of an operation: who executes it and, once it has ended, its
 // response. It is the Data of an Entry; the entry's State says which of the two it is.
 type Record struct {
-	Fingerprint Fingerprint
-	ReplayScope ReplayScope
+	Fingerprint policy.Fingerprint
+	ReplayScope policy.ReplayScope
 	Route       string // the rule's name
 	Replica     string // the name of the replica that executes it; may be empty
 	// Time is when the key was claimed or, of a response, when that was complete: by the
@@ -46,7 +49,7 @@ type TraceID [24]byte
 // The layout of a record. Numbers are unsigned varints (encoding/binary), strings have
 // their length in front, and names are sorted:
 //
-//	'I' 'D' 'R'  recordVersion  fingerprintVersion  flags
+//	'I' 'D' 'R'  recordVersion  policy.FingerprintVersion  flags
 //	fingerprint (32 bytes)  replay scope (32 bytes)
 //	time (ms since 1970)  lease (ms)  route  replica  cause
 //	status  trace (24 bytes, if a flag says so)  header  trailer  body
@@ -65,7 +68,7 @@ const (
 	flagInParts   = 4
 
 	recordPrefix = len(recordMagic) + 3
-	recordMin    = recordPrefix + len(Fingerprint{}) + len(ReplayScope{}) + crc32.Size
+	recordMin    = recordPrefix + len(policy.Fingerprint{}) + len(policy.ReplayScope{}) + crc32.Size
 )
 
 // Encode returns the record's bytes. Equal records have equal bytes.
@@ -82,7 +85,7 @@ func (r *Record) Encode() []byte {
 		flags |= flagInParts
 	}
 	b = append(b, recordMagic...)
-	b = append(b, recordVersion, fingerprintVersion, flags)
+	b = append(b, recordVersion, policy.FingerprintVersion, flags)
 	b = append(b, r.Fingerprint[:]...)
 	b = append(b, r.ReplayScope[:]...)
 	b = binary.AppendUvarint(b, uint64(max(0, r.Time.UnixMilli())))
@@ -107,19 +110,19 @@ func (r *Record) Encode() []byte {
 }
 
 // DecodeRecord reads a record's bytes. What is no whole record of this version is
-// ErrUnreadable. Body is a part of b.
+// driver.ErrUnreadable. Body is a part of b.
 func DecodeRecord(b []byte) (*Record, error) {
 	switch {
 	case len(b) < recordMin || string(b[:len(recordMagic)]) != recordMagic:
-		return nil, fmt.Errorf("decode record of %d bytes: not a record: %w", len(b), ErrUnreadable)
+		return nil, fmt.Errorf("decode record of %d bytes: not a record: %w", len(b), driver.ErrUnreadable)
 	case b[3] != recordVersion:
-		return nil, fmt.Errorf("decode record: its version is %d, and this program knows %d: %w", b[3], recordVersion, ErrUnreadable)
-	case b[4] != fingerprintVersion:
-		return nil, fmt.Errorf("decode record: the version of its fingerprint is %d, and this program knows %d: %w", b[4], fingerprintVersion, ErrUnreadable)
+		return nil, fmt.Errorf("decode record: its version is %d, and this program knows %d: %w", b[3], recordVersion, driver.ErrUnreadable)
+	case b[4] != policy.FingerprintVersion:
+		return nil, fmt.Errorf("decode record: the version of its fingerprint is %d, and this program knows %d: %w", b[4], policy.FingerprintVersion, driver.ErrUnreadable)
 	case b[5]&^(flagNotStored|flagTraced|flagInParts) != 0:
-		return nil, fmt.Errorf("decode record: unknown flags %#x: %w", b[5], ErrUnreadable)
+		return nil, fmt.Errorf("decode record: unknown flags %#x: %w", b[5], driver.ErrUnreadable)
 	case binary.BigEndian.Uint32(b[len(b)-crc32.Size:]) != checksum(b[:len(b)-crc32.Size]):
-		return nil, fmt.Errorf("decode record: its checksum differs: %w", ErrUnreadable)
+		return nil, fmt.Errorf("decode record: its checksum differs: %w", driver.ErrUnreadable)
 	}
 	r := &Record{NotStored: b[5]&flagNotStored != 0}
 	d := decoder{rest: b[recordPrefix : len(b)-crc32.Size]}
@@ -141,7 +144,7 @@ func DecodeRecord(b []byte) (*Record, error) {
 		d.failed = d.failed || r.Parts.Count <= 0 || r.Parts.Length <= 0
 	}
 	if d.failed || len(d.rest) > 0 || status > 999 {
-		return nil, fmt.Errorf("decode record: its contents don't add up: %w", ErrUnreadable)
+		return nil, fmt.Errorf("decode record: its contents don't add up: %w", driver.ErrUnreadable)
 	}
 	r.Status = int(status)
 	return r, nil
@@ -273,9 +276,16 @@ func (r *Record) notStored(cause string) *Record {
 
 // Matches reports whether a request is the one that was recorded. A rule that compares no
 // fingerprints takes every request for it.
-func (r *Record) Matches(f Fingerprint) bool {
-	return f == r.Fingerprint || f == Fingerprint{} || r.Fingerprint == Fingerprint{}
+func (r *Record) Matches(f policy.Fingerprint) bool {
+	return f == r.Fingerprint || f == policy.Fingerprint{} || r.Fingerprint == policy.Fingerprint{}
 }
 
 // inReplayScope reports whether a request with the given replay scope may see the response.
-func (r *Record) inReplayScope(s ReplayScope) bool { return s == ReplayScope{} || s == r.ReplayScope }
+func (r *Record) inReplayScope(s policy.ReplayScope) bool {
+	return s == policy.ReplayScope{} || s == r.ReplayScope
+}
+
+// appendPart appends a length-prefixed string.
+func appendPart(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // goldenRecords are the files testdata/record-*.bin, as a program in another language wrote them
@@ -96,7 +98,7 @@ func TestRecordIsGolden(t *testing.T) {
 // wantUnreadable decodes what is no record.
 func wantUnreadable(t *testing.T, what string, b []byte) {
 	t.Helper()
-	if r, err := dedup.DecodeRecord(b); !errors.Is(err, dedup.ErrUnreadable) || r != nil {
+	if r, err := dedup.DecodeRecord(b); !errors.Is(err, driver.ErrUnreadable) || r != nil {
 		t.Errorf("%s: decodes to %+v, %v; want ErrUnreadable", what, r, err)
 	}
 }
@@ -178,7 +180,7 @@ func TestRecordCountsAllocateNothing(t *testing.T) {
 		b := sealed("IDR\x03\x01\x00", rest)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		if _, err := dedup.DecodeRecord(b); !errors.Is(err, dedup.ErrUnreadable) {
+		if _, err := dedup.DecodeRecord(b); !errors.Is(err, driver.ErrUnreadable) {
 			t.Errorf("%s: %v", name, err)
 		}
 		runtime.ReadMemStats(&after)
@@ -225,7 +227,7 @@ func FuzzRecord(f *testing.F) {
 		for _, b := range [][]byte{raw, sealed("IDR\x03\x01\x00", string(rest)), sealed("IDR\x03\x01\x01", string(rest)), sealed("IDR\x03\x01\x02", string(rest))} {
 			r, err := dedup.DecodeRecord(b)
 			if err != nil {
-				if !errors.Is(err, dedup.ErrUnreadable) {
+				if !errors.Is(err, driver.ErrUnreadable) {
 					t.Errorf("%v is not ErrUnreadable", err)
 				}
 				continue
@@ -233,7 +235,7 @@ func FuzzRecord(f *testing.F) {
 			wantRoundTrip(t, r)
 		}
 		wantRoundTrip(t, &dedup.Record{
-			Fingerprint: dedup.Fingerprint{byte(status)}, ReplayScope: dedup.ReplayScope{1: byte(at)},
+			Fingerprint: policy.Fingerprint{byte(status)}, ReplayScope: policy.ReplayScope{1: byte(at)},
 			Time: time.UnixMilli(max(0, at)), Status: int(status) % 1000, Body: body, Route: name, Replica: value, Trace: dedup.TraceID{3: byte(status)},
 			Header:  dedup.Fields{name: {value, "", value}, value: {name}, "-": {}},
 			Trailer: dedup.Fields{value: {value}},

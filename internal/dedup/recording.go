@@ -10,6 +10,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A large or streamed response is recorded in parts while it is delivered. Each part is a store entry whose
@@ -21,9 +24,9 @@ const (
 	PartSize = 240 << 10
 	// PartsAtOnce is the number of parts that are read or removed concurrently.
 	PartsAtOnce = 4
-	// LongestRecording limits the duration of a recording. It is added to the TTL of each part, so that
+	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so that
 	// the first part lives at least as long as the record.
-	LongestRecording = time.Hour
+	MaxRecordingTime = time.Hour
 	// replayRetryTime is how long a replay retries failed store reads.
 	replayRetryTime = 5 * time.Second
 )
@@ -42,12 +45,14 @@ func (p *Parts) Add(part []byte) {
 	p.Sum = updateChecksum(p.Sum, part)
 }
 
-func partID(holder Token, n int) ID { return ID("." + string(holder) + "." + strconv.Itoa(n)) }
+func partID(holder driver.Token, n int) driver.ID {
+	return driver.ID("." + string(holder) + "." + strconv.Itoa(n))
+}
 
 // StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
-	next := Entry{State: Recorded, Token: c.token, TTL: c.op.Hold + LongestRecording, Data: part}
-	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), Version{}, next); {
+	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.Hold + MaxRecordingTime, Data: part}
+	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next); {
 	case err != nil:
 		return fmt.Errorf("store part of response: %w", err)
 	case !swapped:
@@ -104,7 +109,7 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 		if err == nil {
 			return part.Data, nil
 		}
-		if errors.Is(err, ErrUnreadable) || time.Since(began) > retryFor || !pause(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !pause(ctx) {
 			return nil, fmt.Errorf("load part of response: %w", err)
 		}
 	}
@@ -120,7 +125,7 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C: // a failure is retried at the next tick
-			_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, Version{c.token, Recorded}, Entry{TTL: c.rule.Lease + c.TTL()})
+			_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
 		}
 	}
 }
@@ -129,8 +134,8 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 // The caller must then end the claim with Unknown.
 func (c *Claim) Reopen(ctx context.Context) error {
 	next := c.lease()
-	next.State, next.Token, next.Data = Claimed, c.token, c.encodeClaim("")
-	switch _, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, Version{c.token, Recorded}, next); {
+	next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")
+	switch _, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), next); {
 	case err != nil:
 		return fmt.Errorf("reopen claim: %w", err)
 	case !swapped:
@@ -139,13 +144,13 @@ func (c *Claim) Reopen(ctx context.Context) error {
 	return nil
 }
 
-func removeParts(ctx context.Context, s Store, holder Token, last int) {
+func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last int) {
 	var failed atomic.Bool
 	for n := 0; n <= last && !failed.Load(); n += PartsAtOnce {
 		var wg sync.WaitGroup
 		for i := n; i <= min(last, n+PartsAtOnce-1); i++ {
 			wg.Go(func() {
-				if _, _, err := s.Swap(ctx, partID(holder, i), Version{holder, Recorded}, Entry{}); err != nil {
+				if _, _, err := s.Swap(ctx, partID(holder, i), driver.Version{Token: holder, State: driver.Recorded}, driver.Entry{}); err != nil {
 					failed.Store(true)
 				}
 			})
@@ -161,27 +166,27 @@ type Recording struct {
 	Record *Record // part 0 while Live, then the final record
 
 	ledger   *Ledger
-	id       ID
-	holder   Token    // token of the claim that wrote the parts
-	complete Parts    // totals of the whole body; unset while Live
-	read     Parts    // totals of the parts that Next has returned
-	ready    [][]byte // prefetched parts
-	ahead    int      // number of parts to prefetch
-	caughtUp bool     // reached the newest part while Live; prefetching stays off from then on
+	id       driver.ID
+	holder   driver.Token // token of the claim that wrote the parts
+	complete Parts        // totals of the whole body; unset while Live
+	read     Parts        // totals of the parts that Next has returned
+	ready    [][]byte     // prefetched parts
+	ahead    int          // number of parts to prefetch
+	caughtUp bool         // reached the newest part while Live; prefetching stays off from then on
 }
 
 const causeMissing = "a part of it is missing in the store"
 
-// ErrBrokenOff reports that a response was truncated or cannot be replayed to its end.
-var ErrBrokenOff = errors.New("the recorded response has no end")
+// ErrTruncated reports that a response was truncated or cannot be replayed to its end.
+var ErrTruncated = errors.New("the recorded response has no end")
 
-func (l *Ledger) recording(id ID, holder Token, r *Record) *Recording {
+func (l *Ledger) recording(id driver.ID, holder driver.Token, r *Record) *Recording {
 	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, holder: holder, complete: r.Parts, ahead: 1}
 }
 
 // Begin prefetches the first parts of a completed response, so that the request can still be rejected
 // if they are unavailable.
-func (r *Recording) Begin(ctx context.Context) *Rejection {
+func (r *Recording) Begin(ctx context.Context) *policy.Rejection {
 	if r.Live {
 		return nil
 	}
@@ -189,15 +194,15 @@ func (r *Recording) Begin(ctx context.Context) *Rejection {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, ErrBrokenOff):
+	case errors.Is(err, ErrTruncated):
 		return r.Record.notStored(causeMissing).refusal()
 	default:
 		return unavailable(err).Rejection
 	}
 }
 
-// Holds returns the number of bytes that the caller should reserve for prefetched parts.
-func (r *Recording) Holds() int64 {
+// BufferSize returns the number of bytes that the caller should reserve for prefetched parts.
+func (r *Recording) BufferSize() int64 {
 	if r.caughtUp {
 		return PartSize
 	}
@@ -250,7 +255,7 @@ func (r *Recording) readAhead(ctx context.Context) error {
 		return err
 	}
 	for _, p := range parts {
-		if p.State != Recorded {
+		if p.State != driver.Recorded {
 			break
 		}
 		r.ready = append(r.ready, p.Data)
@@ -271,8 +276,8 @@ func (r *Recording) readAhead(ctx context.Context) error {
 }
 
 // get reads the next r.ahead parts concurrently. It retries store errors for replayRetryTime.
-func (r *Recording) get(ctx context.Context) ([]Entry, error) {
-	parts, errs := make([]Entry, r.ahead), make([]error, r.ahead)
+func (r *Recording) get(ctx context.Context) ([]driver.Entry, error) {
+	parts, errs := make([]driver.Entry, r.ahead), make([]error, r.ahead)
 	for since := time.Now(); ; {
 		var wg sync.WaitGroup
 		for i := range parts {
@@ -283,26 +288,26 @@ func (r *Recording) get(ctx context.Context) ([]Entry, error) {
 		if err == nil {
 			return parts, nil
 		}
-		if errors.Is(err, ErrUnreadable) || time.Since(since) > replayRetryTime || !pause(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !pause(ctx) {
 			return nil, fmt.Errorf("read recorded response: %w", err)
 		}
 	}
 }
 
-// forget marks the response as not stored because a part is missing or corrupt. It returns ErrBrokenOff.
+// forget marks the response as not stored because a part is missing or corrupt. It returns ErrTruncated.
 func (r *Recording) forget(ctx context.Context) error {
 	s := r.ledger.store
 	e, err := s.Get(ctx, r.id)
-	if err != nil || e.State != Recorded || e.Token != r.holder {
-		return ErrBrokenOff
+	if err != nil || e.State != driver.Recorded || e.Token != r.holder {
+		return ErrTruncated
 	}
 	if record, err := DecodeRecord(e.Data); err == nil {
 		next := record.notStored(causeMissing)
-		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(), Entry{State: Recorded, Token: NewToken(), Data: next.Encode()}); swapped {
+		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(), driver.Entry{State: driver.Recorded, Token: driver.NewToken(), Data: next.Encode()}); swapped {
 			removeParts(ctx, s, r.holder, record.Parts.Count)
 		}
 	}
-	return ErrBrokenOff
+	return ErrTruncated
 }
 
 // pause sleeps for one polling interval. It returns false if ctx ends first.

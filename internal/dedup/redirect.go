@@ -10,6 +10,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A client follows a 307 or 308 by repeating its request, key included, at a new
@@ -34,8 +37,8 @@ var errChainChanged = errors.New("an earlier redirect of the operation expired o
 
 // A redirectLink connects a recorded redirect to the next hop.
 type redirectLink struct {
-	from ID // hopID of the redirected request's target
-	to   ID // hopID of the Location; empty if that leads back into the chain
+	from driver.ID // hopID of the redirected request's target
+	to   driver.ID // hopID of the Location; empty if that leads back into the chain
 }
 
 // PreservesRequest reports whether status is a redirect that clients follow with
@@ -62,28 +65,28 @@ func normalizeTarget(target string) string {
 	return strings.Join(segments, "/") + "?" + query
 }
 
-func hopID(root ID, target string) ID {
+func hopID(root driver.ID, target string) driver.ID {
 	b := appendPart(appendPart(nil, "idemproxy hop 1"), string(root))
 	sum := sha256.Sum256(appendPart(b, normalizeTarget(target)))
-	return ID(base64.RawURLEncoding.EncodeToString(sum[:]))
+	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
 // RedirectsTo notes that the response is a 307 or 308 to target, a path and query.
 // It must be called before Complete.
 func (c *Claim) RedirectsTo(target string) {
 	root := c.op.root().ID
-	c.redirect = redirectLink{from: hopID(root, c.op.target)}
+	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
 	to := hopID(root, target)
 	// A root may redirect to another spelling of its own target, such as /~user for /%7Euser.
-	respelled := !c.op.isHop() && target != c.op.target
-	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e Entry) bool { return e.ID == to }) {
+	respelled := !c.op.isHop() && target != c.op.Target
+	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e driver.Entry) bool { return e.ID == to }) {
 		c.redirect.to = to
 	}
 }
 
 // nextHop returns the ID of the hop that follows e, or "" if e is not a recorded
 // redirect.
-func nextHop(root ID, e Entry) ID {
+func nextHop(root driver.ID, e driver.Entry) driver.ID {
 	r, err := DecodeRecord(e.Data)
 	if err != nil || !PreservesRequest(r.Status) {
 		return ""
@@ -100,10 +103,10 @@ func nextHop(root ID, e Entry) ID {
 	return hopID(root, location.RequestURI())
 }
 
-// readChain returns first followed by the hops that exist after it. Unless first
+// ReadChain returns first followed by the hops that exist after it. Unless first
 // is a recorded redirect, it does not access the store.
-func readChain(ctx context.Context, store Store, first Entry) ([]Entry, error) {
-	chain := []Entry{first}
+func ReadChain(ctx context.Context, store driver.Store, first driver.Entry) ([]driver.Entry, error) {
+	chain := []driver.Entry{first}
 	for len(chain) <= maxHops {
 		id := nextHop(first.ID, chain[len(chain)-1])
 		if id == "" {
@@ -113,7 +116,7 @@ func readChain(ctx context.Context, store Store, first Entry) ([]Entry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("follow redirect: %w", err)
 		}
-		if hop.State == Free {
+		if hop.State == driver.Free {
 			break
 		}
 		hop.ID = id
@@ -122,36 +125,36 @@ func readChain(ctx context.Context, store Store, first Entry) ([]Entry, error) {
 	return chain, nil
 }
 
-// lastHop returns the entry that holds the current state of the operation at id:
+// LastHop returns the entry that holds the current state of the operation at id:
 // the end of its redirect chain, or else the entry at id itself.
-func lastHop(ctx context.Context, store Store, id ID) (Entry, error) {
+func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entry, error) {
 	first, err := store.Get(ctx, id)
 	if err != nil {
-		return Entry{}, err
+		return driver.Entry{}, err
 	}
 	first.ID = id
-	chain, err := readChain(ctx, store, first)
+	chain, err := ReadChain(ctx, store, first)
 	if err != nil {
-		return Entry{}, err
+		return driver.Entry{}, err
 	}
 	return chain[len(chain)-1], nil
 }
 
 // decideInChain is decideExisting for an operation whose key holds a recorded
 // redirect. The request retries the root, retries a hop, or starts a new hop.
-func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, root Entry, record *Record) Decision {
+func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operation, root driver.Entry, record *Record) Decision {
 	root.ID = op.ID
-	id := hopID(root.ID, op.target)
+	id := hopID(root.ID, op.Target)
 	link := record.redirect
 	ambiguous := link.from == "" || link.from == id && link.to == id // the target does not tell root and hop apart
 	if ambiguous && record.Matches(op.Fingerprint) || !ambiguous && link.from == id {
 		return l.replayRedirect(ctx, op, root, record)
 	}
-	chain, err := readChain(ctx, l.store, root)
+	chain, err := ReadChain(ctx, l.store, root)
 	if err != nil {
 		return unavailable(err)
 	}
-	if i := slices.IndexFunc(chain, func(e Entry) bool { return e.ID == id }); i >= 0 {
+	if i := slices.IndexFunc(chain, func(e driver.Entry) bool { return e.ID == id }); i >= 0 {
 		return l.decideExisting(ctx, rule, op.hop(id, chain[:i]), chain[i])
 	}
 	last := chain[len(chain)-1]
@@ -159,21 +162,21 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, ro
 	case nextHop(root.ID, last) != id:
 		// A redirect can reach its client before it is recorded, so op may yet be the next hop.
 		switch state := l.stateOf(last); {
-		case state == Recorded, record.Matches(op.Fingerprint):
+		case state == driver.Recorded, record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record)
-		case state == Claimed:
+		case state == driver.Claimed:
 			return inProgress(last.Lease)
 		default:
 			return Decision{Rejection: outcomeUnknown()}
 		}
 	case len(chain) > maxHops:
-		return Decision{Rejection: reject(ReasonKeyReuse, "This idempotency key has already followed %d redirects, which is the limit. The request was not forwarded.", maxHops)}
+		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key has already followed %d redirects, which is the limit. The request was not forwarded.", maxHops)}
 	}
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {
 		return unavailable(err)
 	}
-	if parent.ReplayScope != (ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
+	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
 		if rejection := l.requireChallenge(ctx, root, parent); rejection != nil {
 			return Decision{Rejection: rejection}
 		}
@@ -181,8 +184,14 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *Rule, op Operation, ro
 	return Decision{Operation: op.hop(id, chain)}
 }
 
+// An Operation is a policy.Operation together with its position in a redirect chain.
+type Operation struct {
+	policy.Operation
+	ancestors []driver.Entry // for a hop, the redirects that led to it, root first and without Data
+}
+
 // hop returns op as the hop with the given ID and ancestors.
-func (op Operation) hop(id ID, ancestors []Entry) Operation {
+func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 	op.ID, op.ancestors = id, slices.Clone(ancestors)
 	for i := range op.ancestors {
 		op.ancestors[i].Data = nil
@@ -212,7 +221,7 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 		return nil
 	}
 	for _, e := range slices.Backward(c.op.ancestors) { // the root expires last
-		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), Entry{TTL: max(e.TTL, c.ancestorTTL())})
+		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: max(e.TTL, c.ancestorTTL())})
 		if err != nil {
 			return fmt.Errorf("extend redirect chain: %w", err)
 		}
@@ -226,9 +235,9 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 
 // challengeID names the marker that says that the upstream rejected these
 // credentials on a hop in root's chain.
-func challengeID(root Entry, credentials ReplayScope) ID {
+func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	sum := sha256.Sum256(append([]byte(root.Token), credentials[:]...))
-	return ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
+	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
 // ReleaseUnauthenticated is Release for a request whose credentials the upstream
@@ -238,8 +247,8 @@ func challengeID(root Entry, credentials ReplayScope) ID {
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
-		marker := Entry{State: Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), Version{}, marker); err != nil && !errors.Is(err, ErrFull) {
+		marker := driver.Entry{State: driver.Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), driver.Version{}, marker); err != nil && !errors.Is(err, driver.ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}
@@ -248,11 +257,11 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 
 // requireChallenge rejects a request with different credentials, unless
 // the upstream has rejected the credentials that redirect is bound to.
-func (l *Ledger) requireChallenge(ctx context.Context, root Entry, redirect *Record) *Rejection {
+func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *policy.Rejection {
 	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
 		return unavailable(err).Rejection
-	case marker.State == Free:
+	case marker.State == driver.Free:
 		return otherCredentials()
 	}
 	return nil
@@ -261,9 +270,9 @@ func (l *Ledger) requireChallenge(ctx context.Context, root Entry, redirect *Rec
 // replayRedirect is replay for a recorded redirect. After an authentication
 // challenge, a request with different credentials gets only what it needs to
 // follow the redirect: no cookies and no body.
-func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found Entry, record *Record) Decision {
+func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
-	if d.Rejection == nil || d.Rejection.Reason != ReasonReplayScope || record.NotStored {
+	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonReplayScope || record.NotStored {
 		return d
 	}
 	root := found

@@ -7,14 +7,17 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // claimAt claims one fixed key for a request to target.
 func claimAt(t *testing.T, ledger *dedup.Ledger, target string) dedup.Decision {
 	t.Helper()
 	r := brief(t)
-	op, _ := r.Operation(dedup.Scope{}, "key", dedup.Request{Method: "POST", Target: target, Header: headers()})
-	return ledger.Claim(t.Context(), r, op)
+	op, _ := r.Operation(policy.Scope{}, "key", policy.Request{Method: "POST", Target: target, Header: headers()})
+	return ledger.Claim(t.Context(), r, dedup.Operation{Operation: op})
 }
 
 // recordRedirect records a 308 from /old to /new without a link, as version 0.1.0 does.
@@ -25,7 +28,7 @@ func recordRedirect(t *testing.T, ledger *dedup.Ledger) {
 
 func TestAncestorsOutliveHop(t *testing.T) {
 	for _, runtime := range []time.Duration{0, 29 * time.Minute, 5 * time.Hour} {
-		bubble(t, func(t *testing.T, store dedup.Store) {
+		bubble(t, func(t *testing.T, store driver.Store) {
 			ledger := dedup.NewLedger(store, "a")
 			recordRedirect(t, ledger)
 			time.Sleep(ttl - time.Second)
@@ -33,8 +36,8 @@ func TestAncestorsOutliveHop(t *testing.T) {
 			time.Sleep(runtime)
 			hop.Claim.Die()
 			time.Sleep(ttl)
-			_, err := dedup.Keys{Store: store}.Resolve(t.Context(), dedup.Resolution{
-				Keys: []dedup.SeenKey{{ID: hop.Operation.ID}}, Response: &dedup.KnownResponse{Status: 201},
+			_, err := keyadmin.Admin{Store: store}.Resolve(t.Context(), keyadmin.Resolution{
+				Keys: []keyadmin.KeyRef{{ID: hop.Operation.ID}}, Response: &keyadmin.ManualResponse{Status: 201},
 			})
 			must(t, err)
 			time.Sleep(ttl - time.Second)
@@ -47,21 +50,21 @@ func TestAncestorsOutliveHop(t *testing.T) {
 
 // hookedStore calls before ahead of each Swap, and fails with its error.
 type hookedStore struct {
-	dedup.Store
-	before func(id dedup.ID, seen dedup.Version) error
+	driver.Store
+	before func(id driver.ID, seen driver.Version) error
 }
 
-func (s hookedStore) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+func (s hookedStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if err := s.before(id, seen); err != nil {
-		return dedup.Entry{}, false, err
+		return driver.Entry{}, false, err
 	}
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
 func TestHopBecomesRootWhenRootExpires(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
-		ledger := dedup.NewLedger(hookedStore{store, func(_ dedup.ID, seen dedup.Version) error {
-			if seen.State == dedup.Recorded {
+	bubble(t, func(t *testing.T, store driver.Store) {
+		ledger := dedup.NewLedger(hookedStore{store, func(_ driver.ID, seen driver.Version) error {
+			if seen.State == driver.Recorded {
 				time.Sleep(ttl)
 			}
 			return nil
@@ -75,10 +78,10 @@ func TestHopBecomesRootWhenRootExpires(t *testing.T) {
 }
 
 func TestUnauthenticatedHopIsReleasedInFullStore(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
-		ledger := dedup.NewLedger(hookedStore{store, func(id dedup.ID, _ dedup.Version) error {
+	bubble(t, func(t *testing.T, store driver.Store) {
+		ledger := dedup.NewLedger(hookedStore{store, func(id driver.ID, _ driver.Version) error {
 			if id[0] == '.' {
-				return dedup.ErrFull
+				return driver.ErrFull
 			}
 			return nil
 		}}, "a")
@@ -90,9 +93,9 @@ func TestUnauthenticatedHopIsReleasedInFullStore(t *testing.T) {
 }
 
 func TestHopIsNotClaimedUnlessAncestorsAreExtended(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
-		ledger := dedup.NewLedger(hookedStore{store, func(_ dedup.ID, seen dedup.Version) error {
-			if seen.State == dedup.Recorded {
+	bubble(t, func(t *testing.T, store driver.Store) {
+		ledger := dedup.NewLedger(hookedStore{store, func(_ driver.ID, seen driver.Version) error {
+			if seen.State == driver.Recorded {
 				return io.ErrUnexpectedEOF
 			}
 			return nil

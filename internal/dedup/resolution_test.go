@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 // TestResolveWithAResponse: the client's retry gets the response of an operator for as long as any
 // other, another request doesn't, and a holder that comes back changes nothing.
 func TestResolveWithAResponse(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		first, second, r := dedup.NewLedger(store, "a"), dedup.NewLedger(store, "b"), brief(t)
 		op, other := operation(t, r, "key", "100"), operation(t, r, "key", "200")
 		holder := first.Claim(t.Context(), r, op).Claim
@@ -25,12 +27,12 @@ func TestResolveWithAResponse(t *testing.T) {
 			t.Fatalf("after the lease: %s", said(d))
 		}
 
-		keys := dedup.Keys{Store: store}
+		keys := keyadmin.Admin{Store: store}
 		known, err := keys.Show(t.Context(), op.ID, false)
 		must(t, err)
-		resolution := dedup.Resolution{
-			Keys:     []dedup.SeenKey{{ID: op.ID, Since: known.Since}},
-			Response: &dedup.KnownResponse{Status: 201, Header: dedup.Fields{"content-type": {"text/plain"}}, Body: []byte("paid")},
+		resolution := keyadmin.Resolution{
+			Keys:     []keyadmin.KeyRef{{ID: op.ID, Since: known.Since}},
+			Response: &keyadmin.ManualResponse{Status: 201, Header: dedup.Fields{"content-type": {"text/plain"}}, Body: []byte("paid")},
 		}
 		must(t, resolution.Validate())
 		if done, err := keys.Resolve(t.Context(), resolution); err != nil || done.Resolved != 1 {
@@ -61,9 +63,9 @@ func TestResolveWithAResponse(t *testing.T) {
 }
 
 func TestResolutionValidate(t *testing.T) {
-	key := dedup.SeenKey{ID: dedup.ID(strings.Repeat("A", 43))}
-	with := func(status int, body int, header ...string) dedup.Resolution {
-		r := dedup.Resolution{Keys: []dedup.SeenKey{key}, Response: &dedup.KnownResponse{Status: status, Body: make([]byte, body), Header: dedup.Fields{}}}
+	key := keyadmin.KeyRef{ID: driver.ID(strings.Repeat("A", 43))}
+	with := func(status int, body int, header ...string) keyadmin.Resolution {
+		r := keyadmin.Resolution{Keys: []keyadmin.KeyRef{key}, Response: &keyadmin.ManualResponse{Status: status, Body: make([]byte, body), Header: dedup.Fields{}}}
 		for _, name := range header {
 			r.Response.Header[name] = []string{"x"}
 		}
@@ -71,22 +73,22 @@ func TestResolutionValidate(t *testing.T) {
 	}
 	forbidden := with(200, 0)
 	forbidden.Response.Header["X"] = []string{"a\r\nb: c"}
-	grpc := func(body int, header ...string) dedup.Resolution {
+	grpc := func(body int, header ...string) keyadmin.Resolution {
 		r := with(200, body, header...)
 		r.Response.Header["content-type"] = []string{"application/grpc+proto"}
 		return r
 	}
 	several := with(200, 0)
-	another := dedup.SeenKey{ID: dedup.ID(strings.Repeat("B", 43))}
+	another := keyadmin.KeyRef{ID: driver.ID(strings.Repeat("B", 43))}
 	several.Keys = append(several.Keys, another)
 	for _, tc := range []struct {
-		r    dedup.Resolution
+		r    keyadmin.Resolution
 		want string // "": it is valid
 	}{
 		{with(201, 1<<20, "Content-Type", "Set-Cookie"), ""},
 		{with(204, 0), ""},
-		{dedup.Resolution{Keys: []dedup.SeenKey{key, another}, NotExecuted: true}, ""},
-		{dedup.Resolution{Keys: []dedup.SeenKey{key, another, key}, NotExecuted: true}, "keys[2].key_hash: is named before"},
+		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{key, another}, NotExecuted: true}, ""},
+		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{key, another, key}, NotExecuted: true}, "keys[2].key_hash: is named before"},
 		{with(199, 0), "response.status: must be from 200 to 599"},
 		{with(600, 0), "response.status"},
 		{with(503, 0), "response.status: 503 makes clients try again"},
@@ -102,9 +104,9 @@ func TestResolutionValidate(t *testing.T) {
 		{with(200, 0, "a b"), "response.header: has a name or a value"},
 		{forbidden, "response.header: has a name or a value"},
 		{several, "response: is that of one key"},
-		{dedup.Resolution{NotExecuted: true}, "keys: name"},
-		{dedup.Resolution{Keys: []dedup.SeenKey{key}}, "not_executed: say"},
-		{dedup.Resolution{Keys: []dedup.SeenKey{{ID: ".audit"}}, NotExecuted: true}, "keys[0].key_hash: this is no key_hash"},
+		{keyadmin.Resolution{NotExecuted: true}, "keys: name"},
+		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{key}}, "not_executed: say"},
+		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{{ID: ".audit"}}, NotExecuted: true}, "keys[0].key_hash: this is no key_hash"},
 	} {
 		if err := tc.r.Validate(); (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
 			t.Errorf("%+v: %v, want %q", tc.r.Response, err, tc.want)
@@ -114,22 +116,22 @@ func TestResolutionValidate(t *testing.T) {
 
 // TestResolveWhenTheStoreFails: what is said to be done was done, and the rest is not said to be.
 func TestResolveWhenTheStoreFails(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
+	bubble(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		resolution := dedup.Resolution{NotExecuted: true}
+		resolution := keyadmin.Resolution{NotExecuted: true}
 		for i := range 3 {
 			op := operation(t, r, fmt.Sprint(i), "")
 			must(t, ledger.Claim(t.Context(), r, op).Claim.Unknown(t.Context(), "reset"))
-			resolution.Keys = append(resolution.Keys, dedup.SeenKey{ID: op.ID})
+			resolution.Keys = append(resolution.Keys, keyadmin.KeyRef{ID: op.ID})
 		}
-		keys := dedup.Keys{Store: &dying{store, 1}}
+		keys := keyadmin.Admin{Store: &dying{store, 1}}
 		done, err := keys.Resolve(t.Context(), resolution)
-		if done.Resolved != 1 || !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, dedup.ErrNotAudited) || !strings.Contains(err.Error(), "is not in the audit log") {
+		if done.Resolved != 1 || !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, keyadmin.ErrNotAudited) || !strings.Contains(err.Error(), "is not in the audit log") {
 			t.Errorf("resolved %+v, %v", done, err)
 		}
 		keys.Store = &dying{store, 1}
-		purged, err := keys.Purge(t.Context(), dedup.Filter{}, "", 10)
-		if purged.Removed != 1 || !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, dedup.ErrNotAudited) {
+		purged, err := keys.Purge(t.Context(), keyadmin.Filter{}, "", 10)
+		if purged.Removed != 1 || !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, keyadmin.ErrNotAudited) {
 			t.Errorf("purged %+v, %v", purged, err)
 		}
 	})
@@ -137,30 +139,30 @@ func TestResolveWhenTheStoreFails(t *testing.T) {
 
 // A dying store makes so many changes more.
 type dying struct {
-	dedup.Store
+	driver.Store
 	changes int
 }
 
-func (d *dying) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+func (d *dying) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if d.changes--; d.changes < 0 {
-		return dedup.Entry{}, false, io.ErrUnexpectedEOF
+		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	return d.Store.Swap(ctx, id, seen, next)
 }
 
 // TestRemoveWhatWasSeen: a response that was recorded after an operator looked stays.
 func TestRemoveWhatWasSeen(t *testing.T) {
-	bubble(t, func(t *testing.T, store dedup.Store) {
-		ledger, r, keys := dedup.NewLedger(store, "a"), brief(t), dedup.Keys{Store: store}
+	bubble(t, func(t *testing.T, store driver.Store) {
+		ledger, r, keys := dedup.NewLedger(store, "a"), brief(t), keyadmin.Admin{Store: store}
 		op := operation(t, r, "key", "")
 		must(t, ledger.Claim(t.Context(), r, op).Claim.Unknown(t.Context(), "reset"))
 		known, err := keys.Show(t.Context(), op.ID, false)
 		must(t, err)
-		seen := dedup.SeenKey{ID: op.ID, Since: known.Since}
+		seen := keyadmin.KeyRef{ID: op.ID, Since: known.Since}
 		time.Sleep(time.Second)
-		_, err = keys.Resolve(t.Context(), dedup.Resolution{Keys: []dedup.SeenKey{seen}, Response: &dedup.KnownResponse{Status: 201}})
+		_, err = keys.Resolve(t.Context(), keyadmin.Resolution{Keys: []keyadmin.KeyRef{seen}, Response: &keyadmin.ManualResponse{Status: 201}})
 		must(t, err)
-		if _, err := keys.Remove(t.Context(), seen); !errors.Is(err, dedup.ErrKeyChanged) {
+		if _, err := keys.Remove(t.Context(), seen); !errors.Is(err, keyadmin.ErrKeyChanged) {
 			t.Errorf("removed: %v", err)
 		}
 		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil {

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -36,8 +38,8 @@ type rollbacks struct {
 }
 
 type rollback struct {
-	id    ID
-	token Token
+	id    driver.ID
+	token driver.Token
 	age   time.Duration // sum of the delays so far
 }
 
@@ -52,7 +54,7 @@ func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
 
 // rollBack releases a claim in the background. It returns false if too many
 // rollbacks are pending.
-func (l *Ledger) rollBack(id ID, token Token) bool {
+func (l *Ledger) rollBack(id driver.ID, token driver.Token) bool {
 	r := &l.rollbacks
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -109,8 +111,8 @@ func (l *Ledger) runRollbacks() {
 // attemptRollback releases a claim once. It returns false if the attempt must be
 // retried.
 func (l *Ledger) attemptRollback(r rollback) bool {
-	_, _, err := l.store.Swap(context.Background(), r.id, Version{r.token, Claimed}, Entry{})
-	if err != nil && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrUnreadable) {
+	_, _, err := l.store.Swap(context.Background(), r.id, driver.Version{Token: r.token, State: driver.Claimed}, driver.Entry{})
+	if err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, driver.ErrUnreadable) {
 		time.Sleep(100 * time.Millisecond) // the next attempt would fail too
 		return false
 	}

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // The pauses between two questions to the store about a key that requests wait for.
@@ -16,7 +19,7 @@ const (
 // waiting has the requests that wait in this process for others with their keys.
 type waiting struct {
 	mu     sync.Mutex
-	queues map[ID]*queue
+	queues map[driver.ID]*queue
 }
 
 // A queue is the requests that wait for one key. One of them at a time asks the store for all.
@@ -25,14 +28,14 @@ type queue struct {
 	turn    chan struct{} // has a value while one of them asks
 	ended   chan struct{} // has a value when the running request has ended in this process
 	decided chan struct{} // closed when found and err are for all of them
-	found   Entry
+	found   driver.Entry
 	err     error
 }
 
 // Wait decides about an operation that Claim found in progress. It waits until the running
 // request has ended, or its response has begun and can be followed. Then it replays that, takes the
 // key if it is free, or refuses for another reason. When ctx ends first, it refuses as Claim did.
-func (l *Ledger) Wait(ctx context.Context, rule *Rule, op Operation) Decision {
+func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	for place := op.ID; ; {
 		q, c := l.waiting.join(place), l.newClaim(rule, op)
 		d := c.finish(l.wait(ctx, c, q, place))
@@ -53,7 +56,7 @@ func (l *Ledger) Wait(ctx context.Context, rule *Rule, op Operation) Decision {
 const atEnd = ".end"
 
 // wait waits until the store has something new for the requests of the queue, and decides about this one.
-func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place ID) Decision {
+func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place driver.ID) Decision {
 	select {
 	case <-ctx.Done():
 		return inProgress(c.rule.Lease)
@@ -75,14 +78,14 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place ID) Decisio
 		}
 		found, err := c.take(context.WithoutCancel(ctx))
 		switch {
-		case err == nil && found.State == Free:
+		case err == nil && found.State == driver.Free:
 			if ctx.Err() != nil { // nobody is there any more to execute it
 				c.inDoubt = true
 				return inProgress(c.rule.Lease)
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
-		case err == nil && found.State == Claimed && (place != c.op.ID || l.firstPart(ctx, found.Token).State != Recorded):
-		case err != nil && !errors.Is(err, ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may be back in time
+		case err == nil && found.State == driver.Claimed && (place != c.op.ID || l.firstPart(ctx, found.Token).State != driver.Recorded):
+		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may be back in time
 			c.reset()
 		default:
 			l.waiting.share(place, q, found, err)
@@ -90,14 +93,14 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place ID) Decisio
 	}
 }
 
-func (w *waiting) join(id ID) *queue {
+func (w *waiting) join(id driver.ID) *queue {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q := w.queues[id]
 	if q == nil {
 		q = &queue{turn: make(chan struct{}, 1), ended: make(chan struct{}, 1), decided: make(chan struct{})}
 		if w.queues == nil {
-			w.queues = map[ID]*queue{}
+			w.queues = map[driver.ID]*queue{}
 		}
 		w.queues[id] = q
 	}
@@ -105,7 +108,7 @@ func (w *waiting) join(id ID) *queue {
 	return q
 }
 
-func (w *waiting) leave(id ID, q *queue) {
+func (w *waiting) leave(id driver.ID, q *queue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if q.length--; q.length == 0 && w.queues[id] == q {
@@ -114,7 +117,7 @@ func (w *waiting) leave(id ID, q *queue) {
 }
 
 // share lets all requests of a queue go on with what was found. A later one waits anew.
-func (w *waiting) share(id ID, q *queue, found Entry, err error) {
+func (w *waiting) share(id driver.ID, q *queue, found driver.Entry, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q.found, q.err = found, err
@@ -123,10 +126,10 @@ func (w *waiting) share(id ID, q *queue, found Entry, err error) {
 }
 
 // wake says that a request has ended in this process.
-func (w *waiting) wake(id ID) {
+func (w *waiting) wake(id driver.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, place := range [...]ID{id, id + atEnd} {
+	for _, place := range [...]driver.ID{id, id + atEnd} {
 		if q := w.queues[place]; q != nil {
 			select {
 			case q.ended <- struct{}{}:

@@ -12,8 +12,8 @@ const (
 	outcomeFailed        = "failed"
 )
 
-// StateRefused is the label "state" of a question about a key that got no reply.
-const StateRefused = "refused"
+// StateRejected is the label "state" of a question about a key that got no reply.
+const StateRejected = "refused"
 
 // Causes of an unknown outcome: the label "cause" of idemproxy_unknown_outcomes_total.
 const (
@@ -42,13 +42,13 @@ func Causes() []string {
 // idemproxy_replay_auths_total.
 const (
 	ReplayAllowed     = "allowed"
-	ReplayRefused     = "refused"
+	ReplayDenied      = "refused"
 	ReplayUnavailable = "unavailable"
 )
 
-// ReasonReplayRefused is the reason of a replay that replay_auth refused, with a response of
+// ReasonReplayDenied is the reason of a replay that replay_auth refused, with a response of
 // its own.
-const ReasonReplayRefused = "replay_refused"
+const ReasonReplayDenied = "replay_refused"
 
 // Results of a wait for another request's response: the label "result" of
 // idemproxy_waits_total.
@@ -57,16 +57,16 @@ const (
 	WaitReplayed = "replayed"
 	// WaitTookOver: the key was free again, and this request was executed.
 	WaitTookOver = "took_over"
-	// WaitRefused: what was found in the end is a reason to refuse, counted besides.
-	WaitRefused = "refused"
+	// WaitRejected: what was found in the end is a reason to refuse, counted besides.
+	WaitRejected = "refused"
 	// WaitTimedOut: wait_timeout was over.
 	WaitTimedOut = "timed_out"
-	// WaitLeft: the client hung up.
-	WaitLeft = "left"
+	// WaitClientGone: the client hung up.
+	WaitClientGone = "left"
 	// WaitDrained: the proxy stopped serving.
 	WaitDrained = "drained"
-	// WaitNoRoom: too many were waiting already, or with too large bodies.
-	WaitNoRoom = "no_room"
+	// WaitQueueFull: too many were waiting already, or with too large bodies.
+	WaitQueueFull = "no_room"
 )
 
 // Operations of a store: the label "op".
@@ -87,8 +87,8 @@ const (
 const (
 	// ReloadOK: what changed is in force.
 	ReloadOK = "ok"
-	// ReloadRefused: the new configuration is wrong, and the old one stays in force.
-	ReloadRefused = "refused"
+	// ReloadRejected: the new configuration is wrong, and the old one stays in force.
+	ReloadRejected = "refused"
 	// ReloadUnchanged: no setting has another value.
 	ReloadUnchanged = "unchanged"
 )
@@ -96,14 +96,14 @@ const (
 // other is the label value of what is in none of the lists.
 const other = "other"
 
-// Reasons returns the codes of the proxy's own responses, and ReasonReplayRefused: those counted
+// Reasons returns the codes of the proxy's own responses, and ReasonReplayDenied: those counted
 // by idemproxy_conflicts_total, and those counted by idemproxy_rejects_total. Any other code is
 // counted there as "other"; a new code needs a place here.
 func Reasons() (conflicts, rejects []string) {
 	conflicts = []string{"in_progress", "key_reuse", "replay_scope", "outcome_unknown", "response_not_stored"}
 	rejects = []string{
 		"missing_key", "invalid_key", "bad_request", "missing_identity", "invalid_identity", "invalid_token", "identity_unavailable",
-		"request_too_large", "request_timeout", "store_unavailable", "record_unreadable", "replay_auth_unavailable", ReasonReplayRefused,
+		"request_too_large", "request_timeout", "store_unavailable", "record_unreadable", "replay_auth_unavailable", ReasonReplayDenied,
 		"overloaded", "too_many_keys", "nested_proxy",
 	}
 	return conflicts, rejects

@@ -42,7 +42,7 @@ func New(version string) *Metrics {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
 	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge"})
-	m.reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRefused, ReloadUnchanged})
+	m.reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
 	for _, result := range []string{"success", "failure"} {
 		m.families.jwksFetches.WithLabelValues(result)
 	}
@@ -146,7 +146,7 @@ func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(line
 func (m *Metrics) UnmatchedKey() { m.families.unmatchedKeys.Inc() }
 
 // ConfigReload counts an attempt to load the configuration again, by its result
-// (ReloadOK, ReloadRefused, ReloadUnchanged).
+// (ReloadOK, ReloadRejected, ReloadUnchanged).
 func (m *Metrics) ConfigReload(result string) {
 	m.reloads.get(result).Inc()
 }

@@ -76,11 +76,11 @@ func TestEvents(t *testing.T) {
 		},
 		"observed": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.Observes()
-				r.Would("replayed")
-				r.Would("upstream_failed")
-				r.Would("key_reuse")
-				r.Would("key-4711")
+				r.EnableObserveMode()
+				r.Observed("replayed")
+				r.Observed("upstream_failed")
+				r.Observed("key_reuse")
+				r.Observed("key-4711")
 			},
 			map[string]float64{
 				"idemproxy_would_total{outcome=replayed,route=payments}":        1,
@@ -105,7 +105,7 @@ func TestEvents(t *testing.T) {
 		},
 		"replay auth, keys of tokens": {
 			func(m *metrics.Metrics, r *metrics.Route) {
-				r.ReplayAuth(metrics.ReplayRefused)
+				r.ReplayAuth(metrics.ReplayDenied)
 				m.JWKSFetch(true)
 				m.JWKSFetch(false)
 			},
@@ -116,14 +116,18 @@ func TestEvents(t *testing.T) {
 			},
 		},
 		"in flight": {
-			func(_ *metrics.Metrics, r *metrics.Route) { r.Began(); r.Began(); r.Ended() },
+			func(_ *metrics.Metrics, r *metrics.Route) {
+				r.RequestStarted()
+				r.RequestStarted()
+				r.RequestFinished()
+			},
 			map[string]float64{"idemproxy_in_flight{route=payments}": 1},
 		},
 		"waiting": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.WaitBegan()
-				r.WaitBegan()
-				r.WaitEnded()
+				r.WaitStarted()
+				r.WaitStarted()
+				r.WaitFinished()
 				r.Waited(metrics.WaitReplayed)
 			},
 			map[string]float64{
@@ -133,8 +137,8 @@ func TestEvents(t *testing.T) {
 		},
 		"status": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.Asked("free")
-				r.Asked(metrics.StateRefused)
+				r.StatusQuery("free")
+				r.StatusQuery(metrics.StateRejected)
 			},
 			map[string]float64{
 				"idemproxy_status_requests_total{route=payments,state=free}":    1,
@@ -163,8 +167,8 @@ func TestEvents(t *testing.T) {
 		"reloads": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
 				m.ConfigReload(metrics.ReloadOK)
-				m.ConfigReload(metrics.ReloadRefused)
-				m.ConfigReload(metrics.ReloadRefused)
+				m.ConfigReload(metrics.ReloadRejected)
+				m.ConfigReload(metrics.ReloadRejected)
 			},
 			map[string]float64{
 				"idemproxy_config_reloads_total{result=ok}":      1,
@@ -278,13 +282,13 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	m := metrics.New("test")
 	r := m.Route("payments")
 	allocs := testing.AllocsPerRun(100, func() {
-		r.Began()
+		r.RequestStarted()
 		m.StoreOperation(metrics.OpClaim, time.Millisecond, false)
 		m.Buffered(1)
 		m.RecordSize(300)
 		r.Executed(time.Millisecond, time.Millisecond)
 		r.Rejected("in_progress", time.Millisecond)
-		r.Ended()
+		r.RequestFinished()
 	})
 	if allocs != 0 {
 		t.Errorf("%v allocations a request", allocs)

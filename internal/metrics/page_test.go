@@ -81,7 +81,7 @@ const pageFoot = `
 func registered(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
 	m := metrics.New("1.2.3")
-	m.Route("payments").Observes()
+	m.Route("payments").EnableObserveMode()
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	parsed, err := parser.TextToMetricFamilies(strings.NewReader(page(t, m, "")))
 	if err != nil {

@@ -61,22 +61,22 @@ func newRoute(name string, f families) *Route {
 		conflicts: counters(f.conflicts, route, conflicts),
 		rejects:   counters(f.rejects, route, rejects),
 		causes:    counters(f.unknownOutcomes, route, Causes()),
-		auths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayRefused, ReplayUnavailable}),
-		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRefused, WaitTimedOut, WaitLeft, WaitDrained, WaitNoRoom}),
-		asks:      counters(f.asks, route, []string{"free", "in-progress", "unknown", "completed", StateRefused}),
+		auths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
+		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
+		asks:      counters(f.asks, route, []string{"free", "in-progress", "unknown", "completed", StateRejected}),
 		would:     sync.OnceValue(func() closed[prometheus.Counter] { return counters(f.would, route, forecasts()) }),
 	}
 }
 
-// Asked counts a question of a client what is known of a key, by the state that it was
-// told, or StateRefused.
-func (r *Route) Asked(state string) { r.asks.get(state).Inc() }
+// StatusQuery counts a question of a client what is known of a key, by the state that it was
+// told, or StateRejected.
+func (r *Route) StatusQuery(state string) { r.asks.get(state).Inc() }
 
-// Began counts a request in that is being served; Ended must follow.
-func (r *Route) Began() { r.inFlight.Inc() }
+// RequestStarted counts a request in that is being served; Ended must follow.
+func (r *Route) RequestStarted() { r.inFlight.Inc() }
 
-// Ended counts a request out that Began counted in.
-func (r *Route) Ended() { r.inFlight.Dec() }
+// RequestFinished counts a request out that Began counted in.
+func (r *Route) RequestFinished() { r.inFlight.Dec() }
 
 // Executed counts a guarded request that the upstream responded to in upstream, and whose
 // response was kept; overhead is the time it spent in the proxy besides.
@@ -116,7 +116,7 @@ func (r *Route) Released(overhead, upstream time.Duration) {
 // could not be reached, or failed, or took too long; or only one of unknown_statuses.
 func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
 
-// UnknownOutcome counts a guarded request that may have been executed, while nobody
+// policy.UnknownOutcome counts a guarded request that may have been executed, while nobody
 // will see a record of it; the cause is one of the constants of this package.
 func (r *Route) UnknownOutcome(cause string) { r.causes.get(cause).Inc() }
 
@@ -130,16 +130,16 @@ func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 // Unrecorded adds to the ends of requests that the store has not taken yet.
 func (r *Route) Unrecorded(delta int) { r.unrecorded.Add(float64(delta)) }
 
-// ReplayAuth counts a question whether a client may have a replay; the result is one of
+// policy.ReplayAuth counts a question whether a client may have a replay; the result is one of
 // the constants of this package.
 func (r *Route) ReplayAuth(result string) { r.auths.get(result).Inc() }
 
-// WaitBegan counts a request in that waits for the response of another with the same key;
-// WaitEnded must follow.
-func (r *Route) WaitBegan() { r.waiting.Inc() }
+// WaitStarted counts a request in that waits for the response of another with the same key;
+// WaitFinished must follow.
+func (r *Route) WaitStarted() { r.waiting.Inc() }
 
-// WaitEnded counts a request out that WaitBegan counted in.
-func (r *Route) WaitEnded() { r.waiting.Dec() }
+// WaitFinished counts a request out that WaitStarted counted in.
+func (r *Route) WaitFinished() { r.waiting.Dec() }
 
 // Waited counts a wait for another request's response by its result, one of the constants of
 // this package.
@@ -148,9 +148,9 @@ func (r *Route) Waited(result string) { r.waits.get(result).Inc() }
 // ClientGone counts a client that hung up before its response was delivered.
 func (r *Route) ClientGone() { r.clientsGone.Inc() }
 
-// Observes makes the series of Would, for a rule in mode observe.
-func (r *Route) Observes() { r.would() }
+// EnableObserveMode makes the series of Would, for a rule in mode observe.
+func (r *Route) EnableObserveMode() { r.would() }
 
-// Would counts what enforce would have done with a request of a rule in mode observe: an outcome,
+// Observed counts what enforce would have done with a request of a rule in mode observe: an outcome,
 // or the reason of a rejection.
-func (r *Route) Would(outcome string) { r.would().get(outcome).Inc() }
+func (r *Route) Observed(outcome string) { r.would().get(outcome).Inc() }

@@ -10,20 +10,20 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A hangingStore responds only when it must.
-type hangingStore struct{ dedup.Store }
+type hangingStore struct{ driver.Store }
 
-func (hangingStore) Swap(ctx context.Context, _ dedup.ID, _ dedup.Version, _ dedup.Entry) (dedup.Entry, bool, error) {
+func (hangingStore) Swap(ctx context.Context, _ driver.ID, _ driver.Version, _ driver.Entry) (driver.Entry, bool, error) {
 	<-ctx.Done()
-	return dedup.Entry{}, false, ctx.Err()
+	return driver.Entry{}, false, ctx.Err()
 }
 
 // probe asks the admin listener of a proxy with this store. It returns the status, the body, and
 // how long that took.
-func probe(t *testing.T, change func(*Proxy), replace func(dedup.Store) dedup.Store, method, path string) (int, string, time.Duration) {
+func probe(t *testing.T, change func(*Proxy), replace func(driver.Store) driver.Store, method, path string) (int, string, time.Duration) {
 	t.Helper()
 	o := options("http://127.0.0.1:1")
 	defer o.Store.Close()
@@ -42,10 +42,10 @@ func probe(t *testing.T, change func(*Proxy), replace func(dedup.Store) dedup.St
 }
 
 func TestAdmin(t *testing.T) {
-	works := func(s dedup.Store) dedup.Store { return s }
-	fails := func(s dedup.Store) dedup.Store {
-		return &faultyStore{s, func(dedup.ID, dedup.Entry, func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
-			return dedup.Entry{}, false, errors.New("dial tcp 192.0.2.1: SEKRIT")
+	works := func(s driver.Store) driver.Store { return s }
+	fails := func(s driver.Store) driver.Store {
+		return &faultyStore{s, func(driver.ID, driver.Entry, func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+			return driver.Entry{}, false, errors.New("dial tcp 192.0.2.1: SEKRIT")
 		}}
 	}
 	nothing := func(*Proxy) {}
@@ -53,7 +53,7 @@ func TestAdmin(t *testing.T) {
 	storeless := func(p *Proxy) { p.options.Admin.ReadyRequiresStore = RequireStoreNever }
 	for name, tc := range map[string]struct {
 		method, path string
-		store        func(dedup.Store) dedup.Store
+		store        func(driver.Store) driver.Store
 		change       func(*Proxy)
 		status       int
 		body         string
@@ -79,7 +79,7 @@ func TestAdmin(t *testing.T) {
 // another reason than the store.
 func TestReadyInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		hangs := func(s dedup.Store) dedup.Store { return hangingStore{s} }
+		hangs := func(s driver.Store) driver.Store { return hangingStore{s} }
 		if status, _, took := probe(t, func(*Proxy) {}, hangs, "GET", "/readyz"); status != 503 || took >= time.Second || took < time.Second/2 {
 			t.Errorf("status %d after %v", status, took)
 		}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // Two proxies in a chain, such as a gateway and a sidecar, cooperate through these headers.
@@ -91,7 +93,7 @@ func (x exchange) proveNotForwarded() {
 
 // provesNotForwarded reports whether res is an inner proxy's rejection of exactly
 // the request that was forwarded under claim.
-func provesNotForwarded(res *http.Response, claim dedup.Token, r *http.Request, body []byte) bool {
+func provesNotForwarded(res *http.Response, claim driver.Token, r *http.Request, body []byte) bool {
 	got := res.Header.Get(notForwardedHeader)
 	if got == "" || effectiveStatus(res.StatusCode, res.Header) < 300 {
 		return false
@@ -110,13 +112,13 @@ var errNested = errors.New("the request came through another idemproxy with the 
 
 // nestedProxy refuses such a request. 421 frees the key of the outer proxy. A service between the two
 // that has acted, and sends the header on with a request of its own, must not cause that.
-func nestedProxy(d dedup.Decision) *dedup.Rejection {
+func nestedProxy(d dedup.Decision) *policy.Rejection {
 	if !d.SameRequest {
 		d.Rejection.Err = errNested
 		return d.Rejection
 	}
-	return &dedup.Rejection{
-		Reason: dedup.ReasonNestedProxy, Err: errNested,
+	return &policy.Rejection{
+		Reason: policy.ReasonNestedProxy, Err: errNested,
 		Detail: "The request went through two proxies that keep their idempotency keys in the same place; it was not executed. Their operator must separate them.",
 	}
 }

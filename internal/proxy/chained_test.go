@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // TestTwoProxiesInARow work with a store each. With a common one the inner refuses, which frees the
@@ -16,8 +16,8 @@ import (
 func TestTwoProxiesInARow(t *testing.T) {
 	var executed atomic.Int32
 	url := serve(t, func(http.ResponseWriter, *http.Request) { executed.Add(1) })
-	for _, policy := range []dedup.InFlight{dedup.InFlightReject, dedup.InFlightWait} {
-		rule := ruleFor("/pay", func(r *dedup.Rule) { r.InFlight, r.ReleaseStatuses = policy, []dedup.StatusSet{"421"} })
+	for _, inFlight := range []policy.InFlight{policy.InFlightReject, policy.InFlightWait} {
+		rule := ruleFor("/pay", func(r *policy.Rule) { r.InFlight, r.ReleaseStatuses = inFlight, []policy.StatusSet{"421"} })
 		inner := newFront(t, options(url, rule))
 		o := options(inner.server.URL, rule)
 		apart := newFront(t, o)

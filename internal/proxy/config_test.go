@@ -5,11 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 func TestDefaultConfigs(t *testing.T) {
-	for name, faults := range map[string][]dedup.Fault{
+	for name, faults := range map[string]setting.Errors{
 		"server":  DefaultServerConfig().Validate(),
 		"admin":   DefaultAdminConfig().Validate(),
 		"tracing": DefaultTracingConfig().Validate(),
@@ -21,7 +21,7 @@ func TestDefaultConfigs(t *testing.T) {
 }
 
 // wantFault wants exactly one fault at path, with a fragment of its message.
-func wantFault(t *testing.T, faults []dedup.Fault, path, fragment string) {
+func wantFault(t *testing.T, faults setting.Errors, path, fragment string) {
 	t.Helper()
 	if len(faults) != 1 || faults[0].Path != path || !strings.Contains(faults[0].Message, fragment) {
 		t.Errorf("faults %q, want one at %s: …%s…", faults, path, fragment)

@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 // TracingConfig says where the spans of requests go.
@@ -23,15 +23,15 @@ type TracingConfig struct {
 func DefaultTracingConfig() TracingConfig { return TracingConfig{SampleRatio: 1} }
 
 // Validate returns what is wrong with the tracing section.
-func (c TracingConfig) Validate() []dedup.Fault {
-	var f dedup.Faults
+func (c TracingConfig) Validate() setting.Errors {
+	var f setting.Errors
 	if c.OTLPEndpoint != "" {
 		_, err := c.target()
-		f.Unless(err == nil, "otlp_endpoint", "%v", err)
+		f.Require(err == nil, "otlp_endpoint", "%v", err)
 	}
 	inRange := c.SampleRatio >= 0 && c.SampleRatio <= 1 // no number is not
-	f.Unless(inRange, "sample_ratio", "must be from 0 to 1, such as 0.1")
-	f.Unless(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
+	f.Require(inRange, "sample_ratio", "must be from 0 to 1, such as 0.1")
+	f.Require(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
 	return f
 }
 

@@ -8,12 +8,12 @@ import (
 
 	"github.com/rs/cors"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // newCORS returns what speaks CORS for a rule; nil if the service does.
-func newCORS(rule *dedup.Rule) *cors.Cors {
-	if len(rule.CORS.Origins) == 0 || rule.Mode != dedup.ModeEnforce {
+func newCORS(rule *policy.Rule) *cors.Cors {
+	if len(rule.CORS.Origins) == 0 || rule.Mode != policy.ModeEnforce {
 		return nil
 	}
 	return cors.New(cors.Options{
@@ -24,8 +24,8 @@ func newCORS(rule *dedup.Rule) *cors.Cors {
 
 // routesByPath finds requests by host, path and method alone, since a preflight has neither the headers nor
 // the body of the request. Of rules that have these in common, one with CORS is found.
-func routesByPath(rules []dedup.Rule) *routes {
-	var speaking, others []dedup.Rule
+func routesByPath(rules []policy.Rule) *routes {
+	var speaking, others []policy.Rule
 	for _, rule := range rules {
 		if newCORS(&rule) != nil {
 			speaking = append(speaking, withoutConditions(rule))

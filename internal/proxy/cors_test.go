@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // TestCORS: the service's own headers name the first page that asked, whoever asks.
@@ -19,10 +19,10 @@ func TestCORS(t *testing.T) {
 			executed++
 		}
 	})
-	allow := func(r *dedup.Rule) { r.CORS.Origins = []string{"https://a", "https://b"} }
-	f := newFront(t, options(url, ruleFor("/own"), ruleFor("/cors", allow), ruleFor("/seen", allow, func(r *dedup.Rule) { r.Mode = dedup.ModeObserve }),
-		ruleFor("/soap", func(r *dedup.Rule) { r.Headers = map[string]string{"SOAPAction": "read"} }),
-		ruleFor("/soap", allow, func(r *dedup.Rule) { r.Name, r.Headers = "pay", map[string]string{"SOAPAction": "pay"} })))
+	allow := func(r *policy.Rule) { r.CORS.Origins = []string{"https://a", "https://b"} }
+	f := newFront(t, options(url, ruleFor("/own"), ruleFor("/cors", allow), ruleFor("/seen", allow, func(r *policy.Rule) { r.Mode = policy.ModeObserve }),
+		ruleFor("/soap", func(r *policy.Rule) { r.Headers = map[string]string{"SOAPAction": "read"} }),
+		ruleFor("/soap", allow, func(r *policy.Rule) { r.Name, r.Headers = "pay", map[string]string{"SOAPAction": "pay"} })))
 
 	preflight := func(path, origin, method string) string {
 		return fmt.Sprintf("OPTIONS %s HTTP/1.1\r\nHost: x\r\nOrigin: %s\r\nAccess-Control-Request-Method: %s\r\nAccess-Control-Request-Headers: idempotency-key,x-any\r\n\r\n", path, origin, method)

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/upstream"
@@ -83,7 +84,7 @@ func (e *execution) undelivered() {
 func (e *execution) responseTimeout() time.Duration { return e.proxy.responseTimeout(e.route.rule) }
 
 // responseTimeout returns the response timeout that applies to a rule.
-func (p *Proxy) responseTimeout(rule *dedup.Rule) time.Duration {
+func (p *Proxy) responseTimeout(rule *policy.Rule) time.Duration {
 	return cmp.Or(rule.ResponseTimeout, p.options.Upstream.ResponseTimeout)
 }
 
@@ -245,7 +246,7 @@ func setLength(res *http.Response, length int) {
 func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err error) {
 	rejection := e.proxy.upstreamFailure(e.ctx, err)
 	e.outcome.reason, e.outcome.err = rejection.Reason, rejection.Err
-	if rejection.Reason == dedup.ReasonUpstreamUnreachable {
+	if rejection.Reason == policy.ReasonUpstreamUnreachable {
 		e.end(spanRelease, 0, e.claim.Release)
 		e.proveNotForwarded()
 	} else {

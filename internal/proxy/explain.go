@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // An Explanation says which rule applies to a request, for people.
@@ -15,11 +15,11 @@ type Explanation struct {
 	// Route is the index of the rule that applies; -1 for none.
 	Route int
 	// Rejection is set if the request is invalid. A route in observe mode forwards it regardless.
-	Rejection *dedup.Rejection
+	Rejection *policy.Rejection
 	// HasKey reports whether the request has a valid key header.
 	HasKey bool
 	// Operation has an empty ID if the request is rejected or unguarded.
-	Operation dedup.Operation
+	Operation policy.Operation
 	// Others are the rules that don't, in their order.
 	Others []Other
 }
@@ -33,7 +33,7 @@ type Other struct {
 
 // Explain routes and validates a request with the given body as the proxy would, except that it assumes
 // bearer tokens to be valid. The rules must have passed CheckRoutes.
-func Explain(rules []dedup.Rule, r *http.Request, body []byte) Explanation {
+func Explain(rules []policy.Rule, r *http.Request, body []byte) Explanation {
 	all, _ := newRoutes(rules, nil)
 	e := Explanation{Route: -1, Rejection: prepare(r)}
 	if e.Rejection != nil {
@@ -45,9 +45,9 @@ func Explain(rules []dedup.Rule, r *http.Request, body []byte) Explanation {
 		r.Body = form
 	}
 	if rt := all.match(r); rt != nil {
-		v := validator{route: rt, verify: rt.assumeValidToken, readBody: func() ([]byte, *dedup.Rejection) { return body, nil }}
+		v := validator{route: rt, verify: rt.assumeValidToken, readBody: func() ([]byte, *policy.Rejection) { return body, nil }}
 		req, rejection := v.validate(r)
-		e = Explanation{Route: slices.Index(all.all, rt), Rejection: rejection, HasKey: req.key != "", Operation: req.op}
+		e = Explanation{Route: slices.Index(all.all, rt), Rejection: rejection, HasKey: req.key != "", Operation: req.op.Operation}
 	}
 	for i := range rules {
 		if i != e.Route {
@@ -59,21 +59,21 @@ func Explain(rules []dedup.Rule, r *http.Request, body []byte) Explanation {
 }
 
 // assumeValidToken returns a placeholder for the subject of the request's bearer token, if it has one.
-func (rt *route) assumeValidToken(r *http.Request) (*dedup.Subject, *dedup.Rejection) {
+func (rt *route) assumeValidToken(r *http.Request) (*policy.Subject, *policy.Rejection) {
 	claim := rt.rule.Identity.JWT.Claim
 	if claim == "" || r.Header.Get("Authorization") == "" {
 		return nil, nil
 	}
-	return &dedup.Subject{Claim: claim}, nil
+	return &policy.Subject{Claim: claim}, nil
 }
 
 // whyNot says why a rule does not apply, and whether it came close.
-func (e Explanation) whyNot(rules []dedup.Rule, i int, r *http.Request) (why string, near bool) {
+func (e Explanation) whyNot(rules []policy.Rule, i int, r *http.Request) (why string, near bool) {
 	rule := rules[i]
 	anywhere := withoutConditions(rule)
-	anywhere.Host, anywhere.Methods, anywhere.Mode = "", []string{r.Method}, dedup.ModeEnforce
-	matches := func(one dedup.Rule, r *http.Request) bool {
-		routes, _ := newRoutes([]dedup.Rule{one}, nil)
+	anywhere.Host, anywhere.Methods, anywhere.Mode = "", []string{r.Method}, policy.ModeEnforce
+	matches := func(one policy.Rule, r *http.Request) bool {
+		routes, _ := newRoutes([]policy.Rule{one}, nil)
 		return routes.match(r) != nil
 	}
 	hosted := anywhere
@@ -81,7 +81,7 @@ func (e Explanation) whyNot(rules []dedup.Rule, i int, r *http.Request) (why str
 	sameMethods := hosted
 	sameMethods.Methods = rule.Methods
 	enforced := rule
-	enforced.Mode = dedup.ModeEnforce
+	enforced.Mode = policy.ModeEnforce
 	switch {
 	case !matches(anywhere, r):
 		return "its path is " + rule.Path, isNear(rule.Path, r.URL.Path)
@@ -91,7 +91,7 @@ func (e Explanation) whyNot(rules []dedup.Rule, i int, r *http.Request) (why str
 		return "its methods are " + strings.Join(rule.Methods, ", "), true
 	case !matches(enforced, r):
 		return "it is only for requests with " + allConditions(&rule), true
-	case rule.Mode == dedup.ModeOff && e.Route < 0:
+	case rule.Mode == policy.ModeOff && e.Route < 0:
 		return "it matches, but its mode is off", true
 	case e.Route >= 0 && rule.Path == rules[e.Route].Path && rule.Host == rules[e.Route].Host && allConditions(&rule) == allConditions(&rules[e.Route]):
 		return "it matches too, by the other method that the request names, but only one rule applies", true
@@ -120,7 +120,7 @@ func isNear(pattern, path string) bool {
 }
 
 // allConditions lists the parameters and headers that a rule names.
-func allConditions(rule *dedup.Rule) string {
+func allConditions(rule *policy.Rule) string {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(rule.Query)) {
 		all = append(all, fmt.Sprintf("the parameter %s=%s", name, rule.Query[name]))

@@ -5,26 +5,26 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 func TestExplain(t *testing.T) {
-	rule := func(name, path string, change func(*dedup.Rule)) dedup.Rule {
-		r := dedup.DefaultRule()
+	rule := func(name, path string, change func(*policy.Rule)) policy.Rule {
+		r := policy.DefaultRule()
 		r.Name, r.Path = name, path
 		if change != nil {
 			change(&r)
 		}
 		return r
 	}
-	rules := []dedup.Rule{
+	rules := []policy.Rule{
 		rule("payments", "/api/payments", nil),
 		rule("all", "/api/{rest...}", nil),
-		rule("posts", "/posts", func(r *dedup.Rule) { r.Methods = []string{"POST"} }),
-		rule("shop", "/shop", func(r *dedup.Rule) { r.Host = "shop.example.com" }),
-		rule("old", "/old", func(r *dedup.Rule) { r.Mode = dedup.ModeOff }),
+		rule("posts", "/posts", func(r *policy.Rule) { r.Methods = []string{"POST"} }),
+		rule("shop", "/shop", func(r *policy.Rule) { r.Host = "shop.example.com" }),
+		rule("old", "/old", func(r *policy.Rule) { r.Mode = policy.ModeOff }),
 		rule("checkout", "/index.php", withQuery("route=pay")),
-		rule("rest", "/index.php", func(r *dedup.Rule) { r.Methods = []string{"POST"} }),
+		rule("rest", "/index.php", func(r *policy.Rule) { r.Methods = []string{"POST"} }),
 	}
 	rules[5].Name = "checkout"
 	for _, tc := range []struct {

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
 )
 
@@ -26,7 +26,7 @@ type formRoute struct {
 
 // addQueryRoute registers the query conditions of rt.
 func (rs *routes) addQueryRoute(rt *route) {
-	byPath, _ := newRoutes([]dedup.Rule{withoutConditions(*rt.rule)}, nil) // the caller reports invalid patterns
+	byPath, _ := newRoutes([]policy.Rule{withoutConditions(*rt.rule)}, nil) // the caller reports invalid patterns
 	rs.forms = append(rs.forms, formRoute{rt, byPath})
 	for name, value := range rt.rule.Query {
 		if !slices.Contains(rs.parameters[name], value) {
@@ -81,7 +81,7 @@ type searchedForm struct {
 	// If the search failed although a field could have selected an enforcing route, forwarding the
 	// request might bypass that route. The route rejects it instead.
 	undecided *route
-	rejection *dedup.Rejection
+	rejection *policy.Rejection
 }
 
 // searchForm reads ahead in a form whose fields could select a route, and replaces r.Body with the result.
@@ -91,7 +91,7 @@ func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, rs *routes) *
 	if search.limit == 0 {
 		return nil
 	}
-	enforced := search.strictest.rule.Mode == dedup.ModeEnforce
+	enforced := search.strictest.rule.Mode == policy.ModeEnforce
 	form := &searchedForm{parameters: sightings{}, release: func() {}}
 	setReadDeadline(w, time.Now().Add(p.options.Server.BodyTimeout))
 	text, err := readUpTo(r.Body, "", min(search.limit, smallForm))

@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
 )
 
@@ -60,7 +60,7 @@ func (p *Proxy) forwardFailed(w http.ResponseWriter, r *http.Request, err error)
 }
 
 // unguardedFailure is the refusal of a request that passed through without a response.
-func (p *Proxy) unguardedFailure(r *http.Request, err error) *dedup.Rejection {
+func (p *Proxy) unguardedFailure(r *http.Request, err error) *policy.Rejection {
 	if r.Context().Err() != nil { // the client is gone, and with it the request
 		panic(http.ErrAbortHandler)
 	}

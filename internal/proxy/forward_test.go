@@ -12,7 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // TestTheTargetIsKept: the upstream gets the request target byte for byte, guarded or not,
@@ -20,7 +21,7 @@ import (
 func TestTheTargetIsKept(t *testing.T) {
 	got := ""
 	f := newFront(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { got = r.RequestURI }),
-		ruleFor("/g/{rest...}"), ruleFor("/p/{rest...}", func(r *dedup.Rule) { r.MissingHeader = dedup.MissingPassThrough })))
+		ruleFor("/g/{rest...}"), ruleFor("/p/{rest...}", func(r *policy.Rule) { r.MissingHeader = policy.MissingPassThrough })))
 	for i, prefix := range []string{"/g", "/p", "/free", "//g", "//p", "//free"} {
 		for j, rest := range []string{
 			"/a", "/a/", "/a?", "/a?b=1;c=2", "/a?b=%zz&c", "/a?x=1&x=2&%78=3", "/a%2Fb", "/%61", "//a", "/./a", "/b/../a", "/a|b",
@@ -88,9 +89,9 @@ func TestPassThroughIsNotHeldBack(t *testing.T) {
 		_ = http.NewResponseController(w).Flush()
 		<-received
 		_, _ = io.WriteString(w, "b")
-	}), ruleFor("/g", func(r *dedup.Rule) { r.OnStoreFailure = dedup.StorePassThrough }))
-	o.Store = &faultyStore{o.Store, func(dedup.ID, dedup.Entry, func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
-		return dedup.Entry{}, false, dedup.ErrNotApplied
+	}), ruleFor("/g", func(r *policy.Rule) { r.OnStoreFailure = policy.StorePassThrough }))
+	o.Store = &faultyStore{o.Store, func(driver.ID, driver.Entry, func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+		return driver.Entry{}, false, driver.ErrNotApplied
 	}}
 	c := newFront(t, o).dial(post("/g", "k"))
 	defer c.Close()
@@ -108,8 +109,8 @@ func TestPassThroughIsNotHeldBack(t *testing.T) {
 func TestLoginAtReplayAuth(t *testing.T) {
 	var peers []string
 	auth := serve(t, func(_ http.ResponseWriter, r *http.Request) { peers = append(peers, r.RemoteAddr) })
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/g", func(r *dedup.Rule) {
-		r.ReplayAuth.URL, r.ReplayScopeHeaders = dedup.URL(auth), nil
+	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/g", func(r *policy.Rule) {
+		r.ReplayAuth.URL, r.ReplayScopeHeaders = policy.URL(auth), nil
 	})))
 	for _, login := range []string{"Basic x", "NTLM x", "NTLM x", "Basic x"} {
 		f.send(post("/g", "k", "Authorization: "+login))
@@ -195,8 +196,8 @@ func TestForwardKey(t *testing.T) {
 	got := make(chan string, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { got <- r.Header.Get("Idempotency-Key") })
 	for forward, want := range map[bool]string{true: "k", false: ""} {
-		f := newFront(t, options(url, ruleFor("/pay", func(r *dedup.Rule) {
-			r.ForwardKey, r.OnStoreFailure = forward, dedup.StorePassThrough
+		f := newFront(t, options(url, ruleFor("/pay", func(r *policy.Rule) {
+			r.ForwardKey, r.OnStoreFailure = forward, policy.StorePassThrough
 		})))
 		f.send(post("/pay", "k"))
 		if key := <-got; key != want {

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // Metadata of the proxy's own gRPC errors.
@@ -31,7 +31,7 @@ func grpcMediaType(r *http.Request) string {
 }
 
 // writeGRPC writes a rejection as a trailers-only response, the only kind that gRPC clients retry.
-func (f refusal) writeGRPC(w http.ResponseWriter, media, code string, rejection *dedup.Rejection) {
+func (f refusal) writeGRPC(w http.ResponseWriter, media, code string, rejection *policy.Rejection) {
 	h := w.Header()
 	h.Set("Content-Type", media)
 	h.Set("Grpc-Status", strconv.Itoa(int(f.grpcCode(rejection.Reason))))
@@ -47,11 +47,11 @@ func (f refusal) writeGRPC(w http.ResponseWriter, media, code string, rejection 
 	w.WriteHeader(http.StatusOK)
 }
 
-func (f refusal) grpcCode(reason dedup.Reason) codes.Code {
+func (f refusal) grpcCode(reason policy.Reason) codes.Code {
 	switch {
 	case f.retry == "true", f.status >= 500, f.status == http.StatusRequestTimeout:
 		return codes.Unavailable
-	case f.status == http.StatusBadRequest, reason == dedup.ReasonKeyReuse:
+	case f.status == http.StatusBadRequest, reason == policy.ReasonKeyReuse:
 		return codes.InvalidArgument
 	case f.status == http.StatusUnauthorized:
 		return codes.Unauthenticated

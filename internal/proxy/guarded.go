@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
 )
@@ -24,8 +25,8 @@ type exchange struct {
 // serve serves a request that a rule matches, and reports how it ended.
 func (p *Proxy) serve(x exchange) {
 	began := time.Now()
-	x.route.metrics.Began()
-	if x.route.rule.Mode == dedup.ModeObserve {
+	x.route.metrics.RequestStarted()
+	if x.route.rule.Mode == policy.ModeObserve {
 		p.observe(x, began)
 		return
 	}
@@ -45,7 +46,7 @@ func (p *Proxy) guard(x exchange) outcome {
 	}
 	memory := p.limits.Reserve()
 	defer memory.Release()
-	req, rejection := p.validator(x.route, func() ([]byte, *dedup.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
+	req, rejection := p.validator(x.route, func() ([]byte, *policy.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
 	switch {
 	case rejection != nil && !req.bodyRead:
 		return x.refuseUnread(rejection)
@@ -66,14 +67,14 @@ func (p *Proxy) guard(x exchange) outcome {
 // on changes nothing, unless it waits for another's request.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
-	decide, admitted := p.peek, p.limits.Begin()
+	decide, admitted := p.peek, p.limits.Admit()
 	if admitted {
 		decide = p.claim
 	}
 	leave := func() {
 		if admitted {
 			admitted = false
-			p.limits.End()
+			p.limits.Done()
 		}
 	}
 	defer leave()
@@ -99,11 +100,11 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	case d.Replay != nil:
 		leave() // a slow download or a follower must not block new keys
 		return p.serveReplay(x, o, d, memory)
-	case d.Rejection.Reason == dedup.ReasonStoreUnavailable && rule.OnStoreFailure == dedup.StorePassThrough:
+	case d.Rejection.Reason == policy.ReasonStoreUnavailable && rule.OnStoreFailure == policy.StorePassThrough:
 		o.err = d.Rejection
 		x.r = withBody(x.r.Context(), x.r, body)
 		return p.passThrough(x, o, memory)
-	case o.wait == metrics.WaitLeft, d.Rejection.Reason == dedup.ReasonOverloaded && x.r.Context().Err() != nil:
+	case o.wait == metrics.WaitClientGone, d.Rejection.Reason == policy.ReasonOverloaded && x.r.Context().Err() != nil:
 		o.result = abandoned
 		return o
 	default:
@@ -149,10 +150,10 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 			d = p.ledger.Claim(context.Background(), x.route.rule, op)
 			span.end(d.Err())
 		}
-		if d.Rejection != nil && d.Rejection.Reason == dedup.ReasonStoreUnavailable {
+		if d.Rejection != nil && d.Rejection.Reason == policy.ReasonStoreUnavailable {
 			p.WatchStore()
 		}
-		if x.route.rule.InFlight == dedup.InFlightWait && d.InProgress() && !isNested(x.r, d) {
+		if x.route.rule.InFlight == policy.InFlightWait && d.InProgress() && !isNested(x.r, d) {
 			o, d = p.wait(x, o, d.Operation, memory, d)
 		}
 		o.id = d.Operation.ID
@@ -168,7 +169,7 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 }
 
 // refuse responds with the proxy's own words.
-func (x exchange) refuse(o outcome, rejection *dedup.Rejection) outcome {
+func (x exchange) refuse(o outcome, rejection *policy.Rejection) outcome {
 	o.result, o.reason, o.err = rejected, rejection.Reason, rejection.Err
 	x.proveNotForwarded()
 	x.route.refusals.write(x.w, x.r, rejection)
@@ -176,7 +177,7 @@ func (x exchange) refuse(o outcome, rejection *dedup.Rejection) outcome {
 }
 
 // refuseUnread refuses a request whose body has not been read.
-func (x exchange) refuseUnread(rejection *dedup.Rejection) outcome {
+func (x exchange) refuseUnread(rejection *policy.Rejection) outcome {
 	boundUnread(x.w, x.r)
 	return x.refuse(outcome{}, rejection)
 }
@@ -220,7 +221,7 @@ func readRest(w *responseWriter, r *http.Request) func() {
 func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, refused dedup.Decision) (outcome, dedup.Decision) {
 	end := memory.BeginWaiting()
 	if end == nil {
-		o.wait = metrics.WaitNoRoom
+		o.wait = metrics.WaitQueueFull
 		return o, refused
 	}
 	defer end()
@@ -228,8 +229,8 @@ func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.R
 	defer cancel()
 	defer context.AfterFunc(p.serving, cancel)()
 
-	x.route.metrics.WaitBegan()
-	defer x.route.metrics.WaitEnded()
+	x.route.metrics.WaitStarted()
+	defer x.route.metrics.WaitFinished()
 	began := time.Now()
 	d := p.ledger.Wait(ctx, x.route.rule, op)
 	o.waited += time.Since(began)
@@ -239,9 +240,9 @@ func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.R
 	case d.Claim != nil:
 		o.wait = metrics.WaitTookOver
 	case !d.InProgress():
-		o.wait = metrics.WaitRefused
+		o.wait = metrics.WaitRejected
 	case x.r.Context().Err() != nil:
-		o.wait = metrics.WaitLeft
+		o.wait = metrics.WaitClientGone
 	case p.serving.Err() != nil:
 		o.wait = metrics.WaitDrained
 	default:

@@ -14,21 +14,23 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/store/driver"
 )
 
 // panicsOnce makes a store panic once with what a client sent: before it claims ("claim") or
 // records ("record"), or after it has ("claimed", "recorded").
-func panicsOnce(s dedup.Store, at string) dedup.Store {
+func panicsOnce(s driver.Store, at string) driver.Store {
 	var done atomic.Bool
 	check := func(now string) {
 		if at != "" && now == at && !done.Swap(true) {
 			panic("it broke on SEKRIT")
 		}
 	}
-	return &faultyStore{s, func(_ dedup.ID, next dedup.Entry, swap func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
-		verb := map[dedup.State]string{dedup.Claimed: "claim", dedup.Recorded: "record"}[next.State]
+	return &faultyStore{s, func(_ driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+		verb := map[driver.State]string{driver.Claimed: "claim", driver.Recorded: "record"}[next.State]
 		check(verb)
 		defer check(verb + "ed")
 		return swap()
@@ -68,8 +70,8 @@ func TestPanics(t *testing.T) {
 			o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) {
 				served.Add(1)
 				_, _ = io.WriteString(w, "ok")
-			}), ruleFor("/pay", func(r *dedup.Rule) { r.Lease = 300 * time.Millisecond }))
-			o.Limits = limits.Config{MaxConcurrent: 1, MaxBufferedBytes: dedup.MiB} // a retry finds room
+			}), ruleFor("/pay", func(r *policy.Rule) { r.Lease = 300 * time.Millisecond }))
+			o.Limits = limits.Config{MaxConcurrent: 1, MaxBufferedBytes: setting.MiB} // a retry finds room
 			o.Store = panicsOnce(o.Store, tc.at)
 			f := newFront(t, o)
 			guarded, unguarded := f.upstream.Guarded, f.unguarded.Transport
@@ -134,7 +136,7 @@ func TestAClientThatLeavesGetsNoSuccess(t *testing.T) {
 	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {
 		reached <- struct{}{}
 		<-proceed
-	}), ruleFor("/pay", func(r *dedup.Rule) { r.InFlight = dedup.InFlightWait })))
+	}), ruleFor("/pay", func(r *policy.Rule) { r.InFlight = policy.InFlightWait })))
 	first := f.dial(post("/pay", "k"))
 	defer first.Close()
 	<-reached
@@ -237,8 +239,8 @@ func TestARefusalKeepsTheConnection(t *testing.T) {
 // sent on when the client has left.
 func TestWhoWaitsInAPause(t *testing.T) {
 	var served atomic.Int64
-	o := options(serve(t, func(http.ResponseWriter, *http.Request) { served.Add(1) }), ruleFor("/pay", func(r *dedup.Rule) {
-		r.MissingHeader, r.KeyFrom, r.Fingerprint.Cookies = dedup.MissingDerive, []dedup.KeySource{{Fingerprint: time.Second}}, []string{"session"}
+	o := options(serve(t, func(http.ResponseWriter, *http.Request) { served.Add(1) }), ruleFor("/pay", func(r *policy.Rule) {
+		r.MissingHeader, r.KeyFrom, r.Fingerprint.Cookies = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Second}}, []string{"session"}
 	}))
 	o.Limits.MaxConcurrent = 1
 	f := newFront(t, o)
@@ -273,7 +275,7 @@ func TestWhoWaitsInAPause(t *testing.T) {
 // A key where no rule guards: counted each time, and logged once a minute.
 func TestKeysThatMatchNoRule(t *testing.T) {
 	url := serve(t, func(http.ResponseWriter, *http.Request) {})
-	f := newFront(t, options(url, ruleFor("/pay", withMethods("POST")), ruleFor("/off", withMode(dedup.ModeOff))))
+	f := newFront(t, options(url, ruleFor("/pay", withMethods("POST")), ruleFor("/off", withMode(policy.ModeOff))))
 	for _, request := range []string{
 		post("/pays", "SEKRIT"), strings.Replace(post("/pay", "SEKRIT"), "POST", "PUT", 1), // these two
 		post("/pay", "SEKRIT"), post("/off", "SEKRIT"), strings.Replace(post("/pays", ""), "POST", "GET", 1), "POST /pays HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n",

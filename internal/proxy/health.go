@@ -13,7 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -24,13 +25,6 @@ const (
 	// lull is the time without a refusal after which an episode is over.
 	lull = 15 * time.Second
 )
-
-// A Trouble is a reason why requests fail or wait now.
-type Trouble struct {
-	Code   string // draining, store, upstream, paused or overloaded
-	Since  time.Time
-	Detail string // for people; it holds no secret, and no address
-}
 
 // storeHealth is the result of the latest store probe.
 type storeHealth struct {
@@ -57,7 +51,7 @@ func (p *Proxy) probeStore() *storeHealth {
 	defer cancel()
 	h := &storeHealth{err: p.ledger.Probe(ctx), probed: time.Now()}
 	before := p.storeHealth.Load()
-	h.started = h.err == nil || errors.Is(h.err, dedup.ErrFull) || !p.requiresStore()
+	h.started = h.err == nil || errors.Is(h.err, driver.ErrFull) || !p.requiresStore()
 	failed := before != nil && before.err != nil
 	switch {
 	case h.err == nil && failed:
@@ -116,16 +110,16 @@ func note(in *atomic.Pointer[episode], why string) {
 	in.Store(next)
 }
 
-// Troubles returns what is wrong now, the worst first, and whether the replica is ready all the same.
-func (p *Proxy) Troubles() (ready bool, all []Trouble) {
+// Conditions returns what is wrong now, the worst first, and whether the replica is ready all the same.
+func (p *Proxy) Conditions() (ready bool, all []health.Condition) {
 	ready = true
 	if since := p.draining.Load(); since != nil {
 		ready = false
-		all = append(all, Trouble{"draining", *since, itDrains})
+		all = append(all, health.Condition{Code: "draining", Since: *since, Detail: itDrains})
 	}
 	if since, err := p.checkStore(); err != nil {
 		ready = ready && !p.requiresStore()
-		all = append(all, Trouble{"store", since, storeTrouble(err)})
+		all = append(all, health.Condition{Code: "store", Since: since, Detail: storeTrouble(err)})
 	}
 	return ready, append(all, p.hindrances()...)
 }
@@ -134,15 +128,15 @@ func (p *Proxy) Troubles() (ready bool, all []Trouble) {
 const itDrains = "it is draining, and serves on; only a restart makes it ready again"
 
 // hindrances are the troubles of a replica that is ready.
-func (p *Proxy) hindrances() (all []Trouble) {
+func (p *Proxy) hindrances() (all []health.Condition) {
 	if e := p.unreached.Load(); e != nil && time.Since(e.last) < lull {
-		all = append(all, Trouble{"upstream", e.since, e.why})
+		all = append(all, health.Condition{Code: "upstream", Since: e.since, Detail: e.why})
 	}
 	if during := p.pause.Load(); during != nil {
-		all = append(all, Trouble{"paused", during.began, fmt.Sprintf("a pause keeps new requests from the service, for %v at most", during.limit)})
+		all = append(all, health.Condition{Code: "paused", Since: during.began, Detail: fmt.Sprintf("a pause keeps new requests from the service, for %v at most", during.limit)})
 	}
 	if e := p.overload.Load(); e != nil && time.Since(e.last) < lull {
-		all = append(all, Trouble{"overloaded", e.since, e.why})
+		all = append(all, health.Condition{Code: "overloaded", Since: e.since, Detail: e.why})
 	}
 	return all
 }
@@ -163,10 +157,10 @@ var storeReplies = []struct{ text, means string }{
 // storeTrouble says in a few words why the store can't be used. The error itself is for the log: it
 // has addresses, and words of servers.
 func storeTrouble(err error) string {
-	if errors.Is(err, dedup.ErrFull) {
+	if errors.Is(err, driver.ErrFull) {
 		return "the store is full"
 	}
-	if errors.Is(err, dedup.ErrUnsafe) {
+	if errors.Is(err, driver.ErrUnsafe) {
 		return "the store may lose claims; the proxy's log says why"
 	}
 	for _, reply := range storeReplies {

@@ -14,28 +14,28 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A sickStore takes its time, and fails if it is told to.
 type sickStore struct {
-	dedup.Store
+	driver.Store
 	takes  time.Duration
 	fails  atomic.Bool
 	probes atomic.Int64
 }
 
-func (s *sickStore) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	if next.State == dedup.Claimed {
+func (s *sickStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if next.State == driver.Claimed {
 		s.probes.Add(1)
 	}
 	select {
 	case <-time.After(s.takes):
 	case <-ctx.Done():
-		return dedup.Entry{}, false, ctx.Err()
+		return driver.Entry{}, false, ctx.Err()
 	}
 	if s.fails.Load() {
-		return dedup.Entry{}, false, errors.New("READONLY at 192.0.2.1")
+		return driver.Entry{}, false, errors.New("READONLY at 192.0.2.1")
 	}
 	return s.Store.Swap(ctx, id, seen, next)
 }
@@ -108,7 +108,7 @@ func TestStoreIsWatched(t *testing.T) {
 		if n := fail(10); n < 9 || n > 11 || !metric(p, "idemproxy_not_ready 1") {
 			t.Errorf("%d probes in 10 s of a store that fails", n)
 		}
-		if ready, all := p.Troubles(); ready || len(all) != 1 || all[0].Detail != "the store takes no writes" || all[0].Since.Sub(began) > time.Second {
+		if ready, all := p.Conditions(); ready || len(all) != 1 || all[0].Detail != "the store takes no writes" || all[0].Since.Sub(began) > time.Second {
 			t.Errorf("ready: %v, troubles: %v", ready, all)
 		}
 		s.fails.Store(false)

@@ -8,7 +8,9 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/store/driver"
 )
 
 // asksStatus reports whether a request is one for keyStatus.
@@ -29,11 +31,11 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 	id, status, rejection := p.askStatus(r, rt)
 	fields := []zap.Field{zap.String("route", rt.rule.Name), zap.String("key_hash", string(id))}
 	if rejection != nil {
-		rt.metrics.Asked(metrics.StateRefused)
+		rt.metrics.StatusQuery(metrics.StateRejected)
 		rt.refusals.write(w, r, rejection)
-		fields = append(fields, zap.String("state", metrics.StateRefused), zap.String("reason", string(rejection.Reason)), zap.Error(rejection.Err))
+		fields = append(fields, zap.String("state", metrics.StateRejected), zap.String("reason", string(rejection.Reason)), zap.Error(rejection.Err))
 	} else {
-		rt.metrics.Asked(string(status.State))
+		rt.metrics.StatusQuery(string(status.State))
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(status) // a client that is gone needs no response
@@ -45,7 +47,7 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 }
 
 // askStatus validates a status query and looks up its key.
-func (p *Proxy) askStatus(r *http.Request, rt *route) (dedup.ID, dedup.KeyStatus, *dedup.Rejection) {
+func (p *Proxy) askStatus(r *http.Request, rt *route) (driver.ID, dedup.KeyStatus, *policy.Rejection) {
 	req, rejection := p.validator(rt, nil).validate(r)
 	if rejection != nil {
 		return "", dedup.KeyStatus{}, rejection
@@ -54,7 +56,7 @@ func (p *Proxy) askStatus(r *http.Request, rt *route) (dedup.ID, dedup.KeyStatus
 }
 
 // asked finds the route that a question names, or the only one there is, of those whose clients send keys.
-func (rs *routes) asked(u *url.URL) (*route, *dedup.Rejection) {
+func (rs *routes) asked(u *url.URL) (*route, *policy.Rejection) {
 	query, err := url.ParseQuery(u.RawQuery)
 	names := query["route"]
 	if err != nil || len(names) > 1 {
@@ -62,7 +64,7 @@ func (rs *routes) asked(u *url.URL) (*route, *dedup.Rejection) {
 	}
 	var found []*route
 	for _, rt := range rs.all {
-		if rt.rule.Mode != dedup.ModeOff && len(rt.rule.HeaderName) > 0 && (len(names) == 0 || names[0] == rt.rule.Name) {
+		if rt.rule.Mode != policy.ModeOff && len(rt.rule.HeaderName) > 0 && (len(names) == 0 || names[0] == rt.rule.Name) {
 			found = append(found, rt)
 		}
 	}
@@ -77,7 +79,7 @@ func (rs *routes) asked(u *url.URL) (*route, *dedup.Rejection) {
 }
 
 // ruleNamed returns the rule with the given name, or nil.
-func (rs *routes) ruleNamed(name string) *dedup.Rule {
+func (rs *routes) ruleNamed(name string) *policy.Rule {
 	for _, rt := range rs.all {
 		if rt.rule.Name == name {
 			return rt.rule

@@ -8,12 +8,13 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 )
 
 // rankOf is how specific a rule is, as ServeMux sees it for patterns that match the same request,
 // and then by what it names.
-func rankOf(rule *dedup.Rule) []int {
+func rankOf(rule *policy.Rule) []int {
 	hosts, literals, wildcards, whole := min(1, len(rule.Host)), 0, 0, 1
 	for s := range strings.SplitSeq(rule.Path, "/") {
 		switch {
@@ -32,7 +33,7 @@ func rankOf(rule *dedup.Rule) []int {
 }
 
 // withoutConditions is the rule for requests with any parameters and headers.
-func withoutConditions(rule dedup.Rule) dedup.Rule {
+func withoutConditions(rule policy.Rule) policy.Rule {
 	rule.Query, rule.Headers = nil, nil
 	return rule
 }
@@ -82,13 +83,13 @@ func (rt *route) isNamed(r *http.Request, parameters sightings) (some, all bool)
 
 // ambiguous returns a fault for each of two rules that may match the same request, one of which names
 // parameters or headers, if neither is more specific.
-func ambiguous(rules []dedup.Rule) (faults []dedup.Fault) {
+func ambiguous(rules []policy.Rule) (faults setting.Errors) {
 	add := func(at, other int) {
-		faults = append(faults, dedup.Fault{Path: pathOf(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
+		faults = append(faults, setting.Error{Path: pathOf(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
 	}
 	for i := range rules {
 		for j := range i {
-			decides := func(c dedup.Rule) bool { return isWithin(&rules[i], &c) && isWithin(&rules[j], &c) }
+			decides := func(c policy.Rule) bool { return isWithin(&rules[i], &c) && isWithin(&rules[j], &c) }
 			if areAmbiguous(&rules[i], &rules[j]) && !slices.ContainsFunc(rules, decides) {
 				add(j, i)
 				add(i, j)
@@ -98,7 +99,7 @@ func ambiguous(rules []dedup.Rule) (faults []dedup.Fault) {
 	return faults
 }
 
-func areAmbiguous(a, b *dedup.Rule) bool {
+func areAmbiguous(a, b *policy.Rule) bool {
 	hasMethod := func(method string) bool { return slices.Contains(b.Methods, method) }
 	if conditions(a)+conditions(b) == 0 || cleanHost(a.Host) != cleanHost(b.Host) || !slices.ContainsFunc(a.Methods, hasMethod) {
 		return false
@@ -110,7 +111,7 @@ func areAmbiguous(a, b *dedup.Rule) bool {
 }
 
 // isWithin reports whether a rule has the paths, methods, parameters and headers of another, and names more.
-func isWithin(other, rule *dedup.Rule) bool {
+func isWithin(other, rule *policy.Rule) bool {
 	lacks := func(method string) bool { return !slices.Contains(rule.Methods, method) }
 	n, _ := common(other, rule)
 	_, same := comparePaths(other.Path, rule.Path)
@@ -118,10 +119,10 @@ func isWithin(other, rule *dedup.Rule) bool {
 }
 
 // conditions is how many parameters and headers a rule names.
-func conditions(rule *dedup.Rule) int { return len(rule.Query) + len(rule.Headers) }
+func conditions(rule *policy.Rule) int { return len(rule.Query) + len(rule.Headers) }
 
 // common counts what two rules both name, and reports whether they name different values of something.
-func common(a, b *dedup.Rule) (n int, differ bool) {
+func common(a, b *policy.Rule) (n int, differ bool) {
 	for _, of := range [][2]map[string]string{{a.Query, b.Query}, {a.Headers, b.Headers}} {
 		for name, value := range of[0] {
 			for other, otherValue := range of[1] {

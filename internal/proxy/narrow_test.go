@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // withQuery names parameters, each as name=value.
-func withQuery(parameters ...string) func(*dedup.Rule) {
-	return func(r *dedup.Rule) {
+func withQuery(parameters ...string) func(*policy.Rule) {
+	return func(r *policy.Rule) {
 		r.Query, r.Name = map[string]string{}, r.Path+"?"+strings.Join(parameters, "&")
 		for _, p := range parameters {
 			name, value, _ := strings.Cut(p, "=")
@@ -18,16 +18,16 @@ func withQuery(parameters ...string) func(*dedup.Rule) {
 	}
 }
 
-func withHeader(name, value string) func(*dedup.Rule) {
-	return func(r *dedup.Rule) { r.Headers, r.Name = map[string]string{name: value}, r.Name+" "+name }
+func withHeader(name, value string) func(*policy.Rule) {
+	return func(r *policy.Rule) { r.Headers, r.Name = map[string]string{name: value}, r.Name+" "+name }
 }
 
 func TestRoutesOfParameters(t *testing.T) {
-	rules := []dedup.Rule{
+	rules := []policy.Rule{
 		ruleFor("/index.php"), ruleFor("/index.php", withQuery("route=pay")), ruleFor("/index.php", withQuery("route=pay", "step=2")),
-		ruleFor("/index.php", withQuery("route=cart"), withMode(dedup.ModeOff)),
+		ruleFor("/index.php", withQuery("route=cart"), withMode(policy.ModeOff)),
 		ruleFor("/{rest...}", withQuery("ajax=pay")), ruleFor("/{rest...}", withQuery("route=pay")), ruleFor("/{rest...}", withQuery("route=pay", "ajax=pay")),
-		ruleFor("/Old.asp", withQuery("a.b=é")), ruleFor("/shop/{$}", withHost("x.example"), withQuery("ajax=pay")), ruleFor("/shop/", withHost("x.example"), withMode(dedup.ModeOff)),
+		ruleFor("/Old.asp", withQuery("a.b=é")), ruleFor("/shop/{$}", withHost("x.example"), withQuery("ajax=pay")), ruleFor("/shop/", withHost("x.example"), withMode(policy.ModeOff)),
 	}
 	rules[8].Name = "hosted"
 	wantMatches(t, rules, map[string][]string{
@@ -48,8 +48,8 @@ func TestRoutesOfParameters(t *testing.T) {
 }
 
 func TestRoutesOfHeaders(t *testing.T) {
-	rs, faults := newRoutes([]dedup.Rule{
-		ruleFor("/soap", withHeader("SOAPAction", `"urn:pay"`)), ruleFor("/soap", withHeader("X-Dry-Run", "1"), withMode(dedup.ModeOff)), ruleFor("/soap"),
+	rs, faults := newRoutes([]policy.Rule{
+		ruleFor("/soap", withHeader("SOAPAction", `"urn:pay"`)), ruleFor("/soap", withHeader("X-Dry-Run", "1"), withMode(policy.ModeOff)), ruleFor("/soap"),
 	}, nil)
 	if len(faults) != 2 { // both may be there
 		t.Fatalf("faults %v", faults)
@@ -68,7 +68,7 @@ func TestRoutesOfHeaders(t *testing.T) {
 			t.Errorf("%q finds %q, want %q", header, got, want)
 		}
 	}
-	rs, _ = newRoutes([]dedup.Rule{ruleFor("/a", withHeader("Content-Type", "application/json"))}, nil)
+	rs, _ = newRoutes([]policy.Rule{ruleFor("/a", withHeader("Content-Type", "application/json"))}, nil)
 	if rs.match(sent(t, "POST /a", "Content-Type: application/json; charset=utf-8")) == nil {
 		t.Error("a parameter lets JSON pass")
 	}
@@ -77,7 +77,7 @@ func TestRoutesOfHeaders(t *testing.T) {
 func TestAmbiguousRoutes(t *testing.T) {
 	a := ruleFor("/a", withQuery("x=1"))
 	for _, tc := range []struct {
-		other     dedup.Rule
+		other     policy.Rule
 		ambiguous bool
 	}{
 		{ruleFor("/a"), false},
@@ -91,7 +91,7 @@ func TestAmbiguousRoutes(t *testing.T) {
 		{ruleFor("/a", withQuery("y=1")), true},
 		{ruleFor("/a", withHeader("SOAPAction", "y")), true},
 	} {
-		faults := CheckRoutes([]dedup.Rule{tc.other, a})
+		faults := CheckRoutes([]policy.Rule{tc.other, a})
 		if !tc.ambiguous && len(faults) > 0 || tc.ambiguous && len(faults) != 2 {
 			t.Errorf("%s beside %s: faults %v", tc.other.Name, a.Name, faults)
 		}
@@ -100,7 +100,7 @@ func TestAmbiguousRoutes(t *testing.T) {
 			wantFault(t, faults[1:], "routes[1].path", `conflicts with route "`+tc.other.Name+`"`)
 		}
 	}
-	if faults := CheckRoutes([]dedup.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(faults) != 2 {
+	if faults := CheckRoutes([]policy.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(faults) != 2 {
 		t.Errorf("faults %v", faults)
 	}
 }

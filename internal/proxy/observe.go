@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
 )
@@ -39,7 +40,7 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 		o = s.guard(ctx, &snapshot)
 	})
 	o := p.run(x, s.forward)
-	s.end(observedEnd{reason: dedup.ReasonUpstreamFailed, unknown: metrics.CauseBody}) // unless it is known better
+	s.end(observedEnd{reason: policy.ReasonUpstreamFailed, unknown: metrics.CauseBody}) // unless it is known better
 	took = time.Since(began)
 	requests <- o
 	if o.aborted {
@@ -62,9 +63,9 @@ type simulation struct {
 // An observedBody is what is known of a request's body.
 type observedBody struct {
 	bytes   []byte
-	trailer http.Header  // nil unless the body was read to EOF
-	part    bool         // the upstream did not read all of it
-	reason  dedup.Reason // why enforce would have refused it
+	trailer http.Header   // nil unless the body was read to EOF
+	part    bool          // the upstream did not read all of it
+	reason  policy.Reason // why enforce would have refused it
 	memory  limits.Reservation
 }
 
@@ -72,17 +73,17 @@ type observedBody struct {
 type observedEnd struct {
 	status    int
 	notStored bool
-	reason    dedup.Reason // why the upstream gave no response
-	unknown   string       // the cause, if the outcome is unknown then
+	reason    policy.Reason // why the upstream gave no response
+	unknown   string        // the cause, if the outcome is unknown then
 }
 
 // guard simulates Proxy.guard for r, a private copy of the request.
 func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 	var body observedBody
 	defer body.memory.Release()
-	req, rejection := s.proxy.validator(s.route, func() ([]byte, *dedup.Rejection) {
+	req, rejection := s.proxy.validator(s.route, func() ([]byte, *policy.Rejection) {
 		if body = <-s.bodies; body.reason != "" {
-			return nil, &dedup.Rejection{Reason: body.reason}
+			return nil, &policy.Rejection{Reason: body.reason}
 		}
 		if body.trailer != nil {
 			r.Trailer = body.trailer
@@ -97,21 +98,21 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 		return outcome{would: string(passedThrough), unguarded: op.Unguarded}
 	}
 	if body.part {
-		op.Fingerprint = dedup.Fingerprint{} // it counts as any body
+		op.Fingerprint = policy.Fingerprint{} // it counts as any body
 	}
 	sent, d := time.Now(), s.proxy.ledger.Claim(ctx, rule, op)
 	op = d.Operation
 	switch {
 	case d.Replay != nil:
 		return outcome{id: op.ID, would: string(replayed)}
-	case d.Rejection != nil && d.Rejection.Reason == dedup.ReasonStoreUnavailable && rule.OnStoreFailure == dedup.StorePassThrough:
+	case d.Rejection != nil && d.Rejection.Reason == policy.ReasonStoreUnavailable && rule.OnStoreFailure == policy.StorePassThrough:
 		return outcome{id: op.ID, would: string(passedThrough), err: d.Rejection.Err}
 	case d.Rejection != nil:
 		return outcome{id: op.ID, would: string(d.Rejection.Reason), err: d.Rejection.Err}
 	}
 	end := <-s.ends
 	if end.reason == "" && !end.notStored && !s.streams && time.Since(sent) > s.proxy.responseTimeout(rule) {
-		end.reason, end.unknown = dedup.ReasonUpstreamTimeout, metrics.CauseTimeout
+		end.reason, end.unknown = policy.ReasonUpstreamTimeout, metrics.CauseTimeout
 	}
 	would, err := s.settle(ctx, d.Claim, end)
 	return outcome{id: op.ID, would: would, err: err}
@@ -129,7 +130,7 @@ func (s *simulation) settle(ctx context.Context, claim *dedup.Claim, end observe
 	switch {
 	case s.frees && end.status == http.StatusUnauthorized:
 		would, settle = string(released), claim.ReleaseUnauthenticated
-	case end.reason == dedup.ReasonUpstreamUnreachable, end.reason == "" && s.frees:
+	case end.reason == policy.ReasonUpstreamUnreachable, end.reason == "" && s.frees:
 		would, settle = cmp.Or(string(end.reason), string(released)), claim.Release
 	case end.reason != "":
 		would = string(end.reason)
@@ -218,11 +219,11 @@ func (b *passingBody) Read(p []byte) (int, error) {
 	}
 	switch more := size - cap(b.bytes); {
 	case size > int(b.simulation.route.rule.MaxRequestBody):
-		b.end(observedBody{reason: dedup.ReasonRequestTooLarge})
+		b.end(observedBody{reason: policy.ReasonRequestTooLarge})
 	case late:
-		b.end(observedBody{reason: dedup.ReasonRequestTimeout})
+		b.end(observedBody{reason: policy.ReasonRequestTimeout})
 	case more > 0 && !b.memory.Grow(int64(max(more, cap(b.bytes)))):
-		b.end(observedBody{reason: dedup.ReasonOverloaded})
+		b.end(observedBody{reason: policy.ReasonOverloaded})
 	case more > 0:
 		b.bytes = append(make([]byte, 0, cap(b.bytes)+max(more, cap(b.bytes))), b.bytes...)
 		fallthrough
@@ -234,7 +235,7 @@ func (b *passingBody) Read(p []byte) (int, error) {
 		case int64(size) == b.simulation.r.ContentLength: // the transport may not read on to EOF
 			b.end(observedBody{bytes: b.bytes})
 		case err != nil:
-			b.end(observedBody{reason: dedup.ReasonBadRequest})
+			b.end(observedBody{reason: policy.ReasonBadRequest})
 		}
 	}
 	return n, err

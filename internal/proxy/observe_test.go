@@ -7,10 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
-func observes(r *dedup.Rule) { r.Mode = dedup.ModeObserve }
+func observes(r *policy.Rule) { r.Mode = policy.ModeObserve }
 
 // TestPanicsOfAnObserver: what a rule that observes does beside the request harms nobody, and the
 // request is counted and logged.
@@ -61,9 +62,9 @@ func TestAnObserverComparesBodies(t *testing.T) {
 func TestAnObserverGoesOnRecording(t *testing.T) {
 	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes))
 	var records atomic.Int64
-	o.Store = &faultyStore{o.Store, func(_ dedup.ID, next dedup.Entry, swap func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
-		if next.State == dedup.Recorded && records.Add(1) == 1 {
-			return dedup.Entry{}, false, errors.New("lost")
+	o.Store = &faultyStore{o.Store, func(_ driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+		if next.State == driver.Recorded && records.Add(1) == 1 {
+			return driver.Entry{}, false, errors.New("lost")
 		}
 		return swap()
 	}}
@@ -77,8 +78,8 @@ func TestAnObserverGoesOnRecording(t *testing.T) {
 
 // TestAnObserverOfUnknownClients predicts that their clicks pass.
 func TestAnObserverOfUnknownClients(t *testing.T) {
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes, func(r *dedup.Rule) {
-		r.MissingHeader, r.KeyFrom = dedup.MissingDerive, []dedup.KeySource{{Fingerprint: time.Minute}}
+	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes, func(r *policy.Rule) {
+		r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Minute}}
 		r.Fingerprint.Cookies = []string{"session"}
 	})))
 	for range 2 {

@@ -5,15 +5,16 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/store/driver"
 )
 
 // An outcome is how a request ended that a rule matches.
 type outcome struct {
 	result     result
-	reason     dedup.Reason // of a request that was refused, or got no response of the upstream
-	id         dedup.ID
+	reason     policy.Reason // of a request that was refused, or got no response of the upstream
+	id         driver.ID
 	err        error  // for the log
 	unknown    string // why nobody knows whether it was executed: a cause of metrics
 	takenOver  bool   // from an unknown outcome
@@ -48,7 +49,7 @@ const (
 // report logs and counts a request, and ends its span. Nothing else does.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)
-	if o.reason == dedup.ReasonOverloaded {
+	if o.reason == policy.ReasonOverloaded {
 		note(&p.overload, "limits.max_concurrent or limits.max_buffered_bytes is reached")
 	}
 	p.log(x, o, took)
@@ -67,7 +68,7 @@ func overhead(w *responseWriter, o *outcome, began time.Time) time.Duration {
 }
 
 func (o *outcome) count(m *metrics.Route, overhead time.Duration) {
-	m.Ended()
+	m.RequestFinished()
 	switch o.result {
 	case executed:
 		m.Executed(overhead, o.upstream)
@@ -104,14 +105,14 @@ func (o *outcome) count(m *metrics.Route, overhead time.Duration) {
 		m.ClientGone()
 	}
 	if o.would != "" {
-		m.Would(o.would)
+		m.Observed(o.would)
 	}
 }
 
 // log writes the request's one line: what happened, and nothing that the client sent. Failures of
 // the store and the upstream are written even when access lines are not asked for.
 func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
-	ofClient := o.reason == dedup.ReasonBadRequest || o.reason == dedup.ReasonRequestTimeout || o.reason == dedup.ReasonInvalidToken
+	ofClient := o.reason == policy.ReasonBadRequest || o.reason == policy.ReasonRequestTimeout || o.reason == policy.ReasonInvalidToken
 	trouble := o.err != nil && !ofClient || o.unknown != "" || o.leaseLost || o.takenOver || o.stuck
 	level := zap.InfoLevel
 	switch {

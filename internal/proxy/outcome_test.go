@@ -10,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // TestEndsThatTheStoreNeverTakes: each unknown outcome and each lost lease is counted once.
@@ -33,16 +34,16 @@ func TestEndsThatTheStoreNeverTakes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := options(url, ruleFor("/{rest...}", func(r *dedup.Rule) { r.Name, r.Lease, r.TTL = "r", time.Second, time.Second }))
+			o := options(url, ruleFor("/{rest...}", func(r *policy.Rule) { r.Name, r.Lease, r.TTL = "r", time.Second, time.Second }))
 			var ends atomic.Int64
-			o.Store = &faultyStore{o.Store, func(_ dedup.ID, next dedup.Entry, swap func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
-				if next.State != dedup.Recorded && next.State != dedup.Unknown {
+			o.Store = &faultyStore{o.Store, func(_ driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+				if next.State != driver.Recorded && next.State != driver.Unknown {
 					return swap()
 				}
 				if n := ends.Add(1); tc.fenced > 0 && n >= tc.fenced {
-					return dedup.Entry{State: dedup.Claimed, Token: "another"}, false, nil
+					return driver.Entry{State: driver.Claimed, Token: "another"}, false, nil
 				}
-				return dedup.Entry{}, false, errors.New("lost")
+				return driver.Entry{}, false, errors.New("lost")
 			}}
 			f := newFront(t, o)
 			f.send(post(tc.path, "k"))

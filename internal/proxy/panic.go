@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // recoverPanic ends a panic of a request that no rule matches; see panicked. It must be deferred
@@ -39,9 +39,9 @@ func (p *Proxy) panicked(x exchange, o outcome, fault any) outcome {
 }
 
 // internalError is the refusal of a request that this program failed to serve.
-func internalError() *dedup.Rejection {
-	return &dedup.Rejection{
-		Reason: dedup.ReasonUpstreamFailed,
+func internalError() *policy.Rejection {
+	return &policy.Rejection{
+		Reason: policy.ReasonUpstreamFailed,
 		Detail: "This proxy failed while it served the request; the service behind it may have executed it. Retry once with the same key: the response says what is known.",
 	}
 }

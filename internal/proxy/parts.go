@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // storePause is how long a failed write is retried once it holds up the response.
@@ -99,7 +100,7 @@ func (w *partWrite) run(ctx context.Context) {
 		switch deadline := w.deadline.Load(); {
 		case deadline == nil:
 			w.err = w.put(ctx)
-		case errors.Is(w.err, dedup.ErrFull), time.Now().After(*deadline):
+		case errors.Is(w.err, driver.ErrFull), time.Now().After(*deadline):
 			return
 		default:
 			limited, cancel := context.WithDeadline(ctx, *deadline)

@@ -3,12 +3,12 @@ package proxy
 import (
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 func TestPathInfo(t *testing.T) {
-	wantMatches(t, []dedup.Rule{
-		ruleFor("/a.php"), ruleFor("/a.php/own"), ruleFor("/a.php/off", withMode(dedup.ModeOff)),
+	wantMatches(t, []policy.Rule{
+		ruleFor("/a.php"), ruleFor("/a.php/own"), ruleFor("/a.php/off", withMode(policy.ModeOff)),
 		ruleFor("/b.php"), ruleFor("/b.php/{rest...}"), ruleFor("/b.php", withQuery("do=pay")),
 		ruleFor("/shop/"), ruleFor("/shop/{id}/Pay.aspx"), ruleFor("/cgi-bin/pay"), ruleFor("/users/{name}"), ruleFor("/v1.0"),
 	}, map[string][]string{

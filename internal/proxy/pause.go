@@ -60,8 +60,8 @@ func (p *Proxy) Resume(path string) error {
 	if during == nil {
 		return errors.New("there is no pause; if there was one, it was too short, and requests may have failed")
 	}
-	if err := p.upstream.Await(during, path); err != nil {
-		return fmt.Errorf("the service did not respond before the pause ended: %w", upstream.Unquoted(err))
+	if err := p.upstream.WaitReady(during, path); err != nil {
+		return fmt.Errorf("the service did not respond before the pause ended: %w", upstream.RedactError(err))
 	}
 	during.end()
 	return nil

@@ -17,10 +17,12 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/livefile"
 	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/store/driver"
 )
 
 // Options are what a Proxy is made of. All fields but Tracing, Version, AccessLog and Replica
@@ -32,8 +34,8 @@ type Options struct {
 	Limits    limits.Config
 	Tracing   TracingConfig
 	Version   string // of the program, for its spans
-	Routes    []dedup.Rule
-	Store     dedup.Store // the Proxy uses it until Serve returns, and doesn't close it
+	Routes    []policy.Rule
+	Store     driver.Store // the Proxy uses it until Serve returns, and doesn't close it
 	Metrics   *metrics.Metrics
 	Log       *zap.Logger
 	AccessLog bool   // a line for each request that a rule matches
@@ -158,11 +160,11 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	route := routes.match(r)
 	if form != nil {
 		defer form.release()
-		if form.undecided != nil && (route == nil || route.rule.Mode != dedup.ModeEnforce) {
+		if form.undecided != nil && (route == nil || route.rule.Mode != policy.ModeEnforce) {
 			route = form.undecided
 		}
 	}
-	guarded := route != nil && route.rule.Mode == dedup.ModeEnforce // then claim waits for the end of a pause
+	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // then claim waits for the end of a pause
 	if !guarded && !p.enterLater(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client is gone
 	}

@@ -15,9 +15,10 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
 
@@ -30,7 +31,7 @@ type front struct {
 	logs   *observer.ObservedLogs
 }
 
-func options(url string, rules ...dedup.Rule) Options {
+func options(url string, rules ...policy.Rule) Options {
 	o := Options{
 		Server: DefaultServerConfig(), Admin: DefaultAdminConfig(), Upstream: upstream.DefaultConfig(),
 		Routes: rules, Store: memstore.Open(memstore.DefaultConfig()), Metrics: metrics.New("test"), AccessLog: true,
@@ -150,12 +151,12 @@ func (f *front) counted(names ...string) string {
 
 // A faultyStore is a store whose Swap can be replaced.
 type faultyStore struct {
-	dedup.Store
-	swap func(id dedup.ID, next dedup.Entry, swap func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error)
+	driver.Store
+	swap func(id driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error)
 }
 
-func (s *faultyStore) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	swap := func() (dedup.Entry, bool, error) { return s.Store.Swap(ctx, id, seen, next) }
+func (s *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	swap := func() (driver.Entry, bool, error) { return s.Store.Swap(ctx, id, seen, next) }
 	if s.swap == nil {
 		return swap()
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // advisoryWait limits how long /readyz waits for a store probe that cannot change its status.
@@ -23,7 +23,7 @@ func (p *Proxy) requiresStore() bool {
 // failClosed reports whether any route rejects requests during a store outage.
 func (rs *routes) failClosed() bool {
 	return slices.ContainsFunc(rs.all, func(rt *route) bool {
-		return rt.rule.Mode == dedup.ModeEnforce && rt.rule.OnStoreFailure == dedup.StoreReject
+		return rt.rule.Mode == policy.ModeEnforce && rt.rule.OnStoreFailure == policy.StoreReject
 	})
 }
 

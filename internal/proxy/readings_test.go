@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // TestReadings: what any server in the table takes for a guarded request is one to us, or is refused.
@@ -17,7 +17,7 @@ func TestReadings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rs, _ := newRoutes([]dedup.Rule{ruleFor("/payments", withHost("pay.example"))}, nil)
+	rs, _ := newRoutes([]policy.Rule{ruleFor("/payments", withHost("pay.example"))}, nil)
 	for line := range strings.Lines(string(text)) {
 		if line[0] == '#' {
 			continue

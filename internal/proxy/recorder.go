@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -136,12 +138,12 @@ func (r *recorder) accept(b []byte) {
 	if r.length += int64(len(b)); r.length > wholeResponse {
 		r.state = stateSpilling
 	}
-	followable := e.route.rule.InFlight == dedup.InFlightWait
+	followable := e.route.rule.InFlight == policy.InFlightWait
 	switch {
 	case r.length > int64(e.route.rule.MaxResponseBody):
 		r.abandon(causeTooLarge)
-	case time.Since(e.sent) > dedup.LongestRecording:
-		r.abandon(fmt.Sprintf("took longer than %v", dedup.LongestRecording))
+	case time.Since(e.sent) > dedup.MaxRecordingTime:
+		r.abandon(fmt.Sprintf("took longer than %v", dedup.MaxRecordingTime))
 	case !e.memory.HoldForStream(r.memoryNeeded()):
 		r.abandon(causeNoMemory)
 	case followable || r.state == stateSpilling:
@@ -170,7 +172,7 @@ func (r *recorder) storeSealed() {
 	}
 	for _, part := range r.spool.sealedAfter(r.parts.Count) {
 		switch err := r.parts.write(part); {
-		case errors.Is(err, dedup.ErrFull):
+		case errors.Is(err, driver.ErrFull):
 			r.abandon(causeStoreFull)
 			return
 		case err != nil:
@@ -274,7 +276,7 @@ func (r *recorder) fail(err error) {
 	if errors.Is(cut, errResponseTimeout) {
 		cause = metrics.CauseTimeout
 	}
-	e.outcome.err = errors.Join(e.outcome.err, upstream.Unquoted(err))
+	e.outcome.err = errors.Join(e.outcome.err, upstream.RedactError(err))
 	if !r.recording() {
 		if cut == nil || !r.reopenable {
 			return

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // A refusal is the proxy's own response for one reason.
@@ -30,31 +30,31 @@ const (
 
 // newRefusals is the table of all reasons. The titles of the first three are those of
 // draft-ietf-httpapi-idempotency-key-header.
-func newRefusals() map[dedup.Reason]refusal {
-	return map[dedup.Reason]refusal{
-		dedup.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageAgain},
-		dedup.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "You have sent this page before, with other details. Only the first time counts. To send something new, please open the page anew."},
-		dedup.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "What you sent is being processed. Please wait a moment and reload this page."},
-		dedup.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageAgain},
-		dedup.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageAgain},
-		dedup.ReasonMissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
-		dedup.ReasonInvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
-		dedup.ReasonInvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
-		dedup.ReasonIdentityUnavailable: {503, "Client identity can't be verified", "client identity unverifiable; retry shortly", "true", pageLater},
-		dedup.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", "What you sent is too large. Please go back and send less, such as a smaller picture."},
-		dedup.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", "What you sent did not arrive completely. Please go back and try again."},
-		dedup.ReasonNestedProxy:         {421, "Two proxies share their idempotency keys", "two proxies share their idempotency keys; not executed", "false", "Something is set up wrongly here. Please tell us, and don't send this again."},
-		dedup.ReasonOutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
-		dedup.ReasonReplayScope:         {409, "Idempotency-Key belongs to other credentials", "idempotency-key used with other credentials", "false", "This was sent before, by another login. Please look into your account before you send it again."},
-		dedup.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not kept", "idempotency-key executed; its response was not kept", "false", "We have received this already. The answer can't be shown again: please look into your account or your e-mail, and don't send it again."},
-		dedup.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", "You have sent very much in a short time. Please try again later."},
-		dedup.ReasonReplayAuth:          {503, "Permission for the replay can't be checked", "replay permission unavailable; retry shortly", "true", pageLater},
-		dedup.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key can't be read", "idempotency record unreadable; retry later", "true", pageLater},
-		dedup.ReasonOverloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
-		dedup.ReasonStoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
-		dedup.ReasonUpstreamUnreachable: {502, "Upstream can't be reached", "upstream unreachable", "", pageLater},
-		dedup.ReasonUpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
-		dedup.ReasonUpstreamFailed:      {502, "Upstream failed while it responded", "upstream failed", "", pageUnknown},
+func newRefusals() map[policy.Reason]refusal {
+	return map[policy.Reason]refusal{
+		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageAgain},
+		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "You have sent this page before, with other details. Only the first time counts. To send something new, please open the page anew."},
+		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "What you sent is being processed. Please wait a moment and reload this page."},
+		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageAgain},
+		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageAgain},
+		policy.ReasonMissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
+		policy.ReasonInvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
+		policy.ReasonInvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
+		policy.ReasonIdentityUnavailable: {503, "Client identity can't be verified", "client identity unverifiable; retry shortly", "true", pageLater},
+		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", "What you sent is too large. Please go back and send less, such as a smaller picture."},
+		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", "What you sent did not arrive completely. Please go back and try again."},
+		policy.ReasonNestedProxy:         {421, "Two proxies share their idempotency keys", "two proxies share their idempotency keys; not executed", "false", "Something is set up wrongly here. Please tell us, and don't send this again."},
+		policy.ReasonOutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
+		policy.ReasonReplayScope:         {409, "Idempotency-Key belongs to other credentials", "idempotency-key used with other credentials", "false", "This was sent before, by another login. Please look into your account before you send it again."},
+		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not kept", "idempotency-key executed; its response was not kept", "false", "We have received this already. The answer can't be shown again: please look into your account or your e-mail, and don't send it again."},
+		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", "You have sent very much in a short time. Please try again later."},
+		policy.ReasonReplayAuth:          {503, "Permission for the replay can't be checked", "replay permission unavailable; retry shortly", "true", pageLater},
+		policy.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key can't be read", "idempotency record unreadable; retry later", "true", pageLater},
+		policy.ReasonOverloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
+		policy.ReasonStoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
+		policy.ReasonUpstreamUnreachable: {502, "Upstream can't be reached", "upstream unreachable", "", pageLater},
+		policy.ReasonUpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
+		policy.ReasonUpstreamFailed:      {502, "Upstream failed while it responded", "upstream failed", "", pageUnknown},
 	}
 }
 
@@ -77,23 +77,23 @@ type simpleError struct {
 
 // refusals are the proxy's own responses in the words of one rule.
 type refusals struct {
-	byReason map[dedup.Reason]refusal
-	codes    map[dedup.Reason]string
+	byReason map[policy.Reason]refusal
+	codes    map[policy.Reason]string
 	simple   bool
 	link     string // "" for none
 }
 
 // refusalsOf returns the refusals of a rule or, of nil, those where there is none.
-func refusalsOf(rule *dedup.Rule) *refusals {
+func refusalsOf(rule *policy.Rule) *refusals {
 	f := &refusals{byReason: newRefusals()}
 	if rule == nil {
 		return f
 	}
-	f.codes, f.simple = rule.Errors.Codes, rule.Errors.Format == dedup.ErrorsSimple
+	f.codes, f.simple = rule.Errors.Codes, rule.Errors.Format == policy.ErrorsSimple
 	if rule.MismatchStatus != 0 {
-		reuse := f.byReason[dedup.ReasonKeyReuse]
+		reuse := f.byReason[policy.ReasonKeyReuse]
 		reuse.status = rule.MismatchStatus
-		f.byReason[dedup.ReasonKeyReuse] = reuse
+		f.byReason[policy.ReasonKeyReuse] = reuse
 	}
 	if rule.DocsURL != "" {
 		f.link = "<" + rule.DocsURL + `>; rel="describedby"`
@@ -102,10 +102,10 @@ func refusalsOf(rule *dedup.Rule) *refusals {
 }
 
 // write sends a rejection as a gRPC status, an HTML page or JSON. It echoes nothing that the client sent.
-func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *dedup.Rejection) {
+func (f *refusals) write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
 	is := f.byReason[rejection.Reason]
 	h := w.Header()
-	if rejection.Reason == dedup.ReasonInvalidToken {
+	if rejection.Reason == policy.ReasonInvalidToken {
 		h.Set("WWW-Authenticate", `Bearer error="invalid_token"`) // RFC 6750, 3
 	}
 	if f.link != "" {

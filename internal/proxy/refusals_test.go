@@ -17,13 +17,14 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/store/driver"
 )
 
 // statuses are those that the contract promises.
-func statuses() map[dedup.Reason]int {
-	return map[dedup.Reason]int{
+func statuses() map[policy.Reason]int {
+	return map[policy.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
 		"invalid_token": 401, "identity_unavailable": 503,
 		"request_too_large": 413, "request_timeout": 408,
@@ -37,13 +38,13 @@ func statuses() map[dedup.Reason]int {
 // statuses, and one in metrics.Reasons.
 func TestEveryReason(t *testing.T) {
 	table, seen := newRefusals(), map[string]bool{}
-	if want := slices.Sorted(slices.Values(dedup.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
+	if want := slices.Sorted(slices.Values(policy.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
 		t.Errorf("refusals of %v, want those of %v", slices.Sorted(maps.Keys(table)), want)
 	}
 	conflicts, rejects := metrics.Reasons()
 	for reason, is := range table {
 		w := httptest.NewRecorder()
-		refusalsOf(nil).write(w, httptest.NewRequest("POST", "/", nil), &dedup.Rejection{Reason: reason, Detail: "It is so.", Err: errors.New("SEKRIT")})
+		refusalsOf(nil).write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: reason, Detail: "It is so.", Err: errors.New("SEKRIT")})
 		var body map[string]any
 		if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil {
 			t.Fatal(err)
@@ -76,7 +77,7 @@ func TestRetryAfter(t *testing.T) {
 		5*time.Second - time.Microsecond: {"5", "5000"}, 90 * time.Second: {"90", "90000"},
 	} {
 		w := httptest.NewRecorder()
-		refusalsOf(nil).write(w, httptest.NewRequest("POST", "/", nil), &dedup.Rejection{Reason: dedup.ReasonInProgress, RetryAfter: after})
+		refusalsOf(nil).write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: policy.ReasonInProgress, RetryAfter: after})
 		if got := []string{w.Header().Get("Retry-After"), w.Header().Get("Retry-After-Ms")}; !slices.Equal(got, want) {
 			t.Errorf("%v: %q, want %q", after, got, want)
 		}
@@ -92,19 +93,19 @@ func marked(path, body string, header ...string) string {
 const markedKey = "Idempotency-Key: SEKRIT"
 
 // refusing are rules that have every reason to refuse, each in a scope of its own.
-func refusing(t *testing.T) []dedup.Rule {
+func refusing(t *testing.T) []policy.Rule {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(strings.Repeat("s", 32)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	rules := []dedup.Rule{
-		ruleFor("/{rest...}", func(r *dedup.Rule) { r.MaxRequestBody = 16 }),
-		ruleFor("/identity/{rest...}", func(r *dedup.Rule) { r.IdentityHeader = "X-Account" }),
-		ruleFor("/large/{rest...}", func(r *dedup.Rule) { r.MaxResponseBody = 1 }),
-		ruleFor("/quota/{rest...}", func(r *dedup.Rule) { r.MaxLiveKeysPerScope = 1 }),
-		ruleFor("/token/{rest...}", func(r *dedup.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = "sub", secret }),
-		ruleFor("/far-token/{rest...}", func(r *dedup.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.JWKSURL = "sub", "http://127.0.0.1:1/" }),
-		ruleFor("/asks/{rest...}", func(r *dedup.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
+	rules := []policy.Rule{
+		ruleFor("/{rest...}", func(r *policy.Rule) { r.MaxRequestBody = 16 }),
+		ruleFor("/identity/{rest...}", func(r *policy.Rule) { r.IdentityHeader = "X-Account" }),
+		ruleFor("/large/{rest...}", func(r *policy.Rule) { r.MaxResponseBody = 1 }),
+		ruleFor("/quota/{rest...}", func(r *policy.Rule) { r.MaxLiveKeysPerScope = 1 }),
+		ruleFor("/token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = "sub", secret }),
+		ruleFor("/far-token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.JWKSURL = "sub", "http://127.0.0.1:1/" }),
+		ruleFor("/asks/{rest...}", func(r *policy.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
 	}
 	for i := range rules {
 		rules[i].ScopeByRoute = true
@@ -129,9 +130,9 @@ func TestNothingOfTheClientIsTold(t *testing.T) {
 	var down atomic.Bool
 	o := options(url, refusing(t)...)
 	o.Server.BodyTimeout = 300 * time.Millisecond
-	o.Store = &faultyStore{o.Store, func(_ dedup.ID, _ dedup.Entry, swap func() (dedup.Entry, bool, error)) (dedup.Entry, bool, error) {
+	o.Store = &faultyStore{o.Store, func(_ driver.ID, _ driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
 		if down.Load() {
-			return dedup.Entry{}, false, fmt.Errorf("down: %w", dedup.ErrNotApplied)
+			return driver.Entry{}, false, fmt.Errorf("down: %w", driver.ErrNotApplied)
 		}
 		return swap()
 	}}
@@ -141,8 +142,8 @@ func TestNothingOfTheClientIsTold(t *testing.T) {
 	full := options(url, ruleFor("/"))
 	full.Limits.MaxBufferedBytes = 1
 
-	seen := map[dedup.Reason]bool{}
-	refused := func(f *front, reason dedup.Reason, request string) {
+	seen := map[policy.Reason]bool{}
+	refused := func(f *front, reason policy.Reason, request string) {
 		t.Helper()
 		res, body := f.send(request)
 		seen[reason] = true
@@ -198,14 +199,14 @@ func TestNothingOfTheClientIsTold(t *testing.T) {
 	close(proceed)
 	f.running.wait(t.Context()) // or the end of this request waits for the store that is down
 
-	id := dedup.Scope{Route: f.options.Routes[0].Name}.ID("SEKRIT-unreadable")
-	if _, _, err := o.Store.Swap(t.Context(), id, dedup.Version{}, dedup.Entry{State: dedup.Recorded, Token: "x", TTL: time.Hour, Data: []byte("SEKRIT")}); err != nil {
+	id := policy.Scope{Route: f.options.Routes[0].Name}.ID("SEKRIT-unreadable")
+	if _, _, err := o.Store.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Recorded, Token: "x", TTL: time.Hour, Data: []byte("SEKRIT")}); err != nil {
 		t.Fatal(err)
 	}
 	refused(f, "record_unreadable", marked("x", "SEKRIT", markedKey+"-unreadable"))
 	down.Store(true)
 	refused(f, "store_unavailable", marked("x", "SEKRIT", markedKey))
-	if len(seen) != len(dedup.Reasons()) {
+	if len(seen) != len(policy.Reasons()) {
 		t.Errorf("only %d reasons were seen", len(seen))
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"slices"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/bearer"
 	"idemproxy/internal/proxy/limits"
 )
 
 // Reloadable is the part of the Options that Reload changes.
 type Reloadable struct {
-	Routes    []dedup.Rule
+	Routes    []policy.Rule
 	Limits    limits.Config
 	AccessLog bool
 }
@@ -71,7 +71,7 @@ func (p *Proxy) exchangeRules(r Reloadable) error {
 	if err != nil {
 		return err
 	}
-	p.limits.Change(r.Limits)
+	p.limits.SetConfig(r.Limits)
 	p.rules.Store(next)
 	return nil
 }
@@ -81,15 +81,15 @@ func (p *Proxy) exchangeRules(r Reloadable) error {
 func checkLiveKeys(before, after *routes) error {
 	for _, a := range before.all {
 		for _, b := range after.all {
-			if a.rule.Forgets(b.rule) == "" && a.rule.BreaksReplay(b.rule) == "" {
+			if a.rule.ChangesKeys(b.rule) == "" && a.rule.BreaksReplay(b.rule) == "" {
 				continue
 			}
 			for _, r := range requestsOfBoth(a.rule, b.rule) {
 				old, next := before.match(r), after.match(r)
-				if old == nil || next == nil || old.rule.Mode != dedup.ModeEnforce || next.rule.Mode != dedup.ModeEnforce {
+				if old == nil || next == nil || old.rule.Mode != policy.ModeEnforce || next.rule.Mode != policy.ModeEnforce {
 					continue
 				}
-				if setting := old.rule.Forgets(next.rule); setting != "" {
+				if setting := old.rule.ChangesKeys(next.rule); setting != "" {
 					return fmt.Errorf("routes[%d].%s: gives requests of route %q other keys than before, so that all their keys would be forgotten and retries executed again; a restart applies it all the same, and so does another version of the route", slices.Index(after.all, next), setting, old.rule.Name)
 				}
 				if setting := old.rule.BreaksReplay(next.rule); setting != "" {
@@ -102,13 +102,13 @@ func checkLiveKeys(before, after *routes) error {
 }
 
 // requestsOfBoth returns requests that two rules match, if there are any, and others as few as possible.
-func requestsOfBoth(a, b *dedup.Rule) (requests []*http.Request) {
+func requestsOfBoth(a, b *policy.Rule) (requests []*http.Request) {
 	common, ok := commonPath(a.Path, b.Path)
 	if !ok {
 		return nil
 	}
 	query, header := url.Values{}, http.Header{}
-	for _, rule := range []*dedup.Rule{a, b} {
+	for _, rule := range []*policy.Rule{a, b} {
 		for name, value := range rule.Query {
 			query.Set(name, value)
 		}

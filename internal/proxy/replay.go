@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
 )
 
@@ -68,9 +69,9 @@ func holdReplay(memory *limits.Reservation, d dedup.Decision) bool {
 	case d.Recording == nil:
 		return memory.GrowForReplay(int64(len(d.Replay.Body)))
 	case d.Recording.Live:
-		return memory.HoldForStream(d.Recording.Holds())
+		return memory.HoldForStream(d.Recording.BufferSize())
 	default:
-		return memory.GrowForReplay(d.Recording.Holds())
+		return memory.GrowForReplay(d.Recording.BufferSize())
 	}
 }
 
@@ -87,7 +88,7 @@ func (p *Proxy) play(x exchange, recording *dedup.Recording, last string, memory
 		_, err = x.w.Write(part) // at first it may be nothing, and only the header goes out
 		if err == nil && recording.Live {
 			err = control.Flush()
-			memory.HoldForStream(recording.Holds()) // less, as soon as it waits for the service
+			memory.HoldForStream(recording.BufferSize()) // less, as soon as it waits for the service
 		}
 		if err != nil {
 			return recording.Record, true, nil
@@ -115,7 +116,7 @@ func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
 
 // removeOurHeaders removes from an upstream's response what only the proxy may say, and from the
 // trailer when that has come.
-func removeOurHeaders(rule *dedup.Rule, res *http.Response) {
+func removeOurHeaders(rule *policy.Rule, res *http.Response) {
 	removeOurs(rule, res.Header)
 	removeOurs(rule, res.Trailer)
 	if res.StatusCode != http.StatusSwitchingProtocols {
@@ -123,7 +124,7 @@ func removeOurHeaders(rule *dedup.Rule, res *http.Response) {
 	}
 }
 
-func removeOurs(rule *dedup.Rule, h http.Header) {
+func removeOurs(rule *policy.Rule, h http.Header) {
 	delete(h, notForwardedHeader)
 	if rule.ReplayHeader != "" {
 		h.Del(rule.ReplayHeader)
@@ -137,7 +138,7 @@ func removeOurs(rule *dedup.Rule, h http.Header) {
 // A trailedBody removes our headers from the trailer, which comes with its end.
 type trailedBody struct {
 	io.ReadCloser
-	rule     *dedup.Rule
+	rule     *policy.Rule
 	response *http.Response
 }
 

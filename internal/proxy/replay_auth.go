@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/upstream"
@@ -50,8 +50,8 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 		o.result = abandoned
 		return o, false
 	case err != nil:
-		o = x.refuse(o, &dedup.Rejection{
-			Reason: dedup.ReasonReplayAuth, Err: fmt.Errorf("ask replay_auth: %w", upstream.Unquoted(err)), RetryAfter: time.Second,
+		o = x.refuse(o, &policy.Rejection{
+			Reason: policy.ReasonReplayAuth, Err: fmt.Errorf("ask replay_auth: %w", upstream.RedactError(err)), RetryAfter: time.Second,
 			Detail: "There is a response for this idempotency key, and it can't be checked now whether you may have it; nothing was sent on. Retry with the same key.",
 		})
 		o.replayAuth = metrics.ReplayUnavailable
@@ -67,7 +67,7 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 	x.proveNotForwarded()
 	x.w.WriteHeader(res.StatusCode)
 	_, _ = x.w.Write(body) // a client that is gone can ask again
-	o.result, o.reason, o.replayAuth = rejected, metrics.ReasonReplayRefused, metrics.ReplayRefused
+	o.result, o.reason, o.replayAuth = rejected, metrics.ReasonReplayDenied, metrics.ReplayDenied
 	return o, false
 }
 
@@ -80,7 +80,7 @@ func (p *Proxy) askReplayAuth(ctx context.Context, x exchange, memory *limits.Re
 		return nil, nil, err
 	}
 	ask.Header = x.r.Header.Clone()
-	ask.Close = upstream.BindsLogin(ask.Header["Authorization"]) // the next client must not be taken for this one
+	ask.Close = upstream.IsConnectionAuth(ask.Header["Authorization"]) // the next client must not be taken for this one
 	removeHopByHop(ask.Header)
 	pr := &httputil.ProxyRequest{In: x.r, Out: ask}
 	x.route.rewriteHeader(pr)
@@ -127,5 +127,5 @@ func removeHopByHop(h http.Header) {
 			h.Del(strings.TrimSpace(name))
 		}
 	}
-	maps.DeleteFunc(h, func(name string, _ []string) bool { return dedup.HopByHop(name) })
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.HopByHop(name) })
 }

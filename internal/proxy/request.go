@@ -13,13 +13,14 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
 )
 
 // checkHeader refuses a request that hides a key under another header's name, and one that is to
 // be guarded and can't be.
-func (rt *route) checkHeader(r *http.Request, guarded bool) *dedup.Rejection {
+func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 	detail := ""
 	switch {
 	case rt.headers.spoofedIn(r.Header):
@@ -36,7 +37,7 @@ func (rt *route) checkHeader(r *http.Request, guarded bool) *dedup.Rejection {
 
 // checkTrailer refuses a request whose trailer, which comes after its body, has what may stand in
 // the header only: services may take it for that (RFC 9110, 6.5.1).
-func (rt *route) checkTrailer(r *http.Request) *dedup.Rejection {
+func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 	for name := range r.Trailer {
 		switch plain := fold(name); {
 		case rt.headers.folded[plain], plain == "host", plain == "authorization", plain == "content-length", plain == "transfer-encoding", plain == "trailer":
@@ -53,9 +54,9 @@ type ruleHeaders struct {
 	hasUnderscore bool            // in one of the names
 }
 
-func newRuleHeaders(rule *dedup.Rule) ruleHeaders {
+func newRuleHeaders(rule *policy.Rule) ruleHeaders {
 	r := ruleHeaders{names: map[string]bool{}, folded: map[string]bool{}}
-	headers := slices.Concat([]string{rule.TenantHeader}, rule.HeaderName, rule.IdentityHeaders(), dedup.MethodOverrides)
+	headers := slices.Concat([]string{rule.TenantHeader}, rule.HeaderName, rule.IdentityHeaders(), policy.MethodOverrides)
 	headers = slices.AppendSeq(headers, maps.Keys(rule.Headers))
 	for _, source := range rule.KeyFrom {
 		headers = append(headers, source.Header)
@@ -115,7 +116,7 @@ func (r *steadyReader) Read(p []byte) (int, error) {
 }
 
 // readBody reads the whole request body, enforcing the rule's size limit and the minimum upload rate.
-func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup.Rejection) {
+func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *policy.Rejection) {
 	limit := x.route.rule.MaxRequestBody
 	if x.r.ContentLength == 0 {
 		return nil, nil
@@ -142,30 +143,30 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *dedup
 }
 
 // bodyRejection returns the rejection for an error in reading a request body.
-func bodyRejection(err error) *dedup.Rejection {
+func bodyRejection(err error) *policy.Rejection {
 	switch exceeded, large := errors.AsType[*http.MaxBytesError](err); {
 	case large:
-		return tooLarge(dedup.Size(exceeded.Limit))
+		return tooLarge(setting.Size(exceeded.Limit))
 	case errors.Is(err, limits.ErrFull):
 		return overloaded()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return &dedup.Rejection{Reason: dedup.ReasonRequestTimeout, Err: err, Detail: "The body of the request came too slowly, or stopped; nothing was sent on."}
+		return &policy.Rejection{Reason: policy.ReasonRequestTimeout, Err: err, Detail: "The body of the request came too slowly, or stopped; nothing was sent on."}
 	default: // the error may repeat what the client sent
 		return badRequest("The body of the request ended early or is malformed; nothing was sent on.")
 	}
 }
 
 // overloaded refuses a request that the limits have no room for.
-func overloaded() *dedup.Rejection {
-	return &dedup.Rejection{Reason: dedup.ReasonOverloaded, RetryAfter: time.Second, Detail: "The proxy has too many requests at the moment; nothing was sent on. Retry with the same key."}
+func overloaded() *policy.Rejection {
+	return &policy.Rejection{Reason: policy.ReasonOverloaded, RetryAfter: time.Second, Detail: "The proxy has too many requests at the moment; nothing was sent on. Retry with the same key."}
 }
 
-func badRequest(detail string) *dedup.Rejection {
-	return &dedup.Rejection{Reason: dedup.ReasonBadRequest, Detail: detail}
+func badRequest(detail string) *policy.Rejection {
+	return &policy.Rejection{Reason: policy.ReasonBadRequest, Detail: detail}
 }
 
-func tooLarge(limit dedup.Size) *dedup.Rejection {
-	return &dedup.Rejection{Reason: dedup.ReasonRequestTooLarge, Detail: fmt.Sprintf("The body of the request is larger than %v bytes; nothing was sent on.", int64(limit))}
+func tooLarge(limit setting.Size) *policy.Rejection {
+	return &policy.Rejection{Reason: policy.ReasonRequestTooLarge, Detail: fmt.Sprintf("The body of the request is larger than %v bytes; nothing was sent on.", int64(limit))}
 }
 
 // withBody returns the request with another context and its body in memory, and with nothing of the way

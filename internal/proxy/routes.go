@@ -12,14 +12,15 @@ import (
 
 	"github.com/rs/cors"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/bearer"
 )
 
 // A route is a rule with what is made of it once.
 type route struct {
-	rule     *dedup.Rule
+	rule     *policy.Rule
 	metrics  *metrics.Route
 	headers  ruleHeaders
 	refusals *refusals
@@ -56,14 +57,14 @@ type routes struct {
 
 // CheckRoutes returns what is wrong with the patterns of the rules: not a pattern, or in
 // conflict with another one. Paths are those of the list, such as "routes[1].path".
-func CheckRoutes(rules []dedup.Rule) []dedup.Fault {
+func CheckRoutes(rules []policy.Rule) setting.Errors {
 	_, faults := newRoutes(rules, nil)
 	return faults
 }
 
-func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) {
+func newRoutes(rules []policy.Rule, m *metrics.Metrics) (*routes, setting.Errors) {
 	rs := &routes{patterns: newPatterns(), methods: map[string]bool{}, parameters: map[string][]string{}}
-	var faults []dedup.Fault
+	var faults setting.Errors
 	for i := range rules {
 		rule := &rules[i]
 		rt := newRoute(rule, m)
@@ -87,7 +88,7 @@ func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) 
 		for _, method := range rule.Methods {
 			rs.methods[method] = true
 			if err := rt.patterns.add(method+" "+cleanHost(rule.Host)+rule.Path, rt); err != nil {
-				faults = append(faults, dedup.Fault{Path: pathOf(i), Message: err.Error()})
+				faults = append(faults, setting.Error{Path: pathOf(i), Message: err.Error()})
 				break
 			}
 		}
@@ -106,12 +107,12 @@ func newRoutes(rules []dedup.Rule, m *metrics.Metrics) (*routes, []dedup.Fault) 
 	return rs, append(faults, ambiguous(rules)...)
 }
 
-func newRoute(rule *dedup.Rule, m *metrics.Metrics) *route {
+func newRoute(rule *policy.Rule, m *metrics.Metrics) *route {
 	rt := &route{rule: rule, headers: newRuleHeaders(rule), refusals: refusalsOf(rule), cors: newCORS(rule), rank: rankOf(rule), scriptDepth: scriptDepth(rule.Path)}
 	if m != nil {
 		rt.metrics = m.Route(rule.Name)
-		if rule.Mode == dedup.ModeObserve {
-			rt.metrics.Observes()
+		if rule.Mode == policy.ModeObserve {
+			rt.metrics.EnableObserveMode()
 		}
 	}
 	return rt
@@ -159,7 +160,7 @@ func (ps patterns) fault(text string) error {
 // request counts, so that no spelling slips past a rule: see readings.txt in testdata.
 func (rs *routes) match(r *http.Request) *route {
 	rt := rs.lookup(r)
-	if rt == nil || rt.rule.Mode == dedup.ModeOff {
+	if rt == nil || rt.rule.Mode == policy.ModeOff {
 		return nil
 	}
 	return rt
@@ -179,7 +180,7 @@ func (rs *routes) missKey(r *http.Request) bool {
 func (rs *routes) lookup(r *http.Request) *route {
 	rt := rs.lookupMethod(r, r.Method)
 	for name, values := range r.Header {
-		if !strings.HasPrefix(name, "X") || !slices.Contains(dedup.MethodOverrides, http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))) {
+		if !strings.HasPrefix(name, "X") || !slices.Contains(policy.MethodOverrides, http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))) {
 			continue
 		}
 		for _, method := range values {
@@ -258,7 +259,7 @@ func stricter(a, b *route) *route {
 	case a == nil || b == nil:
 		return cmp.Or(a, b)
 	case a.rule.Mode != b.rule.Mode:
-		if a.rule.Mode == dedup.ModeEnforce || b.rule.Mode == dedup.ModeOff {
+		if a.rule.Mode == policy.ModeEnforce || b.rule.Mode == policy.ModeOff {
 			return a
 		}
 		return b

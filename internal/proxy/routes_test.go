@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // sent parses a request as the server does, from a request line without its version and
@@ -23,8 +23,8 @@ func sent(t testing.TB, line string, headers ...string) *http.Request {
 }
 
 // ruleFor is the default rule for a path, named by it.
-func ruleFor(path string, change ...func(*dedup.Rule)) dedup.Rule {
-	r := dedup.DefaultRule()
+func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
+	r := policy.DefaultRule()
 	r.Name, r.Path = path, path
 	for _, c := range change {
 		c(&r)
@@ -32,19 +32,19 @@ func ruleFor(path string, change ...func(*dedup.Rule)) dedup.Rule {
 	return r
 }
 
-func withHost(h string) func(*dedup.Rule) {
-	return func(r *dedup.Rule) { r.Host, r.Name = h, h+r.Path }
+func withHost(h string) func(*policy.Rule) {
+	return func(r *policy.Rule) { r.Host, r.Name = h, h+r.Path }
 }
 
-func withMethods(m ...string) func(*dedup.Rule) {
-	return func(r *dedup.Rule) { r.Methods, r.Name = m, m[0]+" "+r.Path }
+func withMethods(m ...string) func(*policy.Rule) {
+	return func(r *policy.Rule) { r.Methods, r.Name = m, m[0]+" "+r.Path }
 }
 
-func withMode(m dedup.Mode) func(*dedup.Rule) { return func(r *dedup.Rule) { r.Mode = m } }
+func withMode(m policy.Mode) func(*policy.Rule) { return func(r *policy.Rule) { r.Mode = m } }
 
 // wantMatches checks which rule each request line finds, by the rule's name; "" for none. What
 // follows " @" is the Host.
-func wantMatches(t *testing.T, rules []dedup.Rule, cases map[string][]string) {
+func wantMatches(t *testing.T, rules []policy.Rule, cases map[string][]string) {
 	t.Helper()
 	rs, faults := newRoutes(rules, nil)
 	if len(faults) > 0 {
@@ -67,7 +67,7 @@ func wantMatches(t *testing.T, rules []dedup.Rule, cases map[string][]string) {
 // TestRoutesMatchEverySpelling: no spelling that an upstream may take for a guarded path slips
 // past its rule.
 func TestRoutesMatchEverySpelling(t *testing.T) {
-	wantMatches(t, []dedup.Rule{ruleFor("/payments"), ruleFor("/orders/{id}"), ruleFor("/files/{rest...}"), ruleFor("/tree/"), ruleFor("/100%25/ü")}, map[string][]string{
+	wantMatches(t, []policy.Rule{ruleFor("/payments"), ruleFor("/orders/{id}"), ruleFor("/files/{rest...}"), ruleFor("/tree/"), ruleFor("/100%25/ü")}, map[string][]string{
 		"/payments": {
 			"POST /payments", "PUT /payments?a=1", "DELETE /payments?", "post /payments", "Post /payments",
 			"POST /payments/", "POST /payments//", "POST //payments", "POST ///payments", "POST /./payments", "POST /payments/.",
@@ -92,17 +92,17 @@ func TestRoutesMatchEverySpelling(t *testing.T) {
 			"POST /%2570ayments", // decoded once, as an upstream does
 		},
 	})
-	wantMatches(t, []dedup.Rule{ruleFor("/{$}")}, map[string][]string{
+	wantMatches(t, []policy.Rule{ruleFor("/{$}")}, map[string][]string{
 		"/{$}": {"POST /", "POST //", "POST /.", "POST /x/..", "POST http://api.example.com"},
 		"":     {"POST /x"},
 	})
 }
 
 func TestRoutesMostSpecificWins(t *testing.T) {
-	rules := []dedup.Rule{
+	rules := []policy.Rule{
 		ruleFor("/"), ruleFor("/api/{rest...}"), ruleFor("/api/{kind}/{id}"), ruleFor("/api/orders/{id}"), ruleFor("/api/orders/special"),
 		ruleFor("/api/orders/{id}/refunds"), ruleFor("/only", withMethods("PUT")), ruleFor("/only", withMethods("POST")),
-		ruleFor("/webhooks/{rest...}", withMode(dedup.ModeOff)), ruleFor("/api/import.csv", withMode(dedup.ModeOff)),
+		ruleFor("/webhooks/{rest...}", withMode(policy.ModeOff)), ruleFor("/api/import.csv", withMode(policy.ModeOff)),
 	}
 	want := map[string][]string{
 		"/":                        {"POST /", "POST /x", "POST /x/y?z", "POST http://api.example.com", "PATCH /only"},
@@ -121,7 +121,7 @@ func TestRoutesMostSpecificWins(t *testing.T) {
 }
 
 func TestRoutesOfHosts(t *testing.T) {
-	wantMatches(t, []dedup.Rule{
+	wantMatches(t, []policy.Rule{
 		ruleFor("/payments"), ruleFor("/payments", withHost("pay.example.com")), ruleFor("/only", withHost("Pay.Example.com")),
 		ruleFor("/a", withHost("::1")), ruleFor("/b", withHost("[::1]")),
 	}, map[string][]string{
@@ -139,8 +139,8 @@ func TestRoutesOfHosts(t *testing.T) {
 
 // TestRoutesOfTwoReadings: a path with %2F that one reading guards is guarded.
 func TestRoutesOfTwoReadings(t *testing.T) {
-	for _, other := range []dedup.Rule{ruleFor("/", withMode(dedup.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
-		wantMatches(t, []dedup.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{
+	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
+		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{
 			"/orders/{id}": {"POST /orders/1", "POST /orders/a%2Fb"},
 			"/payments":    {"POST /payments%2F", "POST /x%2F..%2Fpayments"},
 		})
@@ -148,28 +148,28 @@ func TestRoutesOfTwoReadings(t *testing.T) {
 }
 
 func TestCheckRoutes(t *testing.T) {
-	if faults := CheckRoutes([]dedup.Rule{
+	if faults := CheckRoutes([]policy.Rule{
 		ruleFor("/a/{x}"), ruleFor("/a/b"), ruleFor("/{y}"),
 		ruleFor("/c", withMethods("PUT")), ruleFor("/c", withMethods("POST", "DELETE")), ruleFor("/c", withHost("example.com")),
 	}); len(faults) > 0 {
 		t.Errorf("faults %v", faults)
 	}
-	two := func(path string, change ...func(*dedup.Rule)) []dedup.Rule {
-		return []dedup.Rule{ruleFor(path), ruleFor(path, change...)}
+	two := func(path string, change ...func(*policy.Rule)) []policy.Rule {
+		return []policy.Rule{ruleFor(path), ruleFor(path, change...)}
 	}
 	for _, tc := range []struct {
-		rules         []dedup.Rule
+		rules         []policy.Rule
 		path, message string
 	}{
 		{two("/a"), "routes[1].path", `conflicts with route "/a" (POST /a)`},
 		{two(`/a"b\c`), "routes[1].path", "conflicts with route"},
-		{two("/a", withMode(dedup.ModeOff)), "routes[1].path", `conflicts with route "/a"`},
+		{two("/a", withMode(policy.ModeOff)), "routes[1].path", `conflicts with route "/a"`},
 		{two("/a", withMethods("LOCK", "PUT")), "routes[1].path", `conflicts with route "/a" (PUT /a)`},
-		{[]dedup.Rule{ruleFor("/a/{x}"), ruleFor("/{y}/b")}, "routes[1].path", `conflicts with route "/a/{x}" (POST /a/{x}): some request matches both, and neither pattern is more specific`},
-		{[]dedup.Rule{ruleFor("/a/{x")}, "routes[0].path", "not a pattern"},
-		{[]dedup.Rule{ruleFor("/{x}/{x}")}, "routes[0].path", "duplicate"},
-		{[]dedup.Rule{ruleFor("/a//b")}, "routes[0].path", "unclean"},
-		{[]dedup.Rule{ruleFor("/a", withHost("{h}.example.com"))}, "routes[0].path", "not a pattern"},
+		{[]policy.Rule{ruleFor("/a/{x}"), ruleFor("/{y}/b")}, "routes[1].path", `conflicts with route "/a/{x}" (POST /a/{x}): some request matches both, and neither pattern is more specific`},
+		{[]policy.Rule{ruleFor("/a/{x")}, "routes[0].path", "not a pattern"},
+		{[]policy.Rule{ruleFor("/{x}/{x}")}, "routes[0].path", "duplicate"},
+		{[]policy.Rule{ruleFor("/a//b")}, "routes[0].path", "unclean"},
+		{[]policy.Rule{ruleFor("/a", withHost("{h}.example.com"))}, "routes[0].path", "not a pattern"},
 	} {
 		faults := CheckRoutes(tc.rules)
 		wantFault(t, faults, tc.path, tc.message)
@@ -183,11 +183,11 @@ func TestCheckRoutes(t *testing.T) {
 }
 
 func TestSpoofedHeaders(t *testing.T) {
-	rule := ruleFor("/x", func(r *dedup.Rule) {
-		r.HeaderName = dedup.Names{"Idempotency-Key", "X_Request_Id"}
+	rule := ruleFor("/x", func(r *policy.Rule) {
+		r.HeaderName = policy.Names{"Idempotency-Key", "X_Request_Id"}
 		r.TenantHeader = "X-Tenant"
 		r.Identity.Headers = []string{"X-Account-Id", "X-User"}
-		r.KeyFrom = []dedup.KeySource{{All: []dedup.KeyPlace{{JSON: "/id"}, {Header: "X-Event"}}}}
+		r.KeyFrom = []policy.KeySource{{All: []policy.Selector{{JSON: "/id"}, {Header: "X-Event"}}}}
 	})
 	for _, tc := range []struct {
 		headers []string
@@ -221,11 +221,11 @@ func TestSpoofedHeaders(t *testing.T) {
 
 // TestRoutesOfAnOverriddenMethod: a rule applies by either of the methods that a request names.
 func TestRoutesOfAnOverriddenMethod(t *testing.T) {
-	rs, faults := newRoutes([]dedup.Rule{
+	rs, faults := newRoutes([]policy.Rule{
 		ruleFor("/a", withMethods("POST")), ruleFor("/a", withMethods("DELETE")),
 		ruleFor("/b/{id}", withMethods("POST")), ruleFor("/b/1", withMethods("DELETE")),
-		ruleFor("/c/1", withMethods("POST"), withMode(dedup.ModeObserve)), ruleFor("/c/{id}", withMethods("DELETE")),
-		ruleFor("/d/1", withMethods("POST")), ruleFor("/d/{id}", withMethods("DELETE"), withMode(dedup.ModeOff)),
+		ruleFor("/c/1", withMethods("POST"), withMode(policy.ModeObserve)), ruleFor("/c/{id}", withMethods("DELETE")),
+		ruleFor("/d/1", withMethods("POST")), ruleFor("/d/{id}", withMethods("DELETE"), withMode(policy.ModeOff)),
 	}, nil)
 	if len(faults) > 0 {
 		t.Fatal(faults)

@@ -26,7 +26,7 @@ func (p *Proxy) Listen() (err error) {
 	if p.listener, err = net.Listen("tcp", p.options.Server.Listen); err != nil {
 		return fmt.Errorf("listen for requests (server.listen): %w", err)
 	}
-	if p.upstream.LeadsTo(p.listener.(*net.TCPListener)) {
+	if p.upstream.PointsTo(p.listener.(*net.TCPListener)) {
 		p.listener.Close()
 		return ErrLoop
 	}
@@ -92,7 +92,7 @@ func (p *Proxy) servers() (main *clientServer, admin *http.Server) {
 		Handler:           p,
 		Protocols:         &protocols,
 		ReadHeaderTimeout: p.options.Server.ReadHeaderTimeout,
-		ConnContext:       upstream.WithClient,
+		ConnContext:       upstream.WithClientConn,
 		IdleTimeout:       p.options.Server.IdleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          errorLog,
@@ -119,7 +119,7 @@ type serverLog struct{ log *zap.Logger }
 
 // Write implements io.Writer.
 func (l serverLog) Write(line []byte) (int, error) {
-	l.log.Debug(upstream.Unquoted(errors.New(strings.TrimSpace(string(line)))).Error())
+	l.log.Debug(upstream.RedactError(errors.New(strings.TrimSpace(string(line)))).Error())
 	return len(line), nil
 }
 

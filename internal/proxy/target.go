@@ -5,18 +5,18 @@ import (
 	"net/netip"
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // prepare normalizes and checks a request before it is matched against the routes.
-func prepare(r *http.Request) *dedup.Rejection {
+func prepare(r *http.Request) *policy.Rejection {
 	removeHTTPUpgrades(r.Header)
 	return checkTarget(r)
 }
 
 // checkTarget refuses a request whose target or Host servers read in different ways: no rule could
 // tell what the upstream would make of it.
-func checkTarget(r *http.Request) *dedup.Rejection {
+func checkTarget(r *http.Request) *policy.Rejection {
 	t := target(r)
 	path, _, _ := strings.Cut(t, "?")
 	odd := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }

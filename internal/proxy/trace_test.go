@@ -14,13 +14,14 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // Without tracing a request pays for nothing.
 func TestNoTracingCostsNothing(t *testing.T) {
 	r := httptest.NewRequest(http.MethodPost, "/pay", nil)
 	r.Header.Set("Traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")
-	rt := &route{rule: &dedup.Rule{}}
+	rt := &route{rule: &policy.Rule{}}
 	p := &Proxy{}
 	allocated := testing.AllocsPerRun(100, func() {
 		request := p.tracing.begin(r, rt)
@@ -47,7 +48,7 @@ func TestNoTracingCostsNothing(t *testing.T) {
 func TestAMethodIsInNoSpan(t *testing.T) {
 	spans := tracetest.NewSpanRecorder()
 	traces := &tracing{tracer: sdk.NewTracerProvider(sdk.WithSpanProcessor(spans)).Tracer("")}
-	rt := &route{rule: &dedup.Rule{Path: "/pay", Methods: []string{"POST"}}}
+	rt := &route{rule: &policy.Rule{Path: "/pay", Methods: []string{"POST"}}}
 	for method, want := range map[string]string{"post": "POST /pay", "SEKRIT": "_OTHER /pay"} {
 		traces.begin(httptest.NewRequest(method, "/pay", nil), rt).end(nil)
 		if got := spans.Ended()[len(spans.Ended())-1].Name(); got != want {

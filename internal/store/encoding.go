@@ -7,7 +7,8 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 )
 
 // How the bytes begin that an encoding has made. What begins otherwise is as it was given.
@@ -27,15 +28,15 @@ func maxInflated(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 // its key is in the ring. With a ring, what is not encrypted can't be read: anybody who can write
 // to the store may have put it there.
 type encoded struct {
-	dedup.Store
+	driver.Store
 	*encoding
 }
 
 // An encoding turns Data into bytes of the store, and back.
 type encoding struct {
 	ring     keyRing
-	plain    bool       // what is not encrypted is read too
-	above    dedup.Size // Data larger than this is compressed; 0: none
+	plain    bool         // what is not encrypted is read too
+	above    setting.Size // Data larger than this is compressed; 0: none
 	deflater *zstd.Encoder
 	inflater *zstd.Decoder
 }
@@ -59,8 +60,8 @@ func newEncoding(c Config) (*encoding, error) {
 	return &encoding{ring: ring, plain: len(ring) == 0 || c.Encryption.AcceptPlain, above: c.CompressAbove, deflater: deflater, inflater: inflater}, nil
 }
 
-// Swap implements dedup.Store. A record that can't be decoded is dedup.ErrUnreadable.
-func (s encoded) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+// Swap implements dedup.Store. A record that can't be decoded is driver.ErrUnreadable.
+func (s encoded) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.Data != nil {
 		next.Data = s.encode(id, next.Data)
 	}
@@ -69,8 +70,8 @@ func (s encoded) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next
 		return found, swapped, err
 	}
 	data, err := s.decode(id, found.Data)
-	if err != nil && found.State == dedup.Recorded {
-		return dedup.Entry{}, false, err
+	if err != nil && found.State == driver.Recorded {
+		return driver.Entry{}, false, err
 	}
 	found.Data = data
 	return found, swapped, nil
@@ -78,14 +79,14 @@ func (s encoded) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next
 
 // Get implements dedup.Store. It leaves out Data that can't be decoded, so that operators can
 // remove the entry.
-func (s encoded) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
+func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
 	e.Data, _ = s.decode(id, e.Data)
 	return e, err
 }
 
 // List implements dedup.Store.
-func (s encoded) List(ctx context.Context, only dedup.State, cursor string, limit int) ([]dedup.Entry, string, error) {
+func (s encoded) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	entries, next, err := s.Store.List(ctx, only, cursor, limit)
 	for i := range entries {
 		entries[i].Data, _ = s.decode(entries[i].ID, entries[i].Data)
@@ -98,7 +99,7 @@ func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx
 
 // encode compresses data if that saves space, and then encrypts it. Data that starts with
 // an envelope marker is always wrapped, so that decode cannot mistake it for an envelope.
-func (c *encoding) encode(id dedup.ID, data []byte) []byte {
+func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	_, looksCompressed := cutMagic(data, compressedMagic)
 	_, looksSealed := cutMagic(data, sealedMagic)
 	ambiguous := looksCompressed || looksSealed
@@ -123,9 +124,9 @@ func (c *encoding) deflate(data []byte) []byte {
 	return append(b, make([]byte, padding)...)
 }
 
-func (c *encoding) decode(id dedup.ID, b []byte) ([]byte, error) {
+func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.plain {
-		return nil, fmt.Errorf("open record: it is not encrypted: if it is older than store.encryption.keys, set accept_plain there until its ttl is over: %w", dedup.ErrUnreadable)
+		return nil, fmt.Errorf("open record: it is not encrypted: if it is older than store.encryption.keys, set accept_plain there until its ttl is over: %w", driver.ErrUnreadable)
 	}
 	b, err := c.ring.open(id, b)
 	if err != nil {
@@ -133,7 +134,7 @@ func (c *encoding) decode(id dedup.ID, b []byte) ([]byte, error) {
 	}
 	if rest, ok := cutMagic(b, compressedMagic); ok {
 		if b, err = c.inflate(rest); err != nil {
-			return nil, fmt.Errorf("inflate record: %w: %w", dedup.ErrUnreadable, err)
+			return nil, fmt.Errorf("inflate record: %w: %w", driver.ErrUnreadable, err)
 		}
 	}
 	return b, nil

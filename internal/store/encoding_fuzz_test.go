@@ -7,14 +7,13 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 // allEncodings returns an encoding for each combination of the encryption settings.
 func allEncodings(t testing.TB) (all []*encoding) {
 	t.Helper()
-	keys := []EncryptionKey{{ID: "a", Key: entry.Secret(strings.Repeat("ab", 32))}}
+	keys := []EncryptionKey{{ID: "a", Key: setting.Secret(strings.Repeat("ab", 32))}}
 	for _, encryption := range []EncryptionConfig{{}, {Keys: keys}, {Keys: keys, AcceptPlain: true}} {
 		c, err := newEncoding(Config{Encryption: encryption})
 		if err != nil {
@@ -26,7 +25,7 @@ func allEncodings(t testing.TB) (all []*encoding) {
 }
 
 // checkRoundTrip writes data with every encoding, and reads it with every compatible one.
-func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above dedup.Size) {
+func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above setting.Size) {
 	t.Helper()
 	for i, c := range encodings {
 		_, _ = c.decode("id", data) // arbitrary stored bytes must not cause a panic
@@ -57,7 +56,7 @@ func FuzzEncodingRoundTrip(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, prefix []byte, zeros, above uint16) {
-		checkRoundTrip(t, encodings, append(bytes.Clone(prefix), make([]byte, zeros)...), dedup.Size(above))
+		checkRoundTrip(t, encodings, append(bytes.Clone(prefix), make([]byte, zeros)...), setting.Size(above))
 	})
 }
 

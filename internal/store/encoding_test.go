@@ -11,16 +11,16 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // keys is a ring of keys; each id is also the byte that its key is made of.
 func keys(ids ...string) (ring []store.EncryptionKey) {
 	for _, id := range ids {
 		key := base64.StdEncoding.EncodeToString(bytes.Repeat([]byte(id), 32))
-		ring = append(ring, store.EncryptionKey{ID: id, Key: entry.Secret(key)})
+		ring = append(ring, store.EncryptionKey{ID: id, Key: setting.Secret(key)})
 	}
 	return ring
 }
@@ -29,7 +29,7 @@ func keys(ids ...string) (ring []store.EncryptionKey) {
 // now, and what can't be read is never a free ID.
 func TestEncryptionRotates(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
-	with := func(ring ...string) dedup.Store {
+	with := func(ring ...string) driver.Store {
 		return open(t, func(c *store.Config) {
 			plain := len(ring) > 0 && ring[0] == "plain"
 			if plain {
@@ -40,7 +40,7 @@ func TestEncryptionRotates(t *testing.T) {
 	}
 	for _, written := range []struct{ id, ring string }{{"plain", ""}, {"old", "a"}, {"young", "b a"}} {
 		s := with(strings.Fields(written.ring)...)
-		record(t, s, dedup.ID(written.id), "the response, "+written.id)
+		record(t, s, driver.ID(written.id), "the response, "+written.id)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -48,11 +48,11 @@ func TestEncryptionRotates(t *testing.T) {
 	for ring, readable := range map[string]string{"plain b a": "plain old young", "b a": "old young", "a b": "old young", "b": "young", "": "plain"} {
 		s := with(strings.Fields(ring)...)
 		for _, id := range []string{"plain", "old", "young"} {
-			got, err := retried(t, s, dedup.ID(id))
-			if strings.Contains(readable, id) && got != "the response, "+id || !strings.Contains(readable, id) && !errors.Is(err, dedup.ErrUnreadable) {
+			got, err := retried(t, s, driver.ID(id))
+			if strings.Contains(readable, id) && got != "the response, "+id || !strings.Contains(readable, id) && !errors.Is(err, driver.ErrUnreadable) {
 				t.Errorf("with the keys %q, %s reads %q, %v", ring, id, got, err)
 			}
-			if e, err := s.Get(t.Context(), dedup.ID(id)); err != nil || e.State != dedup.Recorded || (e.Data != nil) != strings.Contains(readable, id) {
+			if e, err := s.Get(t.Context(), driver.ID(id)); err != nil || e.State != driver.Recorded || (e.Data != nil) != strings.Contains(readable, id) {
 				t.Errorf("with the keys %q, an operator sees state %d of %s, %q, %v", ring, e.State, id, e.Data, err)
 			}
 		}
@@ -67,7 +67,7 @@ func TestEncryptionRotates(t *testing.T) {
 }
 
 // kept returns what the store below holds of a record, and a way to put other bytes there.
-func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id dedup.ID, raw []byte) (string, error)) {
+func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id driver.ID, raw []byte) (string, error)) {
 	t.Helper()
 	s := open(t, change)
 	record(t, s, "id", data)
@@ -76,7 +76,7 @@ func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, re
 	if err != nil {
 		t.Fatal(err)
 	}
-	return e.Data, func(id dedup.ID, raw []byte) (string, error) {
+	return e.Data, func(id driver.ID, raw []byte) (string, error) {
 		other := open(t, change)
 		record(t, store.Below(other), id, string(raw))
 		return retried(t, other, id)
@@ -88,14 +88,14 @@ func TestChangedOrMovedRecordsAreUnreadable(t *testing.T) {
 	if got, err := read("id", raw); got != "response" || err != nil {
 		t.Fatalf("unchanged: %q, %v", got, err)
 	}
-	if got, err := read("other", raw); !errors.Is(err, dedup.ErrUnreadable) {
+	if got, err := read("other", raw); !errors.Is(err, driver.ErrUnreadable) {
 		t.Errorf("moved: %q, %v", got, err)
 	}
 	for n := 4; n < len(raw); n++ {
 		changed := bytes.Clone(raw)
 		changed[n] ^= 1
 		for _, damaged := range [][]byte{changed, raw[:n]} {
-			if got, err := read("id", damaged); !errors.Is(err, dedup.ErrUnreadable) {
+			if got, err := read("id", damaged); !errors.Is(err, driver.ErrUnreadable) {
 				t.Fatalf("changed or cut at %d: %q, %v", n, got, err)
 			}
 		}
@@ -105,7 +105,7 @@ func TestChangedOrMovedRecordsAreUnreadable(t *testing.T) {
 // TestCompression: what is compressed is small, and whoever can write to the store can't fill the
 // memory of all replicas by a few bytes.
 func TestCompression(t *testing.T) {
-	compress := func(c *store.Config) { c.CompressAbove = 4 * dedup.KiB }
+	compress := func(c *store.Config) { c.CompressAbove = 4 * setting.KiB }
 	text := strings.Repeat("a response that says the same again and again. ", 1000)
 	raw, read := kept(t, compress, text)
 	if got, err := read("id", raw); len(raw) > len(text)/10 || got != text || err != nil {
@@ -120,7 +120,7 @@ func TestCompression(t *testing.T) {
 	}
 	bomb := encoder.EncodeAll(make([]byte, 64<<20), []byte("IDZ1"))
 	for _, bad := range [][]byte{[]byte("IDZ1no frame"), bomb} {
-		if got, err := read("id", bad); !errors.Is(err, dedup.ErrUnreadable) {
+		if got, err := read("id", bad); !errors.Is(err, driver.ErrUnreadable) {
 			t.Errorf("%d bytes are read as %d, %v", len(bad), len(got), err)
 		}
 	}

@@ -1,6 +1,6 @@
 package store
 
-import "idemproxy/internal/dedup"
+import "idemproxy/internal/store/driver"
 
 // Below returns the store below the one that Open returned.
-func Below(s dedup.Store) dedup.Store { return s.(encoded).Store }
+func Below(s driver.Store) driver.Store { return s.(encoded).Store }

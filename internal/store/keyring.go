@@ -12,8 +12,8 @@ import (
 	"os"
 	"strings"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 )
 
 // A keyRing encrypts with its first key and decrypts with all of them.
@@ -40,7 +40,7 @@ func newRingKey(id string, key []byte) (ringKey, error) {
 // seal encrypts for one entry: the entry's ID and the key's id are authenticated with it,
 // so that what is sealed can be opened in no other entry. The nonce is random; with 96
 // bits a key is good for 2^32 records (NIST SP 800-38D, 8.3).
-func (r keyRing) seal(id dedup.ID, plain []byte) []byte {
+func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	if len(r) == 0 {
 		return plain
 	}
@@ -56,13 +56,13 @@ func (r keyRing) seal(id dedup.ID, plain []byte) []byte {
 }
 
 // open decrypts what seal made; what it did not make it returns as it is.
-func (r keyRing) open(id dedup.ID, b []byte) ([]byte, error) {
+func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 	rest, sealed := cutMagic(b, sealedMagic)
 	if !sealed {
 		return b, nil
 	}
 	if len(rest) == 0 || len(rest) < 1+int(rest[0]) {
-		return nil, fmt.Errorf("open record: it is cut short: %w", dedup.ErrUnreadable)
+		return nil, fmt.Errorf("open record: it is cut short: %w", driver.ErrUnreadable)
 	}
 	end := 1 + int(rest[0])
 	keyID, rest := string(rest[1:end]), rest[end:]
@@ -72,19 +72,19 @@ func (r keyRing) open(id dedup.ID, b []byte) ([]byte, error) {
 		}
 		size := key.aead.NonceSize()
 		if len(rest) < size {
-			return nil, fmt.Errorf("open record: it is cut short: %w", dedup.ErrUnreadable)
+			return nil, fmt.Errorf("open record: it is cut short: %w", driver.ErrUnreadable)
 		}
 		plain, err := key.aead.Open(nil, rest[:size], rest[size:], associated(id, keyID))
 		if err != nil {
-			return nil, fmt.Errorf("open record: %w: %w", dedup.ErrUnreadable, errors.New("it was changed, moved, or sealed with another key of the same id"))
+			return nil, fmt.Errorf("open record: %w: %w", driver.ErrUnreadable, errors.New("it was changed, moved, or sealed with another key of the same id"))
 		}
 		return plain, nil
 	}
-	return nil, fmt.Errorf("open record: no key for it in store.encryption.keys: %w", dedup.ErrUnreadable)
+	return nil, fmt.Errorf("open record: no key for it in store.encryption.keys: %w", driver.ErrUnreadable)
 }
 
 // associated is the data that a sealed record is bound to.
-func associated(id dedup.ID, keyID string) []byte {
+func associated(id driver.ID, keyID string) []byte {
 	return []byte("idemproxy record 1\x00" + keyID + "\x00" + string(id))
 }
 
@@ -104,7 +104,7 @@ type EncryptionKey struct {
 	// ID names the key in the entries that it encrypts. Never change it, and never give it to another key.
 	ID string `yaml:"id"`
 	// Key is 32 bytes as base64 or hexadecimal digits.
-	Key entry.Secret `yaml:"key"`
+	Key setting.Secret `yaml:"key"`
 	// KeyFile is a file with the key, or with the bare 32 bytes.
 	KeyFile string `yaml:"key_file"`
 }
@@ -112,20 +112,20 @@ type EncryptionKey struct {
 // maxKeyID is the longest id of an encryption key.
 const maxKeyID = 64
 
-func (c EncryptionConfig) validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect without keys")
+func (c EncryptionConfig) validate() setting.Errors {
+	var f setting.Errors
+	f.Require(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect without keys")
 	seen := make(map[string]bool)
 	for i, k := range c.Keys {
 		at := fmt.Sprintf("keys[%d].", i)
 		notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-		f.Unless(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d characters of printable ASCII without spaces", maxKeyID)
-		f.Unless(!seen[k.ID], at+"id", "is the id of another key too")
+		f.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d characters of printable ASCII without spaces", maxKeyID)
+		f.Require(!seen[k.ID], at+"id", "is the id of another key too")
 		seen[k.ID] = true
-		f.Unless(k.Key == "" || k.KeyFile == "", at+"key_file", "contradicts key: set one of them")
-		f.Unless(k.Key != "" || k.KeyFile != "", at+"key", "is needed, or key_file: 32 bytes as base64 or hexadecimal digits (openssl rand -base64 32)")
+		f.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "contradicts key: set one of them")
+		f.Require(k.Key != "" || k.KeyFile != "", at+"key", "is needed, or key_file: 32 bytes as base64 or hexadecimal digits (openssl rand -base64 32)")
 		if _, err := parseKey([]byte(k.Key.Reveal())); k.Key != "" && k.KeyFile == "" {
-			f.Unless(err == nil, at+"key", "%v", err)
+			f.Require(err == nil, at+"key", "%v", err)
 		}
 	}
 	return f

@@ -10,28 +10,28 @@ import (
 	"testing/synctest"
 	"time"
 
-	"idemproxy/internal/dedup"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
 )
 
 // A slow store takes a second for each call, and fails with err.
 type slow struct {
-	dedup.Store
+	driver.Store
 	err error
 }
 
-func (s slow) Swap(context.Context, dedup.ID, dedup.Version, dedup.Entry) (dedup.Entry, bool, error) {
+func (s slow) Swap(context.Context, driver.ID, driver.Version, driver.Entry) (driver.Entry, bool, error) {
 	time.Sleep(time.Second)
-	return dedup.Entry{}, s.err == nil, s.err
+	return driver.Entry{}, s.err == nil, s.err
 }
 
-func (s slow) Get(context.Context, dedup.ID) (dedup.Entry, error) {
+func (s slow) Get(context.Context, driver.ID) (driver.Entry, error) {
 	time.Sleep(time.Second)
-	return dedup.Entry{}, s.err
+	return driver.Entry{}, s.err
 }
 
-func (s slow) List(context.Context, dedup.State, string, int) ([]dedup.Entry, string, error) {
+func (s slow) List(context.Context, driver.State, string, int) ([]driver.Entry, string, error) {
 	time.Sleep(time.Second)
 	return nil, "", s.err
 }
@@ -47,22 +47,22 @@ func TestMeasured(t *testing.T) {
 			{nil, 0},
 			{errors.New("connection reset"), 1},
 			{context.DeadlineExceeded, 1},
-			{fmt.Errorf("%w: %w", dedup.ErrNotApplied, dedup.ErrClosed), 0},
-			{fmt.Errorf("%w: %w", dedup.ErrNotApplied, context.Canceled), 0},
+			{fmt.Errorf("%w: %w", driver.ErrNotApplied, driver.ErrClosed), 0},
+			{fmt.Errorf("%w: %w", driver.ErrNotApplied, context.Canceled), 0},
 		} {
 			m := metrics.New("test")
-			s := store.Measured(slow{err: tc.err}, m)
-			for id, changes := range map[dedup.ID][]dedup.Entry{
-				"id":       {{State: dedup.Claimed}, {Lease: time.Second}, {State: dedup.Recorded}, {}},
-				".probe.1": {{State: dedup.Claimed}},
-				".audit":   {{State: dedup.Recorded}},
+			s := store.Instrument(slow{err: tc.err}, m)
+			for id, changes := range map[driver.ID][]driver.Entry{
+				"id":       {{State: driver.Claimed}, {Lease: time.Second}, {State: driver.Recorded}, {}},
+				".probe.1": {{State: driver.Claimed}},
+				".audit":   {{State: driver.Recorded}},
 			} {
 				for _, next := range changes {
-					_, _, _ = s.Swap(t.Context(), id, dedup.Version{}, next)
+					_, _, _ = s.Swap(t.Context(), id, driver.Version{}, next)
 				}
 			}
 			_, _ = s.Get(t.Context(), "id")
-			_, _, _ = s.List(t.Context(), dedup.Free, "", 1)
+			_, _, _ = s.List(t.Context(), driver.Free, "", 1)
 			page := httptest.NewRecorder()
 			m.Handler().ServeHTTP(page, httptest.NewRequest("GET", "/metrics", nil))
 			for _, op := range []string{"claim", "renew", "complete", "release", "ping", "shared", "look", "list"} {

@@ -9,7 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
 	"idemproxy/internal/store/memstore"
 	"idemproxy/internal/store/pgstore"
@@ -28,7 +29,7 @@ type Config struct {
 	// dialling, repeating. An operation may end a little later, never much.
 	Timeout time.Duration `yaml:"timeout"`
 	// CompressAbove compresses claims and records larger than this; 0 means none.
-	CompressAbove dedup.Size `yaml:"compress_above"`
+	CompressAbove setting.Size `yaml:"compress_above"`
 	// Memory bounds the store inside the process: full, it refuses new claims.
 	Memory memstore.Config `yaml:"memory"`
 	// File is the store of one machine, on its disk.
@@ -58,7 +59,7 @@ func DefaultConfig() Config {
 // Open opens the store that the configuration names. It does not wait for a server: a store whose
 // server is down opens, fails call by call, and recovers by itself. It fails if the configuration
 // is wrong (see Validate) or a file that it names can't be read.
-func Open(c Config) (dedup.Store, error) {
+func Open(c Config) (driver.Store, error) {
 	var errs []error
 	for _, f := range c.Validate() {
 		errs = append(errs, fmt.Errorf("store.%s: %s", f.Path, f.Message))
@@ -70,7 +71,7 @@ func Open(c Config) (dedup.Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	var s dedup.Store
+	var s driver.Store
 	switch c.Type {
 	case "memory":
 		s = memstore.Open(c.Memory)
@@ -89,7 +90,7 @@ func Open(c Config) (dedup.Store, error) {
 
 // Evicted returns how many keys the server of a store was seen to evict since it was opened, of
 // whatever program.
-func Evicted(s dedup.Store) int64 {
+func Evicted(s driver.Store) int64 {
 	switch s := s.(type) {
 	case measured:
 		return Evicted(s.Store)
@@ -103,16 +104,16 @@ func Evicted(s dedup.Store) int64 {
 
 // Validate returns everything that is wrong with the section, paths relative to it, such as
 // "redis.url". No message holds a secret.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
+	f.Require(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
 	notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-	f.Unless(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be printable ASCII without spaces, and not empty")
-	f.Unless(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
-	f.Below("encryption", c.Encryption.validate())
+	f.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be printable ASCII without spaces, and not empty")
+	f.Require(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
+	f.Nest("encryption", c.Encryption.validate())
 	sections := []struct {
 		name    string
-		faults  []dedup.Fault
+		faults  setting.Errors
 		isUnset bool
 	}{
 		{"memory", c.Memory.Validate(), isDefault(c.Memory, memstore.DefaultConfig())},
@@ -124,21 +125,21 @@ func (c Config) Validate() []dedup.Fault {
 	for _, s := range sections {
 		known = known || s.name == c.Type
 	}
-	f.Unless(known, "type", "unknown store: use memory, file, redis or postgres")
+	f.Require(known, "type", "unknown store: use memory, file, redis or postgres")
 	for _, s := range sections {
-		f.Below(s.name, s.faults)
-		f.Unless(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or leave this out", c.Type, s.name)
+		f.Nest(s.name, s.faults)
+		f.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or leave this out", c.Type, s.name)
 	}
 	return f
 }
 
 func isDefault(section, byDefault any) bool { return reflect.DeepEqual(section, byDefault) }
 
-// WarningsAmongReplicas returns what is probably not meant where several replicas are likely;
+// MultiInstanceWarnings returns what is probably not meant where several replicas are likely;
 // paths stand relative to the section.
-func (c Config) WarningsAmongReplicas() []dedup.Fault {
+func (c Config) MultiInstanceWarnings() setting.Errors {
 	if c.Type != "memory" && c.Type != "file" {
 		return nil
 	}
-	return []dedup.Fault{{Path: "type", Message: "is " + c.Type + ", which one replica has for itself, and this is Kubernetes: a retry that reaches another replica, or this one after it was moved, is executed again; use redis or postgres"}}
+	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which one replica has for itself, and this is Kubernetes: a retry that reaches another replica, or this one after it was moved, is executed again; use redis or postgres"}}
 }

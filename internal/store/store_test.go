@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
 	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/storetest"
 )
 
 // open opens the default store as changed: memory, unless a test says otherwise.
-func open(t *testing.T, change func(*store.Config)) dedup.Store {
+func open(t *testing.T, change func(*store.Config)) driver.Store {
 	t.Helper()
 	c := store.DefaultConfig()
 	change(&c)
@@ -86,17 +86,17 @@ func TestValidate(t *testing.T) {
 }
 
 // record puts a record under an ID, in the place of nothing.
-func record(t *testing.T, s dedup.Store, id dedup.ID, data string) {
+func record(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
-	next := dedup.Entry{State: dedup.Recorded, Token: dedup.NewToken(), TTL: time.Hour, Data: []byte(data)}
-	if _, swapped, err := s.Swap(t.Context(), id, dedup.Version{}, next); err != nil || !swapped {
+	next := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: time.Hour, Data: []byte(data)}
+	if _, swapped, err := s.Swap(t.Context(), id, driver.Version{}, next); err != nil || !swapped {
 		t.Fatalf("record: %v, %v", swapped, err)
 	}
 }
 
 // retried returns what a retry finds under an ID.
-func retried(t *testing.T, s dedup.Store, id dedup.ID) (string, error) {
+func retried(t *testing.T, s driver.Store, id driver.ID) (string, error) {
 	t.Helper()
-	found, _, err := s.Swap(t.Context(), id, dedup.Version{}, dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")})
+	found, _, err := s.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")})
 	return string(found.Data), err
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/livefile"
 )
@@ -27,18 +27,18 @@ const (
 // Verifiers verify the tokens of all routes. Equal settings share a Verifier, and equal
 // URLs their keys.
 type Verifiers struct {
-	bySettings map[dedup.JWT]*Verifier
+	bySettings map[policy.JWT]*Verifier
 	remote     map[string]*remoteKeys // by URL
 }
 
 // New makes the verifiers of these rules. It reads files of keys, and connects to nothing.
 // Keys that before has fetched are kept; before may be nil.
-func New(rules []dedup.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
-	vs := &Verifiers{bySettings: map[dedup.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
+func New(rules []policy.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
+	vs := &Verifiers{bySettings: map[policy.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
 	report := livefile.LogAndCount(log, m.FileReloadFailed)
 	for _, rule := range rules {
 		settings := rule.Identity.JWT
-		if vs.bySettings[settings] != nil || rule.Mode == dedup.ModeOff {
+		if vs.bySettings[settings] != nil || rule.Mode == policy.ModeOff {
 			continue
 		}
 		v := &Verifier{settings: settings, parser: newParser(settings)}
@@ -67,7 +67,7 @@ func New(rules []dedup.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Log
 }
 
 // For returns the verifier of a rule; nil if its mode is off.
-func (vs *Verifiers) For(rule *dedup.Rule) *Verifier { return vs.bySettings[rule.Identity.JWT] }
+func (vs *Verifiers) For(rule *policy.Rule) *Verifier { return vs.bySettings[rule.Identity.JWT] }
 
 // Fetch begins to fetch keys from their URLs, so that the first token need not wait.
 func (vs *Verifiers) Fetch() {
@@ -78,14 +78,14 @@ func (vs *Verifiers) Fetch() {
 
 // A Verifier verifies tokens as one identity.jwt says.
 type Verifier struct {
-	settings dedup.JWT
+	settings policy.JWT
 	keys     keySource
 	parser   *jwt.Parser
 }
 
 // newParser takes the algorithms from the kind of keys, never from the token: otherwise a
 // public key would pass as the secret of an HMAC. A token without exp is valid.
-func newParser(settings dedup.JWT) *jwt.Parser {
+func newParser(settings policy.JWT) *jwt.Parser {
 	methods := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	if settings.SecretFile != "" {
 		methods = []string{"HS256", "HS384", "HS512"}
@@ -112,7 +112,7 @@ func (e invalidToken) Error() string { return "the bearer token " + string(e) }
 
 // Verify returns whom the token of a request names. It is nil without a token, and where the
 // settings want none. Verify waits for keys if there are none yet.
-func (v *Verifier) Verify(r *http.Request) (*dedup.Subject, *dedup.Rejection) {
+func (v *Verifier) Verify(r *http.Request) (*policy.Subject, *policy.Rejection) {
 	if v.settings.Claim == "" {
 		return nil, nil
 	}
@@ -122,16 +122,16 @@ func (v *Verifier) Verify(r *http.Request) (*dedup.Subject, *dedup.Rejection) {
 	case err == nil:
 		return subject, nil
 	case !isInvalid:
-		return nil, &dedup.Rejection{Reason: dedup.ReasonIdentityUnavailable, Err: err, RetryAfter: time.Second, Detail: "The keys that verify clients' tokens can't be had; nothing was sent on. Retry with the same key."}
-	case v.settings.OnInvalid == dedup.InvalidMissing:
+		return nil, &policy.Rejection{Reason: policy.ReasonIdentityUnavailable, Err: err, RetryAfter: time.Second, Detail: "The keys that verify clients' tokens can't be had; nothing was sent on. Retry with the same key."}
+	case v.settings.OnInvalid == policy.InvalidMissing:
 		return nil, nil
 	default:
-		return nil, &dedup.Rejection{Reason: dedup.ReasonInvalidToken, Err: invalid, Detail: "The bearer token " + string(invalid) + "; nothing was sent on."}
+		return nil, &policy.Rejection{Reason: policy.ReasonInvalidToken, Err: invalid, Detail: "The bearer token " + string(invalid) + "; nothing was sent on."}
 	}
 }
 
 // subject fails with an invalidToken, or with what kept the keys away.
-func (v *Verifier) subject(ctx context.Context, authorization []string) (*dedup.Subject, error) {
+func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy.Subject, error) {
 	token, err := tokenIn(authorization)
 	if token == "" || err != nil {
 		return nil, err
@@ -144,7 +144,7 @@ func (v *Verifier) subject(ctx context.Context, authorization []string) (*dedup.
 	if err != nil {
 		return nil, invalidToken("has an iss that is no string")
 	}
-	subject := &dedup.Subject{Issuer: issuer, Claim: v.settings.Claim}
+	subject := &policy.Subject{Issuer: issuer, Claim: v.settings.Claim}
 	switch value := claims[v.settings.Claim].(type) {
 	case string:
 		subject.Value = value

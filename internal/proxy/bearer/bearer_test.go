@@ -27,7 +27,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/time/rate"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 )
 
@@ -97,8 +97,8 @@ func jwks(t testing.TB, keys map[string]crypto.Signer) string {
 	return string(text)
 }
 
-func ruleWith(settings dedup.JWT) dedup.Rule {
-	rule := dedup.DefaultRule()
+func ruleWith(settings policy.JWT) policy.Rule {
+	rule := policy.DefaultRule()
 	rule.Name, rule.Identity.JWT = "pay", settings
 	if settings.Claim == "" {
 		rule.Identity.JWT.Claim = "sub"
@@ -106,11 +106,11 @@ func ruleWith(settings dedup.JWT) dedup.Rule {
 	return rule
 }
 
-func verifiers(rules ...dedup.Rule) (*Verifiers, error) {
+func verifiers(rules ...policy.Rule) (*Verifiers, error) {
 	return New(rules, nil, metrics.New("test"), zap.NewNop())
 }
 
-func verifier(t testing.TB, settings dedup.JWT) *Verifier {
+func verifier(t testing.TB, settings policy.JWT) *Verifier {
 	t.Helper()
 	rule := ruleWith(settings)
 	vs, err := verifiers(rule)
@@ -137,10 +137,10 @@ func TestTokens(t *testing.T) {
 	k := testKeys()
 	in := func(d time.Duration) int64 { return time.Now().Add(d).Unix() }
 	file := secretFile(t, jwks(t, map[string]crypto.Signer{"rsa": k.rsa, "ec": k.ec, "ed": k.ed}))
-	asymmetric := verifier(t, dedup.JWT{JWKSFile: file})
-	strict := verifier(t, dedup.JWT{JWKSFile: file, Issuer: "https://id", Audience: "pay"})
-	number := verifier(t, dedup.JWT{JWKSFile: file, Claim: "account"})
-	symmetric := verifier(t, dedup.JWT{SecretFile: secretFile(t, testSecret+"\r\n")})
+	asymmetric := verifier(t, policy.JWT{JWKSFile: file})
+	strict := verifier(t, policy.JWT{JWKSFile: file, Issuer: "https://id", Audience: "pay"})
+	number := verifier(t, policy.JWT{JWKSFile: file, Claim: "account"})
+	symmetric := verifier(t, policy.JWT{SecretFile: secretFile(t, testSecret+"\r\n")})
 	good := jwt.MapClaims{"iss": "https://id", "aud": []string{"x", "pay"}, "sub": "alice", "exp": in(time.Hour)}
 	with := func(name string, value any) jwt.MapClaims {
 		c := jwt.MapClaims{}
@@ -239,7 +239,7 @@ func TestTokens(t *testing.T) {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
 			lenient := *tc.v
-			lenient.settings.OnInvalid = dedup.InvalidMissing
+			lenient.settings.OnInvalid = policy.InvalidMissing
 			if tc.want == invalid && verdict(&lenient, "Bearer "+tc.token) != "" {
 				t.Error("with on_invalid: missing it names somebody")
 			}
@@ -248,7 +248,7 @@ func TestTokens(t *testing.T) {
 }
 
 func TestAuthorizationHeaders(t *testing.T) {
-	v := verifier(t, dedup.JWT{SecretFile: secretFile(t, testSecret)})
+	v := verifier(t, policy.JWT{SecretFile: secretFile(t, testSecret)})
 	token := tokenOf(t, jwt.SigningMethodHS256, []byte(testSecret), jwt.MapClaims{"sub": "alice"})
 	for want, cases := range map[string][][]string{
 		"":              {nil, {""}, {"Basic YTpi"}, {token}, {"Bearer" + token}},
@@ -266,11 +266,11 @@ func TestAuthorizationHeaders(t *testing.T) {
 // TestKeyFiles: what is wrong with a file is said at the start, with the setting.
 func TestKeyFiles(t *testing.T) {
 	k := testKeys()
-	secret := func(r *dedup.JWT, file string) { r.SecretFile = file }
-	set := func(r *dedup.JWT, file string) { r.JWKSFile = file }
+	secret := func(r *policy.JWT, file string) { r.SecretFile = file }
+	set := func(r *policy.JWT, file string) { r.JWKSFile = file }
 	oct := `{"keys":[{"kty":"oct","kid":"a","k":"` + base64.RawURLEncoding.EncodeToString([]byte(testSecret)) + `"}]}`
 	for name, tc := range map[string]struct {
-		place   func(*dedup.JWT, string)
+		place   func(*policy.JWT, string)
 		content string
 		want    string // "" when nothing is wrong
 	}{
@@ -285,7 +285,7 @@ func TestKeyFiles(t *testing.T) {
 		"set, for encryption":  {set, strings.Replace(jwks(t, map[string]crypto.Signer{"a": k.ec}), `"kty"`, `"use":"enc","kty"`, 1), "no public key"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var settings dedup.JWT
+			var settings policy.JWT
 			tc.place(&settings, secretFile(t, tc.content))
 			_, err := verifiers(ruleWith(settings))
 			switch {
@@ -298,11 +298,11 @@ func TestKeyFiles(t *testing.T) {
 			}
 		})
 	}
-	nowhere := ruleWith(dedup.JWT{JWKSFile: "/nowhere/keys"})
+	nowhere := ruleWith(policy.JWT{JWKSFile: "/nowhere/keys"})
 	if _, err := verifiers(nowhere); err == nil || !strings.Contains(err.Error(), "identity.jwt.jwks_file: open /nowhere/keys") {
 		t.Errorf("error %v", err)
 	}
-	nowhere.Mode = dedup.ModeOff
+	nowhere.Mode = policy.ModeOff
 	if _, err := verifiers(nowhere); err != nil {
 		t.Errorf("a route that is off: %v", err)
 	}
@@ -343,7 +343,7 @@ func TestRemoteKeys(t *testing.T) {
 	start := func(t *testing.T, set string) (*keyServer, *remoteKeys, func(token, want string)) {
 		t.Helper()
 		s := newKeyServer(t, set)
-		v := verifier(t, dedup.JWT{JWKSURL: dedup.URL(s.URL), OnInvalid: dedup.InvalidMissing})
+		v := verifier(t, policy.JWT{JWKSURL: policy.URL(s.URL), OnInvalid: policy.InvalidMissing})
 		return s, v.keys.(*remoteKeys), func(token, want string) {
 			t.Helper()
 			if got := verdict(v, "Bearer "+token); got != want {
@@ -485,8 +485,8 @@ func TestRemoteKeys(t *testing.T) {
 // a reload.
 func TestRoutesShareKeys(t *testing.T) {
 	s := newKeyServer(t, jwks(t, map[string]crypto.Signer{"a": testKeys().ec}))
-	plain := dedup.DefaultRule()
-	rules := []dedup.Rule{ruleWith(dedup.JWT{JWKSURL: dedup.URL(s.URL)}), ruleWith(dedup.JWT{JWKSURL: dedup.URL(s.URL), Audience: "c"}), plain}
+	plain := policy.DefaultRule()
+	rules := []policy.Rule{ruleWith(policy.JWT{JWKSURL: policy.URL(s.URL)}), ruleWith(policy.JWT{JWKSURL: policy.URL(s.URL), Audience: "c"}), plain}
 	vs, err := verifiers(rules...)
 	if err != nil {
 		t.Fatal(err)

@@ -1,10 +1,9 @@
 package control
 
 import (
-	"context"
 	"net"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 // Config is the listener for operators: keys, status, drain, reload, log level.
@@ -21,20 +20,15 @@ type Config struct {
 }
 
 // Validate returns what is wrong with the control section.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
 	if c.Listen == "" {
-		f.Unless(c.TokenFile == "", "token_file", "has no effect without control.listen")
-		f.Unless(!c.PProf, "pprof", "has no effect without control.listen")
+		f.Require(c.TokenFile == "", "token_file", "has no effect without control.listen")
+		f.Require(!c.PProf, "pprof", "has no effect without control.listen")
 		return f
 	}
-	host, port, err := net.SplitHostPort(c.Listen)
-	if err == nil {
-		_, err = net.DefaultResolver.LookupPort(context.Background(), "tcp", port)
-	}
-	isAddress := err == nil && port != ""
-	f.Unless(isAddress, "listen", `must be an address, such as "127.0.0.1:9091"`)
-	f.Unless(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be on loopback, such as 127.0.0.1:9091, or have control.token_file beside it: whoever reaches it sees what goes on")
+	host, isAddress := f.RequireListenAddress("listen", c.Listen, `"127.0.0.1:9091"`)
+	f.Require(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be on loopback, such as 127.0.0.1:9091, or have control.token_file beside it: whoever reaches it sees what goes on")
 	return f
 }
 

@@ -12,17 +12,19 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/livefile"
+	"idemproxy/internal/store/driver"
 )
 
 // A Program is what operators look at and change.
 type Program interface {
 	// Routes are those in force.
 	Routes() []Route
-	// Troubles are what is wrong now, the worst first. Ready is what /readyz says.
-	Troubles() (ready bool, all []Trouble)
+	// Conditions are what is wrong now, the worst first. Ready is what /readyz says.
+	Conditions() (ready bool, all []health.Condition)
 	// Drain makes it not ready, so that no more requests are led to it. It serves on until it
 	// is told to end.
 	Drain(by string)
@@ -37,17 +39,8 @@ type Program interface {
 
 // A Route is a rule with its effective settings, for JSON and without secrets.
 type Route struct {
-	Rule     *dedup.Rule
+	Rule     *policy.Rule
 	Settings any
-}
-
-// A Trouble is a reason why requests fail or wait now, or why what is in force is not what was
-// configured.
-type Trouble struct {
-	Code   string    `json:"code"`
-	Since  time.Time `json:"since"`
-	Detail string    `json:"detail"`
-	Faults []string  `json:"faults,omitempty"` // of a configuration
 }
 
 // Options are what the listener works with. Version and Replica may be empty.
@@ -55,7 +48,7 @@ type Options struct {
 	Config
 	Requests  net.Addr // where the program takes requests: local commands find it by that; nil: none do
 	Program   Program
-	Store     dedup.Store
+	Store     driver.Store
 	StoreType string
 	Metrics   *metrics.Metrics
 	Log       *zap.Logger

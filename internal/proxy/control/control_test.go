@@ -13,8 +13,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/store/memstore"
 )
 
@@ -27,12 +28,13 @@ type program struct {
 }
 
 func (p *program) Routes() []Route {
-	rule := dedup.DefaultRule()
+	rule := policy.DefaultRule()
 	rule.Name, rule.Path = "payments", "/pay"
 	return []Route{{Rule: &rule, Settings: p.settings}}
 }
-func (p *program) Troubles() (bool, []Trouble) { return !p.draining, []Trouble{} }
-func (p *program) Drain(string)                { p.draining = true }
+
+func (p *program) Conditions() (bool, []health.Condition) { return !p.draining, []health.Condition{} }
+func (p *program) Drain(string)                           { p.draining = true }
 func (*program) Pause(context.Context, time.Duration, string) (func(), error) {
 	return func() {}, nil
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -20,7 +22,9 @@ const (
 )
 
 // keys is for what a client does to keys, in its name.
-func (s *Server) keys(r *http.Request) dedup.Keys { return dedup.Keys{Store: s.Store, By: s.by(r)} }
+func (s *Server) keys(r *http.Request) keyadmin.Admin {
+	return keyadmin.Admin{Store: s.Store, By: s.by(r)}
+}
 
 // by says who makes a call.
 func (s *Server) by(r *http.Request) string {
@@ -71,7 +75,7 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 }
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
-	var resolution dedup.Resolution
+	var resolution keyadmin.Resolution
 	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}, or for one key "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
 		return nil, err
 	}
@@ -90,7 +94,7 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	seen := dedup.SeenKey{ID: id}
+	seen := keyadmin.KeyRef{ID: id}
 	if since := r.URL.Query().Get("since"); since != "" {
 		if seen.Since, err = time.Parse(time.RFC3339, since); err != nil {
 			return nil, badRequest("since: must be that of the key, as a list has it")
@@ -100,7 +104,7 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 }
 
 // about is what is known of a key, nothing if the store did not tell.
-func about(k dedup.KeyDetails, err error) (any, error) {
+func about(k keyadmin.KeyDetails, err error) (any, error) {
 	if k.ID == "" {
 		return nil, err
 	}
@@ -108,8 +112,8 @@ func about(k dedup.KeyDetails, err error) (any, error) {
 }
 
 // readKey reads which key is meant.
-func readKey(r *http.Request) (dedup.ID, error) {
-	id, err := dedup.ParseKeyHash(r.PathValue("hash"))
+func readKey(r *http.Request) (driver.ID, error) {
+	id, err := keyadmin.ParseKeyHash(r.PathValue("hash"))
 	if err != nil {
 		return "", badRequest(err.Error())
 	}
@@ -118,9 +122,9 @@ func readKey(r *http.Request) (dedup.ID, error) {
 
 var filterParameters = []string{"state", "route", "cause", "older_than", "since", "cursor", "limit"}
 
-func readFilter(r *http.Request) (f dedup.Filter, cursor string, limit int, err error) {
+func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, err error) {
 	q := r.URL.Query()
-	f = dedup.Filter{State: dedup.KeyState(q.Get("state")), Route: q.Get("route"), Cause: q.Get("cause")}
+	f = keyadmin.Filter{State: dedup.KeyState(q.Get("state")), Route: q.Get("route"), Cause: q.Get("cause")}
 	if f.State != "" && !slices.Contains(dedup.KeyStates(), f.State) {
 		return f, "", 0, badRequest(fmt.Sprintf("state: must be one of %v", dedup.KeyStates()))
 	}

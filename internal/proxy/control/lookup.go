@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"slices"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // lookupPath is the one POST that changes nothing.
@@ -24,7 +24,7 @@ type naming struct {
 	ByToken   bool     `json:"identity_by_token,omitempty"`
 }
 
-func namingOf(rule *dedup.Rule) naming {
+func namingOf(rule *policy.Rule) naming {
 	n := naming{Headers: []string{}, ByToken: rule.Identity.JWT.Claim != ""}
 	if len(rule.HeaderName) > 0 {
 		n.KeyHeader = rule.HeaderName[0]
@@ -51,7 +51,7 @@ func (s *Server) lookUp(r *http.Request) (any, error) {
 	for name, value := range l.Headers {
 		header.Set(name, value)
 	}
-	id, refused := routes[i].Rule.FindID(l.Key, header.Values)
+	id, refused := routes[i].Rule.LookupID(l.Key, header.Values)
 	if refused != nil {
 		return nil, badRequest(refused.Detail)
 	}

@@ -7,7 +7,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
 )
 
 // problems are the errors that calls return. Programs rely on the codes, which
@@ -24,13 +25,13 @@ var problems = []struct {
 	{"unauthorized", http.StatusUnauthorized, "The header Authorization: Bearer with the token of control.token_file is missing or wrong.", nil},
 	{"read_only", http.StatusForbidden, "Without control.token_file nothing is changed here, and no recorded response is shown.", nil},
 	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was refused; the old one stays in force.", nil},
-	{"audit_failed", http.StatusInternalServerError, "It is done, but the audit log could not be written.", dedup.ErrNotAudited},
-	{"key_free", http.StatusNotFound, "There is nothing under the key.", dedup.ErrKeyFree},
-	{"key_live", http.StatusConflict, "A request with the key is being executed; POST /api/keys/resolve with force settles it all the same.", dedup.ErrKeyLive},
-	{"key_completed", http.StatusConflict, "The key has a recorded response; DELETE removes it.", dedup.ErrKeyCompleted},
-	{"key_changed", http.StatusConflict, "The key changed meanwhile, and stays; look at it again.", dedup.ErrKeyChanged},
+	{"audit_failed", http.StatusInternalServerError, "It is done, but the audit log could not be written.", keyadmin.ErrNotAudited},
+	{"key_free", http.StatusNotFound, "There is nothing under the key.", keyadmin.ErrKeyFree},
+	{"key_live", http.StatusConflict, "A request with the key is being executed; POST /api/keys/resolve with force settles it all the same.", keyadmin.ErrKeyLive},
+	{"key_completed", http.StatusConflict, "The key has a recorded response; DELETE removes it.", keyadmin.ErrKeyCompleted},
+	{"key_changed", http.StatusConflict, "The key changed meanwhile, and stays; look at it again.", keyadmin.ErrKeyChanged},
 	{"not_encoded", http.StatusInternalServerError, "The response could not be encoded; the proxy's log says why.", nil},
-	{"record_unreadable", http.StatusServiceUnavailable, "What lies under the key is no entry of this program.", dedup.ErrUnreadable},
+	{"record_unreadable", http.StatusServiceUnavailable, "What lies under the key is no entry of this program.", driver.ErrUnreadable},
 }
 
 // refused is the code of a problem, as an error.
@@ -58,7 +59,7 @@ func ErrorOf(code string) error {
 // refuse responds with an error, and with what is known in spite of it.
 func (s *Server) refuse(w http.ResponseWriter, result any, err error) {
 	code, status, detail := refused("store_unavailable"), http.StatusServiceUnavailable, "The store can't be used; the proxy's log says why."
-	if errors.Is(err, dedup.ErrCursor) {
+	if errors.Is(err, driver.ErrCursor) {
 		err = badRequest("cursor: not one that a page before gave.")
 	}
 	if bad, ok := errors.AsType[badRequest](err); ok {

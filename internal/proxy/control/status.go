@@ -10,22 +10,23 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 )
 
 type processStatus struct {
-	Ready     bool          `json:"ready"`    // as /readyz says
-	Troubles  []Trouble     `json:"troubles"` // the worst first
-	Version   string        `json:"version"`
-	Go        string        `json:"go"`
-	Replica   string        `json:"replica,omitempty"`
-	Started   time.Time     `json:"started"`
-	Uptime    int64         `json:"uptime_seconds"`
-	LogLevel  string        `json:"log_level"`
-	ReadOnly  bool          `json:"read_only"` // there is no token: nothing can be changed
-	Store     storeStatus   `json:"store"`
-	Passed    int64         `json:"passed_through"` // requests that no route matches
-	Unguarded int64         `json:"unmatched_keys"` // those of them that have a key and may change something
-	Routes    []routeStatus `json:"routes"`
+	Ready     bool               `json:"ready"`    // as /readyz says
+	Troubles  []health.Condition `json:"troubles"` // the worst first
+	Version   string             `json:"version"`
+	Go        string             `json:"go"`
+	Replica   string             `json:"replica,omitempty"`
+	Started   time.Time          `json:"started"`
+	Uptime    int64              `json:"uptime_seconds"`
+	LogLevel  string             `json:"log_level"`
+	ReadOnly  bool               `json:"read_only"` // there is no token: nothing can be changed
+	Store     storeStatus        `json:"store"`
+	Passed    int64              `json:"passed_through"` // requests that no route matches
+	Unguarded int64              `json:"unmatched_keys"` // those of them that have a key and may change something
+	Routes    []routeStatus      `json:"routes"`
 }
 
 type storeStatus struct {
@@ -46,7 +47,7 @@ type routeStatus struct {
 }
 
 func (s *Server) status(*http.Request) (any, error) {
-	ready, troubles := s.Program.Troubles()
+	ready, troubles := s.Program.Conditions()
 	for i := range troubles {
 		troubles[i].Since = troubles[i].Since.UTC().Truncate(time.Millisecond)
 	}

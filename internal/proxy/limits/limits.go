@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// ErrFull says that a body found no room in memory.
+// driver.ErrFull says that a body found no room in memory.
 var ErrFull = errors.New("no room in limits.max_buffered_bytes")
 
 // Limits counts what is in use. Unlike semaphores of golang.org/x/sync it can change its size.
@@ -40,22 +40,22 @@ type growth struct {
 // New makes Limits.
 func New(c Config, m *metrics.Metrics) *Limits {
 	l := &Limits{metrics: m}
-	l.Change(c)
+	l.SetConfig(c)
 	return l
 }
 
-// Change puts other limits in force. What is in use stays so, and counts.
-func (l *Limits) Change(c Config) {
+// SetConfig puts other limits in force. What is in use stays so, and counts.
+func (l *Limits) SetConfig(c Config) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.MaxBufferedBytes = c.MaxBufferedBytes.OrShare()
+	c.MaxBufferedBytes = c.MaxBufferedBytes.OrMemoryShare()
 	l.metrics.MaxBuffered(int64(c.MaxBufferedBytes))
 	l.config = c
 	l.grant()
 }
 
-// Begin admits a request, until End is called.
-func (l *Limits) Begin() bool {
+// Admit admits a request, until End is called.
+func (l *Limits) Admit() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.config.MaxConcurrent > 0 && l.requests >= l.config.MaxConcurrent {
@@ -65,8 +65,8 @@ func (l *Limits) Begin() bool {
 	return true
 }
 
-// End ends a request that Begin admitted.
-func (l *Limits) End() {
+// Done ends a request that Begin admitted.
+func (l *Limits) Done() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests--
@@ -117,7 +117,7 @@ func (r *Reservation) GrowForReplay(n int64) bool {
 	return r.Grow(min(n, half))
 }
 
-// growLater reserves n more bytes as soon as they are free. It returns ErrFull when ctx ends or the
+// growLater reserves n more bytes as soon as they are free. It returns driver.ErrFull when ctx ends or the
 // deadline comes before, or when the limit is too low for them.
 func (r *Reservation) growLater(ctx context.Context, deadline time.Time, n int64) error {
 	if r.Grow(n) {

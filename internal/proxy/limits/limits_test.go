@@ -11,11 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 	"idemproxy/internal/metrics"
 )
 
-func of(requests int, bytes dedup.Size) *Limits {
+func of(requests int, bytes setting.Size) *Limits {
 	return New(Config{MaxConcurrent: requests, MaxBufferedBytes: bytes}, metrics.New("test"))
 }
 
@@ -31,22 +31,22 @@ func TestConfig(t *testing.T) {
 func TestRequests(t *testing.T) {
 	l := of(1, 10)
 	first, second := l.Reserve(), l.Reserve()
-	if !l.Begin() || l.Begin() {
+	if !l.Admit() || l.Admit() {
 		t.Error("one request may be served, and no second one")
 	}
 	end := first.BeginWaiting()
-	if end == nil || !l.Begin() || second.BeginWaiting() != nil {
+	if end == nil || !l.Admit() || second.BeginWaiting() != nil {
 		t.Error("one may wait beside it, and no second one")
 	}
 	end()
-	if l.End(); l.Begin() {
+	if l.Done(); l.Admit() {
 		t.Error("the one that waited has no place")
 	}
-	l.Change(Config{MaxConcurrent: 2, MaxBufferedBytes: 10})
-	if !l.Begin() {
+	l.SetConfig(Config{MaxConcurrent: 2, MaxBufferedBytes: 10})
+	if !l.Admit() {
 		t.Error("the limit was not raised")
 	}
-	if l.End(); !second.Grow(6) || second.BeginWaiting() != nil {
+	if l.Done(); !second.Grow(6) || second.BeginWaiting() != nil {
 		t.Error("a request with more than half of the memory may wait")
 	}
 }
@@ -102,14 +102,14 @@ func TestBytesWhenTheLimitChanges(t *testing.T) {
 		first, second, third := l.Reserve(), l.Reserve(), l.Reserve()
 		first.Grow(8)
 		one, two := growing(t.Context(), &second, 6), growing(t.Context(), &third, 6)
-		if l.Change(Config{MaxBufferedBytes: 14}); one() != "granted" || two() != "waiting" {
+		if l.SetConfig(Config{MaxBufferedBytes: 14}); one() != "granted" || two() != "waiting" {
 			t.Errorf("raised: %s, %s", one(), two())
 		}
-		l.Change(Config{MaxBufferedBytes: 7}) // 14 are in use and stay so
+		l.SetConfig(Config{MaxBufferedBytes: 7}) // 14 are in use and stay so
 		if first.Release(); two() != "waiting" {
 			t.Errorf("lowered: %s", two())
 		}
-		if l.Change(Config{MaxBufferedBytes: 5}); two() != "refused" {
+		if l.SetConfig(Config{MaxBufferedBytes: 5}); two() != "refused" {
 			t.Errorf("lowered below what it needs: %s", two())
 		}
 		if second.Release(); l.reserved != 0 {

@@ -14,7 +14,7 @@ const (
 	firstResponse = 64 << 10
 )
 
-// Read reads a body to its end. It returns ErrFull when there is no memory for it now. The
+// Read reads a body to its end. It returns driver.ErrFull when there is no memory for it now. The
 // length is -1 if it is not known.
 func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	return read(body, length, func(n int64) error {
@@ -26,7 +26,7 @@ func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 }
 
 // ReadResponse reads a response's body, up to limit bytes, and waits for memory until ctx ends or the
-// deadline comes. With ErrFull it returns what it has read.
+// deadline comes. With driver.ErrFull it returns what it has read.
 //
 // If the first reservation is too small it reserves the limit at once: many responses that each
 // wait for a little more could wait for each other.

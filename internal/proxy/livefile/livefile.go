@@ -2,12 +2,15 @@
 package livefile
 
 import (
+	"crypto/tls"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"go.uber.org/zap"
+
+	"idemproxy/internal/config/setting"
 )
 
 const (
@@ -92,4 +95,9 @@ func (v *Value[T]) modified() []time.Time {
 		}
 	}
 	return stamps
+}
+
+// KeyPair returns a certificate that is reloaded when its files change.
+func KeyPair(report Reporter, certFile, keyFile string) (*Value[*tls.Certificate], error) {
+	return New(report, func() (*tls.Certificate, error) { return setting.ReadKeyPair(certFile, keyFile) }, certFile, keyFile)
 }

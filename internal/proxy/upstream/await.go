@@ -18,9 +18,9 @@ const (
 	longestTry = 10 * time.Second
 )
 
-// Await waits until the service responds: a GET of path gets neither 404, 502, 503 nor 504, or, if path is
+// WaitReady waits until the service responds: a GET of path gets neither 404, 502, 503 nor 504, or, if path is
 // empty, a connection stays open. If ctx ends before, it returns why the last try failed.
-func (u *Upstream) Await(ctx context.Context, path string) error {
+func (u *Upstream) WaitReady(ctx context.Context, path string) error {
 	try := u.tryConnection
 	if path != "" {
 		try = func(ctx context.Context) error { return u.tryGet(ctx, path) }

@@ -23,7 +23,7 @@ func TestAwait(t *testing.T) {
 		}
 		s.Start()
 		defer s.Close()
-		if err := connect(t, s.URL).Await(t.Context(), path); err != nil || conns.Load() != want {
+		if err := connect(t, s.URL).WaitReady(t.Context(), path); err != nil || conns.Load() != want {
 			t.Errorf("%q: %v after %d connections, want %d", path, err, conns.Load(), want)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 // Config is the service behind the proxy.
@@ -60,18 +60,18 @@ func DefaultConfig() Config {
 }
 
 // Validate returns what is wrong with the upstream section.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
 	target, err := c.target()
-	f.Unless(err == nil, "url", "%v", err)
-	f.Unless(c.ConnectTimeout > 0, "connect_timeout", "must be more than 0, such as 5s")
-	f.Unless(c.ResponseTimeout > 0, "response_timeout", "must be more than 0, such as 5m")
-	f.Unless(c.MaxIdleConns > 0, "max_idle_conns", "must be at least 1")
-	f.Unless(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "needs tls.key_file beside it")
-	f.Unless(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "needs tls.cert_file beside it")
-	f.Unless(!strings.ContainsAny(c.TLS.ServerName, ":/"), "tls.server_name", "must be a name alone, such as api.example.com")
-	f.Unless(c.TLS.CAFile == "" || !c.TLS.InsecureSkipVerify, "tls.ca_file", "has no effect while tls.insecure_skip_verify takes any certificate")
-	f.Unless(target == nil || target.Scheme == "https" || c.TLS == TLS{}, "tls", "has no effect: upstream.url is not https")
+	f.Require(err == nil, "url", "%v", err)
+	f.Require(c.ConnectTimeout > 0, "connect_timeout", "must be more than 0, such as 5s")
+	f.Require(c.ResponseTimeout > 0, "response_timeout", "must be more than 0, such as 5m")
+	f.Require(c.MaxIdleConns > 0, "max_idle_conns", "must be at least 1")
+	f.Require(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "needs tls.key_file beside it")
+	f.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "needs tls.cert_file beside it")
+	f.Require(!strings.ContainsAny(c.TLS.ServerName, ":/"), "tls.server_name", "must be a name alone, such as api.example.com")
+	f.Require(c.TLS.CAFile == "" || !c.TLS.InsecureSkipVerify, "tls.ca_file", "has no effect while tls.insecure_skip_verify takes any certificate")
+	f.Require(target == nil || target.Scheme == "https" || c.TLS == TLS{}, "tls", "has no effect: upstream.url is not https")
 	return f
 }
 

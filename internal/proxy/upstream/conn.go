@@ -116,7 +116,7 @@ var errSilent = errors.New("the upstream closed a kept connection")
 // roundTrip sends a request on this connection only.
 func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 	c.written.Store(0)
-	c.login = c.login || BindsLogin(req.Header["Authorization"])
+	c.login = c.login || IsConnectionAuth(req.Header["Authorization"])
 	c.unwatch = context.AfterFunc(req.Context(), func() { _ = c.Close() })
 	c.startWrite(req)
 	res, err := c.readResponse(req)

@@ -166,7 +166,7 @@ func TestKeepAliveOff(t *testing.T) {
 	for i, authorization := range []string{"Basic eDp4", "Basic eDp4", "NTLM TlRMTVNTUAAB"} {
 		req := request(t, u, "POST", "/", "")
 		req.Header.Set("Authorization", authorization)
-		if _, _, err := roundTrip(u.Guarded, req.WithContext(WithClient(req.Context(), &net.TCPConn{}))); err != nil {
+		if _, _, err := roundTrip(u.Guarded, req.WithContext(WithClientConn(req.Context(), &net.TCPConn{}))); err != nil {
 			t.Fatal(err)
 		}
 		if d := s.dials.Load(); d != int32(i+1) {

@@ -9,9 +9,9 @@ import (
 
 type clientKey struct{}
 
-// WithClient returns a context for all requests of one client's connection. http.Server.ConnContext
+// WithClientConn returns a context for all requests of one client's connection. http.Server.ConnContext
 // calls it.
-func WithClient(ctx context.Context, c net.Conn) context.Context {
+func WithClientConn(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, clientKey{}, c)
 }
 
@@ -23,9 +23,9 @@ func clientOf(req *http.Request) any {
 	return req.Context().Value(clientKey{})
 }
 
-// BindsLogin reports whether a header has an authentication that holds for the whole connection:
+// IsConnectionAuth reports whether a header has an authentication that holds for the whole connection:
 // whoever sends the next request there is served as the same user.
-func BindsLogin(values []string) bool {
+func IsConnectionAuth(values []string) bool {
 	for _, value := range values {
 		for scheme := range strings.FieldsFuncSeq(value, func(r rune) bool { return r == ' ' || r == '\t' || r == ',' }) {
 			if strings.EqualFold(scheme, "NTLM") || strings.EqualFold(scheme, "Negotiate") {

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// LeadsTo reports whether connections to the upstream arrive at l, from which nobody accepts any yet.
+// PointsTo reports whether connections to the upstream arrive at l, from which nobody accepts any yet.
 // It tries that: an address of this machine may well be forwarded to another one.
-func (u *Upstream) LeadsTo(l *net.TCPListener) bool {
+func (u *Upstream) PointsTo(l *net.TCPListener) bool {
 	own := l.Addr().(*net.TCPAddr)
 	if _, port, _ := net.SplitHostPort(u.address); u.network != "tcp" || port != strconv.Itoa(own.Port) {
 		return false

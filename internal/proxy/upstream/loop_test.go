@@ -20,7 +20,7 @@ func TestLeadsTo(t *testing.T) {
 	}
 	defer own.Close()
 	for host, want := range map[string]bool{"127.0.0.1": true, "localhost": true, "127.0.0.2": false} {
-		if got := connect(t, fmt.Sprintf("http://%s:%d", host, port)).LeadsTo(own.(*net.TCPListener)); got != want {
+		if got := connect(t, fmt.Sprintf("http://%s:%d", host, port)).PointsTo(own.(*net.TCPListener)); got != want {
 			t.Errorf("%s: %v, want %v", host, got, want)
 		}
 	}

@@ -100,7 +100,7 @@ func (c *conn) attach(res *http.Response) {
 		res.Body = upgraded{c.reader, c.stream}
 		return
 	}
-	c.login = c.login || BindsLogin(res.Header["Www-Authenticate"])
+	c.login = c.login || IsConnectionAuth(res.Header["Www-Authenticate"])
 	c.keepAlive = keepAlive(res.Header.Get("Keep-Alive"))
 	b := &body{Reader: res.Body, conn: c, res: res}
 	if res.Body == http.NoBody {

@@ -3,13 +3,11 @@ package upstream
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
-	"fmt"
 	"net"
-	"os"
 	"reflect"
 
+	"idemproxy/internal/config/setting"
 	"idemproxy/internal/proxy/livefile"
 )
 
@@ -22,23 +20,17 @@ func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) 
 		InsecureSkipVerify: c.InsecureSkipVerify, //nolint:gosec // the operator's own wish, off by default
 	}
 	if c.CAFile != "" {
-		pem, err := os.ReadFile(c.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("load certificate authorities: %w", err)
-		}
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("load certificate authorities: %s has no certificate in PEM", c.CAFile)
+		var err error
+		if config.RootCAs, err = setting.ReadCertPool(c.CAFile); err != nil {
+			return nil, err
 		}
 	}
 	if c.CertFile == "" {
 		return config, nil
 	}
-	pair, err := livefile.New(report, func() (*tls.Certificate, error) {
-		pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
-		return &pair, err
-	}, c.CertFile, c.KeyFile)
+	pair, err := livefile.KeyPair(report, c.CertFile, c.KeyFile)
 	if err != nil {
-		return nil, fmt.Errorf("load certificate %s with key %s: %w", c.CertFile, c.KeyFile, err)
+		return nil, err
 	}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return pair.Get(), nil }
 	return config, nil

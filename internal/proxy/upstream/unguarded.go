@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"slices"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 )
 
 // readFirst is the largest body, in bytes, of an unguarded request that is read before it is sent.
@@ -69,7 +69,7 @@ func withSmallBody(req *http.Request) (*http.Request, error) {
 
 // repeatable reports whether a request asks for nothing to be done.
 func repeatable(req *http.Request) bool {
-	for _, name := range slices.Concat(dedup.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {
+	for _, name := range slices.Concat(policy.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {
 		if len(req.Header[name]) > 0 {
 			return false
 		}

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// Unquoted returns an error for the log: the text of err up to its first quotation mark. net/http
+// RedactError returns an error for the log: the text of err up to its first quotation mark. net/http
 // quotes there what it read, and that may be a secret.
-func Unquoted(err error) error {
+func RedactError(err error) error {
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		err = failed.Err // it begins with the URL
 	}

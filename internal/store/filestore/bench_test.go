@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A claim and its record of 350 bytes, both on disk.
@@ -22,9 +22,9 @@ func BenchmarkClaimAndRecord(b *testing.B) {
 					var failed error
 					for range todo {
 						id, c := newID(), claim()
-						_, _, err := s.Swap(b.Context(), id, dedup.Version{}, c)
+						_, _, err := s.Swap(b.Context(), id, driver.Version{}, c)
 						if err == nil {
-							_, _, err = s.Swap(b.Context(), id, c.Version(), dedup.Entry{State: dedup.Recorded, TTL: time.Hour, Data: make([]byte, 350)})
+							_, _, err = s.Swap(b.Context(), id, c.Version(), driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: make([]byte, 350)})
 						}
 						if err != nil {
 							failed = err

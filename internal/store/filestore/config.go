@@ -3,7 +3,7 @@ package filestore
 import (
 	"strings"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 // Config says which file the store of one machine is.
@@ -12,16 +12,16 @@ type Config struct {
 	Path string `yaml:"path"`
 	// MaxSize is how large the file may become before new claims are refused; what is
 	// claimed may end beyond it. 0 means as large as the disk.
-	MaxSize dedup.Size `yaml:"max_size"`
+	MaxSize setting.Size `yaml:"max_size"`
 }
 
 // DefaultConfig is the section of an empty configuration.
 func DefaultConfig() Config { return Config{Path: "/var/lib/idemproxy/idemproxy.db"} }
 
 // Validate returns what is wrong with the section.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.Path != "" && !strings.ContainsRune(c.Path, 0), "path", "must be the path of a file")
-	f.Unless(c.MaxSize == 0 || c.MaxSize >= dedup.MiB, "max_size", "must be at least 1MiB, or 0 for no bound but the disk's")
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
+	f.Require(c.Path != "" && !strings.ContainsRune(c.Path, 0), "path", "must be the path of a file")
+	f.Require(c.MaxSize == 0 || c.MaxSize >= setting.MiB, "max_size", "must be at least 1MiB, or 0 for no bound but the disk's")
 	return f
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
 )
 
@@ -42,7 +42,7 @@ func TestDamage(t *testing.T) {
 			}
 			continue
 		}
-		if _, err := s.Get(t.Context(), id); !errors.Is(err, dedup.ErrUnreadable) {
+		if _, err := s.Get(t.Context(), id); !errors.Is(err, driver.ErrUnreadable) {
 			t.Errorf("Get with damaged %s: %v", name, err)
 		}
 		must(t, s.Close())
@@ -57,12 +57,12 @@ func TestFailedWrite(t *testing.T) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
 	swap := func() error {
-		_, _, err := s.Swap(t.Context(), newID(), dedup.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, claim())
 		return err
 	}
 
 	s.FailWrites()
-	if err := swap(); !errors.Is(err, dedup.ErrNotApplied) || !strings.Contains(err.Error(), path) {
+	if err := swap(); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), path) {
 		t.Errorf("Swap with a broken disk: %v", err)
 	}
 	resumes := func() {
@@ -77,7 +77,7 @@ func TestFailedWrite(t *testing.T) {
 	must(t, os.Rename(path, aside))
 	s.FailWrites()
 	for err := error(nil); err == nil || !strings.Contains(err.Error(), "no such file"); _, err = s.Get(t.Context(), id) {
-		if err := swap(); !errors.Is(err, dedup.ErrNotApplied) {
+		if err := swap(); !errors.Is(err, driver.ErrNotApplied) {
 			t.Fatalf("Swap without a file: %v", err)
 		}
 	}

@@ -6,12 +6,11 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // Plant puts an entry with other data than its checksum tells into a closed file.
-func Plant(path string, id dedup.ID, raw []byte) error {
+func Plant(path string, id driver.ID, raw []byte) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
 		return err
@@ -24,7 +23,7 @@ func Plant(path string, id dedup.ID, raw []byte) error {
 		if last != nil {
 			number += uint64(last[7]) | uint64(last[6])<<8
 		}
-		head := encode(number, id, entry.Stored{State: dedup.Recorded, Token: dedup.NewToken(), Expiry: math.MaxInt64})
+		head := encode(number, id, driver.Stored{State: driver.Recorded, Token: driver.NewToken(), Expiry: math.MaxInt64})
 		if err := b.SetSequence(b.Sequence() + 1); err != nil {
 			return err
 		}

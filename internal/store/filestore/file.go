@@ -15,8 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 	boltErrors "go.etcd.io/bbolt/errors"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -52,7 +51,7 @@ func openFile(path string, before *file) (f *file, err error) {
 			return err
 		}
 		if before != nil && f.transaction < before.transaction {
-			return fmt.Errorf("it has lost changes: %w", dedup.ErrUnreadable)
+			return fmt.Errorf("it has lost changes: %w", driver.ErrUnreadable)
 		}
 		return f.open(path, before == nil)
 	})
@@ -61,7 +60,7 @@ func openFile(path string, before *file) (f *file, err error) {
 		return f, nil
 	case errors.Is(err, boltErrors.ErrTimeout):
 		err = fmt.Errorf("%s is in use by another process: one process can have it at a time", path)
-	case errors.Is(err, dedup.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
+	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
 		err = fmt.Errorf("%s is damaged, or not a file of this version: put a good copy in its place, or move it away and accept that the requests in it may be executed again: %w", path, err)
 	default:
 		err = fmt.Errorf("open %s: %w", path, err)
@@ -92,15 +91,15 @@ func (f *file) read(path string) error {
 	return db.View(func(tx *bbolt.Tx) error {
 		f.transaction = tx.ID()
 		if info.Size() < tx.Size() {
-			return fmt.Errorf("it has lost its end: %w", dedup.ErrUnreadable)
+			return fmt.Errorf("it has lost its end: %w", driver.ErrUnreadable)
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) != bucketName {
-				return fmt.Errorf("it has a bucket %.20q: %w", name, dedup.ErrUnreadable)
+				return fmt.Errorf("it has a bucket %.20q: %w", name, driver.ErrUnreadable)
 			}
 			err := b.ForEach(f.add)
 			if n := f.size(); err == nil && n != b.Sequence() {
-				err = fmt.Errorf("it has %d IDs, and had %d: %w", n, b.Sequence(), dedup.ErrUnreadable)
+				err = fmt.Errorf("it has %d IDs, and had %d: %w", n, b.Sequence(), driver.ErrUnreadable)
 			}
 			return err
 		})
@@ -110,7 +109,7 @@ func (f *file) read(path string) error {
 // add takes an entry of the file into the index.
 func (f *file) add(k, v []byte) error {
 	if len(k) != 8 {
-		return fmt.Errorf("a key has %d bytes: %w", len(k), dedup.ErrUnreadable)
+		return fmt.Errorf("a key has %d bytes: %w", len(k), driver.ErrUnreadable)
 	}
 	f.last = binary.BigEndian.Uint64(k)
 	e, err := decode(f.last, v)
@@ -182,7 +181,7 @@ func (f *file) lock(ctx context.Context) error {
 	case f.committing <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return entry.NotApplied(ctx.Err())
+		return driver.NotApplied(ctx.Err())
 	}
 }
 
@@ -228,7 +227,7 @@ func (f *file) extend(size, end, maxSize int64) error {
 		err = f.writeZeros(max(f.written, size), end)
 	}
 	if isFull(err) {
-		return fmt.Errorf("%w: %w", dedup.ErrFull, err)
+		return fmt.Errorf("%w: %w", driver.ErrFull, err)
 	}
 	return err
 }
@@ -255,7 +254,7 @@ func recoverPanics(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("%w: %v", dedup.ErrUnreadable, p)
+			err = fmt.Errorf("%w: %v", driver.ErrUnreadable, p)
 		}
 	}()
 	return fn()

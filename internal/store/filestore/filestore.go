@@ -18,8 +18,7 @@ import (
 	"go.etcd.io/bbolt"
 	boltErrors "go.etcd.io/bbolt/errors"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // A Store is the dedup.Store in a file. What it has acknowledged, or shown to anybody, is on
@@ -89,39 +88,39 @@ func makeFolder(path string) error {
 
 // Swap implements dedup.Store. The claim of an ID that is not free writes nothing, and does not
 // wait for those who do.
-func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	if seen == (dedup.Version{}) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if seen == (driver.Version{}) {
 		h, err := s.read(ctx, id)
 		if err != nil {
-			return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+			return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 		}
 		now := s.now()
 		switch _, change := h.Swap(now, seen, next); change {
-		case entry.Refused:
+		case driver.Conflict:
 			return h.Entry(id, now), false, nil
-		case entry.Repeated:
-			return dedup.Entry{}, true, nil
+		case driver.Repeated:
+			return driver.Entry{}, true, nil
 		default:
 		}
 	}
 	sw := &pendingSwap{id: id, digest: digestOf(id), seen: seen, next: next, done: make(chan struct{})}
 	if err := s.do(ctx, sw); err != nil {
-		return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	return sw.found, sw.swapped, nil
 }
 
 // Get implements dedup.Store.
-func (s *Store) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
+func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	h, err := s.read(ctx, id)
 	if err != nil {
-		return dedup.Entry{}, fmt.Errorf("get entry: %w", err)
+		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
 	return h.Entry(id, s.now()), nil
 }
 
 // read returns what the ID has; nil if there is nothing.
-func (s *Store) read(ctx context.Context, id dedup.ID) (*entry.Stored, error) {
+func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -141,7 +140,7 @@ func (s *Store) read(ctx context.Context, id dedup.ID) (*entry.Stored, error) {
 
 // begin is the first step of every call.
 func (s *Store) begin(ctx context.Context) (*file, error) {
-	if err := entry.CheckOpen(ctx, s.isClosed()); err != nil {
+	if err := driver.CheckOpen(ctx, s.isClosed()); err != nil {
 		return nil, err
 	}
 	current := s.current.Load()
@@ -154,9 +153,9 @@ func (s *Store) explain(err error) error {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):
 		return err
 	case s.isClosed():
-		return entry.NotApplied(dedup.ErrClosed)
+		return driver.NotApplied(driver.ErrClosed)
 	default:
-		return entry.NotApplied(s.failed(err))
+		return driver.NotApplied(s.failed(err))
 	}
 }
 
@@ -171,14 +170,14 @@ func (s *Store) isClosed() bool {
 
 // List implements dedup.Store. A cursor is the number of the last entry that was looked at.
 // What is changed meanwhile gets a higher one.
-func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit int) (page []dedup.Entry, next string, err error) {
+func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
 	after, err := strconv.ParseUint(cursor, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", entry.NotApplied(dedup.ErrCursor))
+		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
 	}
 	err = recoverPanics(func() error {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
@@ -193,7 +192,7 @@ func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit
 		for ; k != nil && limit > 0; k, v = c.Next() {
 			limit--
 			after = binary.BigEndian.Uint64(k)
-			if e := listed(after, v, now); e.State != dedup.Free && (only == dedup.Free || e.State == only) {
+			if e := listed(after, v, now); e.State != driver.Free && (only == driver.Free || e.State == only) {
 				page = append(page, e)
 			}
 		}
@@ -209,16 +208,16 @@ func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit
 }
 
 // listed returns an entry as List does, and none if it isn't listed or can't be read.
-func listed(number uint64, value []byte, now int64) dedup.Entry {
+func listed(number uint64, value []byte, now int64) driver.Entry {
 	st, err := decode(number, value)
-	if err != nil || !entry.IsListed(st.id) {
-		return dedup.Entry{}
+	if err != nil || !driver.IsListed(st.id) {
+		return driver.Entry{}
 	}
 	e := st.Entry(st.id, now)
-	if e.Size > dedup.MaxListedData {
+	if e.Size > driver.MaxListedData {
 		e.Data = nil
 	} else if st.check(number) != nil {
-		return dedup.Entry{}
+		return driver.Entry{}
 	}
 	e.Data = bytes.Clone(e.Data)
 	return e
@@ -256,10 +255,10 @@ func (s *Store) Close() error {
 func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).Milliseconds() }
 
 // errMoved: a commit has just put something else in the place of the entry.
-var errMoved = fmt.Errorf("its entry is missing: %w", dedup.ErrUnreadable)
+var errMoved = fmt.Errorf("its entry is missing: %w", driver.ErrUnreadable)
 
 // get returns what the ID has; nil if there is nothing.
-func (f *file) get(id dedup.ID) (h *entry.Stored, err error) {
+func (f *file) get(id driver.ID) (h *driver.Stored, err error) {
 	p := f.find(digestOf(id))
 	if p.number == 0 {
 		return nil, nil
@@ -276,7 +275,7 @@ func (f *file) get(id dedup.ID) (h *entry.Stored, err error) {
 }
 
 // load returns an entry. Its data lies in the file, and is gone with tx.
-func load(tx *bbolt.Tx, number uint64) (*entry.Stored, error) {
+func load(tx *bbolt.Tx, number uint64) (*driver.Stored, error) {
 	v := tx.Bucket([]byte(bucketName)).Get(key(number))
 	if v == nil {
 		return nil, errMoved

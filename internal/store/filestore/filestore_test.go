@@ -7,7 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
 	"idemproxy/internal/store/storetest"
 )
@@ -15,7 +16,7 @@ import (
 func newPath(t testing.TB) string { return filepath.Join(t.TempDir(), "folder", "idemproxy.db") }
 
 // open opens a store; the test closes it at its end, or earlier.
-func open(t testing.TB, path string, maxSize dedup.Size) *filestore.Store {
+func open(t testing.TB, path string, maxSize setting.Size) *filestore.Store {
 	t.Helper()
 	s, err := filestore.Open(filestore.Config{Path: path, MaxSize: maxSize}, time.Minute) // a slow disk is no fault here
 	must(t, err)
@@ -34,7 +35,7 @@ func TestStore(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		path := newPath(t)
 		s := &reopened{open(t, path, 0)}
-		return storetest.Harness{Store: s, Plant: func(t *testing.T, id dedup.ID, raw []byte) {
+		return storetest.Harness{Store: s, Plant: func(t *testing.T, id driver.ID, raw []byte) {
 			t.Helper()
 			must(t, s.Close())
 			must(t, filestore.Plant(path, id, raw))
@@ -44,7 +45,7 @@ func TestStore(t *testing.T) {
 }
 
 // reopened is a store that may be closed and opened again between operations.
-type reopened struct{ dedup.Store }
+type reopened struct{ driver.Store }
 
 // TestOneProcess: a second one is told at once that the file is in use.
 func TestOneProcess(t *testing.T) {
@@ -116,26 +117,26 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-func newID() dedup.ID {
-	return dedup.ID(dedup.NewToken()) + dedup.ID(dedup.NewToken()[:dedup.TokenLength-1])
+func newID() driver.ID {
+	return driver.ID(driver.NewToken()) + driver.ID(driver.NewToken()[:driver.TokenLength-1])
 }
 
-func claim() dedup.Entry {
-	return dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
+func claim() driver.Entry {
+	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
 // put puts a record, and returns its ID.
-func put(t testing.TB, s dedup.Store, data []byte) dedup.ID {
+func put(t testing.TB, s driver.Store, data []byte) driver.ID {
 	t.Helper()
 	id := newID()
-	_, _, err := s.Swap(t.Context(), id, dedup.Version{}, dedup.Entry{State: dedup.Recorded, Token: dedup.NewToken(), TTL: time.Hour, Data: data})
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: time.Hour, Data: data})
 	must(t, err)
 	return id
 }
 
-func has(t testing.TB, s dedup.Store, id dedup.ID, data string) {
+func has(t testing.TB, s driver.Store, id driver.ID, data string) {
 	t.Helper()
-	if e, err := s.Get(t.Context(), id); err != nil || e.State != dedup.Recorded || string(e.Data) != data {
+	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Recorded || string(e.Data) != data {
 		t.Errorf("there is state %d with %d bytes, %v", e.State, len(e.Data), err)
 	}
 }

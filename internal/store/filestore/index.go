@@ -6,14 +6,14 @@ import (
 	"slices"
 	"sync"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A digest stands for an ID in memory. It has no pointer, so that the garbage collector
 // need not look at millions of them.
 type digest [sha256.Size]byte
 
-func digestOf(id dedup.ID) digest { return sha256.Sum256([]byte(id)) }
+func digestOf(id driver.ID) digest { return sha256.Sum256([]byte(id)) }
 
 // A place is where the file has the entry of an ID.
 type place struct {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
 )
 
@@ -35,11 +35,11 @@ func writeForever(path string) {
 		go func() {
 			for {
 				id, c := newID(), claim()
-				if _, _, err := s.Swap(context.Background(), id, dedup.Version{}, c); err != nil {
+				if _, _, err := s.Swap(context.Background(), id, driver.Version{}, c); err != nil {
 					continue
 				}
 				fmt.Println("claimed", id)
-				record := dedup.Entry{State: dedup.Recorded, TTL: time.Hour, Data: []byte(id)}
+				record := driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte(id)}
 				if _, _, err := s.Swap(context.Background(), id, c.Version(), record); err == nil {
 					fmt.Println("recorded", id)
 				}
@@ -53,7 +53,7 @@ func writeForever(path string) {
 func TestKill(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
-	told := map[dedup.ID]bool{} // whether its record was acknowledged, or only its claim
+	told := map[driver.ID]bool{} // whether its record was acknowledged, or only its claim
 	for range 3 {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), writerPath+"="+path)
@@ -64,7 +64,7 @@ func TestKill(t *testing.T) {
 		lines := bufio.NewScanner(out)
 		for n := 0; lines.Scan(); n++ {
 			if words := strings.Fields(lines.Text()); len(words) == 2 && len(words[1]) == len(newID()) {
-				told[dedup.ID(words[1])] = told[dedup.ID(words[1])] || words[0] == "recorded"
+				told[driver.ID(words[1])] = told[driver.ID(words[1])] || words[0] == "recorded"
 			}
 			if n == 300 {
 				must(t, cmd.Process.Kill())
@@ -78,9 +78,9 @@ func TestKill(t *testing.T) {
 		e, err := s.Get(t.Context(), id)
 		must(t, err)
 		switch {
-		case e.State == dedup.Recorded && string(e.Data) == string(id):
+		case e.State == driver.Recorded && string(e.Data) == string(id):
 			records++
-		case recorded || e.State != dedup.Claimed:
+		case recorded || e.State != driver.Claimed:
 			t.Errorf("%s was acknowledged (recorded: %v), and is in state %d", id, recorded, e.State)
 		}
 	}

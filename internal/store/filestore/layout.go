@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // bucketName names the only bucket of the file, and the version of its layout. Its keys are
@@ -30,14 +29,14 @@ const (
 
 // A decoded is an entry as it was read.
 type decoded struct {
-	entry.Stored
-	id  dedup.ID
+	driver.Stored
+	id  driver.ID
 	sum uint32 // of the data
 }
 
 func key(number uint64) []byte { return binary.BigEndian.AppendUint64(nil, number) }
 
-func encode(number uint64, id dedup.ID, h entry.Stored) []byte {
+func encode(number uint64, id driver.ID, h driver.Stored) []byte {
 	b := make([]byte, 4, headerFixed+len(h.Token)+len(id)+len(h.Data))
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(h.Data, castagnoli()))
 	b = append(b, byte(h.State))
@@ -57,26 +56,26 @@ func decode(number uint64, b []byte) (decoded, error) {
 			end := idAt + int(binary.BigEndian.Uint16(b[idAt-2:]))
 			if len(b) >= end && headerSum(number, b[:end]) == binary.BigEndian.Uint32(b) {
 				return decoded{
-					Stored: entry.Stored{
-						State:    dedup.State(b[8]),
+					Stored: driver.Stored{
+						State:    driver.State(b[8]),
 						LeaseEnd: int64(binary.BigEndian.Uint64(b[9:])),
 						Expiry:   int64(binary.BigEndian.Uint64(b[17:])),
-						Token:    dedup.Token(b[26 : idAt-2]),
+						Token:    driver.Token(b[26 : idAt-2]),
 						Data:     b[end:],
 					},
-					id:  dedup.ID(b[idAt:end]),
+					id:  driver.ID(b[idAt:end]),
 					sum: binary.BigEndian.Uint32(b[4:]),
 				}, nil
 			}
 		}
 	}
-	return decoded{}, fmt.Errorf("entry %d is damaged: %w", number, dedup.ErrUnreadable)
+	return decoded{}, fmt.Errorf("entry %d is damaged: %w", number, driver.ErrUnreadable)
 }
 
 // check reports whether the data is what was written.
 func (d decoded) check(number uint64) error {
 	if crc32.Checksum(d.Data, castagnoli()) != d.sum {
-		return fmt.Errorf("the data of entry %d is damaged: %w", number, dedup.ErrUnreadable)
+		return fmt.Errorf("the data of entry %d is damaged: %w", number, driver.ErrUnreadable)
 	}
 	return nil
 }

@@ -8,17 +8,18 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 )
 
 // untilFull claims until there is no room, and returns what was claimed.
-func untilFull(t *testing.T, s dedup.Store) map[dedup.ID]dedup.Entry {
+func untilFull(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 	t.Helper()
-	claimed := map[dedup.ID]dedup.Entry{}
+	claimed := map[driver.ID]driver.Entry{}
 	for range 10_000 {
 		id, c := newID(), claim()
 		c.Data = make([]byte, 7000)
-		_, _, err := s.Swap(t.Context(), id, dedup.Version{}, c)
+		_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 		if err != nil {
 			isFull(t, err)
 			return claimed
@@ -31,13 +32,13 @@ func untilFull(t *testing.T, s dedup.Store) map[dedup.ID]dedup.Entry {
 
 func isFull(t *testing.T, err error) {
 	t.Helper()
-	if !errors.Is(err, dedup.ErrFull) || !errors.Is(err, dedup.ErrNotApplied) {
+	if !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("a full store: %v", err)
 	}
 }
 
-func record(t *testing.T, s dedup.Store, id dedup.ID, c dedup.Entry, size int, ttl time.Duration) error {
-	_, swapped, err := s.Swap(t.Context(), id, c.Version(), dedup.Entry{State: dedup.Recorded, TTL: ttl, Data: make([]byte, size)})
+func record(t *testing.T, s driver.Store, id driver.ID, c driver.Entry, size int, ttl time.Duration) error {
+	_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{State: driver.Recorded, TTL: ttl, Data: make([]byte, size)})
 	if err == nil && !swapped {
 		t.Errorf("the record of %s was refused", id)
 	}
@@ -49,9 +50,9 @@ func record(t *testing.T, s dedup.Store, id dedup.ID, c dedup.Entry, size int, t
 func TestMaxSize(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
-	s := open(t, path, dedup.MiB)
+	s := open(t, path, setting.MiB)
 	claimed := untilFull(t, s)
-	if info, err := os.Stat(path); err != nil || info.Size() > int64(dedup.MiB) || len(claimed) < 50 {
+	if info, err := os.Stat(path); err != nil || info.Size() > int64(setting.MiB) || len(claimed) < 50 {
 		t.Errorf("the file has %d bytes and %d claims, %v", info.Size(), len(claimed), err)
 	}
 	for id, c := range claimed {
@@ -60,7 +61,7 @@ func TestMaxSize(t *testing.T) {
 	full, err := os.Stat(path)
 	must(t, err)
 	for more := 0; more < len(claimed); {
-		_, _, err := s.Swap(t.Context(), newID(), dedup.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, claim())
 		if err == nil {
 			more++
 			continue
@@ -87,7 +88,7 @@ func fullDisk(t *testing.T, path string, more func()) {
 			continue
 		}
 		all.Go(func() {
-			if _, _, err := s.Swap(t.Context(), id, c.Version(), dedup.Entry{Lease: time.Hour}); err != nil {
+			if _, _, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour}); err != nil {
 				t.Errorf("renewal on a full disk: %v", err)
 			}
 		})
@@ -121,12 +122,12 @@ func TestTogether(t *testing.T) {
 					t.Errorf("there is state %d, %v", e.State, err)
 				}
 				hurried, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
-				_, _, _ = s.Swap(hurried, shared, e.Version(), dedup.Entry{Token: dedup.NewToken()})
+				_, _, _ = s.Swap(hurried, shared, e.Version(), driver.Entry{Token: driver.NewToken()})
 				id := newID()
-				_, _, err = s.Swap(hurried, id, dedup.Version{}, claim())
+				_, _, err = s.Swap(hurried, id, driver.Version{}, claim())
 				cancel()
 				e, gone := s.Get(t.Context(), id)
-				if gone != nil || err == nil && e.State != dedup.Claimed || errors.Is(err, dedup.ErrNotApplied) && e.State != dedup.Free {
+				if gone != nil || err == nil && e.State != driver.Claimed || errors.Is(err, driver.ErrNotApplied) && e.State != driver.Free {
 					t.Errorf("after a claim with %v there is state %d, %v", err, e.State, gone)
 				}
 			}

@@ -7,8 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // spareRoom is left free on the disk by what grows, and twice that by new IDs, in bytes.
@@ -64,33 +63,33 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err
 // swap applies a swap. It reports false, and has done nothing, if there is no room for it
 // beside the others.
 func (t *transaction) swap(sw *pendingSwap) bool {
-	sw.found, sw.swapped, sw.err = dedup.Entry{}, false, nil
+	sw.found, sw.swapped, sw.err = driver.Entry{}, false, nil
 	old := t.find(sw.digest)
-	var before *entry.Stored
+	var before *driver.Stored
 	if old.number != 0 && t.now < old.expiry {
 		var err error
 		if before, err = load(t.Tx, old.number); err != nil {
-			sw.fail(entry.NotApplied(err))
+			sw.fail(driver.NotApplied(err))
 			return true
 		}
 	}
 	then, change := before.Swap(t.now, sw.seen, sw.next)
-	sw.swapped = change != entry.Refused
+	sw.swapped = change != driver.Conflict
 	switch change {
-	case entry.Refused:
+	case driver.Conflict:
 		sw.found = before.Entry(sw.id, t.now)
 		sw.found.Data = bytes.Clone(sw.found.Data)
-	case entry.Repeated:
-	case entry.Removed:
+	case driver.Repeated:
+	case driver.Removed:
 		t.replace(sw.digest, old, place{}, nil)
-	case entry.Put:
+	case driver.Put:
 		number := t.file.last + 1
 		value := encode(number, sw.id, then)
 		if err := t.grow(len(value), before, then); err != nil {
-			if t.grown > 0 && errors.Is(err, dedup.ErrFull) {
+			if t.grown > 0 && errors.Is(err, driver.ErrFull) {
 				return false
 			}
-			sw.fail(entry.NotApplied(err))
+			sw.fail(driver.NotApplied(err))
 			return true
 		}
 		t.file.last = number
@@ -99,11 +98,11 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 	return true
 }
 
-// grow makes sure that an entry fits the file and its disk, or fails with dedup.ErrFull: a
+// grow makes sure that an entry fits the file and its disk, or fails with driver.ErrFull: a
 // commit that fails for want of room costs a look at the whole file. One of a new ID must not
 // make the file larger than the store's bound. What needs more room than before leaves some for
 // what does not, such as renewals and removals.
-func (t *transaction) grow(size int, old *entry.Stored, next entry.Stored) error {
+func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) error {
 	need := t.grown + int64(size) + 2*pageSize
 	if t.grown == 0 {
 		need += 8 * pageSize // of the tree above the entries
@@ -119,7 +118,7 @@ func (t *transaction) grow(size int, old *entry.Stored, next entry.Stored) error
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
 		if old == nil && t.maxSize > 0 {
 			if end > t.maxSize {
-				return fmt.Errorf("the file has its max_size: %w", dedup.ErrFull)
+				return fmt.Errorf("the file has its max_size: %w", driver.ErrFull)
 			}
 			spare = min(spare, t.maxSize-end)
 		}

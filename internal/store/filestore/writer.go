@@ -8,8 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -21,20 +20,20 @@ const (
 
 // A pendingSwap is a Swap on its way through the writer.
 type pendingSwap struct {
-	id     dedup.ID
+	id     driver.ID
 	digest digest
-	seen   dedup.Version
-	next   dedup.Entry
+	seen   driver.Version
+	next   driver.Entry
 	taken  atomic.Bool // by the writer, or by who waited for it and gave up
 	done   chan struct{}
 
 	// The result, once done is closed.
-	found   dedup.Entry
+	found   driver.Entry
 	swapped bool
 	err     error
 }
 
-func (sw *pendingSwap) fail(err error) { sw.found, sw.swapped, sw.err = dedup.Entry{}, false, err }
+func (sw *pendingSwap) fail(err error) { sw.found, sw.swapped, sw.err = driver.Entry{}, false, err }
 
 // do hands a swap to the writer and waits until it is on disk.
 func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
@@ -46,9 +45,9 @@ func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 	select {
 	case s.swaps <- sw:
 	case <-s.stop:
-		return entry.NotApplied(dedup.ErrClosed)
+		return driver.NotApplied(driver.ErrClosed)
 	case <-ctx.Done():
-		return entry.NotApplied(ctx.Err())
+		return driver.NotApplied(ctx.Err())
 	}
 	stop := s.stop
 	for {
@@ -57,12 +56,12 @@ func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 			return sw.err
 		case <-stop:
 			if sw.taken.CompareAndSwap(false, true) {
-				return entry.NotApplied(dedup.ErrClosed)
+				return driver.NotApplied(driver.ErrClosed)
 			}
 			stop = nil // the writer ends what it has taken
 		case <-ctx.Done():
 			if sw.taken.CompareAndSwap(false, true) {
-				return entry.NotApplied(ctx.Err())
+				return driver.NotApplied(ctx.Err())
 			}
 			return ctx.Err()
 		}
@@ -95,7 +94,7 @@ func (s *Store) write() {
 			old = append(old, <-s.expired...)
 		}
 		if err := s.commitAll(f, batch, old); err != nil {
-			s.current.Store(&opened{err: entry.NotApplied(s.failed(err))})
+			s.current.Store(&opened{err: driver.NotApplied(s.failed(err))})
 			_ = f.close()
 			f = s.reopen(f)
 		}
@@ -120,7 +119,7 @@ func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 func (s *Store) reopen(before *file) *file {
 	f, err := openFile(s.config.Path, before)
 	if err != nil {
-		s.current.Store(&opened{err: entry.NotApplied(s.failed(err))})
+		s.current.Store(&opened{err: driver.NotApplied(s.failed(err))})
 		return before
 	}
 	s.current.Store(&opened{file: f})
@@ -144,16 +143,16 @@ func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
 		case err == nil:
 		case !f.isUnchanged():
 			finish(batch[:n], s.failed(err))
-			finish(batch[n:], entry.NotApplied(s.failed(err)))
+			finish(batch[n:], driver.NotApplied(s.failed(err)))
 			return err
 		case !isFull(err):
-			finish(batch, entry.NotApplied(s.failed(err)))
+			finish(batch, driver.NotApplied(s.failed(err)))
 			return err
 		case n+len(old) > 1:
 			most = 1 // so that nobody fails for another's sake
 			continue
 		default:
-			err = entry.NotApplied(fmt.Errorf("%w: %w", dedup.ErrFull, err))
+			err = driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 		}
 		finish(batch[:n], err)
 		batch = batch[n:]

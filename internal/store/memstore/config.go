@@ -3,7 +3,7 @@ package memstore
 import (
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
 )
 
 // Config bounds the store inside the process. When it is full, new claims are refused; what
@@ -13,7 +13,7 @@ type Config struct {
 	MaxEntries int `yaml:"max_entries"`
 	// MaxBytes is how much memory entries may take before new claims are refused. Each counts with its key, its
 	// data and 256 bytes. 0 means a quarter of the container's memory, at most 256 MiB.
-	MaxBytes dedup.Size `yaml:"max_bytes"`
+	MaxBytes setting.Size `yaml:"max_bytes"`
 	// CleanupInterval is the time between two removals of what has expired. Room that is
 	// needed earlier is taken from expired entries at once.
 	CleanupInterval time.Duration `yaml:"cleanup_interval"`
@@ -25,10 +25,10 @@ func DefaultConfig() Config {
 }
 
 // Validate returns what is wrong with the section.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.MaxEntries > 0, "max_entries", "must be more than 0")
-	f.Unless(c.MaxBytes >= 0, "max_bytes", "must not be negative")
-	f.Unless(c.CleanupInterval > 0, "cleanup_interval", "must be more than 0")
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
+	f.Require(c.MaxEntries > 0, "max_entries", "must be more than 0")
+	f.Require(c.MaxBytes >= 0, "max_bytes", "must not be negative")
+	f.Require(c.CleanupInterval > 0, "cleanup_interval", "must be more than 0")
 	return f
 }

@@ -10,8 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // shards is how many locks and maps there are, a power of two.
@@ -31,7 +30,7 @@ type Store struct {
 // Open opens a Store. It removes what has expired every c.CleanupInterval until it is closed.
 func Open(c Config) *Store {
 	s := &Store{
-		usage:   usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrShare())},
+		usage:   usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrMemoryShare())},
 		start:   time.Now(),
 		stop:    make(chan struct{}),
 		stopped: make(chan struct{}),
@@ -45,29 +44,29 @@ func Open(c Config) *Store {
 }
 
 // Swap implements dedup.Store. What changes nothing takes a shared lock only.
-func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
-	if err := entry.CheckOpen(ctx, s.closed.Load()); err != nil {
-		return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
+		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	sh, d := s.shard(id)
-	if found, change := sh.look(id, d, seen, next); change == entry.Refused || change == entry.Repeated {
-		return found, change == entry.Repeated, nil
+	if found, change := sh.look(id, d, seen, next); change == driver.Conflict || change == driver.Repeated {
+		return found, change == driver.Repeated, nil
 	}
 	for nothingExpired := false; ; nothingExpired = !s.removeExpired() {
 		found, change, fits := sh.swap(id, d, seen, next)
 		if fits {
-			return found, change != entry.Refused, nil
+			return found, change != driver.Conflict, nil
 		}
 		if nothingExpired {
-			return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", entry.NotApplied(dedup.ErrFull))
+			return driver.Entry{}, false, fmt.Errorf("swap entry: %w", driver.NotApplied(driver.ErrFull))
 		}
 	}
 }
 
 // Get implements dedup.Store.
-func (s *Store) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
-	if err := entry.CheckOpen(ctx, s.closed.Load()); err != nil {
-		return dedup.Entry{}, fmt.Errorf("get entry: %w", err)
+func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
+		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
 	sh, d := s.shard(id)
 	return sh.get(id, d), nil
@@ -75,8 +74,8 @@ func (s *Store) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
 
 // List implements dedup.Store. A cursor is the number of a shard, and how many of its entries
 // are still to be listed.
-func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit int) ([]dedup.Entry, string, error) {
-	if err := entry.CheckOpen(ctx, s.closed.Load()); err != nil {
+func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
 	n, left := 0, -1
@@ -86,10 +85,10 @@ func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit
 		n, err = strconv.Atoi(number)
 		left, bad = strconv.Atoi(rest)
 		if err != nil || bad != nil || n < 0 || n >= shards || left < 0 {
-			return nil, "", fmt.Errorf("list entries: %w", entry.NotApplied(dedup.ErrCursor))
+			return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
 		}
 	}
-	var page []dedup.Entry
+	var page []driver.Entry
 	for ; n < shards; n, left = n+1, -1 {
 		var looked int
 		page, looked, left = s.shards[n].listSome(page, only, left, limit)
@@ -138,7 +137,7 @@ func (s *Store) cleanUp(interval time.Duration) {
 }
 
 // shard returns where the entry of an ID is, and the digest it has there.
-func (s *Store) shard(id dedup.ID) (*shard, digest) {
+func (s *Store) shard(id driver.ID) (*shard, digest) {
 	d := digestOf([]byte(id))
 	return &s.shards[d[0]%shards], d
 }

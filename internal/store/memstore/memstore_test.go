@@ -8,7 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 	"idemproxy/internal/store/storetest"
 )
@@ -29,37 +30,37 @@ func TestStore(t *testing.T) {
 // again as soon as something has expired.
 func TestFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := open(t, memstore.Config{MaxEntries: 2, MaxBytes: 10 * dedup.KiB, CleanupInterval: time.Hour})
-		claim := dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Minute, TTL: time.Minute}
-		swap := func(id dedup.ID, seen dedup.Version, next dedup.Entry) error {
+		s := open(t, memstore.Config{MaxEntries: 2, MaxBytes: 10 * setting.KiB, CleanupInterval: time.Hour})
+		claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}
+		swap := func(id driver.ID, seen driver.Version, next driver.Entry) error {
 			_, swapped, err := s.Swap(t.Context(), id, seen, next)
 			if err == nil && !swapped {
 				t.Fatalf("%s: refused", id)
 			}
 			return err
 		}
-		for _, id := range []dedup.ID{"a", "b"} {
-			if err := swap(id, dedup.Version{}, claim); err != nil {
+		for _, id := range []driver.ID{"a", "b"} {
+			if err := swap(id, driver.Version{}, claim); err != nil {
 				t.Fatal(err)
 			}
 		}
-		full := func(id dedup.ID) {
+		full := func(id driver.ID) {
 			t.Helper()
-			if err := swap(id, dedup.Version{}, claim); !errors.Is(err, dedup.ErrFull) || !errors.Is(err, dedup.ErrNotApplied) {
+			if err := swap(id, driver.Version{}, claim); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 				t.Fatalf("a claim of a full store: %v", err)
 			}
 		}
 		full("c")
-		if err := swap("a", claim.Version(), dedup.Entry{State: dedup.Recorded, TTL: time.Hour, Data: make([]byte, 20<<10)}); err != nil {
+		if err := swap("a", claim.Version(), driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: make([]byte, 20<<10)}); err != nil {
 			t.Fatalf("the record of a claim in a full store: %v", err)
 		}
-		if err := swap("b", claim.Version(), dedup.Entry{}); err != nil {
+		if err := swap("b", claim.Version(), driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
 		full("c") // by its bytes
 		time.Sleep(time.Hour)
-		for _, id := range []dedup.ID{"c", "d"} {
-			if err := swap(id, dedup.Version{}, claim); err != nil {
+		for _, id := range []driver.ID{"c", "d"} {
+			if err := swap(id, driver.Version{}, claim); err != nil {
 				t.Fatalf("a claim after all has expired: %v", err)
 			}
 		}
@@ -76,17 +77,17 @@ func TestMemory(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m
 	}
-	const most = 32 * dedup.MiB
+	const most = 32 * setting.MiB
 	before := heap()
 	s := open(t, memstore.Config{MaxEntries: 1 << 30, MaxBytes: most, CleanupInterval: time.Hour})
 	records := uint64(0)
 	for ; ; records++ {
-		id, c := dedup.ID(dedup.NewToken()), dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), TTL: time.Hour, Data: []byte("claim")}
-		_, _, err := s.Swap(t.Context(), id, dedup.Version{}, c)
-		if errors.Is(err, dedup.ErrFull) {
+		id, c := driver.ID(driver.NewToken()), driver.Entry{State: driver.Claimed, Token: driver.NewToken(), TTL: time.Hour, Data: []byte("claim")}
+		_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
+		if errors.Is(err, driver.ErrFull) {
 			break
 		}
-		if _, done, err := s.Swap(t.Context(), id, c.Version(), dedup.Entry{State: dedup.Recorded, Data: make([]byte, 350, 1000)}); err != nil || !done {
+		if _, done, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{State: driver.Recorded, Data: make([]byte, 350, 1000)}); err != nil || !done {
 			t.Fatal(done, err)
 		}
 	}
@@ -102,12 +103,12 @@ func TestMemory(t *testing.T) {
 // TestRenewedWhileReleased: a claim may be released between the two looks that a renewal takes.
 func TestRenewedWhileReleased(t *testing.T) {
 	s := open(t, memstore.DefaultConfig())
-	claim := dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Minute, TTL: time.Minute}
+	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}
 	var renewals sync.WaitGroup
 	for range 4 {
 		renewals.Go(func() {
 			for range 100_000 {
-				if _, _, err := s.Swap(t.Context(), "id", claim.Version(), dedup.Entry{Lease: time.Minute}); err != nil {
+				if _, _, err := s.Swap(t.Context(), "id", claim.Version(), driver.Entry{Lease: time.Minute}); err != nil {
 					t.Error(err)
 					return
 				}
@@ -126,9 +127,9 @@ func TestRenewedWhileReleased(t *testing.T) {
 		default:
 		}
 		for _, change := range []struct {
-			seen dedup.Version
-			next dedup.Entry
-		}{{dedup.Version{}, claim}, {claim.Version(), dedup.Entry{}}} {
+			seen driver.Version
+			next driver.Entry
+		}{{driver.Version{}, claim}, {claim.Version(), driver.Entry{}}} {
 			if _, swapped, err := s.Swap(t.Context(), "id", change.seen, change.next); err != nil || !swapped {
 				t.Fatalf("swapped %v, %v", swapped, err)
 			}

@@ -4,8 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // A shard is the part of a Store behind one lock.
@@ -29,7 +28,7 @@ func (s *shard) clear() {
 }
 
 // get returns the entry of an ID.
-func (s *shard) get(id dedup.ID, d digest) dedup.Entry {
+func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	h := s.table.find(d)
@@ -37,36 +36,36 @@ func (s *shard) get(id dedup.ID, d digest) dedup.Entry {
 }
 
 // look decides a Swap and changes nothing. It returns what is in the way.
-func (s *shard) look(id dedup.ID, d digest, seen dedup.Version, next dedup.Entry) (dedup.Entry, entry.Change) {
+func (s *shard) look(id driver.ID, d digest, seen driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	now, found := s.now(), s.table.find(d)
 	_, change := found.Swap(now, seen, next)
-	if change == entry.Refused {
+	if change == driver.Conflict {
 		return found.Entry(id, now), change
 	}
-	return dedup.Entry{}, change
+	return driver.Entry{}, change
 }
 
 // swap is Swap. It reports false, and has changed nothing, if a new entry does not fit.
-func (s *shard) swap(id dedup.ID, d digest, seen dedup.Version, next dedup.Entry) (found dedup.Entry, change entry.Change, fits bool) {
+func (s *shard) swap(id driver.ID, d digest, seen driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, old := s.now(), s.table.find(d)
 	then, change := old.Swap(now, seen, next)
 	place, there := s.table.places[d]
 	switch {
-	case change == entry.Refused:
+	case change == driver.Conflict:
 		return old.Entry(id, now), change, true
-	case change == entry.Repeated:
+	case change == driver.Repeated:
 		return found, change, true
-	case change == entry.Put && old.Alive(now):
+	case change == driver.Put && old.Alive(now):
 		s.replace(place, newItem(id, then))
 		return found, change, true
 	case there:
 		s.remove(place)
 	}
-	return found, change, change == entry.Removed || s.add(d, newItem(id, then))
+	return found, change, change == driver.Removed || s.add(d, newItem(id, then))
 }
 
 // add reports false, and does nothing, if there is no room.
@@ -94,7 +93,7 @@ func (s *shard) remove(place int32) {
 // listSome appends up to limit of the first left entries (-1: of all) to page. It returns how
 // many it looked at and how many are left. It goes from the last to the first: whoever leaves
 // gives its place to the last one, which has been listed already or gets a place ahead.
-func (s *shard) listSome(page []dedup.Entry, only dedup.State, left, limit int) ([]dedup.Entry, int, int) {
+func (s *shard) listSome(page []driver.Entry, only driver.State, left, limit int) ([]driver.Entry, int, int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	now, looked := s.now(), 0
@@ -105,11 +104,11 @@ func (s *shard) listSome(page []dedup.Entry, only dedup.State, left, limit int) 
 		left--
 		h := &s.table.items[left]
 		stored := h.stored()
-		e := stored.Entry(dedup.ID(h.id()), now)
-		if e.State == dedup.Free || only != dedup.Free && e.State != only || !entry.IsListed(e.ID) {
+		e := stored.Entry(driver.ID(h.id()), now)
+		if e.State == driver.Free || only != driver.Free && e.State != only || !driver.IsListed(e.ID) {
 			continue
 		}
-		if e.Size > dedup.MaxListedData {
+		if e.Size > driver.MaxListedData {
 			e.Data = nil
 		}
 		page = append(page, e)

@@ -5,8 +5,7 @@ import (
 	"crypto/sha256"
 	"math"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // entryOverhead is what an entry costs besides its ID, its token and its data, in bytes: its
@@ -21,10 +20,10 @@ type item struct {
 	heapIndex        int32
 	idLength         uint16
 	tokenLength      uint8
-	state            dedup.State
+	state            driver.State
 }
 
-func newItem(id dedup.ID, h entry.Stored) item {
+func newItem(id driver.ID, h driver.Stored) item {
 	b := make([]byte, 0, len(id)+len(h.Token)+len(h.Data))
 	b = append(append(append(b, id...), h.Token...), h.Data...)
 	return item{bytes: b, leaseEnd: h.LeaseEnd, expiry: h.Expiry, idLength: uint16(len(id)), tokenLength: uint8(len(h.Token)), state: h.State}
@@ -32,9 +31,9 @@ func newItem(id dedup.ID, h entry.Stored) item {
 
 func (h *item) id() []byte { return h.bytes[:h.idLength] }
 
-func (h *item) stored() entry.Stored {
+func (h *item) stored() driver.Stored {
 	data := int(h.idLength) + int(h.tokenLength)
-	return entry.Stored{State: h.state, Token: dedup.Token(h.bytes[h.idLength:data]), LeaseEnd: h.leaseEnd, Expiry: h.expiry, Data: h.bytes[data:]}
+	return driver.Stored{State: h.state, Token: driver.Token(h.bytes[h.idLength:data]), LeaseEnd: h.leaseEnd, Expiry: h.expiry, Data: h.bytes[data:]}
 }
 
 // size is what the entry costs, in bytes.
@@ -53,11 +52,11 @@ type table struct {
 }
 
 // find returns what an ID has, which may have expired; the zero Stored if there is nothing.
-func (t *table) find(d digest) entry.Stored {
+func (t *table) find(d digest) driver.Stored {
 	if place, there := t.places[d]; there {
 		return t.items[place].stored()
 	}
-	return entry.Stored{}
+	return driver.Stored{}
 }
 
 // earliest is when the first item expires.

@@ -6,22 +6,21 @@ import (
 	"regexp"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 // Config says where PostgreSQL is and how to use it.
 type Config struct {
 	// URL is postgres://[user[:password]@]host[:port]/database[?sslmode=…], with libpq's
 	// parameters. Of several hosts, the one that can be written to is used.
-	URL entry.Secret `yaml:"url"`
+	URL setting.Secret `yaml:"url"`
 	// URLFile is a file with the URL, read when the store is opened; its user and password
 	// are read again for every new connection.
 	URLFile string `yaml:"url_file"`
 	// Username is for the user, if the URL has none.
 	Username string `yaml:"username"`
 	// Password is for the password, if the URL has none. It needs no percent-encoding.
-	Password entry.Secret `yaml:"password"`
+	Password setting.Secret `yaml:"password"`
 	// PasswordFile is a file with the password, read again for every new connection, such as a
 	// token that a sidecar renews.
 	PasswordFile string `yaml:"password_file"`
@@ -48,21 +47,21 @@ func DefaultConfig() Config {
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,47}\.[a-z_][a-z0-9_]{0,47}$`)
 
 // Validate returns what is wrong with the section. Only a store that is used needs a URL.
-func (c Config) Validate(used bool) []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.URL == "" || c.URLFile == "", "url_file", "contradicts url: set one of them")
+func (c Config) Validate(used bool) setting.Errors {
+	var f setting.Errors
+	f.Require(c.URL == "" || c.URLFile == "", "url_file", "contradicts url: set one of them")
 	if c.URL != "" && c.URLFile == "" {
 		_, err := parseURL(c.URL.Reveal())
-		f.Unless(err == nil || errors.As(err, new(*fs.PathError)), "url", "%v", err) // files may be elsewhere
+		f.Require(err == nil || errors.As(err, new(*fs.PathError)), "url", "%v", err) // files may be elsewhere
 		user, password, _ := splitURL(c.URL.Reveal())
-		f.Unless(user == "" || c.Username == "", "username", "contradicts url, which has a user: set one of them")
-		f.Unless(password == "" || c.Password == "" && c.PasswordFile == "", "password", "or password_file contradicts url, which has a password: set one of them")
+		f.Require(user == "" || c.Username == "", "username", "contradicts url, which has a user: set one of them")
+		f.Require(password == "" || c.Password == "" && c.PasswordFile == "", "password", "or password_file contradicts url, which has a password: set one of them")
 	}
-	f.Unless(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
-	f.Unless(c.ConnectTimeout > 0, "connect_timeout", "must be more than 0")
-	f.Unless(c.URL != "" || c.URLFile != "" || !used, "url", "is needed, or url_file: %s", urlForm)
-	f.Unless(tableName.MatchString(c.Table), "table", "must be schema.name, each of at most 48 lower-case letters, digits and _, not beginning with a digit")
-	f.Unless(c.PurgeInterval > 0, "purge_interval", "must be more than 0")
-	f.Unless(c.MaxConns >= 1 && c.MaxConns <= 10_000, "max_conns", "must be 1 to 10000")
+	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
+	f.Require(c.ConnectTimeout > 0, "connect_timeout", "must be more than 0")
+	f.Require(c.URL != "" || c.URLFile != "" || !used, "url", "is needed, or url_file: %s", urlForm)
+	f.Require(tableName.MatchString(c.Table), "table", "must be schema.name, each of at most 48 lower-case letters, digits and _, not beginning with a digit")
+	f.Require(c.PurgeInterval > 0, "purge_interval", "must be more than 0")
+	f.Require(c.MaxConns >= 1 && c.MaxConns <= 10_000, "max_conns", "must be 1 to 10000")
 	return f
 }

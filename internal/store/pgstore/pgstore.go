@@ -13,8 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/singleflight"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // A Store is the dedup.Store in PostgreSQL. Each call is one statement. What is acknowledged
@@ -61,25 +60,25 @@ type row struct {
 }
 
 // stored is the entry in a row, with the instant 0 as now.
-func (r *row) stored() (*entry.Stored, error) {
+func (r *row) stored() (*driver.Stored, error) {
 	left := func(end time.Time) int64 {
 		if end.After(r.Now) {
-			return entry.Millis(end.Sub(r.Now))
+			return driver.Millis(end.Sub(r.Now))
 		}
 		return 0
 	}
-	h := &entry.Stored{State: dedup.State(r.State), Token: dedup.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
-	if h.Alive(0) && (r.State < int16(dedup.Claimed) || r.State > int16(dedup.Recorded)) {
-		return nil, fmt.Errorf("its state is %d: %w", r.State, dedup.ErrUnreadable)
+	h := &driver.Stored{State: driver.State(r.State), Token: driver.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
+	if h.Alive(0) && (r.State < int16(driver.Claimed) || r.State > int16(driver.Recorded)) {
+		return nil, fmt.Errorf("its state is %d: %w", r.State, driver.ErrUnreadable)
 	}
 	return h, nil
 }
 
 // Swap implements dedup.Store. What changes nothing takes no lock and writes nothing.
-func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (found dedup.Entry, swapped bool, err error) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	sql, args := s.swap(id, seen, next)
 	err = s.run(ctx, sql, args, func(rows []row) error {
-		var h *entry.Stored
+		var h *driver.Stored
 		if len(rows) > 0 {
 			if swapped = rows[0].Changed; swapped {
 				return nil
@@ -89,9 +88,9 @@ func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next 
 			}
 		}
 		switch _, change := h.Swap(0, seen, next); {
-		case change == entry.Refused:
+		case change == driver.Conflict:
 			found = h.Entry(id, 0)
-		case change == entry.Repeated, change == entry.Removed && !h.Alive(0):
+		case change == driver.Repeated, change == driver.Removed && !h.Alive(0):
 			swapped = true
 		default:
 			return errChanged
@@ -99,21 +98,21 @@ func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next 
 		return nil
 	})
 	if err != nil {
-		return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	return found, swapped, nil
 }
 
 // swap returns the statement of a Swap and its arguments.
-func (s *Store) swap(id dedup.ID, seen dedup.Version, next dedup.Entry) (sql string, args []any) {
-	was := &entry.Stored{State: seen.State, Token: seen.Token, Expiry: 1}
+func (s *Store) swap(id driver.ID, seen driver.Version, next driver.Entry) (sql string, args []any) {
+	was := &driver.Stored{State: seen.State, Token: seen.Token, Expiry: 1}
 	then, change := was.Swap(0, seen, next)
 	args = []any{s.prefix + string(id)}
-	if seen == (dedup.Version{}) && change == entry.Put {
+	if seen == (driver.Version{}) && change == driver.Put {
 		return s.sql.insert, append(args, int16(then.State), string(then.Token), then.LeaseEnd, then.Expiry, next.Data)
 	}
 	args = append(args, int16(seen.State), string(seen.Token))
-	if change == entry.Removed {
+	if change == driver.Removed {
 		return s.sql.remove, args
 	}
 	return s.sql.update, append(args, int16(then.State), string(then.Token), millis(next.Lease), millis(next.TTL), next.Data)
@@ -124,11 +123,11 @@ func millis(d time.Duration) any {
 	if d == 0 {
 		return nil
 	}
-	return entry.Millis(d)
+	return driver.Millis(d)
 }
 
 // Get implements dedup.Store.
-func (s *Store) Get(ctx context.Context, id dedup.ID) (e dedup.Entry, err error) {
+func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err error) {
 	err = s.run(ctx, s.sql.get, []any{s.prefix + string(id)}, func(rows []row) error {
 		if len(rows) == 0 {
 			return nil
@@ -138,7 +137,7 @@ func (s *Store) Get(ctx context.Context, id dedup.ID) (e dedup.Entry, err error)
 		return err
 	})
 	if err != nil {
-		return dedup.Entry{}, fmt.Errorf("get entry: %w", err)
+		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
 	return e, nil
 }
@@ -147,18 +146,18 @@ func (s *Store) Get(ctx context.Context, id dedup.ID) (e dedup.Entry, err error)
 const idLength = 43
 
 // List implements dedup.Store. A cursor is the last ID of a page.
-func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit int) (page []dedup.Entry, next string, err error) {
+func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	// No ID has a byte above 0x7e.
-	args := []any{s.prefix + cursor, s.prefix + "\x7f", dedup.MaxListedData, limit}
+	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit}
 	err = s.run(ctx, s.sql.list, args, func(rows []row) error {
 		for _, r := range rows {
-			id := dedup.ID(strings.TrimPrefix(r.ID, s.prefix))
+			id := driver.ID(strings.TrimPrefix(r.ID, s.prefix))
 			h, err := r.stored()
-			if err != nil || !h.Alive(0) || len(id) != idLength || !entry.IsListed(id) {
+			if err != nil || !h.Alive(0) || len(id) != idLength || !driver.IsListed(id) {
 				continue
 			}
 			e := h.Entry(id, 0)
-			if e.Size = r.Size; only == dedup.Free || only == e.State {
+			if e.Size = r.Size; only == driver.Free || only == e.State {
 				page = append(page, e)
 			}
 		}
@@ -168,7 +167,7 @@ func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit
 		return nil
 	})
 	if state := sqlState(err); state == "22021" || state == "22P05" { // its bytes are no text
-		err = entry.NotApplied(dedup.ErrCursor)
+		err = driver.NotApplied(driver.ErrCursor)
 	}
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/pgstore"
 	"idemproxy/internal/store/storetest"
 	"idemproxy/test/testenv"
@@ -19,7 +19,7 @@ import (
 func open(t testing.TB, url, prefix string, change func(*pgstore.Config)) *pgstore.Store {
 	t.Helper()
 	c := pgstore.DefaultConfig()
-	c.URL, c.MaxConns = entry.Secret(url), 4
+	c.URL, c.MaxConns = setting.Secret(url), 4
 	if change != nil {
 		change(&c)
 	}
@@ -31,20 +31,20 @@ func open(t testing.TB, url, prefix string, change func(*pgstore.Config)) *pgsto
 	return s
 }
 
-func newPrefix() string { return string(dedup.NewToken()) + ":" }
+func newPrefix() string { return string(driver.NewToken()) + ":" }
 
-var free dedup.Version
+var free driver.Version
 
-func claim() dedup.Entry {
-	return dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
+func claim() driver.Entry {
+	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
-func record() dedup.Entry {
-	return dedup.Entry{State: dedup.Recorded, TTL: time.Hour, Data: []byte("response")}
+func record() driver.Entry {
+	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte("response")}
 }
 
 // swap swaps, and fails the test unless that succeeds.
-func swap(t testing.TB, s *pgstore.Store, id dedup.ID, seen dedup.Version, next dedup.Entry) {
+func swap(t testing.TB, s *pgstore.Store, id driver.ID, seen driver.Version, next driver.Entry) {
 	t.Helper()
 	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
 		t.Fatalf("Swap of %v: %v, %v, found %+v; want it done", seen, swapped, err, found)
@@ -52,7 +52,7 @@ func swap(t testing.TB, s *pgstore.Store, id dedup.ID, seen dedup.Version, next 
 }
 
 // has expects the state of an entry.
-func has(t testing.TB, s *pgstore.Store, id dedup.ID, want dedup.State) {
+func has(t testing.TB, s *pgstore.Store, id driver.ID, want driver.State) {
 	t.Helper()
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != want {
 		t.Fatalf("Get: state %d, %v; want %d", e.State, err, want)
@@ -92,8 +92,8 @@ func conforms(t *testing.T, server *testenv.PostgresServer) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		prefix := newPrefix()
 		s := open(t, server.URL(), prefix, nil)
-		return storetest.Harness{Store: s, Peer: open(t, server.SocketURL(), prefix, nil), Plant: func(t *testing.T, id dedup.ID, raw []byte) {
-			has(t, s, id, dedup.Free) // makes the table
+		return storetest.Harness{Store: s, Peer: open(t, server.SocketURL(), prefix, nil), Plant: func(t *testing.T, id driver.ID, raw []byte) {
+			has(t, s, id, driver.Free) // makes the table
 			server.Exec(`INSERT INTO idemproxy.idempotency_keys VALUES ($1, $2, '', now(), now() + interval '1 hour', $3)`, prefix+string(id), 256+len(raw)%2, raw)
 		}}
 	})

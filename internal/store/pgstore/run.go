@@ -11,8 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -25,9 +24,9 @@ const (
 var errChanged = errors.New("entry changed meanwhile")
 
 // run runs a statement until read takes its rows, within the store's timeout. Its error wraps
-// dedup.ErrNotApplied only if no attempt may have been applied.
+// driver.ErrNotApplied only if no attempt may have been applied.
 func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row) error) error {
-	if err := entry.CheckOpen(ctx, s.life.Err() != nil); err != nil {
+	if err := driver.CheckOpen(ctx, s.life.Err() != nil); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
@@ -56,7 +55,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 			again = err == nil
 		case mayPass(err):
 			s.pool.Reset() // the other connections are likely to be no better
-			again = again && entry.Pause(ctx, firstPause<<failures)
+			again = again && driver.Sleep(ctx, firstPause<<failures)
 		default:
 			again = false
 		}
@@ -115,15 +114,15 @@ func (s *Store) explain(err error, maybeApplied bool) error {
 	case maybeApplied:
 		return err
 	case s.life.Err() != nil:
-		return entry.NotApplied(dedup.ErrClosed)
+		return driver.NotApplied(driver.ErrClosed)
 	case state == "53000" || state == "53100" || state == "53200": // resources, disk, memory
-		return entry.NotApplied(fmt.Errorf("%w: %w", dedup.ErrFull, err))
+		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 	case state == "42501": // insufficient_privilege
-		return entry.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
+		return driver.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
 	case isMissing(err):
-		return entry.NotApplied(fmt.Errorf("the table is missing, or that of another version; `idemproxy schema postgres` prints it: %w", err))
+		return driver.NotApplied(fmt.Errorf("the table is missing, or that of another version; `idemproxy schema postgres` prints it: %w", err))
 	}
-	return entry.NotApplied(err)
+	return driver.NotApplied(err)
 }
 
 // sqlState is the code of a server's error (PostgreSQL's appendix A), or empty.

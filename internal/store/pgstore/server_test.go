@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/pgstore"
 	"idemproxy/test/testenv"
 )
@@ -19,18 +19,18 @@ func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", func(c *pgstore.Config) { c.MaxConns = 1 })
 	c := claim()
-	has(t, s, "id", dedup.Free) // connects
+	has(t, s, "id", driver.Free) // connects
 	for name, call := range map[string]func(){
 		"life": func() {
 			swap(t, s, "id", free, c)
-			swap(t, s, "id", c.Version(), dedup.Entry{Lease: time.Hour})
+			swap(t, s, "id", c.Version(), driver.Entry{Lease: time.Hour})
 			swap(t, s, "id", c.Version(), record())
-			swap(t, s, "id", dedup.Version{Token: c.Token, State: dedup.Recorded}, dedup.Entry{})
+			swap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
 		},
 		"reads": func() {
-			has(t, s, "other", dedup.Free)
+			has(t, s, "other", driver.Free)
 			for range 2 {
-				if _, _, err := s.List(t.Context(), dedup.Free, "", 10); err != nil {
+				if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -47,16 +47,16 @@ func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 func lostReplies(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", nil)
-	has(t, s, "id", dedup.Free)
+	has(t, s, "id", driver.Free)
 	c := claim()
 	shim.LoseReplies("INSERT INTO", 1)
 	swap(t, s, "id", free, c)
 	shim.LoseReplies("UPDATE", 1)
 	swap(t, s, "id", c.Version(), record())
-	has(t, s, "id", dedup.Recorded)
+	has(t, s, "id", driver.Recorded)
 	shim.LoseReplies("DELETE FROM", 1)
-	swap(t, s, "id", dedup.Version{Token: c.Token, State: dedup.Recorded}, dedup.Entry{})
-	has(t, s, "id", dedup.Free)
+	swap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
+	has(t, s, "id", driver.Free)
 	if shim.Lost() != 3 {
 		t.Errorf("%d replies were lost, want 3", shim.Lost())
 	}
@@ -70,7 +70,7 @@ func idleSessions(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec("CREATE ROLE idler LOGIN SUPERUSER")
 	server.Exec("ALTER ROLE idler SET idle_session_timeout = '100ms'")
 	s := open(t, strings.Replace(server.URL(), "postgres@", "idler@", 1), "", func(c *pgstore.Config) { c.MaxConns = 1 })
-	has(t, s, "id", dedup.Free)
+	has(t, s, "id", driver.Free)
 	until(t, func() bool { return server.Query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'idler'") == 0 })
 	swap(t, s, "id", free, claim())
 }
@@ -99,21 +99,21 @@ func replaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	c := claim()
 	swap(t, s, "id", free, c)
 	unlock := locked(t, server, prefix)
-	for _, seen := range []dedup.Version{free, {Token: c.Token, State: dedup.Recorded}} {
-		for _, next := range []dedup.Entry{claim(), {}} {
+	for _, seen := range []driver.Version{free, {Token: c.Token, State: driver.Recorded}} {
+		for _, next := range []driver.Entry{claim(), {}} {
 			if found, swapped, err := s.Swap(t.Context(), "id", seen, next); err != nil || swapped || found.Token != c.Token {
 				t.Errorf("Swap of %v: %v, %v, found %+v", seen, swapped, err, found)
 			}
 		}
 	}
 	cfg := pgstore.DefaultConfig()
-	cfg.URL = entry.Secret(server.URL())
+	cfg.URL = setting.Secret(server.URL())
 	hasty, err := pgstore.Open(cfg, prefix, 500*time.Millisecond)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer hasty.Close()
-	if _, _, err := hasty.Swap(t.Context(), "id", c.Version(), record()); err == nil || errors.Is(err, dedup.ErrNotApplied) {
+	if _, _, err := hasty.Swap(t.Context(), "id", c.Version(), record()); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("a change that waits for a lock: error %v", err)
 	}
 	unlock()
@@ -130,13 +130,13 @@ func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 	unlock := locked(t, server, prefix)
 	var renewal sync.WaitGroup
 	renewal.Go(func() {
-		if found, swapped, err := s.Swap(t.Context(), "id", c.Version(), dedup.Entry{Lease: time.Hour}); err != nil || swapped || found.State != dedup.Free {
+		if found, swapped, err := s.Swap(t.Context(), "id", c.Version(), driver.Entry{Lease: time.Hour}); err != nil || swapped || found.State != driver.Free {
 			t.Errorf("renewal: %v, %v, found %+v", swapped, err, found)
 		}
 	})
 	until(t, func() bool {
 		e, err := s.Get(t.Context(), "id")
-		return err == nil && e.State == dedup.Free
+		return err == nil && e.State == driver.Free
 	})
 	unlock()
 	renewal.Wait()
@@ -158,7 +158,7 @@ func migrates(t *testing.T, server *testenv.PostgresServer) {
 		s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.order" })
 		for range 2 {
 			all.Go(func() {
-				if _, swapped, err := s.Swap(t.Context(), dedup.ID(dedup.NewToken()), free, claim()); err != nil || !swapped {
+				if _, swapped, err := s.Swap(t.Context(), driver.ID(driver.NewToken()), free, claim()); err != nil || !swapped {
 					t.Errorf("Swap: %v, %v", swapped, err)
 				}
 			})
@@ -178,7 +178,7 @@ func tableByHand(t *testing.T, server *testenv.PostgresServer) {
 		refused := func() {
 			t.Helper()
 			_, _, err := s.Swap(t.Context(), "id", free, claim())
-			if !errors.Is(err, dedup.ErrNotApplied) || !strings.Contains(err.Error(), "idemproxy schema postgres") {
+			if !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "idemproxy schema postgres") {
 				t.Errorf("without a table: error %v", err)
 			}
 		}
@@ -214,7 +214,7 @@ func purges(t *testing.T, server *testenv.PostgresServer) {
 	until(t, func() bool { return rows() == 4 })
 	unlock()
 	until(t, func() bool { return rows() == 1 })
-	has(t, s, "stays", dedup.Claimed)
+	has(t, s, "stays", driver.Claimed)
 }
 
 func fullDisk(t *testing.T, server *testenv.PostgresServer) {
@@ -224,7 +224,7 @@ func fullDisk(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec(`CREATE FUNCTION full_disk() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 		RAISE EXCEPTION 'could not extend file: No space left on device' USING ERRCODE = 'disk_full'; END $$;
 		CREATE TRIGGER full_disk BEFORE INSERT ON "full" FOR EACH ROW EXECUTE FUNCTION full_disk()`)
-	if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, dedup.ErrFull) || !errors.Is(err, dedup.ErrNotApplied) {
+	if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("a claim on a full disk: %v", err)
 	}
 	swap(t, s, "id", c.Version(), record())
@@ -239,16 +239,16 @@ func rotatedURL(t *testing.T, server *testenv.PostgresServer) {
 	}
 	write(strings.Replace(server.URL(), "postgres@", "former@", 1))
 	s := open(t, "", "", func(c *pgstore.Config) { c.URLFile = path })
-	if _, err := s.Get(t.Context(), "id"); !errors.Is(err, dedup.ErrNotApplied) {
+	if _, err := s.Get(t.Context(), "id"); !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("with a user who is gone: error %v", err)
 	}
 	write(server.URL())
-	has(t, s, "id", dedup.Free)
+	has(t, s, "id", driver.Free)
 }
 
 func otherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
-	id := dedup.ID(strings.Repeat("x", 43))
+	id := driver.ID(strings.Repeat("x", 43))
 	for _, p := range []string{prefix, prefix + "a:", prefix + "z:", "a" + prefix} {
 		swap(t, open(t, server.URL(), p, nil), id, free, claim())
 	}
@@ -256,7 +256,7 @@ func otherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	for _, limit := range []int{2, 10} {
 		n := 0
 		for cursor, more := "", true; more; more = cursor != "" {
-			page, next, err := s.List(t.Context(), dedup.Free, cursor, limit)
+			page, next, err := s.List(t.Context(), driver.Free, cursor, limit)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -278,7 +278,7 @@ func TestRestart(t *testing.T) {
 	refused := func(when string) {
 		t.Helper()
 		start := time.Now()
-		if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, dedup.ErrNotApplied) {
+		if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrNotApplied) {
 			t.Errorf("%s: error %v", when, err)
 		}
 		if d := time.Since(start); d > 10*time.Second {
@@ -298,7 +298,7 @@ func TestRestart(t *testing.T) {
 	server.Restart()
 	swap(t, s, "id", c.Version(), record())
 	server.Restart("default_transaction_read_only=on")
-	has(t, s, "id", dedup.Recorded)
+	has(t, s, "id", driver.Recorded)
 	refused("on a standby")
 	server.Restart()
 	swap(t, s, "new", free, claim())

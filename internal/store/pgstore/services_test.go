@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/pgstore"
 	"idemproxy/test/testenv"
 )
@@ -37,7 +37,7 @@ func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
 			t.Fatal(err)
 		}
 	}
-	has(t, s, "id", dedup.Claimed)
+	has(t, s, "id", driver.Claimed)
 }
 
 // renewedPassword: a token in a file, as it is, is read again for each connection.
@@ -57,14 +57,14 @@ func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 	url := strings.Replace(server.URL(), "postgres@", "", 1)
 	until(t, func() bool { // the server has read its file
 		_, err := open(t, url, "", with).Get(t.Context(), "id")
-		return errors.Is(err, dedup.ErrNotApplied)
+		return errors.Is(err, driver.ErrNotApplied)
 	})
 	s := open(t, url, "", with)
 	if _, err := s.Get(t.Context(), "id"); err == nil {
 		t.Error("an expired token is accepted")
 	}
 	write(token)
-	has(t, s, "id", dedup.Free)
+	has(t, s, "id", driver.Free)
 }
 
 // warned waits for a warning with this text.
@@ -97,7 +97,7 @@ func warns(t *testing.T, server *testenv.PostgresServer) {
 // over it again and again.
 func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
-	has(t, s, "id", dedup.Free)
+	has(t, s, "id", driver.Free)
 	old, err := connect(t, server.URL()).BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 	c := claim()
 	swap(t, open(t, server.URL(), prefix, nil), "id", free, c)
 	cfg := pgstore.DefaultConfig()
-	cfg.URL, cfg.MaxConns = entry.Secret(server.URL()), 1
+	cfg.URL, cfg.MaxConns = setting.Secret(server.URL()), 1
 	s, err := pgstore.Open(cfg, prefix, 4*time.Second)
 	if err != nil {
 		t.Fatal(err)
@@ -142,7 +142,7 @@ func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 		_, err = s.Get(t.Context(), "id")
 		return err != nil
 	})
-	if !errors.Is(err, dedup.ErrNotApplied) || len(first) > 0 {
+	if !errors.Is(err, driver.ErrNotApplied) || len(first) > 0 {
 		t.Errorf("without a connection: error %v, after the statement that has it: %v", err, len(first) > 0)
 	}
 	unlock()
@@ -172,7 +172,7 @@ func TestURLsOfServices(t *testing.T) {
 		"sslmode=require&secret@db.example:5432/db": "percent-encoded",
 	} {
 		c := pgstore.DefaultConfig()
-		c.URL = entry.Secret("postgres://u:secret@h:1,g/d?" + parameters)
+		c.URL = setting.Secret("postgres://u:secret@h:1,g/d?" + parameters)
 		faults := c.Validate(true)
 		if want == "" && len(faults) > 0 || want != "" && (len(faults) != 1 || faults[0].Path != "url" || !strings.Contains(faults[0].Message, want) || strings.Contains(faults[0].Message, "secret")) {
 			t.Errorf("%s: faults %v, want %q", parameters, faults, want)

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 const (
@@ -79,12 +79,12 @@ func (c Config) parse() (*pgxpool.Config, error) {
 	address, password := c.URL, c.Password
 	var err error
 	if c.URLFile != "" {
-		if address, err = entry.ReadSecret(c.URLFile); err != nil {
+		if address, err = setting.ReadSecret(c.URLFile); err != nil {
 			return nil, fmt.Errorf("read postgres.url_file: %w", err)
 		}
 	}
 	if c.PasswordFile != "" {
-		if password, err = entry.ReadSecret(c.PasswordFile); err != nil {
+		if password, err = setting.ReadSecret(c.PasswordFile); err != nil {
 			return nil, fmt.Errorf("read postgres.password_file: %w", err)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // noeviction is the only maxmemory-policy under which entries are safe: they all have an
@@ -63,7 +63,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	var warnings []string
 	for address, client := range masters { // continue after a failure, to refresh every verdict
 		found, err := s.checkMaster(ctx, address, client)
-		if failure == nil || errors.Is(err, dedup.ErrUnsafe) {
+		if failure == nil || errors.Is(err, driver.ErrUnsafe) {
 			failure = err
 		}
 		warnings = append(warnings, found...)
@@ -94,7 +94,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		info[name] = value
 	}
 	if strings.HasPrefix(info["role"], "active") { // KeyDB
-		return nil, fmt.Errorf("%w: "+severalOf, dedup.ErrUnsafe, info["role"])
+		return nil, fmt.Errorf("%w: "+severalOf, driver.ErrUnsafe, info["role"])
 	}
 	if info["role"] == "slave" && info["slave_read_only"] == "0" {
 		warnings = append(warnings, lostToSync)
@@ -145,11 +145,11 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 	case policy == noeviction:
 		return "", nil
 	case policy != "" && s.requireNoeviction:
-		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+evicting, dedup.ErrUnsafe, policy)
+		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+evicting, driver.ErrUnsafe, policy)
 	case policy != "":
 		return fmt.Sprintf(evicting, policy), nil
 	case s.requireNoeviction && s.Evicted() > 0:
-		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+hasEvicted, dedup.ErrUnsafe)
+		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+hasEvicted, driver.ErrUnsafe)
 	case s.saysNoeviction:
 		return "", nil
 	case s.requireNoeviction:

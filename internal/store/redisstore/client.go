@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"net"
-	"os"
 	"sync/atomic"
 	"time"
 
@@ -15,7 +13,7 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 	"github.com/redis/go-redis/v9/maintnotifications"
 
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 // newClient returns a Sentinel, Cluster or single-server client, which counts its connections in
@@ -90,7 +88,7 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 	if err := locate(opts, c); err != nil {
 		return nil, dialer{}, err
 	}
-	login := credentials{opts.Username, entry.Secret(opts.Password), ""}
+	login := credentials{opts.Username, setting.Secret(opts.Password), ""}
 	if c.Password != "" || c.PasswordFile != "" {
 		login = credentials{c.Username, c.Password, c.PasswordFile}
 	}
@@ -140,7 +138,7 @@ func locate(opts *redis.UniversalOptions, c Config) error {
 	address := c.URL
 	if c.URLFile != "" {
 		var err error
-		if address, err = entry.ReadSecret(c.URLFile); err != nil {
+		if address, err = setting.ReadSecret(c.URLFile); err != nil {
 			return fmt.Errorf("read redis.url_file: %w", err)
 		}
 	}
@@ -159,7 +157,7 @@ func locate(opts *redis.UniversalOptions, c Config) error {
 // credentials are a user and a password, or the file that has it.
 type credentials struct {
 	username string
-	password entry.Secret
+	password setting.Secret
 	file     string
 }
 
@@ -167,7 +165,7 @@ type credentials struct {
 func (c credentials) read(context.Context) (username, password string, err error) {
 	secret := c.password
 	if c.file != "" {
-		secret, err = entry.ReadSecret(c.file)
+		secret, err = setting.ReadSecret(c.file)
 	}
 	return c.username, secret.Reveal(), err
 }
@@ -180,22 +178,17 @@ func (c TLSConfig) load() (*tls.Config, error) {
 		InsecureSkipVerify: c.InsecureSkipVerify,
 	}
 	if c.CAFile != "" {
-		pem, err := os.ReadFile(c.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("read redis.tls.ca_file: %w", err)
-		}
-		t.RootCAs = x509.NewCertPool()
-		if !t.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("read redis.tls.ca_file: no certificate in %s", c.CAFile)
+		var err error
+		if t.RootCAs, err = setting.ReadCertPool(c.CAFile); err != nil {
+			return nil, fmt.Errorf("redis.tls.ca_file: %w", err)
 		}
 	}
 	if c.CertFile != "" {
-		if _, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile); err != nil {
-			return nil, fmt.Errorf("read redis.tls.cert_file: %w", err)
+		if _, err := setting.ReadKeyPair(c.CertFile, c.KeyFile); err != nil {
+			return nil, fmt.Errorf("redis.tls.cert_file: %w", err)
 		}
 		t.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
-			return &pair, err
+			return setting.ReadKeyPair(c.CertFile, c.KeyFile)
 		}
 	}
 	return t, nil

@@ -9,7 +9,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"golang.org/x/sync/errgroup"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A connection is the client of one server, a Sentinel group or a Cluster.
@@ -40,7 +40,7 @@ func (s *Store) toCluster() {
 const soleMaster = "-"
 
 // masterOf returns the master that holds id, and its address as reported by masters.
-func (s *Store) masterOf(ctx context.Context, id dedup.ID) (string, *redis.Client, error) {
+func (s *Store) masterOf(ctx context.Context, id driver.ID) (string, *redis.Client, error) {
 	client := s.client()
 	cluster, ok := client.(*redis.ClusterClient)
 	if !ok {
@@ -87,7 +87,7 @@ func (s *Store) claimOnEach(ctx context.Context, masters int) error {
 	var claims errgroup.Group
 	tried := map[string]bool{}
 	for range 100 * masters { // a random key is somewhere; a prefix with a {tag} is on one master only
-		id := dedup.ID(".probe." + dedup.NewToken())
+		id := driver.ID(".probe." + driver.NewToken())
 		master, err := cluster.MasterForKey(ctx, s.key(id))
 		if err != nil {
 			return err
@@ -107,12 +107,12 @@ func (s *Store) claimOnEach(ctx context.Context, masters int) error {
 	return claims.Wait()
 }
 
-func (s *Store) tryClaim(ctx context.Context, id dedup.ID) error {
+func (s *Store) tryClaim(ctx context.Context, id driver.ID) error {
 	const ttl = 10 * time.Second
-	claim := dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: ttl, TTL: ttl}
-	if _, _, err := s.Swap(ctx, id, dedup.Version{}, claim); err != nil {
+	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: ttl, TTL: ttl}
+	if _, _, err := s.Swap(ctx, id, driver.Version{}, claim); err != nil {
 		return err
 	}
-	_, _, err := s.Swap(ctx, id, claim.Version(), dedup.Entry{})
+	_, _, err := s.Swap(ctx, id, claim.Version(), driver.Entry{})
 	return err
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -76,9 +76,9 @@ func TestStoreOnACluster(t *testing.T) {
 		waits.WaitReplicas = 1
 		s := open(t, waits, prefix, 4*time.Second)
 		id := newID()
-		_, _, err := s.Swap(t.Context(), id, dedup.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
 		wantNotApplied(t, err)
-		if e, err := s.Get(t.Context(), id); err != nil || e.State != dedup.Free {
+		if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Free {
 			t.Fatalf("there is %+v, error %v", e, err)
 		}
 	})
@@ -94,9 +94,9 @@ func TestStoreOnACluster(t *testing.T) {
 func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) {
 	const prefix = "idem:{moving}:"
 	ctx, s := t.Context(), open(t, c, prefix, patient)
-	ids, claimed := []dedup.ID{newID(), newID(), newID(), newID()}, claim()
+	ids, claimed := []driver.ID{newID(), newID(), newID(), newID()}, claim()
 	for _, id := range ids {
-		swap(t, s, id, dedup.Version{}, claimed)
+		swap(t, s, id, driver.Version{}, claimed)
 	}
 	slot := int(nodes[0].Client().ClusterKeySlot(ctx, prefix).Val())
 	at := slot * 3 / slots
@@ -107,13 +107,13 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 	}
 	setSlot(to, "importing", from)
 	setSlot(from, "migrating", to)
-	migrate := func(id dedup.ID) {
+	migrate := func(id driver.ID) {
 		must(t, from.Client().Migrate(ctx, "127.0.0.1", portOf(to), prefix+string(id), 0, patient).Err())
 	}
 	migrate(ids[0])
 	migrate(ids[1])
 	for i, id := range ids {
-		swap(t, s, id, dedup.Version{}, claimed) // again, wherever it is
+		swap(t, s, id, driver.Version{}, claimed) // again, wherever it is
 		swap(t, s, id, claimed.Version(), record("response"))
 		replays(t, s, id, "response")
 		if i >= 2 {
@@ -122,7 +122,7 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 		}
 	}
 	fresh := newID() // new keys begin on the new node
-	swap(t, s, fresh, dedup.Version{}, claimed)
+	swap(t, s, fresh, driver.Version{}, claimed)
 	setSlot(to, "node", to)
 	setSlot(from, "node", to)
 	swap(t, s, fresh, claimed.Version(), record("response"))
@@ -146,7 +146,7 @@ func TestLostReplyOfACluster(t *testing.T) {
 	must(t, try(t.Context(), s))
 	shim.Refuse() // so that a repetition is certainly not applied
 	shim.LoseReplies("evalsha", 1)
-	if err := try(t.Context(), s); err == nil || errors.Is(err, dedup.ErrNotApplied) || shim.Lost() != 1 {
+	if err := try(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
 		t.Fatalf("error %v, %d replies lost; want an error that leaves open whether it was applied", err, shim.Lost())
 	}
 }

@@ -5,8 +5,7 @@ import (
 	"net"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 // Config says where Redis is and how to talk to it. URL (or URLFile) names one server, or the
@@ -15,7 +14,7 @@ import (
 type Config struct {
 	// URL is redis://[user[:password]@]host[:port][/db], rediss://… for TLS, or
 	// unix://[user[:password]@]/path/to.sock[?db=N].
-	URL entry.Secret `yaml:"url"`
+	URL setting.Secret `yaml:"url"`
 	// URLFile is a file with the URL, read when the store is opened.
 	URLFile string `yaml:"url_file"`
 	// Addresses are the servers of a Cluster, one server, or, with master_name, Sentinels:
@@ -33,7 +32,7 @@ type Config struct {
 	// Username is for servers with ACLs; not beside a url with a user.
 	Username string `yaml:"username"`
 	// Password belongs to username; give it here, in password_file or in the url.
-	Password entry.Secret `yaml:"password"`
+	Password setting.Secret `yaml:"password"`
 	// PasswordFile is a file with the password, read again for every new connection, so
 	// that a rotated password needs no restart.
 	PasswordFile string `yaml:"password_file"`
@@ -61,7 +60,7 @@ type SentinelConfig struct {
 	// Username is for Sentinels with ACLs.
 	Username string `yaml:"username"`
 	// Password is that of the Sentinels.
-	Password entry.Secret `yaml:"password"`
+	Password setting.Secret `yaml:"password"`
 	// PasswordFile is a file with the password, read again for every new connection.
 	PasswordFile string `yaml:"password_file"`
 	// TLS is whether they speak TLS, with the settings of tls.
@@ -94,63 +93,63 @@ const (
 func DefaultConfig() Config { return Config{Cluster: "auto", ConnectTimeout: defaultConnectTimeout} }
 
 // Validate returns what is wrong with the section. It opens nothing.
-func (c Config) Validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.URL == "" || c.URLFile == "", "url_file", "contradicts url: set one of them")
-	f.Unless(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "contradicts url: set one of them")
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
+	f.Require(c.URL == "" || c.URLFile == "", "url_file", "contradicts url: set one of them")
+	f.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "contradicts url: set one of them")
 	for i, a := range c.Addresses {
 		_, port, err := net.SplitHostPort(a)
-		f.Unless(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
+		f.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
 	}
-	f.Unless(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "needs addresses, those of the Sentinels")
-	f.Unless(c.DB == 0 || len(c.Addresses) > 0, "db", "is for addresses: a url ends with /%d", c.DB)
-	f.Unless(c.DB >= 0, "db", "must not be negative")
+	f.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "needs addresses, those of the Sentinels")
+	f.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "is for addresses: a url ends with /%d", c.DB)
+	f.Require(c.DB >= 0, "db", "must not be negative")
 	f = append(f, c.validateCluster()...)
-	f.Unless(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
-	f.Below("sentinel", c.Sentinel.validate())
+	f.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
+	f.Nest("sentinel", c.Sentinel.validate())
 	hasPassword := c.Password != "" || c.PasswordFile != ""
-	f.Unless(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
-	f.Unless(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
+	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
+	f.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
 	if c.URL != "" {
 		u, err := parseURL(c.URL)
 		if err != nil {
 			f.Add("url", "%s", err)
 		} else {
-			f.Unless(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
-			f.Unless(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "contradicts rediss:// in url")
-			f.Unless(u.Username == "" && u.Password == "" || !hasPassword, "url", "holds a user or password, and username, password or password_file too: set one of them")
+			f.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
+			f.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "contradicts rediss:// in url")
+			f.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "holds a user or password, and username, password or password_file too: set one of them")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
-	f.Unless(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so nothing else there has an effect")
-	f.Below("tls", c.TLS.validate())
-	f.Unless(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
-	f.Unless(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
-	f.Unless(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
-	f.Unless(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s, or be left out: every other policy may evict claims", noeviction)
+	f.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so nothing else there has an effect")
+	f.Nest("tls", c.TLS.validate())
+	f.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
+	f.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
+	f.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
+	f.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s, or be left out: every other policy may evict claims", noeviction)
 	return f
 }
 
-func (c Config) validateCluster() []dedup.Fault {
-	var f dedup.Faults
+func (c Config) validateCluster() setting.Errors {
+	var f setting.Errors
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
-		f.Unless(c.MasterName == "", "cluster", "contradicts master_name: a Cluster has no Sentinels")
-		f.Unless(c.DB == 0, "db", "a Cluster has database 0 only")
+		f.Require(c.MasterName == "", "cluster", "contradicts master_name: a Cluster has no Sentinels")
+		f.Require(c.DB == 0, "db", "a Cluster has database 0 only")
 	case "false":
-		f.Unless(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "contradicts addresses: several are those of a Cluster")
+		f.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "contradicts addresses: several are those of a Cluster")
 	default:
 		f.Add("cluster", "must be auto, true or false")
 	}
-	f.Unless(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "several addresses are those of a Cluster, which has database 0 only")
+	f.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "several addresses are those of a Cluster, which has database 0 only")
 	return f
 }
 
-func (c SentinelConfig) validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
-	f.Unless(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
+func (c SentinelConfig) validate() setting.Errors {
+	var f setting.Errors
+	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
+	f.Require(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
 	return f
 }
 
@@ -162,9 +161,9 @@ func (c TLSConfig) enabled(byURL bool) bool {
 	return byURL || c != TLSConfig{}
 }
 
-func (c TLSConfig) validate() []dedup.Fault {
-	var f dedup.Faults
-	f.Unless((c.CertFile == "") == (c.KeyFile == ""), "cert_file", "cert_file and key_file must be set together")
-	f.Unless(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect with insecure_skip_verify")
+func (c TLSConfig) validate() setting.Errors {
+	var f setting.Errors
+	f.Require((c.CertFile == "") == (c.KeyFile == ""), "cert_file", "cert_file and key_file must be set together")
+	f.Require(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect with insecure_skip_verify")
 	return f
 }

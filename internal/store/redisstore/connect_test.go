@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -69,7 +69,7 @@ func TestRefusedLogin(t *testing.T) {
 	var calls sync.WaitGroup
 	for range 100 {
 		calls.Go(func() {
-			if err := try(t.Context(), s); !errors.Is(err, dedup.ErrNotApplied) || !strings.Contains(err.Error(), "WRONGPASS") {
+			if err := try(t.Context(), s); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "WRONGPASS") {
 				t.Errorf("error %v, want WRONGPASS", err)
 			}
 		})
@@ -106,7 +106,7 @@ func TestTLS(t *testing.T) {
 		"no TLS":                    {"redis", redisstore.TLSConfig{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t, redisstore.Config{URL: entry.Secret(c.scheme + "://127.0.0.1:" + port), TLS: c.tls}, prefix, patient)
+			s := open(t, redisstore.Config{URL: setting.Secret(c.scheme + "://127.0.0.1:" + port), TLS: c.tls}, prefix, patient)
 			err := try(t.Context(), s)
 			if (err == nil) != c.works {
 				t.Fatalf("error %v, want it to work: %v", err, c.works)
@@ -188,7 +188,7 @@ func TestValidate(t *testing.T) {
 
 // TestURLsOfOthers: what services print is understood, or the message names the setting to use.
 func TestURLsOfOthers(t *testing.T) {
-	for url, setting := range map[string]string{
+	for url, name := range map[string]string{
 		"valkeys://default:s3cret@h:6380":                          "",
 		"rediss://:s3cret%2F%23%3F%40@h:6380/2":                    "",
 		"rediss://:s3cret@h:6380?db=2":                             "",
@@ -204,15 +204,15 @@ func TestURLsOfOthers(t *testing.T) {
 		"redis://:s3cret@a:1,b:2":               "addresses",
 		"redis-sentinel://:s3cret@a:1/m":        "master_name",
 	} {
-		faults := redisstore.Config{URL: entry.Secret(url)}.Validate()
-		if setting == "" {
+		faults := redisstore.Config{URL: setting.Secret(url)}.Validate()
+		if name == "" {
 			if len(faults) > 0 {
 				t.Errorf("%s: %v", url, faults)
 			}
 			continue
 		}
-		if len(faults) != 1 || !strings.Contains(faults[0].Message, setting) || strings.Contains(faults[0].Message, "s3cret") {
-			t.Errorf("%s: %v, want a fault that names %s", url, faults, setting)
+		if len(faults) != 1 || !strings.Contains(faults[0].Message, name) || strings.Contains(faults[0].Message, "s3cret") {
+			t.Errorf("%s: %v, want a fault that names %s", url, faults, name)
 		}
 	}
 }

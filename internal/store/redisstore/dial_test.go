@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -36,7 +36,7 @@ func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 	server.Pause()
 	id, c := newID(), claim()
 	c.Data = make([]byte, 1<<20) // more than the server's buffer takes, and less than ours
-	_, _, err := s.Swap(t.Context(), id, dedup.Version{}, c)
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 	wantOpen(t, err)
 	server.Resume()
 	await(t, "the server has closed the connection", func() bool {

@@ -7,39 +7,38 @@ import (
 	"strings"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // letters are the states in an entry.
 const letters = " cur"
 
 // encodeVersion is how an entry begins; nothing if there is none.
-func encodeVersion(v dedup.Version) string {
-	if v == (dedup.Version{}) {
+func encodeVersion(v driver.Version) string {
+	if v == (driver.Version{}) {
 		return ""
 	}
 	return "id2" + letters[v.State:v.State+1] + string(v.Token)
 }
 
 // swapArgs are the arguments of luaSwap.
-func swapArgs(seen dedup.Version, next dedup.Entry) ([]any, error) {
-	if next.State == dedup.Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil {
+func swapArgs(seen driver.Version, next driver.Entry) ([]any, error) {
+	if next.State == driver.Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil {
 		return []any{encodeVersion(seen), ""}, nil
 	}
 	version := next.Version()
-	if version.State == dedup.Free {
+	if version.State == driver.Free {
 		version.State = seen.State
 	}
 	if version.Token == "" {
 		version.Token = seen.Token
 	}
-	if version.State == dedup.Free || len(version.Token) != dedup.TokenLength {
+	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("an entry needs a state and a token")
 	}
 	args := append(make([]any, 0, 6), encodeVersion(seen), encodeVersion(version))
-	claims := version.State == dedup.Claimed
-	if seen.State != dedup.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
+	claims := version.State == driver.Claimed
+	if seen.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
 		args = append(args, millis(next.TTL), append([]byte{}, next.Data...), millis(next.Lease))
 		if next.Data == nil {
 			args = append(args, 1)
@@ -61,42 +60,42 @@ func millis(d time.Duration) int64 {
 	if d == 0 {
 		return 0
 	}
-	return entry.Millis(d)
+	return driver.Millis(d)
 }
 
 // decode reads what a script says is there.
-func decode(id dedup.ID, reply any) (dedup.Entry, error) {
+func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if reply == int64(0) {
-		return dedup.Entry{}, nil
+		return driver.Entry{}, nil
 	}
 	list, _ := reply.([]any)
 	if len(list) != 3 {
-		return dedup.Entry{}, dedup.ErrUnreadable
+		return driver.Entry{}, driver.ErrUnreadable
 	}
 	ttl, _ := list[0].(int64)
 	value, _ := list[1].(string)
 	size, _ := list[2].(int64)
 	if ttl < 0 || len(value) < headerLength || value[:3] != "id2" {
-		return dedup.Entry{}, dedup.ErrUnreadable
+		return driver.Entry{}, driver.ErrUnreadable
 	}
 	state := strings.IndexByte(letters, value[3])
 	margin, err := strconv.ParseUint(value[versionLength:headerLength], 10, 63)
 	if state <= 0 || err != nil {
-		return dedup.Entry{}, dedup.ErrUnreadable
+		return driver.Entry{}, driver.ErrUnreadable
 	}
 	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
-	e := dedup.Entry{
-		ID: id, State: dedup.State(state), Token: dedup.Token(value[4:versionLength]),
+	e := driver.Entry{
+		ID: id, State: driver.State(state), Token: driver.Token(value[4:versionLength]),
 		TTL:  ms(max(ttl, 1)), // in its last millisecond Redis says 0
 		Size: int(size) - headerLength,
 	}
 	if int64(len(value)) == size {
 		e.Data = []byte(value[headerLength:])
 	}
-	if lease := ttl - int64(margin); e.State == dedup.Claimed && lease > 0 {
+	if lease := ttl - int64(margin); e.State == driver.Claimed && lease > 0 {
 		e.Lease = ms(lease)
-	} else if e.State == dedup.Claimed {
-		e.State = dedup.Unknown
+	} else if e.State == driver.Claimed {
+		e.State = driver.Unknown
 	}
 	return e, nil
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -31,8 +31,8 @@ func TestEachCallIsOneRoundTrip(t *testing.T) {
 	s, shim := behindShim(t, testenv.StartRedis(t))
 	id, c := newID(), claim()
 	before := shim.Trips()
-	swap(t, s, id, dedup.Version{}, c)
-	swap(t, s, id, c.Version(), dedup.Entry{Lease: time.Hour})
+	swap(t, s, id, driver.Version{}, c)
+	swap(t, s, id, c.Version(), driver.Entry{Lease: time.Hour})
 	swap(t, s, id, c.Version(), record("response"))
 	replays(t, s, id, "response")
 	_, err := s.Get(t.Context(), id)
@@ -45,16 +45,16 @@ func TestEachCallIsOneRoundTrip(t *testing.T) {
 func TestLostRepliesAreHarmless(t *testing.T) {
 	s, shim := behindShim(t, testenv.StartRedis(t))
 	id, c := newID(), claim()
-	recorded := dedup.Version{Token: c.Token, State: dedup.Recorded}
+	recorded := driver.Version{Token: c.Token, State: driver.Recorded}
 	for i, step := range []struct {
-		seen dedup.Version
-		next dedup.Entry
+		seen driver.Version
+		next driver.Entry
 	}{
-		{dedup.Version{}, c},
-		{c.Version(), dedup.Entry{Lease: time.Minute}},
+		{driver.Version{}, c},
+		{c.Version(), driver.Entry{Lease: time.Minute}},
 		{c.Version(), record("response")},
-		{recorded, dedup.Entry{}},
-		{dedup.Version{}, c},
+		{recorded, driver.Entry{}},
+		{driver.Version{}, c},
 	} {
 		shim.LoseReplies("evalsha", 1)
 		swap(t, s, id, step.seen, step.next)
@@ -64,10 +64,10 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 	}
 	shim.LoseReplies("evalsha", 1000)
 	id = newID()
-	_, _, err := s.Swap(t.Context(), id, dedup.Version{}, c)
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 	wantOpen(t, err)
 	shim.LoseReplies("", 0)
-	if e, err := s.Get(t.Context(), id); err != nil || e.State != dedup.Claimed {
+	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Claimed {
 		t.Fatalf("there is %+v, error %v: this test shows nothing", e, err)
 	}
 }
@@ -80,7 +80,7 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 	c.PoolSize = 4
 	s := open(t, c, prefix, time.Minute)
 	large, first := newID(), claim()
-	swap(t, s, large, dedup.Version{}, first)
+	swap(t, s, large, driver.Version{}, first)
 	swap(t, s, large, first.Version(), record(strings.Repeat("x", 100<<10)))
 
 	release := shim.HoldLarge()
@@ -88,7 +88,7 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 	defer replays.Wait()
 	defer release()
 	for range 8 {
-		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, dedup.Version{}, claim()) })
+		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, driver.Version{}, claim()) })
 	}
 	for shim.Held() < 2 {
 		time.Sleep(time.Millisecond)
@@ -96,7 +96,7 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patient)
 	defer cancel()
 	for range 20 {
-		if _, swapped, err := s.Swap(ctx, newID(), dedup.Version{}, claim()); !swapped || err != nil {
+		if _, swapped, err := s.Swap(ctx, newID(), driver.Version{}, claim()); !swapped || err != nil {
 			t.Fatalf("a claim waits for large records: %v", err)
 		}
 	}
@@ -140,11 +140,11 @@ func TestForgottenScriptsAreSentAgain(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s := open(t, at(server.Addr()), prefix, patient)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
 	swap(t, s, id, c.Version(), record("response"))
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
-	page, _, err := s.List(t.Context(), dedup.Free, "", 10)
+	page, _, err := s.List(t.Context(), driver.Free, "", 10)
 	if err != nil || len(page) != 1 {
 		t.Fatalf("%d entries are listed, error %v", len(page), err)
 	}
@@ -168,7 +168,7 @@ func TestServerThatNeverReplies(t *testing.T) {
 			})
 		}
 		crowd.Wait()
-		if _, _, err := s.List(t.Context(), dedup.Free, "", 10); err == nil {
+		if _, _, err := s.List(t.Context(), driver.Free, "", 10); err == nil {
 			t.Error("a list without a server")
 		}
 	}
@@ -191,7 +191,7 @@ func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
 		go func() { errs <- try(t.Context(), s) }()
 	}
 	first, second := <-errs, <-errs
-	if errors.Is(first, dedup.ErrNotApplied) == errors.Is(second, dedup.ErrNotApplied) {
+	if errors.Is(first, driver.ErrNotApplied) == errors.Is(second, driver.ErrNotApplied) {
 		t.Fatalf("errors %v and %v, want one not applied and the other open", first, second)
 	}
 }
@@ -205,7 +205,7 @@ func TestServerThatIsDown(t *testing.T) {
 		server.Restart()
 		await(t, "a claim after the start", func() bool { return try(t.Context(), s) == nil })
 		server.Kill()
-		await(t, "a refusal", func() bool { return errors.Is(try(t.Context(), s), dedup.ErrNotApplied) })
+		await(t, "a refusal", func() bool { return errors.Is(try(t.Context(), s), driver.ErrNotApplied) })
 	}
 }
 
@@ -213,7 +213,7 @@ func TestServerThatLoadsItsData(t *testing.T) {
 	server := testenv.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
 	s := open(t, at(server.Addr()), prefix, patient)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	swap(t, s, id, c.Version(), record("kept"))
 	for i := range 100 {
 		must(t, server.Client().Set(t.Context(), "ballast:"+strconv.Itoa(i), make([]byte, 4096), 0).Err())

@@ -11,20 +11,19 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // List implements dedup.Store. It asks by SCAN, one master after the other, and then for what
 // it found in one round trip. A cursor is the address of a master, and SCAN's own.
-func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit int) ([]dedup.Entry, string, error) {
-	if err := entry.CheckOpen(ctx, false); err != nil {
+func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
 	address, position, _ := strings.Cut(cursor, " ")
 	at, err := strconv.ParseUint(position, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", entry.NotApplied(dedup.ErrCursor))
+		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -32,13 +31,13 @@ func (s *Store) List(ctx context.Context, only dedup.State, cursor string, limit
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", storeError(err, false))
 	}
-	return slices.DeleteFunc(page, func(e dedup.Entry) bool {
-		return e.State == dedup.Free || only != dedup.Free && e.State != only
+	return slices.DeleteFunc(page, func(e driver.Entry) bool {
+		return e.State == driver.Free || only != driver.Free && e.State != only
 	}), next, nil
 }
 
 // scan returns the entries of one SCAN.
-func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) (page []dedup.Entry, next string, err error) {
+func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
 		return nil, "", err
@@ -68,9 +67,9 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 
 // getAll gets the entries of operations among some keys. It asks one by one for those that a
 // pipeline does not get: slots may be moving, or the server not know the script yet.
-func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]dedup.Entry, error) {
-	const size = headerLength + dedup.MaxListedData
-	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(dedup.ID(key[len(s.keyPrefix):])) })
+func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]driver.Entry, error) {
+	const size = headerLength + driver.MaxListedData
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
 	if len(keys) == 0 {
 		return nil, nil
 	}
@@ -80,14 +79,14 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
 	}
 	_, _ = pipe.Exec(ctx) // a command that failed has no reply, and not always an error
-	page := make([]dedup.Entry, 0, len(keys))
+	page := make([]driver.Entry, 0, len(keys))
 	for i, key := range keys {
-		id := dedup.ID(key[len(s.keyPrefix):])
+		id := driver.ID(key[len(s.keyPrefix):])
 		e, err := decode(id, replies[i].Val())
 		if replies[i].Val() == nil {
 			e, err = s.getUpTo(ctx, id, size)
 		}
-		if err != nil && !errors.Is(err, dedup.ErrUnreadable) {
+		if err != nil && !errors.Is(err, driver.ErrUnreadable) {
 			return nil, err
 		}
 		page = append(page, e)
@@ -96,7 +95,7 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 }
 
 // isListed leaves out what other programs have under a longer prefix, too.
-func isListed(id dedup.ID) bool { return len(id) == 43 && entry.IsListed(id) }
+func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
 
 // globEscape makes a prefix match nothing but itself in a pattern of SCAN.
 func globEscape(prefix string) string {

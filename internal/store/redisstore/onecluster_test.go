@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -42,11 +42,11 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	tls := redisstore.TLSConfig{CAFile: ca}
 	url := "rediss://app:s3cret%2F@"
 	for name, c := range map[string]redisstore.Config{
-		"url":           {URL: entry.Secret(url + addrs[0]), TLS: tls},
+		"url":           {URL: setting.Secret(url + addrs[0]), TLS: tls},
 		"url_file":      {URLFile: writeFile(t, filepath.Join(t.TempDir(), "url"), url+addrs[1]), TLS: tls},
 		"address":       {Addresses: addrs[:1], Username: "app", Password: "s3cret/", TLS: tls},
-		"true":          {URL: entry.Secret(url + addrs[0]), TLS: tls, Cluster: "true"},
-		"without HELLO": {URL: entry.Secret(url + addrs[2]), TLS: tls},
+		"true":          {URL: setting.Secret(url + addrs[0]), TLS: tls, Cluster: "true"},
+		"without HELLO": {URL: setting.Secret(url + addrs[2]), TLS: tls},
 	} {
 		t.Run(name, func(t *testing.T) {
 			prefix := prefix + name + ":"
@@ -61,7 +61,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	}
 	t.Run("reachable later", func(t *testing.T) {
 		shim := testenv.StartShim(t, "127.0.0.1:1")
-		s := open(t, redisstore.Config{URL: entry.Secret(url + shim.Addr()), TLS: tls}, prefix, patient)
+		s := open(t, redisstore.Config{URL: setting.Secret(url + shim.Addr()), TLS: tls}, prefix, patient)
 		wantNotApplied(t, try(t.Context(), s))
 		shim.Redirect(addrs[0])
 		await(t, "a claim", func() bool { return try(t.Context(), s) == nil })
@@ -75,7 +75,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 		}
 	}
 	t.Run("a master is away", func(t *testing.T) {
-		s := open(t, redisstore.Config{URL: entry.Secret(url + addrs[0]), TLS: tls}, prefix, 2*time.Second)
+		s := open(t, redisstore.Config{URL: setting.Secret(url + addrs[0]), TLS: tls}, prefix, 2*time.Second)
 		await(t, "ready", func() bool { _, err := s.Check(t.Context()); return err == nil })
 		nodes[1].Kill()
 		await(t, "not ready", func() bool {
@@ -86,10 +86,10 @@ func TestClusterBehindOneAddress(t *testing.T) {
 }
 
 // listed counts all entries.
-func listed(t *testing.T, s dedup.Store) (n int) {
+func listed(t *testing.T, s driver.Store) (n int) {
 	t.Helper()
 	for cursor := ""; ; {
-		page, next, err := s.List(t.Context(), dedup.Free, cursor, 100)
+		page, next, err := s.List(t.Context(), driver.Free, cursor, 100)
 		must(t, err)
 		n += len(page)
 		if cursor = next; cursor == "" {

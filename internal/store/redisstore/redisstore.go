@@ -14,8 +14,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // A Store is the dedup.Store in Redis. Time is that of the server that has the entry. A failover
@@ -66,27 +65,27 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 
 // Swap implements dedup.Store. A claim or record that has to wait for replicas takes a second round trip.
 // A master that failed its configuration check accepts every change except a new claim.
-func (s *Store) Swap(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (dedup.Entry, bool, error) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	found, swapped, err := s.swapAndWait(ctx, id, seen, next)
 	if err != nil {
-		return dedup.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	return found, swapped, nil
 }
 
-func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) (found dedup.Entry, swapped bool, err error) {
+func (s *Store) swapAndWait(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	args, err := swapArgs(seen, next)
 	if err != nil {
-		return found, false, entry.NotApplied(err)
+		return found, false, driver.NotApplied(err)
 	}
 	if isNewClaim(seen, next) {
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
 			if found, err = s.Get(ctx, id); err == nil && found.Version() != seen {
 				return found, false, nil // a duplicate needs no new claim
 			}
-			return dedup.Entry{}, false, entry.NotApplied(cmp.Or(err, unsafe))
+			return driver.Entry{}, false, driver.NotApplied(cmp.Or(err, unsafe))
 		}
 	}
 	reply, err := s.run(ctx, s.swap, id, args...)
@@ -98,7 +97,7 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 		if err == nil {
 			found, err = s.whole(ctx, id, found)
 		}
-		if err == nil && found.State == dedup.Free && seen == (dedup.Version{}) { // it expired just now
+		if err == nil && found.State == driver.Free && seen == (driver.Version{}) { // it expired just now
 			return s.swapAndWait(ctx, id, seen, next)
 		}
 		return found, false, err
@@ -108,19 +107,19 @@ func (s *Store) swapAndWait(ctx context.Context, id dedup.ID, seen dedup.Version
 }
 
 // Get implements dedup.Store.
-func (s *Store) Get(ctx context.Context, id dedup.ID) (dedup.Entry, error) {
-	e, err := s.getUpTo(ctx, id, dedup.MaxListedData)
+func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	e, err := s.getUpTo(ctx, id, driver.MaxListedData)
 	if err == nil {
 		e, err = s.whole(ctx, id, e)
 	}
 	if err != nil {
-		return dedup.Entry{}, fmt.Errorf("get entry: %w", err)
+		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
 	return e, nil
 }
 
 // whole gets what is there now, if this entry came without its Data because that is large.
-func (s *Store) whole(ctx context.Context, id dedup.ID, e dedup.Entry) (dedup.Entry, error) {
+func (s *Store) whole(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil
 	}
@@ -128,12 +127,12 @@ func (s *Store) whole(ctx context.Context, id dedup.ID, e dedup.Entry) (dedup.En
 }
 
 // getUpTo gets an entry, without its Data if the entry is larger than size.
-func (s *Store) getUpTo(ctx context.Context, id dedup.ID, size int) (dedup.Entry, error) {
+func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	reply, err := s.run(ctx, s.get, id, size)
 	if err != nil {
-		return dedup.Entry{}, err
+		return driver.Entry{}, err
 	}
 	return decode(id, reply)
 }
@@ -149,4 +148,4 @@ func (s *Store) Close() error {
 	return nil
 }
 
-func (s *Store) key(id dedup.ID) string { return s.keyPrefix + string(id) }
+func (s *Store) key(id driver.ID) string { return s.keyPrefix + string(id) }

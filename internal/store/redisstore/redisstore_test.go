@@ -9,8 +9,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/internal/store/storetest"
 	"idemproxy/test/testenv"
@@ -32,7 +32,7 @@ func open(t *testing.T, c redisstore.Config, keyPrefix string, timeout time.Dura
 
 // at is the configuration for one server.
 func at(addr string) redisstore.Config {
-	return redisstore.Config{URL: entry.Secret("redis://" + addr)}
+	return redisstore.Config{URL: setting.Secret("redis://" + addr)}
 }
 
 func must(t *testing.T, err error) {
@@ -42,23 +42,23 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func newID() dedup.ID { return dedup.ID(dedup.NewToken() + dedup.NewToken()[1:]) }
+func newID() driver.ID { return driver.ID(driver.NewToken() + driver.NewToken()[1:]) }
 
-func claim() dedup.Entry {
-	return dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
+func claim() driver.Entry {
+	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
-func record(data string) dedup.Entry {
-	return dedup.Entry{State: dedup.Recorded, TTL: time.Hour, Data: []byte(data)}
+func record(data string) driver.Entry {
+	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte(data)}
 }
 
 // try claims a free ID.
-func try(ctx context.Context, s dedup.Store) error {
-	_, _, err := s.Swap(ctx, newID(), dedup.Version{}, claim())
+func try(ctx context.Context, s driver.Store) error {
+	_, _, err := s.Swap(ctx, newID(), driver.Version{}, claim())
 	return err
 }
 
-func swap(t *testing.T, s dedup.Store, id dedup.ID, seen dedup.Version, next dedup.Entry) {
+func swap(t *testing.T, s driver.Store, id driver.ID, seen driver.Version, next driver.Entry) {
 	t.Helper()
 	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
 		t.Fatalf("Swap of state %d for state %d: %v, error %v, found %+v", seen.State, next.State, swapped, err, found)
@@ -66,25 +66,25 @@ func swap(t *testing.T, s dedup.Store, id dedup.ID, seen dedup.Version, next ded
 }
 
 // replays expects a claim to find a record.
-func replays(t *testing.T, s dedup.Store, id dedup.ID, data string) {
+func replays(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
-	found, swapped, err := s.Swap(t.Context(), id, dedup.Version{}, claim())
-	if err != nil || swapped || found.State != dedup.Recorded || string(found.Data) != data {
+	found, swapped, err := s.Swap(t.Context(), id, driver.Version{}, claim())
+	if err != nil || swapped || found.State != driver.Recorded || string(found.Data) != data {
 		t.Fatalf("a claim of what is recorded: %v, error %v, found %+v", swapped, err, found)
 	}
 }
 
 func wantNotApplied(t *testing.T, err error) {
 	t.Helper()
-	if !errors.Is(err, dedup.ErrNotApplied) {
-		t.Fatalf("error %v, want %v", err, dedup.ErrNotApplied)
+	if !errors.Is(err, driver.ErrNotApplied) {
+		t.Fatalf("error %v, want %v", err, driver.ErrNotApplied)
 	}
 }
 
 // wantOpen expects an error that leaves open whether something was changed.
 func wantOpen(t *testing.T, err error) {
 	t.Helper()
-	if err == nil || errors.Is(err, dedup.ErrNotApplied) {
+	if err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("error %v, want one that leaves open whether it was applied", err)
 	}
 }
@@ -102,11 +102,11 @@ func await(t *testing.T, what string, is func() bool) {
 // suite runs the suite under prefixes of its own. The client is for planting.
 func suite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
-		prefix := prefix + string(dedup.NewToken()) + ":"
+		prefix := prefix + string(driver.NewToken()) + ":"
 		return storetest.Harness{
 			Store: open(t, c, prefix, patient),
 			Peer:  open(t, c, prefix, patient),
-			Plant: func(t *testing.T, id dedup.ID, raw []byte) {
+			Plant: func(t *testing.T, id driver.ID, raw []byte) {
 				t.Helper()
 				must(t, client.Set(t.Context(), prefix+string(id), raw, time.Hour).Err())
 			},
@@ -129,5 +129,5 @@ func TestStoreElsewhere(t *testing.T) {
 	must(t, err)
 	client := redis.NewClient(opts)
 	t.Cleanup(func() { _ = client.Close() })
-	suite(t, redisstore.Config{URL: entry.Secret(url)}, client)
+	suite(t, redisstore.Config{URL: setting.Secret(url)}, client)
 }

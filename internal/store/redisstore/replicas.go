@@ -8,29 +8,28 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 // confirm checks that Redis will keep a new claim, the record that completes a claim, or a record's
 // new TTL. Other changes need no confirmation, because losing them cannot cause a duplicate execution.
-func (s *Store) confirm(ctx context.Context, id dedup.ID, seen dedup.Version, next dedup.Entry) error {
-	byHolder := seen.State == dedup.Claimed && next.Token == ""
+func (s *Store) confirm(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) error {
+	byHolder := seen.State == driver.Claimed && next.Token == ""
 	switch {
 	case isNewClaim(seen, next):
 		return s.confirmClaim(ctx, id, seen, next.Version())
-	case next.State == dedup.Recorded && byHolder && s.waitReplicas > 0:
+	case next.State == driver.Recorded && byHolder && s.waitReplicas > 0:
 		// The record stays after an error. The holder tries again: on the next master, if need be.
-		return s.awaitReplicas(ctx, id, dedup.Version{Token: seen.Token, State: dedup.Recorded})
-	case seen.State == dedup.Recorded && next.State == dedup.Free && next.TTL > 0 && s.waitReplicas > 0:
+		return s.awaitReplicas(ctx, id, driver.Version{Token: seen.Token, State: driver.Recorded})
+	case seen.State == driver.Recorded && next.State == driver.Free && next.TTL > 0 && s.waitReplicas > 0:
 		return s.awaitReplicas(ctx, id, seen)
 	}
 	return nil
 }
 
 // confirmClaim checks that a new claim is on a safe master and on enough replicas. Otherwise it
-// rolls the claim back and returns an error, which wraps dedup.ErrNotApplied if the rollback succeeded.
-func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup.Version) error {
+// rolls the claim back and returns an error, which wraps driver.ErrNotApplied if the rollback succeeded.
+func (s *Store) confirmClaim(ctx context.Context, id driver.ID, seen, claim driver.Version) error {
 	err := s.verifyMaster(ctx, id)
 	if err == nil && s.waitReplicas > 0 {
 		err = s.awaitReplicas(ctx, id, claim)
@@ -40,20 +39,20 @@ func (s *Store) confirmClaim(ctx context.Context, id dedup.ID, seen, claim dedup
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout/2)
 	defer cancel()
-	back := dedup.Entry{}
-	if seen.State != dedup.Free {
-		back.State = dedup.Unknown // as it was, though with this claim's token
+	back := driver.Entry{}
+	if seen.State != driver.Free {
+		back.State = driver.Unknown // as it was, though with this claim's token
 	}
 	if _, _, failed := s.Swap(ctx, id, claim, back); failed != nil {
 		// %v: that this was not applied does not mean that the claim was not.
 		return fmt.Errorf("%w; taking the claim back failed: %v", err, failed)
 	}
-	return entry.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
+	return driver.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
 }
 
 // awaitReplicas waits until enough replicas have an entry. They get half of the timeout for that.
 // WAIT counts for what its own connection has written, so the entry is touched on that connection.
-func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Version) error {
+func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.Version) error {
 	_, master, err := s.masterOf(ctx, id)
 	if err != nil {
 		return err
@@ -65,7 +64,7 @@ func (s *Store) awaitReplicas(ctx context.Context, id dedup.ID, written dedup.Ve
 	defer done()
 	pipe := master.Pipeline()
 	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)}, encodeVersion(written))
-	wait := pipe.Do(ctx, "wait", s.waitReplicas, entry.Millis(s.timeout/2))
+	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout/2))
 	_, err = pipe.Exec(ctx)
 	if touch.Err() == nil && serverReply(wait.Err()) != "" {
 		return fmt.Errorf("redis refuses WAIT, so with wait_replicas no request is executed: remove wait_replicas, or allow the command: %w", wait.Err())

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -35,7 +35,7 @@ func inStep(t *testing.T, master *testenv.RedisServer) {
 	})
 }
 
-func exists(t *testing.T, server *testenv.RedisServer, id dedup.ID) bool {
+func exists(t *testing.T, server *testenv.RedisServer, id driver.ID) bool {
 	t.Helper()
 	n, err := server.Client().Exists(t.Context(), prefix+string(id)).Result()
 	must(t, err)
@@ -50,7 +50,7 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 	s := open(t, waits, prefix, 5*time.Second)
 	plain := open(t, at(master.Addr()), prefix, patient)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	if !exists(t, replica, id) {
 		t.Fatal("the claim counts, but the replica does not have it")
 	}
@@ -59,20 +59,20 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 	wantOpen(t, err) // the record stays, and its holder must try again
 	replays(t, s, id, "response")
 
-	_, _, err = s.Swap(t.Context(), newID(), dedup.Version{}, c)
+	_, _, err = s.Swap(t.Context(), newID(), driver.Version{}, c)
 	wantNotApplied(t, err)
 	id = newID() // of an earlier attempt
-	swap(t, plain, id, dedup.Version{}, c)
-	_, _, err = s.Swap(t.Context(), id, dedup.Version{}, c)
+	swap(t, plain, id, driver.Version{}, c)
+	_, _, err = s.Swap(t.Context(), id, driver.Version{}, c)
 	wantNotApplied(t, err)
 	if exists(t, master, id) {
 		t.Fatal("the claim was not taken back")
 	}
-	swap(t, plain, id, dedup.Version{}, c)
-	swap(t, plain, id, c.Version(), dedup.Entry{State: dedup.Unknown})
-	_, _, err = s.Swap(t.Context(), id, dedup.Version{Token: c.Token, State: dedup.Unknown}, claim())
+	swap(t, plain, id, driver.Version{}, c)
+	swap(t, plain, id, c.Version(), driver.Entry{State: driver.Unknown})
+	_, _, err = s.Swap(t.Context(), id, driver.Version{Token: c.Token, State: driver.Unknown}, claim())
 	wantNotApplied(t, err)
-	if e, err := s.Get(t.Context(), id); err != nil || e.State != dedup.Unknown {
+	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Unknown {
 		t.Fatalf("the unknown outcome has become %+v, error %v", e, err)
 	}
 }
@@ -85,7 +85,7 @@ func TestClaimThatCanNotBeTakenBack(t *testing.T) {
 	c.WaitReplicas = 1
 	s := open(t, c, prefix, 4*time.Second)
 	id := newID()
-	_, _, err := s.Swap(t.Context(), id, dedup.Version{}, claim())
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
 	wantOpen(t, err)
 	if !exists(t, master, id) {
 		t.Fatal("the claim is not there: this test shows nothing")
@@ -102,10 +102,10 @@ func TestSentinelFailover(t *testing.T) {
 	})
 	s := open(t, redisstore.Config{Addresses: []string{sentinel.Addr()}, MasterName: "mymaster", WaitReplicas: 1}, prefix, 5*time.Second)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	master.Kill()
 	await(t, "a renewal on the new master", func() bool {
-		_, swapped, err := s.Swap(t.Context(), id, c.Version(), dedup.Entry{Lease: time.Hour})
+		_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour})
 		if err == nil && !swapped {
 			t.Fatal("the claim is lost")
 		}
@@ -133,7 +133,7 @@ func TestFailoverBehindOneAddress(t *testing.T) {
 	c.PoolSize = 8
 	s := open(t, c, prefix, patient)
 	id, claimed := newID(), claim()
-	swap(t, s, id, dedup.Version{}, claimed)
+	swap(t, s, id, driver.Version{}, claimed)
 	swap(t, s, id, claimed.Version(), record("kept"))
 	var crowd sync.WaitGroup
 	for range 8 { // several connections to the old master

@@ -13,8 +13,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -58,10 +57,10 @@ func (s *Store) send(ctx context.Context, command any, script *string, key strin
 // run runs a script until it has a response, at most 1+maxRepeats times and as long as ctx
 // lasts. Every script may be repeated, since a Swap finds what it has done.
 //
-// An error wraps dedup.ErrNotApplied only if no attempt may have been applied: a repetition
+// An error wraps driver.ErrNotApplied only if no attempt may have been applied: a repetition
 // that was refused says nothing about an attempt whose reply was lost.
-func (s *Store) run(ctx context.Context, sc *script, id dedup.ID, args ...any) (any, error) {
-	if err := entry.CheckOpen(ctx, false); err != nil {
+func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) (any, error) {
+	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, err
 	}
 	maybeApplied := false
@@ -74,7 +73,7 @@ func (s *Store) run(ctx context.Context, sc *script, id dedup.ID, args ...any) (
 		if strings.HasPrefix(serverReply(err), "MOVED") { // from a server that did not say what it is
 			s.toCluster()
 		}
-		if attempt == maxRepeats || !worthRepeating(err) || !entry.Pause(ctx, firstBackoff<<attempt) {
+		if attempt == maxRepeats || !worthRepeating(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
 			return nil, storeError(err, maybeApplied)
 		}
 	}
@@ -85,15 +84,15 @@ func storeError(err error, maybeApplied bool) error {
 	reply := serverReply(err)
 	switch {
 	case strings.HasPrefix(reply, "WRONGTYPE"):
-		return fmt.Errorf("%w: %w", dedup.ErrUnreadable, err)
+		return fmt.Errorf("%w: %w", driver.ErrUnreadable, err)
 	case maybeApplied:
 		return err
 	case strings.HasPrefix(reply, "OOM"):
-		return entry.NotApplied(fmt.Errorf("%w: %w", dedup.ErrFull, err))
+		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 	case errors.Is(err, redis.ErrClosed):
-		return entry.NotApplied(dedup.ErrClosed)
+		return driver.NotApplied(driver.ErrClosed)
 	default:
-		return entry.NotApplied(err)
+		return driver.NotApplied(err)
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // safety tracks which masters are configured safely enough to accept new claims.
@@ -41,16 +41,16 @@ func (s *safety) of(address string) *masterSafety {
 }
 
 // isNewClaim reports whether a Swap creates a claim, as opposed to renewing or ending one.
-func isNewClaim(seen dedup.Version, next dedup.Entry) bool {
-	return next.State == dedup.Claimed && seen.State != dedup.Claimed
+func isNewClaim(seen driver.Version, next driver.Entry) bool {
+	return next.State == driver.Claimed && seen.State != driver.Claimed
 }
 
 // isProbe reports whether id belongs to a health probe. Probes may claim on an unsafe master,
 // because they are how a corrected configuration is noticed.
-func isProbe(id dedup.ID) bool { return strings.HasPrefix(string(id), ".probe.") }
+func isProbe(id driver.ID) bool { return strings.HasPrefix(string(id), ".probe.") }
 
 // knownUnsafe returns the error from the latest check of id's master. It does not run a check.
-func (s *Store) knownUnsafe(ctx context.Context, id dedup.ID) error {
+func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 	if isProbe(id) {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (s *Store) knownUnsafe(ctx context.Context, id dedup.ID) error {
 // verifyMaster enforces require_noeviction for a claim that was just written. It runs after the
 // write because the write itself may open a connection. It needs a round trip only if a
 // connection was opened since the latest check.
-func (s *Store) verifyMaster(ctx context.Context, id dedup.ID) error {
+func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	if !s.requireNoeviction || isProbe(id) {
 		return nil
 	}

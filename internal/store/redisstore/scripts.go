@@ -3,7 +3,7 @@ package redisstore
 import (
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // An entry is one string, whose own expiry is the entry's. It begins with
@@ -15,7 +15,7 @@ import (
 //
 // and Data follows. So what is left of a lease is PTTL less the margin, and Redis' clock counts.
 const (
-	versionLength = len("id2c") + dedup.TokenLength // what a dedup.Version is compared with
+	versionLength = len("id2c") + driver.TokenLength // what a dedup.Version is compared with
 	headerLength  = versionLength + 14
 )
 
@@ -51,7 +51,7 @@ end
 //	6  1 if Data stays
 //
 // It returns 1 if that is what is there now, 0 if nothing is there, or what is there as luaGet does up to
-// dedup.MaxListedData: what is larger is for a round trip of its own.
+// driver.MaxListedData: what is larger is for a round trip of its own.
 const luaSwap = `
 local function found(left, v) return {left, #v > 65536 and string.sub(v, 1, 40) or v, #v} end
 local seen, next, ttl, value = ARGV[1], ARGV[2], ARGV[3], ARGV[4]

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/testenv"
 )
@@ -39,32 +39,32 @@ func TestFull(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, patient)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err()) // less than an empty server uses
 	fresh := newID()
-	for _, next := range []dedup.Entry{c, {State: dedup.Recorded, Token: c.Token, TTL: time.Hour, Data: []byte("x")}} {
-		_, _, err := s.Swap(t.Context(), fresh, dedup.Version{}, next)
+	for _, next := range []driver.Entry{c, {State: driver.Recorded, Token: c.Token, TTL: time.Hour, Data: []byte("x")}} {
+		_, _, err := s.Swap(t.Context(), fresh, driver.Version{}, next)
 		wantNotApplied(t, err)
-		if !errors.Is(err, dedup.ErrFull) {
-			t.Fatalf("error %v, want %v", err, dedup.ErrFull)
+		if !errors.Is(err, driver.ErrFull) {
+			t.Fatalf("error %v, want %v", err, driver.ErrFull)
 		}
 	}
-	swap(t, s, id, dedup.Version{}, c) // again
-	swap(t, s, id, c.Version(), dedup.Entry{Lease: 2 * time.Hour})
-	swap(t, s, id, c.Version(), dedup.Entry{State: dedup.Unknown})
+	swap(t, s, id, driver.Version{}, c) // again
+	swap(t, s, id, c.Version(), driver.Entry{Lease: 2 * time.Hour})
+	swap(t, s, id, c.Version(), driver.Entry{State: driver.Unknown})
 	next := claim()
-	swap(t, s, id, dedup.Version{Token: c.Token, State: dedup.Unknown}, next)
+	swap(t, s, id, driver.Version{Token: c.Token, State: driver.Unknown}, next)
 	large := string(make([]byte, 1<<20))
 	swap(t, s, id, next.Version(), record(large))
 	replays(t, s, id, large)
 	if left := server.Client().PTTL(t.Context(), prefix+string(id)).Val(); left <= 0 || left > time.Hour {
 		t.Fatalf("the record has %v left", left)
 	}
-	swap(t, s, id, dedup.Version{Token: next.Token, State: dedup.Recorded}, dedup.Entry{})
+	swap(t, s, id, driver.Version{Token: next.Token, State: driver.Recorded}, driver.Entry{})
 	if exists(t, server, fresh) || exists(t, server, id) {
 		t.Fatal("there is what was refused, or removed")
 	}
-	if _, _, err := s.List(t.Context(), dedup.Free, "", 10); err != nil {
+	if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
 		t.Fatalf("List: %v", err)
 	}
 	if denied, err := server.Client().Do(t.Context(), "acl", "log").Slice(); err != nil || len(denied) > 0 {
@@ -79,22 +79,22 @@ func TestForeignKeys(t *testing.T) {
 	hash, empty, lasting, c := newID(), newID(), newID(), claim()
 	must(t, client.HSet(ctx, prefix+string(hash), "field", "value").Err())
 	must(t, client.Set(ctx, prefix+string(empty), "", 0).Err())
-	swap(t, s, lasting, dedup.Version{}, c)
+	swap(t, s, lasting, driver.Version{}, c)
 	must(t, client.Persist(ctx, prefix+string(lasting)).Err())
-	for _, id := range []dedup.ID{hash, empty, lasting} {
+	for _, id := range []driver.ID{hash, empty, lasting} {
 		_, get := s.Get(ctx, id)
-		_, _, claimed := s.Swap(ctx, id, dedup.Version{}, claim())
-		_, _, removed := s.Swap(ctx, id, dedup.Version{}, dedup.Entry{})
+		_, _, claimed := s.Swap(ctx, id, driver.Version{}, claim())
+		_, _, removed := s.Swap(ctx, id, driver.Version{}, driver.Entry{})
 		for _, err := range []error{get, claimed, removed} {
-			if !errors.Is(err, dedup.ErrUnreadable) {
-				t.Errorf("error %v, want %v", err, dedup.ErrUnreadable)
+			if !errors.Is(err, driver.ErrUnreadable) {
+				t.Errorf("error %v, want %v", err, driver.ErrUnreadable)
 			}
 		}
 		if !exists(t, server, id) {
 			t.Error("a foreign key is gone")
 		}
 	}
-	if page, _, err := s.List(ctx, dedup.Free, "", 100); err != nil || len(page) != 0 {
+	if page, _, err := s.List(ctx, driver.Free, "", 100); err != nil || len(page) != 0 {
 		t.Errorf("foreign keys are listed: %+v, error %v", page, err)
 	}
 }
@@ -147,7 +147,7 @@ func TestForbiddenCommands(t *testing.T) {
 	}
 	s := open(t, at(testenv.StartRedis(t, args...).Addr()), prefix, patient)
 	id, c := newID(), claim()
-	swap(t, s, id, dedup.Version{}, c)
+	swap(t, s, id, driver.Version{}, c)
 	swap(t, s, id, c.Version(), record("response"))
 	replays(t, s, id, "response")
 }

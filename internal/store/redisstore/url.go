@@ -8,7 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"idemproxy/internal/store/entry"
+	"idemproxy/internal/config/setting"
 )
 
 // elsewhere names the settings for what other clients read from a URL's query.
@@ -34,7 +34,7 @@ var elsewhere = map[string]string{
 }
 
 // parseURL reads a Redis URL. Its errors hold nothing of it, since it may hold a password.
-func parseURL(secret entry.Secret) (*redis.Options, error) {
+func parseURL(secret setting.Secret) (*redis.Options, error) {
 	scheme, rest, found := strings.Cut(secret.Reveal(), "://")
 	switch scheme = strings.ToLower(scheme); {
 	case !found && strings.Contains(rest+scheme, ",") && strings.Contains(scheme, "="):

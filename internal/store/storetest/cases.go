@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 func cases() []testCase {
@@ -37,30 +37,30 @@ func cases() []testCase {
 
 func claimsOnce(s *subject) {
 	id, c := newID(), claim()
-	s.has(id, dedup.Free, "", "")
+	s.has(id, driver.Free, "", "")
 	s.swap(id, free, c)
 	s.swap(id, free, c) // its reply was lost
 	found := s.refuse(id, free, claim())
-	s.is(found, dedup.Claimed, c.Token, "claim")
+	s.is(found, driver.Claimed, c.Token, "claim")
 	s.about("the lease", found.Lease, long)
-	s.has(id, dedup.Claimed, c.Token, "claim")
+	s.has(id, driver.Claimed, c.Token, "claim")
 }
 
 func life(s *subject) {
 	id, c := newID(), claim()
 	s.swap(id, free, c)
-	s.swap(id, c.Version(), dedup.Entry{Lease: long})
-	s.refuse(id, dedup.Version{Token: dedup.NewToken(), State: dedup.Claimed}, record("of another"))
+	s.swap(id, c.Version(), driver.Entry{Lease: long})
+	s.refuse(id, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, record("of another"))
 	s.swap(id, c.Version(), record("response"))
 	s.swap(id, c.Version(), record("response")) // its reply was lost
 	found := s.refuse(id, free, claim())
-	s.is(found, dedup.Recorded, c.Token, "response")
+	s.is(found, driver.Recorded, c.Token, "response")
 	s.about("the record", found.TTL, long)
-	s.refuse(id, c.Version(), dedup.Entry{State: dedup.Unknown})
-	s.refuse(id, c.Version(), dedup.Entry{Lease: long})
-	next := dedup.NewToken()
-	s.swap(id, found.Version(), dedup.Entry{State: dedup.Recorded, Token: next, Data: []byte("changed")})
-	s.has(id, dedup.Recorded, next, "changed")
+	s.refuse(id, c.Version(), driver.Entry{State: driver.Unknown})
+	s.refuse(id, c.Version(), driver.Entry{Lease: long})
+	next := driver.NewToken()
+	s.swap(id, found.Version(), driver.Entry{State: driver.Recorded, Token: next, Data: []byte("changed")})
+	s.has(id, driver.Recorded, next, "changed")
 	s.refuse(id, found.Version(), record("too late"))
 }
 
@@ -68,20 +68,20 @@ func leaseEnds(s *subject) {
 	id, c := newID(), claim()
 	c.Lease = short
 	s.swap(id, free, c)
-	found := s.await(id, dedup.Unknown)
-	s.is(found, dedup.Unknown, c.Token, "claim")
-	s.is(s.refuse(id, free, claim()), dedup.Unknown, c.Token, "claim")
-	s.swap(id, c.Version(), dedup.Entry{Lease: long}) // the holder lives
-	s.is(s.refuse(id, found.Version(), claim()), dedup.Claimed, c.Token, "claim")
+	found := s.await(id, driver.Unknown)
+	s.is(found, driver.Unknown, c.Token, "claim")
+	s.is(s.refuse(id, free, claim()), driver.Unknown, c.Token, "claim")
+	s.swap(id, c.Version(), driver.Entry{Lease: long}) // the holder lives
+	s.is(s.refuse(id, found.Version(), claim()), driver.Claimed, c.Token, "claim")
 }
 
 func completesLate(s *subject) {
 	id, c := newID(), claim()
 	c.Lease = short
 	s.swap(id, free, c)
-	s.await(id, dedup.Unknown)
+	s.await(id, driver.Unknown)
 	s.swap(id, c.Version(), record("late"))
-	s.has(id, dedup.Recorded, c.Token, "late")
+	s.has(id, driver.Recorded, c.Token, "late")
 }
 
 func takenOver(s *subject) {
@@ -89,29 +89,29 @@ func takenOver(s *subject) {
 		id, c, next := newID(), claim(), claim()
 		if marked {
 			s.swap(id, free, c)
-			s.swap(id, c.Version(), dedup.Entry{State: dedup.Unknown, Data: []byte("cause")})
-			s.is(s.refuse(id, c.Version(), record("too late")), dedup.Unknown, c.Token, "cause")
+			s.swap(id, c.Version(), driver.Entry{State: driver.Unknown, Data: []byte("cause")})
+			s.is(s.refuse(id, c.Version(), record("too late")), driver.Unknown, c.Token, "cause")
 		} else {
 			c.Lease = short
 			s.swap(id, free, c)
-			s.await(id, dedup.Unknown)
+			s.await(id, driver.Unknown)
 		}
-		unknown := dedup.Version{Token: c.Token, State: dedup.Unknown}
+		unknown := driver.Version{Token: c.Token, State: driver.Unknown}
 		s.swap(id, unknown, next)
 		s.swap(id, unknown, next) // its reply was lost
 		s.refuse(id, unknown, claim())
 		s.refuse(id, c.Version(), record("of the old holder"))
-		s.refuse(id, c.Version(), dedup.Entry{Lease: long})
-		s.refuse(id, c.Version(), dedup.Entry{})
-		s.has(id, dedup.Claimed, next.Token, "claim")
+		s.refuse(id, c.Version(), driver.Entry{Lease: long})
+		s.refuse(id, c.Version(), driver.Entry{})
+		s.has(id, driver.Claimed, next.Token, "claim")
 	}
 }
 
 func leaseIsSet(s *subject) {
 	id, c := newID(), claim()
 	s.swap(id, free, c)
-	s.swap(id, c.Version(), dedup.Entry{Lease: long / 2})
-	e := s.has(id, dedup.Claimed, c.Token, "claim")
+	s.swap(id, c.Version(), driver.Entry{Lease: long / 2})
+	e := s.has(id, driver.Claimed, c.Token, "claim")
 	s.about("the lease", e.Lease, long/2)
 	s.about("the claim", e.TTL, long)
 }
@@ -120,44 +120,44 @@ func livesAsLongAsItsLease(s *subject) {
 	id, c := newID(), claim()
 	c.TTL = short
 	s.swap(id, free, c)
-	s.about("the claim", s.has(id, dedup.Claimed, c.Token, "claim").TTL, long)
-	s.swap(id, c.Version(), dedup.Entry{Lease: 2 * long})
-	s.about("the claim", s.has(id, dedup.Claimed, c.Token, "claim").TTL, 2*long)
+	s.about("the claim", s.has(id, driver.Claimed, c.Token, "claim").TTL, long)
+	s.swap(id, c.Version(), driver.Entry{Lease: 2 * long})
+	s.about("the claim", s.has(id, driver.Claimed, c.Token, "claim").TTL, 2*long)
 }
 
 func expires(s *subject) {
-	for _, state := range []dedup.State{dedup.Claimed, dedup.Unknown, dedup.Recorded} {
+	for _, state := range []driver.State{driver.Claimed, driver.Unknown, driver.Recorded} {
 		id, c := newID(), claim()
 		s.swap(id, free, c)
-		s.swap(id, c.Version(), dedup.Entry{State: state, Lease: short, TTL: short})
-		s.await(id, dedup.Free)
-		s.has(id, dedup.Free, "", "")
-		s.is(s.refuse(id, c.Version(), record("too late")), dedup.Free, "", "")
+		s.swap(id, c.Version(), driver.Entry{State: state, Lease: short, TTL: short})
+		s.await(id, driver.Free)
+		s.has(id, driver.Free, "", "")
+		s.is(s.refuse(id, c.Version(), record("too late")), driver.Free, "", "")
 		next := claim()
 		s.swap(id, free, next)
-		s.has(id, dedup.Claimed, next.Token, "claim")
+		s.has(id, driver.Claimed, next.Token, "claim")
 	}
 }
 
 func zeroFieldsStay(s *subject) {
 	id, c := newID(), claim()
 	s.swap(id, free, c)
-	s.swap(id, c.Version(), dedup.Entry{State: dedup.Unknown})
-	e := s.has(id, dedup.Unknown, c.Token, "claim")
+	s.swap(id, c.Version(), driver.Entry{State: driver.Unknown})
+	e := s.has(id, driver.Unknown, c.Token, "claim")
 	s.about("the unknown outcome", e.TTL, long)
-	s.swap(id, e.Version(), dedup.Entry{State: dedup.Recorded, Data: []byte("response")})
-	s.about("the record", s.has(id, dedup.Recorded, c.Token, "response").TTL, long)
+	s.swap(id, e.Version(), driver.Entry{State: driver.Recorded, Data: []byte("response")})
+	s.about("the record", s.has(id, driver.Recorded, c.Token, "response").TTL, long)
 }
 
 func removes(s *subject) {
 	id, c := newID(), claim()
-	s.swap(id, free, dedup.Entry{})
+	s.swap(id, free, driver.Entry{})
 	s.swap(id, free, c)
-	s.refuse(id, free, dedup.Entry{})
-	s.refuse(id, dedup.Version{Token: c.Token, State: dedup.Recorded}, dedup.Entry{})
-	s.swap(id, c.Version(), dedup.Entry{})
-	s.swap(id, c.Version(), dedup.Entry{}) // its reply was lost
-	s.has(id, dedup.Free, "", "")
+	s.refuse(id, free, driver.Entry{})
+	s.refuse(id, driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
+	s.swap(id, c.Version(), driver.Entry{})
+	s.swap(id, c.Version(), driver.Entry{}) // its reply was lost
+	s.has(id, driver.Free, "", "")
 	s.swap(id, free, c)
 }
 
@@ -170,14 +170,14 @@ func bytesSurvive(s *subject) {
 		id, c := newID(), claim()
 		c.Data = []byte(data)
 		s.swap(id, free, c)
-		s.has(id, dedup.Claimed, c.Token, data)
+		s.has(id, driver.Claimed, c.Token, data)
 		s.swap(id, c.Version(), record(data))
-		s.is(s.refuse(id, free, claim()), dedup.Recorded, c.Token, data)
+		s.is(s.refuse(id, free, claim()), driver.Recorded, c.Token, data)
 	}
 }
 
 // together runs n functions at the same time, on both processes by turns.
-func (s *subject) together(n int, run func(i int, store dedup.Store)) {
+func (s *subject) together(n int, run func(i int, store driver.Store)) {
 	var all sync.WaitGroup
 	for i := range n {
 		store := s.Store
@@ -193,11 +193,11 @@ func oneOfMany(s *subject) {
 	for range 10 {
 		id := newID()
 		var won atomic.Int64
-		s.together(20, func(_ int, store dedup.Store) {
+		s.together(20, func(_ int, store driver.Store) {
 			found, swapped, err := store.Swap(s.Context(), id, free, claim())
 			if swapped {
 				won.Add(1)
-			} else if err != nil || found.State != dedup.Claimed {
+			} else if err != nil || found.State != driver.Claimed {
 				s.Errorf("found %+v, %v", found, err)
 			}
 		})
@@ -210,13 +210,13 @@ func oneOfMany(s *subject) {
 // noChangeIsLost counts by Swap, on an entry that many write.
 func noChangeIsLost(s *subject) {
 	const writers, each = 8, 10
-	id := dedup.ID(".counter")
-	s.together(writers, func(_ int, store dedup.Store) {
+	id := driver.ID(".counter")
+	s.together(writers, func(_ int, store driver.Store) {
 		for done := 0; done < each; {
 			e, err := store.Get(s.Context(), id)
 			n, _ := strconv.Atoi(string(e.Data))
 			next := record(strconv.Itoa(n + 1))
-			next.Token = dedup.NewToken()
+			next.Token = driver.NewToken()
 			if err == nil {
 				var swapped bool
 				if _, swapped, err = store.Swap(s.Context(), id, e.Version(), next); swapped {
@@ -240,11 +240,11 @@ func clientGone(s *subject) {
 	cancel()
 	id := newID()
 	for name, err := range everyCall(cancelled, s.Store, id) {
-		if !errors.Is(err, context.Canceled) || !errors.Is(err, dedup.ErrNotApplied) {
+		if !errors.Is(err, context.Canceled) || !errors.Is(err, driver.ErrNotApplied) {
 			s.Errorf("%s: %v", name, err)
 		}
 	}
-	s.has(id, dedup.Free, "", "")
+	s.has(id, driver.Free, "", "")
 }
 
 func closed(s *subject) {
@@ -254,16 +254,16 @@ func closed(s *subject) {
 		}
 	}
 	for name, err := range everyCall(s.Context(), s.Store, newID()) {
-		if !errors.Is(err, dedup.ErrClosed) {
+		if !errors.Is(err, driver.ErrClosed) {
 			s.Errorf("%s after Close: %v", name, err)
 		}
 	}
 }
 
-func everyCall(ctx context.Context, store dedup.Store, id dedup.ID) map[string]error {
+func everyCall(ctx context.Context, store driver.Store, id driver.ID) map[string]error {
 	_, _, swap := store.Swap(ctx, id, free, claim())
 	_, get := store.Get(ctx, id)
-	_, _, list := store.List(ctx, dedup.Free, "", 10)
+	_, _, list := store.List(ctx, driver.Free, "", 10)
 	return map[string]error{"Swap": swap, "Get": get, "List": list}
 }
 
@@ -276,15 +276,15 @@ func foreign(s *subject) {
 		s.Plant(s.T, id, []byte(raw))
 		for range 2 { // what can't be read must not have been repaired or removed
 			for name, err := range everyCall(s.Context(), s.Store, id) {
-				if name != "List" && !errors.Is(err, dedup.ErrUnreadable) {
+				if name != "List" && !errors.Is(err, driver.ErrUnreadable) {
 					s.Errorf("%s of %.20q: %v", name, raw, err)
 				}
 			}
-			if _, _, err := s.Store.Swap(s.Context(), id, free, dedup.Entry{}); !errors.Is(err, dedup.ErrUnreadable) {
+			if _, _, err := s.Store.Swap(s.Context(), id, free, driver.Entry{}); !errors.Is(err, driver.ErrUnreadable) {
 				s.Errorf("removal of %.20q: %v", raw, err)
 			}
 		}
-		if entries := s.list(dedup.Free, 10); len(entries) != 0 {
+		if entries := s.list(driver.Free, 10); len(entries) != 0 {
 			s.Errorf("%.20q is listed: %v", raw, entries)
 		}
 	}

@@ -6,18 +6,18 @@ import (
 	"testing/synctest"
 	"time"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // A Harness is one store, empty, made for one test.
 type Harness struct {
 	// Store is under test. Whoever made it closes it when the test ends; a test may close it too.
-	Store dedup.Store
+	Store driver.Store
 	// Peer is the same store as another process has it open. Nil means Store.
-	Peer dedup.Store
+	Peer driver.Store
 	// Plant writes raw bytes where the store keeps the ID's entry. Nil skips the tests of foreign
 	// and damaged entries: nobody else can write to such a store.
-	Plant func(t *testing.T, id dedup.ID, raw []byte)
+	Plant func(t *testing.T, id driver.ID, raw []byte)
 }
 
 // Run runs the suite, its cases side by side. It calls open once for each case.
@@ -69,25 +69,25 @@ func newSubject(t *testing.T, h Harness) *subject {
 }
 
 // newID returns the ID of an operation that nobody has had before.
-func newID() dedup.ID {
-	return dedup.ID(dedup.NewToken()) + dedup.ID(dedup.NewToken()[:dedup.TokenLength-1])
+func newID() driver.ID {
+	return driver.ID(driver.NewToken()) + driver.ID(driver.NewToken()[:driver.TokenLength-1])
 }
 
 // free is what somebody saw who saw nothing.
-var free dedup.Version
+var free driver.Version
 
 // claim is a new claim that lives long.
-func claim() dedup.Entry {
-	return dedup.Entry{State: dedup.Claimed, Token: dedup.NewToken(), Lease: long, TTL: long, Data: []byte("claim")}
+func claim() driver.Entry {
+	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: long, TTL: long, Data: []byte("claim")}
 }
 
 // record is a record that lives long.
-func record(data string) dedup.Entry {
-	return dedup.Entry{State: dedup.Recorded, TTL: long, Data: []byte(data)}
+func record(data string) driver.Entry {
+	return driver.Entry{State: driver.Recorded, TTL: long, Data: []byte(data)}
 }
 
 // swap swaps, and fails the test unless that succeeds.
-func (s *subject) swap(id dedup.ID, seen dedup.Version, next dedup.Entry) {
+func (s *subject) swap(id driver.ID, seen driver.Version, next driver.Entry) {
 	s.Helper()
 	if found, swapped, err := s.Store.Swap(s.Context(), id, seen, next); err != nil || !swapped {
 		s.Fatalf("Swap of %v: %v, %v, found %+v; want it done", seen, swapped, err, found)
@@ -95,7 +95,7 @@ func (s *subject) swap(id dedup.ID, seen dedup.Version, next dedup.Entry) {
 }
 
 // refuse swaps, and fails the test unless something else is there, which it returns.
-func (s *subject) refuse(id dedup.ID, seen dedup.Version, next dedup.Entry) dedup.Entry {
+func (s *subject) refuse(id driver.ID, seen driver.Version, next driver.Entry) driver.Entry {
 	s.Helper()
 	found, swapped, err := s.Peer.Swap(s.Context(), id, seen, next)
 	if err != nil || swapped {
@@ -105,10 +105,10 @@ func (s *subject) refuse(id dedup.ID, seen dedup.Version, next dedup.Entry) dedu
 }
 
 // has expects an entry, as both processes get it.
-func (s *subject) has(id dedup.ID, state dedup.State, token dedup.Token, data string) dedup.Entry {
+func (s *subject) has(id driver.ID, state driver.State, token driver.Token, data string) driver.Entry {
 	s.Helper()
-	var e dedup.Entry
-	for _, store := range []dedup.Store{s.Store, s.Peer} {
+	var e driver.Entry
+	for _, store := range []driver.Store{s.Store, s.Peer} {
 		var err error
 		if e, err = store.Get(s.Context(), id); err != nil {
 			s.Fatalf("Get: %v", err)
@@ -119,18 +119,18 @@ func (s *subject) has(id dedup.ID, state dedup.State, token dedup.Token, data st
 }
 
 // is expects what an entry says.
-func (s *subject) is(e dedup.Entry, state dedup.State, token dedup.Token, data string) {
+func (s *subject) is(e driver.Entry, state driver.State, token driver.Token, data string) {
 	s.Helper()
 	if e.State != state || e.Token != token || !bytes.Equal(e.Data, []byte(data)) {
 		s.Fatalf("there is state %d, token %q, %d bytes %.60q; want %d, %q, %d bytes %.60q", e.State, e.Token, len(e.Data), e.Data, state, token, len(data), data)
 	}
-	if (e.Lease > 0) != (state == dedup.Claimed) || (e.TTL > 0) != (state != dedup.Free) || e.Lease > e.TTL {
+	if (e.Lease > 0) != (state == driver.Claimed) || (e.TTL > 0) != (state != driver.Free) || e.Lease > e.TTL {
 		s.Fatalf("state %d has a lease of %v and a TTL of %v", state, e.Lease, e.TTL)
 	}
 }
 
 // await gets an entry until it is in a state.
-func (s *subject) await(id dedup.ID, state dedup.State) dedup.Entry {
+func (s *subject) await(id driver.ID, state driver.State) driver.Entry {
 	s.Helper()
 	for {
 		e, err := s.Peer.Get(s.Context(), id)

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"math/rand/v2"
 
-	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
 )
 
 // list returns all that is listed. It fails if something is listed twice.
-func (s *subject) list(only dedup.State, limit int) map[dedup.ID]dedup.Entry {
+func (s *subject) list(only driver.State, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
-	all := map[dedup.ID]dedup.Entry{}
+	all := map[driver.ID]driver.Entry{}
 	for cursor := ""; ; {
 		page, next, err := s.Store.List(s.Context(), only, cursor, limit)
 		if err != nil {
@@ -31,19 +31,19 @@ func (s *subject) list(only dedup.State, limit int) map[dedup.ID]dedup.Entry {
 func lists(s *subject) {
 	claimed, unknown, recorded, ended := newID(), newID(), newID(), newID()
 	c := claim()
-	for _, id := range []dedup.ID{claimed, unknown, recorded, ended, ".hidden"} {
+	for _, id := range []driver.ID{claimed, unknown, recorded, ended, ".hidden"} {
 		s.swap(id, free, c)
 	}
-	s.swap(unknown, c.Version(), dedup.Entry{State: dedup.Unknown})
-	s.swap(ended, c.Version(), dedup.Entry{Lease: short})
-	s.await(ended, dedup.Unknown)
-	large := make([]byte, dedup.MaxListedData+1)
+	s.swap(unknown, c.Version(), driver.Entry{State: driver.Unknown})
+	s.swap(ended, c.Version(), driver.Entry{Lease: short})
+	s.await(ended, driver.Unknown)
+	large := make([]byte, driver.MaxListedData+1)
 	for i := range large {
 		large[i] = byte(rand.Uint32()) // nothing that could be compressed
 	}
-	s.swap(recorded, c.Version(), dedup.Entry{State: dedup.Recorded, Data: large})
-	for state, want := range map[dedup.State][]dedup.ID{
-		dedup.Free: {claimed, unknown, recorded, ended}, dedup.Claimed: {claimed}, dedup.Unknown: {unknown, ended}, dedup.Recorded: {recorded},
+	s.swap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
+	for state, want := range map[driver.State][]driver.ID{
+		driver.Free: {claimed, unknown, recorded, ended}, driver.Claimed: {claimed}, driver.Unknown: {unknown, ended}, driver.Recorded: {recorded},
 	} {
 		got := s.list(state, 2)
 		if len(got) != len(want) {
@@ -60,15 +60,15 @@ func lists(s *subject) {
 			}
 		}
 	}
-	if _, _, err := s.Store.List(s.Context(), dedup.Free, "\x00 no cursor", 10); !errors.Is(err, dedup.ErrCursor) {
+	if _, _, err := s.Store.List(s.Context(), driver.Free, "\x00 no cursor", 10); !errors.Is(err, driver.ErrCursor) {
 		s.Errorf("List after no cursor: %v", err)
 	}
 }
 
 // listsPages: what is there all the while is listed, whatever comes and goes.
 func listsPages(s *subject) {
-	stays := map[dedup.ID]bool{}
-	var goes []dedup.ID
+	stays := map[driver.ID]bool{}
+	var goes []driver.ID
 	c := claim()
 	for i := range 200 {
 		id := newID()
@@ -81,7 +81,7 @@ func listsPages(s *subject) {
 	}
 	cursor, pages := "", 0
 	for {
-		page, next, err := s.Store.List(s.Context(), dedup.Claimed, cursor, 10)
+		page, next, err := s.Store.List(s.Context(), driver.Claimed, cursor, 10)
 		if err != nil {
 			s.Fatalf("List: %v", err)
 		}
@@ -91,7 +91,7 @@ func listsPages(s *subject) {
 		pages++
 		if len(goes) > 5 {
 			for _, id := range goes[:5] {
-				s.swap(id, c.Version(), dedup.Entry{})
+				s.swap(id, c.Version(), driver.Entry{})
 			}
 			goes = goes[5:]
 			s.swap(newID(), free, c)

@@ -1,0 +1,138 @@
+package policy_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+)
+
+func TestDefaultRule(t *testing.T) {
+	r := policy.DefaultRule()
+	var paths []string
+	for _, f := range r.Validate() {
+		paths = append(paths, f.Path)
+	}
+	if want := []string{"name", "path"}; !slices.Equal(paths, want) {
+		t.Errorf("faults of the default rule at %v, want %v: only those have no default", paths, want)
+	}
+	rule(t, nil) // with both it is clean
+
+	one, two := policy.DefaultRule(), policy.DefaultRule()
+	one.Methods[0], one.HeaderName[0], one.ReleaseStatuses[0], one.Fingerprint.Parts[0], one.ReplayScopeHeaders[0] = "X", "X", "X", "X", "X"
+	if two.Methods[0] != "POST" || two.HeaderName[0] != "Idempotency-Key" || two.ReleaseStatuses[0] != "401" || two.Fingerprint.Parts[0] != "method" || two.ReplayScopeHeaders[0] != "Authorization" {
+		t.Error("two default rules share a list")
+	}
+}
+
+// TestRuleDefaultsAreTheContract is contract §5.
+func TestRuleDefaultsAreTheContract(t *testing.T) {
+	r := policy.DefaultRule()
+	for name, ok := range map[string]bool{
+		"methods":              slices.Equal(r.Methods, []string{"POST", "PUT", "PATCH", "DELETE"}),
+		"host":                 r.Host == "",
+		"mode":                 r.Mode == "enforce",
+		"header_name":          slices.Equal(r.HeaderName, []string{"Idempotency-Key"}),
+		"ttl":                  r.TTL == 24*time.Hour,
+		"lease":                r.Lease == 30*time.Second,
+		"missing_header":       r.MissingHeader == "reject",
+		"max_key_length":       r.MaxKeyLength == 255,
+		"max_scope_length":     r.MaxScopeLength == 255,
+		"version":              r.Version == "",
+		"tenant_header":        r.TenantHeader == "" && r.RequireTenant == nil,
+		"identity_header":      r.IdentityHeader == "" && len(r.Identity.Headers) == 0 && r.Identity.OnMissing == "reject",
+		"scope_by_route":       !r.ScopeByRoute,
+		"fingerprint":          r.Fingerprint.Enabled && slices.Equal(r.Fingerprint.Parts, []policy.Part{"method", "path", "query", "body"}) && r.Fingerprint.Body == "auto" && len(r.Fingerprint.Headers) == 0,
+		"mismatch_status":      r.MismatchStatus == 422,
+		"replay_scope_headers": slices.Equal(r.ReplayScopeHeaders, []string{"Authorization"}),
+		"on_unknown_outcome":   r.OnUnknownOutcome == "hold",
+		"release_statuses":     slices.Equal(r.ReleaseStatuses, []policy.StatusSet{"401", "421", "425", "429"}),
+		"unknown_statuses":     slices.Equal(r.UnknownStatuses, []policy.StatusSet{"502", "503", "504"}),
+		"docs_url":             r.DocsURL == "",
+		"on_store_failure":     r.OnStoreFailure == "reject",
+		"replay_header":        r.ReplayHeader == "X-Idempotent-Replay",
+		"forward_key":          r.ForwardKey,
+		"max_request_body":     r.MaxRequestBody == 1<<20,
+		"max_response_body":    r.MaxResponseBody == 1<<20,
+		"drop_response_header": len(r.DropResponseHeaders) == 0,
+	} {
+		if !ok {
+			t.Errorf("the default of %s is not the contract's", name)
+		}
+	}
+}
+
+func TestRuleHeaders(t *testing.T) {
+	short := policy.Rule{IdentityHeader: "X-Account"}
+	long := policy.Rule{Identity: policy.Identity{Headers: []string{"X-Account", "X-User"}}}
+	if got := short.IdentityHeaders(); !slices.Equal(got, []string{"X-Account"}) {
+		t.Errorf("identity_header: %v", got)
+	}
+	if got := long.IdentityHeaders(); !slices.Equal(got, []string{"X-Account", "X-User"}) {
+		t.Errorf("identity.headers: %v", got)
+	}
+	for _, tc := range []struct {
+		header  string
+		require *bool
+		want    bool
+	}{{"", nil, false}, {"", new(true), false}, {"X-T", nil, true}, {"X-T", new(true), true}, {"X-T", new(false), false}} {
+		r := policy.Rule{TenantHeader: tc.header, RequireTenant: tc.require}
+		if got := r.TenantRequired(); got != tc.want {
+			t.Errorf("tenant %q: required %v, want %v", tc.header, got, tc.want)
+		}
+	}
+}
+
+func TestStatusSet(t *testing.T) {
+	for _, tc := range []struct {
+		set  policy.StatusSet
+		in   []int
+		out  []int
+		good bool
+	}{
+		{"429", []int{429}, []int{428, 430, 42, 4290, 329, 529, 0, -429}, true},
+		{"400", []int{400}, []int{401, 500, 40}, true},
+		{"5xx", []int{500, 502, 555, 599}, []int{499, 600, 50, 5000, 5}, true},
+		{"2xx", []int{200, 299}, []int{199, 300}, true},
+		{"4xx", []int{400, 404, 499}, []int{399, 500}, true},
+		{"599", []int{599}, []int{598}, true},
+		{"600", nil, []int{200}, false},
+		{"1xx", nil, []int{200}, false},
+		{"100", nil, []int{200}, false},
+		{"5XX", nil, []int{500, 599}, false},
+		{"4x1", nil, []int{401, 411, 421}, false},
+		{"x00", nil, []int{200}, false},
+		{"41:", nil, []int{410, 411}, false},
+		{"4/9", nil, []int{409}, false},
+		{"", nil, []int{200}, false},
+		{"40", nil, []int{400, 40}, false},
+		{"4290", nil, []int{429, 4290}, false},
+		{"xxx", nil, []int{200}, false},
+		{" 29", nil, []int{229}, false},
+		{"-29", nil, []int{229}, false},
+	} {
+		r := rule(t, nil)
+		r.ReleaseStatuses = []policy.StatusSet{"418", tc.set}
+		faults := r.Validate()
+		if good := len(faults) == 0; good != tc.good || !good && faults[0].Path != "release_statuses[1]" {
+			t.Errorf("%q: faults %v, want none: %v", tc.set, faults, tc.good)
+		}
+		for _, status := range tc.in {
+			if !tc.set.Has(status) || !r.Releases(status) {
+				t.Errorf("%q has not %d", tc.set, status)
+			}
+		}
+		for _, status := range tc.out {
+			if tc.good && (tc.set.Has(status) || r.Releases(status)) {
+				t.Errorf("%q has %d", tc.set, status)
+			}
+		}
+		if !r.Releases(418) {
+			t.Errorf("only the last set counts")
+		}
+	}
+	if none := (policy.Rule{}); none.Releases(429) {
+		t.Error("no set has 429")
+	}
+}
