@@ -14,19 +14,19 @@ import (
 )
 
 type processStatus struct {
-	Ready     bool               `json:"ready"`    // as /readyz says
-	Troubles  []health.Condition `json:"troubles"` // the worst first
-	Version   string             `json:"version"`
-	Go        string             `json:"go"`
-	Replica   string             `json:"replica,omitempty"`
-	Started   time.Time          `json:"started"`
-	Uptime    int64              `json:"uptime_seconds"`
-	LogLevel  string             `json:"log_level"`
-	ReadOnly  bool               `json:"read_only"` // there is no token: nothing can be changed
-	Store     storeStatus        `json:"store"`
-	Passed    int64              `json:"passed_through"` // requests that no route matches
-	Unguarded int64              `json:"unmatched_keys"` // those of them that have a key and may change something
-	Routes    []routeStatus      `json:"routes"`
+	Ready      bool               `json:"ready"`      // as /readyz says
+	Conditions []health.Condition `json:"conditions"` // the worst first
+	Version    string             `json:"version"`
+	Go         string             `json:"go"`
+	Replica    string             `json:"replica,omitempty"`
+	Started    time.Time          `json:"started"`
+	Uptime     int64              `json:"uptime_seconds"`
+	LogLevel   string             `json:"log_level"`
+	ReadOnly   bool               `json:"read_only"` // there is no token: nothing can be changed
+	Store      storeStatus        `json:"store"`
+	Passed     int64              `json:"passed_through"` // requests that no route matches
+	Unguarded  int64              `json:"unmatched_keys"` // those of them that have a key and may change something
+	Routes     []routeStatus      `json:"routes"`
 }
 
 type storeStatus struct {
@@ -47,16 +47,16 @@ type routeStatus struct {
 }
 
 func (s *Server) status(*http.Request) (any, error) {
-	ready, troubles := s.Program.Conditions()
-	for i := range troubles {
-		troubles[i].Since = troubles[i].Since.UTC().Truncate(time.Millisecond)
+	ready, conditions := s.Program.Conditions()
+	for i := range conditions {
+		conditions[i].Since = conditions[i].Since.UTC().Truncate(time.Millisecond)
 	}
 	totals, err := s.Metrics.Totals()
 	if err != nil {
 		return nil, fmt.Errorf("read counters: %w", err)
 	}
 	status := processStatus{
-		Ready: ready, Troubles: troubles,
+		Ready: ready, Conditions: conditions,
 		Version: s.Version, Go: runtime.Version(), Replica: s.Replica,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
 		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil,
@@ -79,9 +79,9 @@ func (s *Server) drain(r *http.Request) (any, error) {
 }
 
 func (s *Server) reload(r *http.Request) (any, error) {
-	result, faults := s.Program.Reload(s.by(r))
-	if len(faults) > 0 {
-		return map[string]any{"result": result, "faults": faults}, refused("config_refused")
+	result, errs := s.Program.Reload(s.by(r))
+	if len(errs) > 0 {
+		return map[string]any{"result": result, "errors": errs}, refused("config_refused")
 	}
 	return map[string]string{"result": result}, nil
 }

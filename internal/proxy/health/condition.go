@@ -8,5 +8,5 @@ type Condition struct {
 	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded or config_rejected
 	Since  time.Time `json:"since"`
 	Detail string    `json:"detail"`           // human-readable; contains no secrets or addresses
-	Errors []string  `json:"faults,omitempty"` // validation errors of a rejected configuration
+	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration
 }

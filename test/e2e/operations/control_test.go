@@ -180,7 +180,7 @@ func TestControlDrains(t *testing.T) {
 		}
 	}
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
-	if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != false || !strings.Contains(fmt.Sprint(s["troubles"]), "draining") {
+	if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != false || !strings.Contains(fmt.Sprint(s["conditions"]), "draining") {
 		t.Errorf("status: %v", s)
 	}
 	p.AwaitLog(t, "draining was asked for", `"by":"control@`)
@@ -198,8 +198,8 @@ func TestReadyWhileRequestsFail(t *testing.T) {
 		if err != nil || string(out) != want+"\n" {
 			t.Errorf("healthcheck: %s, %v, want %s", out, err, want)
 		}
-		if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != true || !strings.Contains(fmt.Sprint(s["troubles"]), code) {
-			t.Errorf("status: %v, want %s", s["troubles"], code)
+		if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != true || !strings.Contains(fmt.Sprint(s["conditions"]), code) {
+			t.Errorf("status: %v, want %s", s["conditions"], code)
 		}
 	}
 	says("[]", "ready")
@@ -234,10 +234,10 @@ func TestControlReloads(t *testing.T) {
 	refused := harness.DecodeControl[struct {
 		Result struct {
 			Result string
-			Faults []string
+			Errors []string
 		}
 	}](t, p.Call(t, "POST", "/reload", ""), 422, "config_refused").Result
-	if refused.Result != "refused" || len(refused.Faults) != 1 || !strings.Contains(refused.Faults[0], "did you mean ttl?") {
+	if refused.Result != "refused" || len(refused.Errors) != 1 || !strings.Contains(refused.Errors[0], "did you mean ttl?") {
 		t.Errorf("refused: %+v", refused)
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")

@@ -17,10 +17,10 @@ func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
 		harness.Eventually(t, "not ready", func() bool { return strict.Probe("/readyz") == 503 })
 		p.AwaitMetrics(t, map[string]float64{"store_unavailable": 1, "not_ready": 0})
 		status := harness.DecodeControl[struct {
-			Ready    bool
-			Troubles []struct{ Code string }
+			Ready      bool
+			Conditions []struct{ Code string }
 		}](t, p.Call(t, "GET", "/api/status", ""), 200, "")
-		if !status.Ready || len(status.Troubles) != 1 || status.Troubles[0].Code != "store" {
+		if !status.Ready || len(status.Conditions) != 1 || status.Conditions[0].Code != "store" {
 			t.Errorf("status %+v, want ready with a store problem", status)
 		}
 		p.Send(t, harness.Request{Method: "GET"}).WantFresh(t, 201)

@@ -51,11 +51,11 @@ function health(tone, text) {
   put(at("health"), text);
 }
 
-// notices shows sentences above all else: {tone, text, since, why, faults}, of which the last three may be missing.
+// notices shows sentences above all else: {tone, text, since, why, errors}, of which the last three may be missing.
 function notices(all) {
   const box = at("notices");
   while (box.children.length > all.length) box.lastChild.remove();
-  all.forEach(({ tone, text, since, why, faults }, i) => {
+  all.forEach(({ tone, text, since, why, errors }, i) => {
     if (!box.children[i]) {
       const age = element("span");
       age.ariaHidden = "true"; // or a screen reader would tell all again with each second
@@ -69,8 +69,8 @@ function notices(all) {
     put(p.children[0], text + (since ? " since " + clock(since) : ""));
     put(p.children[1], since ? " (" + span((now() - since) / 1000) + ")" : "");
     put(p.children[2], why ? ": " + why + "." : "");
-    if (list.children.length !== (faults || []).length || (faults || []).some((f, n) => f !== list.children[n].textContent)) {
-      list.replaceChildren(...(faults || []).map((f) => element("li", f)));
+    if (list.children.length !== (errors || []).length || (errors || []).some((f, n) => f !== list.children[n].textContent)) {
+      list.replaceChildren(...(errors || []).map((f) => element("li", f)));
     }
   });
 }
@@ -127,7 +127,7 @@ function show(all) {
 // showTimes shows where the time goes.
 function showTimes() {
   const { type, operations } = status.store;
-  const away = status.troubles.some((t) => t.code === "store");
+  const away = status.conditions.some((t) => t.code === "store");
   const [value, unit] = away ? ["–", "can't be used"] : mean("store", "a call", [operations.claim, operations.complete, operations.ping]);
   figure("store", "Store: " + type, value, unit, away ? "bad" : "");
   figure("overhead", "Time in the proxy", ...mean("overhead", "a request", status.routes.map((r) => r.overhead)));
@@ -135,20 +135,20 @@ function showTimes() {
 }
 
 // What a trouble does: in a word, and as a sentence that "since" and its reason follow.
-const troubles = {
+const conditions = {
   store: ["warn", "no store", "Keys have not been checked"],
   upstream: ["bad", "no service", "Requests have failed"],
   paused: ["warn", "paused", "Requests have been waiting"],
   overloaded: ["warn", "overloaded", "Requests have been refused"],
-  config_refused: ["warn", "old configuration", "Not up to date"],
+  config_rejected: ["warn", "old configuration", "Not up to date"],
 };
 
 // showState says first why requests fail.
 function showState() {
-  const all = status.troubles.map((t) => {
+  const all = status.conditions.map((t) => {
     const unready = !status.ready && (t.code === "draining" || t.code === "store");
-    const [tone, word, text] = unready ? ["bad", "not ready", "Not ready"] : troubles[t.code];
-    return { tone, word, text, since: Date.parse(t.since), why: t.detail, faults: t.faults };
+    const [tone, word, text] = unready ? ["bad", "not ready", "Not ready"] : conditions[t.code];
+    return { tone, word, text, since: Date.parse(t.since), why: t.detail, errors: t.errors };
   });
   health(all[0]?.tone || "good", all[0]?.word || "serving");
   if (status.read_only) all.push({ tone: "calm", text: "Without control.token_file this page only shows: nothing can be settled here." });
