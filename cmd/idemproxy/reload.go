@@ -80,7 +80,7 @@ func (r *reloader) Reload(by string) (result string, faults []string) {
 	} else {
 		state = isOutdated
 		result, faults = metrics.ReloadRejected, strings.Split(err.Error(), "\n")
-		r.log.Error("the new configuration was refused; the old one stays in force", zap.String("because", by), zap.Strings("faults", faults))
+		r.log.Error("the new configuration was refused; the old one stays in force", zap.String("because", by), zap.Strings("errors", faults))
 		since := time.Now()
 		if r.refused != nil {
 			since = r.refused.Since

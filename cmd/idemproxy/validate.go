@@ -16,7 +16,7 @@ type verdict struct {
 	File     string              `json:"file"`
 	Valid    bool                `json:"valid"`
 	Routes   int                 `json:"routes"`
-	Faults   []config.Diagnostic `json:"faults"`
+	Faults   []config.Diagnostic `json:"errors"`
 	Warnings []config.Diagnostic `json:"warnings"`
 }
 

@@ -6,7 +6,7 @@
 groups:
   - name: idemproxy
     rules:
-      - alert: IdemproxyGone
+      - alert: IdemproxyNoInstances
         expr: group by (job) (last_over_time(idemproxy_build_info[1d])) unless group by (job) (idemproxy_build_info)
         for: 2m
         labels: {severity: critical}
@@ -64,7 +64,7 @@ groups:
             timeout, reset, connection and body are the service, gateway is what stands before it, store is the store.
           runbook: docs/operations.md#an-outcome-is-unknown
 
-      - alert: IdemproxyHeldKeysAreAskedFor
+      - alert: IdemproxyHeldKeyRetries
         expr: sum by (job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
         for: 15m
         labels: {severity: warning}
@@ -125,7 +125,7 @@ groups:
             store's memory, disk, connections and failovers.
           runbook: docs/operations.md#the-store-is-down
 
-      - alert: IdemproxyStoreEvicts
+      - alert: IdemproxyStoreEvictions
         expr: max by (job) (increase(idemproxy_store_evicted_keys_total[15m])) > 0
         for: 0m
         labels: {severity: critical}
@@ -196,8 +196,8 @@ groups:
             or the store is slow; if not, add replicas or raise the limits.
           runbook: docs/operations.md#buffers-are-full
 
-      - alert: IdemproxyTooManyWaiting
-        expr: sum by (job, route) (rate(idemproxy_waits_total{result="no_room"}[5m])) > 0
+      - alert: IdemproxyWaitQueueFull
+        expr: sum by (job, route) (rate(idemproxy_waits_total{result="queue_full"}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -207,8 +207,8 @@ groups:
             key many times: the access log has its key_hash again and again.
           runbook: docs/operations.md#too-many-wait
 
-      - alert: IdemproxyReloadRefused
-        expr: increase(idemproxy_config_reloads_total{result="refused"}[15m]) > 0
+      - alert: IdemproxyReloadRejected
+        expr: increase(idemproxy_config_reloads_total{result="rejected"}[15m]) > 0
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -229,7 +229,7 @@ groups:
             replay_auth.url, and whether it responds within replay_auth.timeout.
           runbook: docs/operations.md#tokens-or-replays-cant-be-checked
 
-      - alert: IdemproxyKeysOfTokensFailing
+      - alert: IdemproxyJWKSFetchFailing
         expr: |
           increase(idemproxy_jwks_fetches_total{result="failure"}[15m]) > 0
             unless ignoring (result) increase(idemproxy_jwks_fetches_total{result="success"}[15m]) > 0
@@ -242,7 +242,7 @@ groups:
             whether identity.jwt.jwks_url can be reached from there, over TLS and without a redirect.
           runbook: docs/operations.md#tokens-or-replays-cant-be-checked
 
-      - alert: IdemproxyNobodyIsKnown
+      - alert: IdemproxyIdentityUnavailable
         expr: sum by (job, route) (rate(idemproxy_rejects_total{reason="identity_unavailable"}[5m])) > 0
         for: 5m
         labels: {severity: critical}

@@ -26,7 +26,7 @@ tests:
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="overloaded"}', values: '0x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
-      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="refused"}', values: '0x60'}
+      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0x60'}
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
 
@@ -48,7 +48,7 @@ tests:
       - {alertname: IdemproxyUnknownOutcome, eval_time: 45m, exp_alerts: []}
       - {alertname: IdemproxyManyUnknownOutcomes, eval_time: 20m, exp_alerts: []}
     promql_expr_test:
-      - {expr: 'sum by (alertname, alertstate) (ALERTS{alertname="IdemproxyHeldKeysAreAskedFor"})', eval_time: 40m, exp_samples: [{labels: '{alertname="IdemproxyHeldKeysAreAskedFor", alertstate="firing"}', value: 1}]}
+      - {expr: 'sum by (alertname, alertstate) (ALERTS{alertname="IdemproxyHeldKeyRetries"})', eval_time: 40m, exp_samples: [{labels: '{alertname="IdemproxyHeldKeyRetries", alertstate="firing"}', value: 1}]}
 
   - name: everything that goes wrong at once, and is seen
     interval: 1m
@@ -75,8 +75,8 @@ tests:
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="overloaded"}', values: '0+1x60'}
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="identity_unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="record_unreadable"}', values: '0+1x60'}
-      - {series: 'idemproxy_waits_total{job="p",instance="a",route="pay",result="no_room"}', values: '0+1x60'}
-      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="refused"}', values: '0+1x60'}
+      - {series: 'idemproxy_waits_total{job="p",instance="a",route="pay",result="queue_full"}', values: '0+1x60'}
+      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0+1x60'}
       - {series: 'idemproxy_replay_auths_total{job="p",instance="a",route="pay",result="unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
@@ -84,7 +84,7 @@ tests:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 50m
         exp_samples:
-          - {labels: '{alertname="IdemproxyGone"}', value: 1}
+          - {labels: '{alertname="IdemproxyNoInstances"}', value: 1}
           - {labels: '{alertname="IdemproxyInstanceDown"}', value: 1}
           - {labels: '{alertname="IdemproxyNotReady"}', value: 1}
           - {labels: '{alertname="IdemproxyUnrecorded"}', value: 1}
@@ -93,17 +93,17 @@ tests:
           - {labels: '{alertname="IdemproxyManyUnknownOutcomes"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreDown"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreFailures"}', value: 1}
-          - {labels: '{alertname="IdemproxyStoreEvicts"}', value: 1}
+          - {labels: '{alertname="IdemproxyStoreEvictions"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreSlow"}', value: 1}
           - {labels: '{alertname="IdemproxyManyConflicts"}', value: 1}
           - {labels: '{alertname="IdemproxyLeaseLost"}', value: 1}
           - {labels: '{alertname="IdemproxyBuffersFilling"}', value: 1}
           - {labels: '{alertname="IdemproxyOverloaded"}', value: 1}
-          - {labels: '{alertname="IdemproxyTooManyWaiting"}', value: 1}
-          - {labels: '{alertname="IdemproxyReloadRefused"}', value: 1}
+          - {labels: '{alertname="IdemproxyWaitQueueFull"}', value: 1}
+          - {labels: '{alertname="IdemproxyReloadRejected"}', value: 1}
           - {labels: '{alertname="IdemproxyReplayAuthUnavailable"}', value: 1}
-          - {labels: '{alertname="IdemproxyKeysOfTokensFailing"}', value: 1}
-          - {labels: '{alertname="IdemproxyNobodyIsKnown"}', value: 1}
+          - {labels: '{alertname="IdemproxyJWKSFetchFailing"}', value: 1}
+          - {labels: '{alertname="IdemproxyIdentityUnavailable"}', value: 1}
           - {labels: '{alertname="IdemproxyRecordsUnreadable"}', value: 1}
 
   - name: the store is down while the instance is ready and idle

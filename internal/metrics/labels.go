@@ -13,7 +13,7 @@ const (
 )
 
 // StateRejected is the label "state" of a question about a key that got no reply.
-const StateRejected = "refused"
+const StateRejected = "rejected"
 
 // Causes of an unknown outcome: the label "cause" of idemproxy_unknown_outcomes_total.
 const (
@@ -42,7 +42,7 @@ func Causes() []string {
 // idemproxy_replay_auths_total.
 const (
 	ReplayAllowed     = "allowed"
-	ReplayDenied      = "refused"
+	ReplayDenied      = "denied"
 	ReplayUnavailable = "unavailable"
 )
 
@@ -58,15 +58,15 @@ const (
 	// WaitTookOver: the key was free again, and this request was executed.
 	WaitTookOver = "took_over"
 	// WaitRejected: what was found in the end is a reason to refuse, counted besides.
-	WaitRejected = "refused"
+	WaitRejected = "rejected"
 	// WaitTimedOut: wait_timeout was over.
 	WaitTimedOut = "timed_out"
 	// WaitClientGone: the client hung up.
-	WaitClientGone = "left"
+	WaitClientGone = "client_gone"
 	// WaitDrained: the proxy stopped serving.
 	WaitDrained = "drained"
 	// WaitQueueFull: too many were waiting already, or with too large bodies.
-	WaitQueueFull = "no_room"
+	WaitQueueFull = "queue_full"
 )
 
 // Operations of a store: the label "op".
@@ -75,7 +75,7 @@ const (
 	OpRenew    = "renew"
 	OpComplete = "complete"
 	OpRelease  = "release"
-	OpGet      = "look"
+	OpGet      = "get"
 	OpList     = "list"
 	OpProbe    = "ping"
 	OpShared   = "shared" // a write of what all replicas share: the audit log, and live keys
@@ -88,7 +88,7 @@ const (
 	// ReloadOK: what changed is in force.
 	ReloadOK = "ok"
 	// ReloadRejected: the new configuration is wrong, and the old one stays in force.
-	ReloadRejected = "refused"
+	ReloadRejected = "rejected"
 	// ReloadUnchanged: no setting has another value.
 	ReloadUnchanged = "unchanged"
 )

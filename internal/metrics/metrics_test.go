@@ -110,7 +110,7 @@ func TestEvents(t *testing.T) {
 				m.JWKSFetch(false)
 			},
 			map[string]float64{
-				"idemproxy_replay_auths_total{result=refused,route=payments}": 1,
+				"idemproxy_replay_auths_total{result=denied,route=payments}": 1,
 				"idemproxy_jwks_fetches_total{result=success}":                1,
 				"idemproxy_jwks_fetches_total{result=failure}":                1,
 			},
@@ -142,7 +142,7 @@ func TestEvents(t *testing.T) {
 			},
 			map[string]float64{
 				"idemproxy_status_requests_total{route=payments,state=free}":    1,
-				"idemproxy_status_requests_total{route=payments,state=refused}": 1,
+				"idemproxy_status_requests_total{route=payments,state=rejected}": 1,
 			},
 		},
 		"store": {
@@ -172,7 +172,7 @@ func TestEvents(t *testing.T) {
 			},
 			map[string]float64{
 				"idemproxy_config_reloads_total{result=ok}":      1,
-				"idemproxy_config_reloads_total{result=refused}": 2,
+				"idemproxy_config_reloads_total{result=rejected}": 2,
 			},
 		},
 	} {

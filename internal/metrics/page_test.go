@@ -48,7 +48,7 @@ func entries() [][2]string {
 		{"buffered_bytes", "Near its limit requests get 503 `overloaded`."},
 		{"max_buffered_bytes", "To see the default of `limits.max_buffered_bytes`, which depends on the container's memory."},
 		{"waiting", "With `in_flight: wait`."},
-		{"waits_total", "`timed_out`: `wait_timeout` is shorter than the service takes. `no_room`: too many wait. `took_over`: keys that were freed while others waited."},
+		{"waits_total", "`timed_out`: `wait_timeout` is shorter than the service takes. `queue_full`: too many wait. `took_over`: keys that were freed while others waited."},
 		{"status_requests_total", "With `server.status_path`."},
 		{"# Tokens, permissions, configuration, log"},
 		{"jwks_fetches_total", "When `invalid_token` or `identity_unavailable` grow: without `success` keys grow old."},

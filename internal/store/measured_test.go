@@ -65,7 +65,7 @@ func TestMeasured(t *testing.T) {
 			_, _, _ = s.List(t.Context(), driver.Free, "", 1)
 			page := httptest.NewRecorder()
 			m.Handler().ServeHTTP(page, httptest.NewRequest("GET", "/metrics", nil))
-			for _, op := range []string{"claim", "renew", "complete", "release", "ping", "shared", "look", "list"} {
+			for _, op := range []string{"claim", "renew", "complete", "release", "ping", "shared", "get", "list"} {
 				for _, line := range []string{
 					fmt.Sprintf("store_duration_seconds_sum{op=%q} 1\n", op),
 					fmt.Sprintf("store_failures_total{op=%q} %d\n", op, tc.failed),

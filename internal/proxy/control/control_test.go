@@ -40,7 +40,7 @@ func (*program) Pause(context.Context, time.Duration, string) (func(), error) {
 }
 func (*program) Resume(string) error { return errors.New("no pause") }
 func (*program) Reload(string) (string, []string) {
-	return "refused", []string{"c.yaml:1:1: wrong"}
+	return "rejected", []string{"c.yaml:1:1: wrong"}
 }
 
 func start(t *testing.T, change func(*Config)) (*Server, error) {

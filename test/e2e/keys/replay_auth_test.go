@@ -73,11 +73,11 @@ func TestAPermissionTakenAwayStopsReplays(t *testing.T) {
 	up.WantExecutions(t, 2)
 	p.AwaitMetrics(t, map[string]float64{
 		`replay_auths_total{result="allowed",route="payments"}`:     2,
-		`replay_auths_total{result="refused",route="payments"}`:     6,
+		`replay_auths_total{result="denied",route="payments"}`:     6,
 		`replay_auths_total{result="unavailable",route="payments"}`: 0,
 		`rejects_total{reason="replay_refused",route="payments"}`:   6,
 	})
-	p.AwaitLog(t, `"replay_auth":"refused"`)
+	p.AwaitLog(t, `"replay_auth":"denied"`)
 }
 
 // The question names the request, as forward-auth does, and nothing of it is made up by

@@ -47,7 +47,7 @@ func TestWaitersGetTheReplay(t *testing.T) {
 		reused[0].Wait(t).WantRejected(t, 422, "key_reuse")
 		strange[0].Wait(t).WantRejected(t, 409, "replay_scope")
 		up.WantExecutions(t, 1)
-		wantWaited(t, p, map[string]float64{"replayed": 5, "refused": 2})
+		wantWaited(t, p, map[string]float64{"replayed": 5, "rejected": 2})
 		p.AwaitLog(t, `"outcome":"replayed"`, `"waited":`)
 		p.Send(t, req).WantReplayOf(t, first)
 	})
@@ -218,7 +218,7 @@ func TestWaitersThatLeave(t *testing.T) {
 	for _, c := range clients {
 		c.Close()
 	}
-	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 0, `waits_total{result="left",route="payments"}`: 5})
+	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 0, `waits_total{result="client_gone",route="payments"}`: 5})
 
 	slow := harness.Request{Target: "/impatient", Key: harness.NewKey(), Body: "x"}
 	second := p.SendAsync(slow)
@@ -318,7 +318,7 @@ func TestWaitersLeaveRoom(t *testing.T) {
 	for _, d := range all {
 		d.Wait(t).WantReplayOf(t, first)
 	}
-	wantWaited(t, p, map[string]float64{"replayed": 4, "no_room": 1})
+	wantWaited(t, p, map[string]float64{"replayed": 4, "queue_full": 1})
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
@@ -389,7 +389,7 @@ func TestWaitersOverHTTP2(t *testing.T) {
 	if err := harness.Receive(t, "end of the client that left", left); err == nil {
 		t.Error("who left got a response")
 	}
-	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 1, `waits_total{result="left",route="payments"}`: 1})
+	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 1, `waits_total{result="client_gone",route="payments"}`: 1})
 	g.Open()
 	if res := harness.Receive(t, "response", owner); res.StatusCode != 201 || res.Header.Get("X-Idempotent-Replay") != "" {
 		t.Errorf("the first response: %v", res)

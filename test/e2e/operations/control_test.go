@@ -237,7 +237,7 @@ func TestControlReloads(t *testing.T) {
 			Errors []string
 		}
 	}](t, p.Call(t, "POST", "/reload", ""), 422, "config_refused").Result
-	if refused.Result != "refused" || len(refused.Errors) != 1 || !strings.Contains(refused.Errors[0], "did you mean ttl?") {
+	if refused.Result != "rejected" || len(refused.Errors) != 1 || !strings.Contains(refused.Errors[0], "did you mean ttl?") {
 		t.Errorf("refused: %+v", refused)
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")

@@ -135,7 +135,7 @@ func TestAReloadIsRefused(t *testing.T) {
 	check := func(words ...string) {
 		t.Helper()
 		refused++
-		p.AwaitReloads(t, "refused", refused)
+		p.AwaitReloads(t, "rejected", refused)
 		p.AwaitLog(t, append([]string{"the new configuration was refused"}, words...)...)
 		p.Send(t, harness.Request{}).WantRejected(t, 400, "missing_key")
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
@@ -183,7 +183,7 @@ func TestAReloadThatWouldForgetKeys(t *testing.T) {
 	changed := s
 	changed.Defaults = "identity_header: X-Account, mismatch_status: 409"
 	p.Reconfigure(t, changed)
-	p.AwaitReloads(t, "refused", 1)
+	p.AwaitReloads(t, "rejected", 1)
 	p.AwaitLog(t, "the new configuration was refused", "routes[0].identity_header: gives requests of route", "a restart applies it")
 	p.Send(t, req).WantReplayOf(t, first)
 	other := req
@@ -293,7 +293,7 @@ func TestReloadUnderLoad(t *testing.T) {
 	stop.Store(true)
 	clients.Wait()
 	up.WantExecutions(t, int(keys.Load()))
-	if n := p.Metric(t, `idemproxy_config_reloads_total{result="refused"}`); n != 0 {
+	if n := p.Metric(t, `idemproxy_config_reloads_total{result="rejected"}`); n != 0 {
 		t.Errorf("%v reloads were refused", n)
 	}
 	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
@@ -346,11 +346,11 @@ func TestRetriesReplayAcrossReloads(t *testing.T) {
 	)
 	with := func(setting string) string { return "  - {name: pay, path: /pay, " + setting + "}" }
 	for name, tc := range map[string]struct{ before, after, result string }{
-		"query route added":    {plain, plain + byQuery, "refused"},
-		"query route removed":  {plain + byQuery, plain, "refused"},
-		"header route added":   {plain, plain + byHeader, "refused"},
-		"fingerprint changed":  {plain, with("fingerprint: {body: json}"), "refused"},
-		"replay scope changed": {plain, with("replay_scope_headers: [X-By]"), "refused"},
+		"query route added":    {plain, plain + byQuery, "rejected"},
+		"query route removed":  {plain + byQuery, plain, "rejected"},
+		"header route added":   {plain, plain + byHeader, "rejected"},
+		"fingerprint changed":  {plain, with("fingerprint: {body: json}"), "rejected"},
+		"replay scope changed": {plain, with("replay_scope_headers: [X-By]"), "rejected"},
 		"fallback route added": {byQuery, plain + byQuery, "ok"},
 		"sibling route added":  {byQuery, byQuery + "  - {name: cash, path: /pay, query: {by: cash}}", "ok"},
 		"parts reordered":      {plain, with("fingerprint: {parts: [body, query, path, method]}"), "ok"},

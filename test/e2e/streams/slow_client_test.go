@@ -109,7 +109,7 @@ func testSlowClientInOutage(t *testing.T) {
 			expectBody(t, stalled, harness.RandomBody(1, 2*stalledSize))
 		}()
 		p.AwaitMetricAtLeast(t, `unrecorded{route="payments"}`, 1)
-		p.AwaitMetricAtLeast(t, `store_failures_total{op="look"}`, 1)
+		p.AwaitMetricAtLeast(t, `store_failures_total{op="get"}`, 1)
 		srv.Resume()
 		<-done
 		wantRejectedFor(t, p.SendUntilFinal(t, req), "the store did not take it in time")
@@ -131,7 +131,7 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 			<-acks
 		}
 	}, harness.ResumableRoute)
-	const reads = `idemproxy_store_duration_seconds_count{op="look"}`
+	const reads = `idemproxy_store_duration_seconds_count{op="get"}`
 	client, event := harness.HTTPClients(t)["HTTP/1.1"], make([]byte, size)
 	var req harness.Request
 	harness.Eventually(t, "a delivery without store reads", func() bool { // polling the audit log counts as a read too
