@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs the tests of the stores and the end-to-end tests on other servers than those of `make test`:
-# on PostgreSQL 13 with this machine's Redis, and on the newest PostgreSQL with the newest Redis.
-# They come from conda-forge, and stay in .cache.
+# Runs the store tests and the end-to-end tests against two more pairs of servers: PostgreSQL 13
+# with the Redis of `make test`, and the newest PostgreSQL with the newest Redis. The servers
+# come from conda-forge and are kept in .cache.
 #
-#   scripts/test-servers.sh              all of them
+#   scripts/test-servers.sh              all of these tests
 #   scripts/test-servers.sh ARGUMENTS    go test with these arguments, on each pair
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,14 +13,14 @@ if ! command -v micromamba >/dev/null; then
 	exit 1
 fi
 
-[ $# -gt 0 ] || set -- -skip '/^(memory|file)$' ./internal/store/... ./test/e2e/...
+[ $# -gt 0 ] || set -- -p 1 -skip '/^(memory|file)$' ./internal/store/... ./test/e2e/...
 arguments=("$@")
 
-run() ( # run NAME PACKAGE...: tests with these servers
+run() ( # run NAME PACKAGE... runs the tests with these conda packages
 	dir=$PWD/.cache/servers/$1 && shift
 	micromamba create -qy -p "$dir" --override-channels -c conda-forge "$@" || exit
 	export PATH=$dir/bin:$PATH
-	unset TEST_REDIS TEST_POSTGRES # they start their own
+	unset TEST_REDIS TEST_POSTGRES # make the tests start their own servers
 	echo "test-servers: $(postgres --version), $(redis-server --version | cut -d ' ' -f 1-3)"
 	scripts/test.sh -count=1 "${arguments[@]}"
 )

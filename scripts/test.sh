@@ -1,54 +1,119 @@
 #!/usr/bin/env bash
-# Runs tests. Services (redis-server, PostgreSQL …) come from scripts/services.sh.
+# Runs a test suite with the servers that it needs; see scripts/services.sh.
 #
-#   scripts/test.sh                  all tests of the program
-#   scripts/test.sh deploy           those of what is deployed: chart, image, compose files, control page
-#   scripts/test.sh legacy           the program in front of application servers
-#   scripts/test.sh differential     the same requests sent directly and through the proxy
-#   scripts/test.sh clients          the program with clients that others wrote
-#   scripts/test.sh ARGUMENTS        go test with these arguments
+#   scripts/test.sh                unit and end-to-end tests, which need only Redis and PostgreSQL
+#   scripts/test.sh cover          the same tests, with a coverage report in .cache/cover
+#   scripts/test.sh integration    tests that need other programs, such as nginx, PgBouncer or curl
+#   scripts/test.sh deploy         the chart, image, Compose files and control page
+#   scripts/test.sh legacy         the proxy in front of application servers
+#   scripts/test.sh differential   the same requests sent directly and through the proxy
+#   scripts/test.sh clients        the proxy with third-party clients
+#   scripts/test.sh ARGUMENT...    go test with these arguments, and Redis and PostgreSQL
 #
-# The race detector needs a C compiler: without one the tests run without it, except in CI, where
-# that is an error.
+# The race detector needs a C compiler. Without one the tests run without it, or fail if CI=true.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export GOTOOLCHAIN=${GOTOOLCHAIN:-go1.27.3} # see the Makefile
+export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
 
-services=$(scripts/services.sh "$@")
-[ -z "$services" ] || export PATH="$PATH:$services"
-
-race=(-race)
+race=-race
 cc=$(go env CC)
-if ! command -v "${cc%% *}" >/dev/null; then
-	if [ "${CI:-}" = true ]; then
-		echo "test: no C compiler ($cc), which the race detector needs: install gcc" >&2
-		exit 1
-	fi
-	echo "test: WITHOUT the race detector: it needs a C compiler, and there is no $cc here" >&2
-	race=()
-else
+if command -v "${cc%% *}" >/dev/null; then
 	export CGO_ENABLED=1
+elif [ "${CI:-}" = true ]; then
+	echo "test: the race detector needs a C compiler, but $cc is not installed" >&2
+	exit 1
+else
+	echo "test: running without the race detector, because the C compiler $cc is not installed" >&2
+	race=
 fi
 
-# What runs the program shares one, built here.
-build() { # build FLAG...
-	export TEST_PROGRAM=$PWD/.cache/test/idemproxy
-	go build "$@" -o "$TEST_PROGRAM" ./cmd/idemproxy
+# The integration suite consists of these packages and the PgBouncer tests of pgstore.
+integration_packages='/test/(integration|documents|legacy)(/|$)'
+
+build() { go build ${1+"$@"} -o "$TEST_PROGRAM" ./cmd/idemproxy; }
+
+# run GROUP ARGUMENT... runs go test with JSON output. It records a failure instead of
+# returning it, so that the rest of the suite still runs.
+failed=0
+run() {
+	local group=$1
+	shift
+	scripts/services.sh "$group" go test -json -shuffle=on "$@" || failed=1
 }
 
-if [ "$*" = deploy ]; then
+# summarize FUNCTION prints the results of a function's runs, including skipped tests.
+summarize() {
+	go build -o .cache/test/summary ./test/summary
+	{ "$1"; exit $failed; } | .cache/test/summary
+}
+
+unit_packages() { go list ./... | grep -Ev "$integration_packages|/test/(e2e|differential)(/|\$)"; }
+
+# End-to-end packages run one at a time: each keeps two cores busy, and their timeouts are real.
+run_e2e() { run stores "$@" -p 1 -timeout 20m ./test/e2e/...; }
+
+default_suite() {
+	run_e2e $race
+	run stores $race -p 3 -skip PgBouncer $(unit_packages)
+}
+
+cover_suite() {
+	GOCOVERDIR=$PWD/.cache/cover/e2e run_e2e -count=1
+	run stores -p 3 -skip PgBouncer -coverpkg "$covered" -coverprofile .cache/cover/unit.out $(unit_packages)
+}
+
+integration_suite() {
+	run integration $race -p 1 -timeout 20m $(go list ./... | grep -E "$integration_packages")
+	run integration $race -run PgBouncer ./internal/store/pgstore
+}
+
+deploy_suite() { scripts/services.sh deploy go -C test/deploy test -json -shuffle=on ./...; }
+
+npm_install() { # npm_install GROUP DIRECTORY PACKAGE...
+	scripts/services.sh "$1" npm install --silent --no-save --ignore-scripts --cache .cache/npm --prefix "$2" "${@:3}"
+}
+
+case ${1:-} in
+'')
+	build $race
+	summarize default_suite
+	;;
+cover)
+	covered=$(go list ./cmd/... ./internal/... | grep -Ev '/(archtest|storetest)$' | paste -sd , -)
+	rm -rf .cache/cover
+	mkdir -p .cache/cover/e2e
+	build -cover -coverpkg "$covered"
+	summarize cover_suite
+	go tool covdata textfmt -i .cache/cover/e2e -o .cache/cover/all.out
+	tail -n +2 .cache/cover/unit.out >>.cache/cover/all.out
+	go tool cover -html .cache/cover/all.out -o .cache/cover/index.html
+	go tool cover -func .cache/cover/all.out | awk 'END { print $NF " of statements covered; see .cache/cover/index.html" }'
+	;;
+integration)
+	build $race
+	summarize integration_suite
+	;;
+deploy)
 	build -tags grpcnotrace
-	npm install --silent --no-save --ignore-scripts --prefix .cache/pages axe-core@4.14.1 @microsoft/fetch-event-source@2.0.1 || [ "${CI:-}" != true ]
-	exec go -C test/deploy test -shuffle=on ./...
-fi
-build "${race[@]}"
-[ "$*" != legacy ] || exec go test -count=1 -v ./test/legacy -all
-[ "$*" != differential ] || exec go test -count=1 ./test/differential
-if [ "$*" = clients ]; then
-	npm install --silent --no-save --ignore-scripts --prefix .cache/clients axios axios-retry stripe
-	exec go test -count=1 -v -run '^TestClients$' ./test/integration -clients
-fi
-[ $# = 0 ] || exec go test "${race[@]}" -shuffle=on "$@"
-# The end-to-end tests run alone: they keep two processors busy, and their timeouts are real.
-go test "${race[@]}" -shuffle=on -timeout 20m -p 1 ./test/e2e/... && failed=0 || failed=1
-go list ./... | grep -Ev '/test/(e2e/.*|integration|differential)$' | xargs go test "${race[@]}" -shuffle=on -p 3 && exit $failed
+	npm_install deploy .cache/pages axe-core@4.14.1 @microsoft/fetch-event-source@2.0.1 || [ "${CI:-}" != true ]
+	summarize deploy_suite
+	;;
+legacy)
+	build $race
+	scripts/services.sh legacy go test -count=1 -v ./test/legacy -all
+	;;
+differential)
+	build $race
+	scripts/services.sh differential go test -count=1 ./test/differential
+	;;
+clients)
+	build $race
+	npm_install clients .cache/clients axios axios-retry stripe
+	scripts/services.sh clients go test -count=1 -v -run '^TestClients$' ./test/integration -clients
+	;;
+*)
+	build $race
+	scripts/services.sh stores go test $race -shuffle=on "$@"
+	;;
+esac
