@@ -1,5 +1,5 @@
-# What `make lint` checks. Length of files and functions, import directions and `init`
-# are checked by internal/archtest, formatting by `make fmt-check`.
+# Configuration for `make lint`. internal/archtest checks function length, import direction
+# and `init` functions, and `make fmt-check` checks formatting.
 version: "2"
 
 run:
@@ -41,9 +41,9 @@ linters:
   settings:
     errcheck:
       exclude-functions:
-        - (net/http.ResponseWriter).Write # a caller that is gone gets nothing
+        - (net/http.ResponseWriter).Write # nothing can be done once the client has disconnected
     errorlint:
-      errorf: false # %v on purpose where the cause is not to be matched
+      errorf: false # %v is deliberate where callers must not match the cause
     exhaustive:
       default-signifies-exhaustive: true
       ignore-types: ['^reflect\.Kind$']
@@ -51,22 +51,22 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^(fmt\.Print(|f|ln)|print|println)$
-          msg: internal packages don't print; return an error or log it at the edge
+          msg: internal packages must not print; return an error or use the logger
         - pattern: ^(http\.DefaultClient|http\.DefaultTransport|http\.Get|http\.Post)$
-          msg: no process-wide client; make one with limits
+          msg: don't use the default HTTP client; create one with timeouts
     gocritic:
       enabled-tags: [diagnostic, performance]
       disabled-checks:
-        - filepathJoin # a slash separates wherever these tests run
-        - appendAssign # buffers are grown from one variable into another on purpose
-        - evalOrder # `return p, p.await()` where p is a pointer
-        - hugeParam # values are passed for clarity; benchmarks decide
+        - filepathJoin # the separator is a slash on all supported platforms
+        - appendAssign # appending to one buffer and assigning to another is deliberate
+        - evalOrder # flags `return p, p.await()` even though p is a pointer
+        - hugeParam # pass values for clarity, unless a benchmark shows a cost
         - rangeValCopy
     gosec:
       excludes:
-        - G104 # errcheck's
-        - G115 # integer conversions: bounds are checked where a number enters
-        - G304 # a configuration file's path is the user's
+        - G104 # covered by errcheck
+        - G115 # integer ranges are validated on input
+        - G304 # file paths come from the user's configuration
         - G704 # a reverse proxy sends requests to a configured address
     govet:
       enable-all: true
@@ -95,15 +95,15 @@ linters:
         - name: var-declaration
         - name: var-naming
     staticcheck:
-      checks: [all, -ST1000, -ST1003, -ST1020, -ST1021, -ST1022] # revive's
+      checks: [all, -ST1000, -ST1003, -ST1020, -ST1021, -ST1022] # covered by revive
   exclusions:
     generated: strict
     presets: [std-error-handling]
     rules:
-      # Tests and the benchmark program start processes, listen and call as they please.
+      # Tests and the benchmark program may start processes and use the network freely.
       - path: (_test\.go$|^bench/|^test/|/storetest/)
         linters: [bodyclose, errcheck, forbidigo, gosec, noctx, unparam, usestdlibvars]
-      # Tests use old interfaces on purpose too, and sleep inside synctest.
+      # Tests deliberately use deprecated APIs, and sleep inside synctest.
       - path: (_test\.go$|^test/)
         linters: [staticcheck]
         text: SA1019|SA1004
@@ -111,23 +111,23 @@ linters:
       - path: _test\.go$
         linters: [gocritic]
         text: deferInLoop|dupOption
-      # What the user may switch off by a setting.
+      # A setting lets the user disable certificate verification.
       - path: ^internal/store/redisstore/client\.go$
         linters: [gosec]
         text: G402
-      # What a process writes for all its requests does not end with one of them.
+      # A store write that is shared by many requests must outlive each request's context.
       - path: ^internal/dedup/quota\.go$
         linters: [gosec]
         text: G118
-      # A random pause needs no secret.
+      # Jitter doesn't need cryptographic randomness.
       - linters: [gosec]
         text: G404
-      # "Applied: the entry is …" reads well in a list of constants.
+      # Comments in a list of constants may have the form "Name: description".
       - linters: [revive]
         text: comment on exported const
-      # Listening ends by Close; the listen call itself does not wait.
+      # net.Listen doesn't block, and listeners are stopped with Close.
       - linters: [noctx]
         text: net\.Listen must not be called
-      # The command line prints.
+      # Commands print their output.
       - path: ^cmd/
         linters: [forbidigo]

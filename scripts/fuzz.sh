@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs every fuzz target of the tree, two at a time: scripts/fuzz.sh TIME (such as 60s).
+# Runs every fuzz target for the given duration, two at a time: scripts/fuzz.sh 60s
 #
-# The go command sometimes fails a target with "context deadline exceeded" when the time is
-# over while a worker is still busy, without having found anything. Only that is forgiven.
+# The go command sometimes fails with "context deadline exceeded" when the time runs out while
+# a worker is busy, even though it found nothing. This is the only failure that is ignored.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,7 +12,7 @@ fuzz() { # fuzz TIME PACKAGE TARGET
 	if go test -run '^$' -fuzz "^$3\$" -fuzztime "$1" -parallel 1 "./$2" >"$log" 2>&1; then
 		printf -- '--- %s in ./%s\n%s\n' "$3" "$2" "$(tail -n 3 "$log")"
 	elif grep -q 'context deadline exceeded' "$log" && ! grep -qE 'Failing input written|panic:' "$log"; then
-		printf -- '--- %s in ./%s\nout of time while a worker was busy; nothing was found\n' "$3" "$2"
+		printf -- '--- %s in ./%s\nthe time ran out while a worker was busy; no failures found\n' "$3" "$2"
 	else
 		printf -- '--- %s in ./%s FAILED\n%s\n' "$3" "$2" "$(cat "$log")"
 		rm -f "$log"

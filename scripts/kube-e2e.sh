@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Runs the chart on a real Kubernetes node, made here for it and taken away again: what is
-# installed, and which faults it must survive, is test/deploy/kube. Linux, root, loopback only.
+# Tests the chart on a temporary single-node Kubernetes cluster. The scenarios and the injected
+# faults are in test/deploy/kube. Needs Linux and root, and listens only on loopback.
 #
-#   KUBE_BIN   folder with kube-apiserver, kube-controller-manager, kube-scheduler, kubelet and
-#              etcd; without them there they are built (8 minutes, 3 GB; default .cache/kube)
+#   KUBE_BIN   directory with kube-apiserver, kube-controller-manager, kube-scheduler, kubelet and
+#              etcd (default .cache/kube). If any is missing, they are built (8 minutes, 3 GB).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-cannot() { echo "kube-e2e: CAN'T RUN HERE: $*" >&2; exit 1; }
-[ "$(uname)" = Linux ] || cannot 'it needs Linux'
-[ "$(id -u)" = 0 ] || cannot 'it needs root, for containers and a network bridge'
-[ -d /usr/lib/cni ] || cannot "no CNI plug-ins in /usr/lib/cni: install Debian's containernetworking-plugins"
+cannot() { echo "kube-e2e: cannot run: $*" >&2; exit 1; }
+[ "$(uname)" = Linux ] || cannot 'Linux is required'
+[ "$(id -u)" = 0 ] || cannot 'root is required to create containers and a network bridge'
+[ -d /usr/lib/cni ] || cannot "no CNI plugins in /usr/lib/cni: install Debian's containernetworking-plugins"
 for tool in containerd:containerd runc:runc ctr:containerd ip:iproute2 iptables:iptables openssl:openssl curl:curl kubectl:kubernetes-client redis-server:redis-server; do
 	command -v "${tool%%:*}" >/dev/null || cannot "no ${tool%%:*}: install the package ${tool##*:}"
 done
-! ip link show cni0 >/dev/null 2>&1 || cannot 'a bridge cni0 is there already: another cluster runs here, or is left (scripts/cluster/down.sh)'
+! ip link show cni0 >/dev/null 2>&1 || cannot 'the bridge cni0 already exists: another cluster is running or was not cleaned up (see scripts/cluster/down.sh)'
 
 bin=${KUBE_BIN:-$PWD/.cache/kube}
 for program in kube-apiserver kube-controller-manager kube-scheduler kubelet etcd; do
@@ -24,7 +24,7 @@ done
 work=$(mktemp -d /tmp/idemproxy-kube-e2e.XXXXXX)
 trap 'scripts/cluster/down.sh "$work/node" >/dev/null 2>&1 || true; ip link del cni0 2>/dev/null || true; rm -rf "$work"' EXIT
 
-# The images: what the Dockerfile's last stage has, and Redis with its libraries.
+# Build two images: the equivalent of the Dockerfile's last stage, and Redis with its libraries.
 make --no-print-directory build
 mkdir -p "$work/proxy/var/lib/idemproxy" "$work/redis/tmp"
 chmod 1777 "$work/redis/tmp"
@@ -38,17 +38,17 @@ scripts/cluster/pause.sh "$work/pause.tar"
 scripts/cluster/image.sh "$work/proxy.tar" localhost/idemproxy:e2e "$work/proxy" 65532:65532 /idemproxy
 scripts/cluster/image.sh "$work/redis.tar" localhost/redis:e2e "$work/redis" 999:999 "$redis"
 
-# The tools: helm, the program of the steps, the Prometheus operator's types.
+# Build helm and the test driver, and collect the CRDs that the chart uses.
 go -C test/deploy build -o "$work/helm" helm.sh/helm/v4/cmd/helm
 go -C test/deploy build -o "$work/steps" ./kube
 operator=$(go mod download -json github.com/prometheus-operator/prometheus-operator@v0.94.0 | sed -n 's/.*"Dir": "\(.*\)",/\1/p') ||
-	cannot 'the Prometheus operator, whose types the chart uses, is not to be had as a Go module'
+	cannot 'downloading the Prometheus operator module, which has the CRDs, failed'
 gateway=$(go -C test/deploy mod download -json sigs.k8s.io/gateway-api | sed -n 's/.*"Dir": "\(.*\)",/\1/p')
 mkdir "$work/crds"
 cp "$operator"/example/prometheus-operator-crd/monitoring.coreos.com_{servicemonitors,podmonitors,prometheusrules}.yaml \
 	"$gateway/config/crd/standard/gateway.networking.k8s.io_httproutes.yaml" "$work/crds/"
 
-# Out of reach of Ctrl-C, which would end containerd before its containers.
+# Use a new session, so that Ctrl-C doesn't stop containerd before its containers.
 setsid --wait scripts/cluster/up.sh "$bin" "$work/node" "$work/pause.tar" "$work/proxy.tar" "$work/redis.tar"
 export KUBECONFIG=$work/node/kc
 printf '\n%s\nhelm %s\n%s\n%s\nidemproxy %s, image %s bytes\n' \

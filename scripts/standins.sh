@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes stand-ins, from this machine's own programs and their libraries, for the images that
-# Dockerfile and deploy/docker name, in the engine of DOCKER_HOST: for machines that reach no registry.
-# They have what the compose files use of the real ones: the programs, the users, the folders
-# and a busybox for health checks. Only for a throw-away engine: their names are taken.
+# Builds stand-ins for the images that the Dockerfile and deploy/docker refer to, for machines
+# without registry access. They are assembled from local programs and libraries, and contain only
+# what the Compose files use: programs, users, directories, and busybox for health checks.
+# They take the real images' names, so point DOCKER_HOST at a disposable engine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export GOTOOLCHAIN=${GOTOOLCHAIN:-go1.27.3} # see the Makefile
@@ -13,10 +13,10 @@ trap 'rm -rf "$work"' EXIT
 cannot() { echo "standins: $*" >&2; exit 1; }
 find_program() {
 	PATH=$PATH:/usr/sbin:$(echo /usr/lib/postgresql/*/bin | tr ' ' :) command -v "$1" ||
-		cannot "there is no $1 here (Debian: apt-get install redis-server haproxy postgresql prometheus busybox-static nginx-light libapache2-mod-php)"
+		cannot "$1 is not installed (Debian: apt-get install redis-server haproxy postgresql prometheus busybox-static nginx-light libapache2-mod-php)"
 }
 
-# begin makes an empty root with busybox and a user.
+# begin creates a root file system that has only busybox and one user.
 begin() { # begin USER UID
 	root=$work/root
 	rm -rf "$root"
@@ -27,21 +27,21 @@ begin() { # begin USER UID
 	printf 'root:x:0:0::/:/bin/sh\n%s:x:%s:%s::/:/bin/sh\n' "$1" "$2" "$2" >"$root/etc/passwd"
 	printf 'root:x:0:\n%s:x:%s:\n' "$1" "$2" >"$root/etc/group"
 }
-libraries() { # libraries FILE: what it is linked with
+libraries() { # libraries FILE copies the shared libraries that FILE needs
 	{ ldd "$1" 2>/dev/null || true; } | sed -n 's|^[^/]*\(/[^ ]*\).*|\1|p' | while read -r lib; do cp -Ln --parents "$lib" "$root"; done
 }
-program() { # program NAME…: into /usr/bin, with their libraries
+program() { # program NAME... copies programs to /usr/bin, with their libraries
 	local path
 	for path in $(for name in "$@"; do find_program "$name"; done); do
 		cp -L "$path" "$root/usr/bin/"
 		libraries "$path"
 	done
 }
-folder() { # folder USER-ID PATH
+directory() { # directory USER-ID PATH
 	mkdir -p "$root$2"
 	chown "$1:$1" "$root$2"
 }
-finish() { # finish IMAGE VERSION CHANGE…
+finish() { # finish IMAGE VERSION CHANGE...
 	local image=$1 version=$2 changes=(--change 'ENV PATH=/usr/local/bin:/usr/bin:/bin')
 	shift 2
 	for change in "$@"; do changes+=(--change "$change"); done
@@ -49,7 +49,7 @@ finish() { # finish IMAGE VERSION CHANGE…
 	echo "$image <- $version"
 }
 
-# The patched Go, and as its only source of modules those that go.mod names.
+# The pinned Go toolchain, with a file-based module proxy that serves only go.mod's dependencies.
 make_golang() {
 	local goroot version
 	begin nobody 65534
@@ -67,7 +67,7 @@ make_golang() {
 make_redis() {
 	begin redis 999
 	program redis-server redis-cli
-	folder 999 /data
+	directory 999 /data
 	finish redis:7-alpine "$(redis-server --version | cut -d' ' -f1-3)" 'WORKDIR /data' 'CMD ["redis-server"]'
 }
 
@@ -78,7 +78,7 @@ make_haproxy() {
 		'CMD ["haproxy", "-W", "-db", "-f", "/usr/local/etc/haproxy/haproxy.cfg"]'
 }
 
-# Of the real image's entry point the part that makes the database.
+# The entry point only creates the database, a subset of what the real image's does.
 make_postgres() {
 	local bin lib from file
 	begin postgres 70
@@ -90,8 +90,8 @@ make_postgres() {
 	done
 	rm -rf "$root$lib"/lib/{bitcode,llvmjit*}
 	for file in "$lib"/bin/* "$lib"/lib/*.so; do [[ $file == *llvmjit* ]] || libraries "$file"; done
-	folder 70 /var/lib/postgresql/data
-	folder 70 /var/run/postgresql
+	directory 70 /var/lib/postgresql/data
+	directory 70 /var/run/postgresql
 	chmod 3777 "$root/var/run/postgresql" # as in the real image
 	cat >"$root/usr/local/bin/entrypoint" <<-'SCRIPT'
 		#!/bin/sh
@@ -113,7 +113,7 @@ make_postgres() {
 make_prometheus() {
 	begin nobody 65534
 	program prometheus promtool
-	folder 65534 /prometheus
+	directory 65534 /prometheus
 	finish prom/prometheus:v3.5.0 "$(prometheus --version 2>&1 | head -n 1 | cut -d' ' -f1-3)" 'ENTRYPOINT ["prometheus"]'
 }
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Lays a copy of the Go vulnerability database in .cache/vulndb, for govulncheck -db.
+# Downloads the Go vulnerability database to .cache/vulndb, for govulncheck -db.
 #
-# The database is published as a module too, so nothing but the module proxy is needed.
-# A copy is used for a day. When no newer one can be had: an error in CI or without an
-# older copy, a warning otherwise.
+# The database is also published as a module, so the module proxy is all that is needed. The
+# copy is refreshed daily. A failed refresh is an error in CI or if there is no older copy,
+# and a warning otherwise.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
