@@ -56,7 +56,7 @@ func TestNoticesRefuse(t *testing.T) {
 		"GNU GENERAL PUBLIC LICENSE": "not known to be permissive",
 		mit + "\nCommons Clause":     "not known to be permissive",
 		"All rights reserved.":       "not known to be permissive",
-		"":                           "has no licence",
+		"":                           "has no license",
 	} {
 		dir := t.TempDir()
 		for name, text := range map[string]string{
