@@ -8,9 +8,8 @@ import (
 	"testing"
 )
 
-// TestGuaranteesNameTheirTests: each statement of docs/guarantees.md, a row of a table,
-// names a test that shows it, and each test that the page names exists. The page begins with a
-// summary, and the figures of make soak.
+// TestGuaranteesNameTheirTests checks that every table row in docs/guarantees.md names a test,
+// and that every named test exists. It ignores the summary at the top of the page.
 func TestGuaranteesNameTheirTests(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
 	if err != nil {
@@ -23,7 +22,7 @@ func TestGuaranteesNameTheirTests(t *testing.T) {
 		tests := named.FindAllStringSubmatch(line, -1)
 		switch isRow := strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasSuffix(strings.TrimSpace(line), "| shown by |"); {
 		case isRow && len(tests) == 0:
-			t.Errorf("no test shows that %.100s", line)
+			t.Errorf("guarantee names no test: %.100s", line)
 		case isRow:
 			statements++
 		}
@@ -36,11 +35,11 @@ func TestGuaranteesNameTheirTests(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			} else if !strings.Contains(string(source), "\nfunc "+test+"(") {
-				t.Errorf("%s has no %s, which docs/guarantees.md names", file, test)
+				t.Errorf("docs/guarantees.md names %s:%s, which does not exist", file, test)
 			}
 		}
 	}
 	if statements < 20 {
-		t.Errorf("the page has %d statements: is it still a page of tables?", statements)
+		t.Errorf("got %d guarantees, want at least 20; has the format of the page changed?", statements)
 	}
 }

@@ -1,6 +1,5 @@
-// Package archtest holds no code, only the tests that keep the shape of this repository: which
-// package may import which, how long files and functions may be, and what may not be named
-// anywhere.
+// Package archtest contains only tests. They enforce the repository's structure: the imports
+// that each package may have, the length of functions, and a test for every documented guarantee.
 package archtest
 
 import (
@@ -17,11 +16,11 @@ import (
 
 const module = "idemproxy/"
 
-// A row is what a package may import.
+// A row lists the permitted imports of one package. Its fields are space-separated lists.
 type row struct {
-	imports string // packages below internal/
-	tests   string // what only its tests may import besides
-	forbids string // other packages, and what is below them
+	imports string // allowed packages, relative to internal/
+	tests   string // additional packages allowed in tests
+	forbids string // forbidden external packages, including their subpackages
 }
 
 const (
@@ -29,11 +28,11 @@ const (
 	noHTTP      = "net/http " + commandLine
 )
 
-// rows has a row for each package that imports something below internal/, or is there. Imports
-// point down and never sideways: no store knows its sister.
+// rows returns a row for every package that is under internal/ or imports from it. Imports point
+// down the layers, never sideways: for example, no store imports another store.
 func rows() map[string]row {
 	const core = "dedup dedup/policy store/driver metrics "
-	ofStore := row{imports: "store/driver", tests: "store/storetest", forbids: noHTTP}
+	storeRow := row{imports: "store/driver", tests: "store/storetest", forbids: noHTTP}
 	return map[string]row{
 		"cmd/idemproxy":             {imports: core + "config proxy proxy/control proxy/health proxy/router dedup/keyadmin store store/pgstore", tests: "store/memstore store/storetest"},
 		"internal/config":           {imports: "proxy proxy/control proxy/health proxy/limits proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
@@ -47,12 +46,12 @@ func rows() map[string]row {
 		"internal/proxy/upstream":   {imports: "proxy/livefile dedup/policy", forbids: commandLine},
 		"internal/store":            {imports: "store/driver store/filestore store/memstore store/pgstore store/redisstore metrics", tests: "store/storetest dedup", forbids: noHTTP},
 		"internal/store/driver":     {forbids: noHTTP},
-		"internal/store/filestore":  ofStore,
-		"internal/store/memstore":   ofStore,
-		"internal/store/pgstore":    ofStore,
-		"internal/store/redisstore": ofStore,
+		"internal/store/filestore":  storeRow,
+		"internal/store/memstore":   storeRow,
+		"internal/store/pgstore":    storeRow,
+		"internal/store/redisstore": storeRow,
 		"internal/store/storetest":  {imports: "store/driver", forbids: noHTTP},
-		"internal/dedup":            {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"}, // and all modules: see wrong
+		"internal/dedup":            {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"}, // isForbidden also bans third-party modules
 		"internal/dedup/keyadmin":   {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/dedup/policy":     {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":          {forbids: commandLine},
@@ -60,30 +59,30 @@ func rows() map[string]row {
 	}
 }
 
-// httpguts checks names and values of headers; it is the one module that dedup may import.
+// httpguts validates header names and values. It is the only third-party package that dedup may import.
 const httpguts = "golang.org/x/net/http/httpguts"
 
-// wrong says whether a package, or its tests, must not import another one.
-func wrong(from, imports string, test bool) bool {
+// isForbidden reports whether the package from, or its tests if test is set, must not import the given path.
+func isForbidden(from, imports string, test bool) bool {
 	r, known := rows()[from]
 	if !known && strings.HasPrefix(from, "internal/") {
-		return true // a new package is a decision, not an accident
+		return true // a new package must be added to rows deliberately
 	}
 	if imports == module+"test/e2e/harness" {
 		return !strings.HasPrefix(from, "test/")
 	}
-	if ours, ok := strings.CutPrefix(imports, module); ok {
+	if imports == module+"test/testenv" {
+		return !test && !strings.HasPrefix(from, "test/") && from != "bench"
+	}
+	if local, ok := strings.CutPrefix(imports, module); ok {
 		allowed := strings.Fields(r.imports)
 		if known {
-			allowed = append(allowed, "config/setting") // a leaf that every section of the configuration needs
+			allowed = append(allowed, "config/setting") // leaf package used by every configuration section
 		}
 		if test {
 			allowed = append(allowed, strings.Fields(r.tests)...)
 		}
-		if ours == "test/testenv" {
-			return !test && !strings.HasPrefix(from, "test/") && from != "bench"
-		}
-		return ours != from && !slices.Contains(allowed, strings.TrimPrefix(ours, "internal/"))
+		return local != from && !slices.Contains(allowed, strings.TrimPrefix(local, "internal/"))
 	}
 	first, _, _ := strings.Cut(imports, "/")
 	isModule := strings.Contains(first, ".")
@@ -115,51 +114,52 @@ func TestImports(t *testing.T) {
 			t.Errorf("%s has no row in internal/archtest", from)
 		}
 		for _, imports := range p.Imports {
-			if wrong(from, imports, false) {
+			if isForbidden(from, imports, false) {
 				t.Errorf("%s must not import %s", from, imports)
 			}
 		}
 		for _, imports := range slices.Concat(p.TestImports, p.XTestImports) {
-			if wrong(from, imports, true) {
+			if isForbidden(from, imports, true) {
 				t.Errorf("the tests of %s must not import %s", from, imports)
 			}
 		}
 	}
 	if found < len(rows()) {
-		t.Errorf("go list names %d packages, and there are %d rows", found, len(rows()))
+		t.Errorf("go list returned %d packages, want at least %d (one per row)", found, len(rows()))
 	}
 }
 
-// TestWrongImportsAreFound proves that each kind of wrong import is.
-func TestWrongImportsAreFound(t *testing.T) {
+func TestIsForbidden(t *testing.T) {
 	for _, tc := range []struct {
 		from, imports string
-		test, wrong   bool
+		test, want    bool
 	}{
 		{from: "cmd/idemproxy", imports: "idemproxy/internal/config"},
-		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/pgstore", wrong: true},
-		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/memstore", test: true, wrong: true},
+		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/pgstore", want: true},
+		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/memstore", test: true, want: true},
 		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/storetest", test: true},
-		{from: "internal/proxy", imports: "idemproxy/internal/store", wrong: true},
-		{from: "internal/proxy", imports: "idemproxy/internal/proxy/control", wrong: true},
-		{from: "internal/proxy/upstream", imports: "idemproxy/internal/proxy/limits", wrong: true},
-		{from: "internal/store", imports: "idemproxy/internal/proxy", wrong: true},
-		{from: "internal/store/driver", imports: "net/http/httptest", wrong: true},
-		{from: "internal/dedup", imports: "go.uber.org/zap", wrong: true},
-		{from: "internal/dedup", imports: "net/http", wrong: true},
+		{from: "internal/proxy", imports: "idemproxy/internal/store", want: true},
+		{from: "internal/proxy", imports: "idemproxy/internal/proxy/control", want: true},
+		{from: "internal/proxy/upstream", imports: "idemproxy/internal/proxy/limits", want: true},
+		{from: "internal/store", imports: "idemproxy/internal/proxy", want: true},
+		{from: "internal/store/driver", imports: "net/http/httptest", want: true},
+		{from: "internal/dedup", imports: "go.uber.org/zap", want: true},
+		{from: "internal/dedup", imports: "net/http", want: true},
 		{from: "internal/dedup", imports: httpguts},
-		{from: "internal/helpers", imports: "fmt", wrong: true},
-		{from: "internal/metrics", imports: "flag", wrong: true},
-		{from: "test/e2e", imports: "idemproxy/internal/dedup", test: true, wrong: true},
-		{from: "bench", imports: "idemproxy/internal/proxy", wrong: true},
+		{from: "internal/helpers", imports: "fmt", want: true},
+		{from: "internal/metrics", imports: "flag", want: true},
+		{from: "test/e2e", imports: "idemproxy/internal/dedup", test: true, want: true},
+		{from: "internal/store/pgstore", imports: "idemproxy/test/testenv", test: true},
+		{from: "internal/store/pgstore", imports: "idemproxy/test/testenv", want: true},
+		{from: "bench", imports: "idemproxy/internal/proxy", want: true},
 	} {
-		if got := wrong(tc.from, tc.imports, tc.test); got != tc.wrong {
-			t.Errorf("%s importing %s (test: %v): wrong is %v, want %v", tc.from, tc.imports, tc.test, got, tc.wrong)
+		if got := isForbidden(tc.from, tc.imports, tc.test); got != tc.want {
+			t.Errorf("isForbidden(%q, %q, %v) = %v, want %v", tc.from, tc.imports, tc.test, got, tc.want)
 		}
 	}
 }
 
-// root is the repository's directory.
+// root returns the repository's root directory.
 func root(t *testing.T) string {
 	t.Helper()
 	dir, err := filepath.Abs("../..")
