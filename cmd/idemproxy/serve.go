@@ -17,6 +17,7 @@ import (
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/proxy/listener"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
 )
@@ -76,7 +77,7 @@ func serve(ctx context.Context, cfg *config.Config, r *reloader) error {
 	}
 	defer sv.close(log)
 	r.Proxy = sv.proxy
-	if err := sv.proxy.Listen(); errors.Is(err, proxy.ErrLoop) {
+	if err := sv.proxy.Listen(); errors.Is(err, listener.ErrLoop) {
 		return usageError{err}
 	} else if err != nil {
 		return err

@@ -12,7 +12,10 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/proxy/upstream"
 	"idemproxy/internal/store"
 )
@@ -23,7 +26,7 @@ type Config struct {
 	// Server is where requests arrive.
 	Server proxy.ServerConfig `yaml:"server"`
 	// Admin is for probes and metrics; nothing on it changes anything.
-	Admin proxy.AdminConfig `yaml:"admin"`
+	Admin health.Config `yaml:"admin"`
 	// Control is for operators: keys, status, drain, reload and log level; off unless it is
 	// given an address.
 	Control control.Config `yaml:"control"`
@@ -37,7 +40,7 @@ type Config struct {
 	// Log is what is written to standard error.
 	Log LogConfig `yaml:"log"`
 	// Tracing exports spans over OTLP.
-	Tracing proxy.TracingConfig `yaml:"tracing"`
+	Tracing tracing.Config `yaml:"tracing"`
 	// Defaults is what every route starts from; name, methods, host, path, query, headers and
 	// release_redirects are no part of it. It is checked in the routes. What a route sets replaces
 	// other spellings of the same here, as identity does identity_header.
@@ -83,12 +86,12 @@ const (
 func Default() Config {
 	return Config{
 		Server:   proxy.DefaultServerConfig(),
-		Admin:    proxy.DefaultAdminConfig(),
+		Admin:    health.DefaultConfig(),
 		Upstream: upstream.DefaultConfig(),
 		Limits:   limits.DefaultConfig(),
 		Store:    store.DefaultConfig(),
 		Log:      LogConfig{Level: LevelInfo, Format: FormatJSON, Access: true},
-		Tracing:  proxy.DefaultTracingConfig(),
+		Tracing:  tracing.DefaultConfig(),
 		Defaults: policy.DefaultRule(),
 	}
 }
@@ -130,7 +133,7 @@ func (c *Config) Validate() setting.Errors {
 		f.Nest(rule, c.Routes[i].Validate())
 		c.checkStatuses(&f, rule, &c.Routes[i])
 	}
-	for _, conflict := range proxy.CheckRoutes(c.Routes) {
+	for _, conflict := range router.Validate(c.Routes) {
 		methods := strings.TrimSuffix(conflict.Path, "path") + "methods"
 		known := slices.ContainsFunc(f, func(other setting.Error) bool { return other.Path == conflict.Path || within(methods, other.Path) })
 		f.Require(known, conflict.Path, "%s", conflict.Message)

@@ -26,7 +26,7 @@ import (
 
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/dedup/policy"
-	"idemproxy/internal/proxy"
+	"idemproxy/internal/proxy/health"
 )
 
 const (
@@ -215,7 +215,7 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 		return either(&jsonschema.Schema{Type: "integer"})
 	case t.Kind() == reflect.Float64:
 		return either(&jsonschema.Schema{Type: "number"})
-	case t == reflect.TypeFor[proxy.StoreRequirement]():
+	case t == reflect.TypeFor[health.StoreRequirement]():
 		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Type: "boolean"})
 	case t == reflect.TypeFor[policy.Mode]():
 		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 reads off so

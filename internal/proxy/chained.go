@@ -12,6 +12,8 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/problem"
+	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/store/driver"
 )
 
@@ -40,7 +42,7 @@ type proof struct {
 
 func newProof(claim string, r *http.Request) *proof {
 	p := &proof{Hash: sha256.New()}
-	fmt.Fprintf(p, "idemproxy not forwarded 1\n%s\n%s\n%s\n", claim, r.Method, target(r))
+	fmt.Fprintf(p, "idemproxy not forwarded 1\n%s\n%s\n%s\n", claim, r.Method, router.Target(r))
 	return p
 }
 
@@ -95,7 +97,7 @@ func (x exchange) proveNotForwarded() {
 // the request that was forwarded under claim.
 func provesNotForwarded(res *http.Response, claim driver.Token, r *http.Request, body []byte) bool {
 	got := res.Header.Get(notForwardedHeader)
-	if got == "" || effectiveStatus(res.StatusCode, res.Header) < 300 {
+	if got == "" || problem.EffectiveStatus(res.StatusCode, res.Header) < 300 {
 		return false
 	}
 	want := newProof(string(claim), r)

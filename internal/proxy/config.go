@@ -1,13 +1,21 @@
 package proxy
 
-import "time"
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/router"
+)
 
 // ServerConfig is the listener that clients reach.
 type ServerConfig struct {
 	// Listen is the address, as host:port.
 	Listen string `yaml:"listen"`
 	// TLS makes it HTTPS; without, it speaks plain HTTP/1.1 and h2c.
-	TLS ServerTLS `yaml:"tls"`
+	TLS listener.TLS `yaml:"tls"`
 	// ReadHeaderTimeout bounds the time to receive a request's header.
 	ReadHeaderTimeout time.Duration `yaml:"read_header_timeout"`
 	// BodyTimeout refuses a guarded request whose body comes at less than 1 KiB a second for so long.
@@ -29,43 +37,6 @@ type ServerConfig struct {
 	TrustedProxies []string `yaml:"trusted_proxies"`
 }
 
-// ServerTLS are the certificates of the listener, in PEM. Renewed files are taken up
-// without a restart.
-type ServerTLS struct {
-	// CertFile is the certificate, followed by the intermediate ones, in PEM.
-	CertFile string `yaml:"cert_file"`
-	// KeyFile is its key.
-	KeyFile string `yaml:"key_file"`
-	// ClientCAFile is a file with the authorities of client certificates, which are then required.
-	ClientCAFile string `yaml:"client_ca_file"`
-}
-
-// AdminConfig is the listener for probes and metrics. Nothing on it changes anything.
-type AdminConfig struct {
-	// Listen is the address; empty means no admin listener.
-	Listen string `yaml:"listen"`
-	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With startup, an instance that has a
-	// fail-closed route is unready until it has reached the store once. With true, it is unready during every
-	// store outage, and with false during none.
-	ReadyRequiresStore StoreRequirement `yaml:"ready_requires_store"`
-}
-
-// StoreRequirement selects when readiness depends on the store.
-type StoreRequirement string
-
-// Values of admin.ready_requires_store.
-const (
-	RequireStoreAtStartup StoreRequirement = "startup"
-	RequireStoreAlways    StoreRequirement = "true"
-	RequireStoreNever     StoreRequirement = "false"
-)
-
-// UnmarshalText implements encoding.TextUnmarshaler, which lets true and false be written without quotes.
-func (r *StoreRequirement) UnmarshalText(text []byte) error {
-	*r = StoreRequirement(text)
-	return nil
-}
-
 // DefaultServerConfig has the defaults of the server section.
 func DefaultServerConfig() ServerConfig {
 	return ServerConfig{
@@ -79,7 +50,26 @@ func DefaultServerConfig() ServerConfig {
 	}
 }
 
-// DefaultAdminConfig has the defaults of the admin section.
-func DefaultAdminConfig() AdminConfig {
-	return AdminConfig{Listen: ":9090", ReadyRequiresStore: RequireStoreAtStartup}
+// Validate returns what is wrong with the server section.
+func (c ServerConfig) Validate() setting.Errors {
+	var f setting.Errors
+	f.RequireListenAddress("listen", c.Listen, `":8080" or "127.0.0.1:8080"`)
+	f.Require(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "needs tls.key_file beside it")
+	f.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "needs tls.cert_file beside it")
+	f.Require(c.TLS.ClientCAFile == "" || c.TLS.CertFile != "", "tls.client_ca_file", "has no effect without tls.cert_file and tls.key_file")
+	for path, d := range map[string]time.Duration{
+		"read_header_timeout": c.ReadHeaderTimeout, "body_timeout": c.BodyTimeout, "send_timeout": c.SendTimeout,
+		"idle_timeout": c.IdleTimeout, "shutdown_grace": c.ShutdownGrace,
+	} {
+		f.Require(d > 0, path, "must be more than 0, such as 30s")
+	}
+	f.Require(c.DrainDelay >= 0, "drain_delay", "must not be negative")
+	f.Require(c.MaxConnections >= 0, "max_connections", "must not be negative; 0 means no bound")
+	isPlain := c.StatusPath != "/" && router.CleanPath(c.StatusPath) == c.StatusPath && !strings.ContainsAny(c.StatusPath, "?#%{}* ")
+	f.Require(c.StatusPath == "" || isPlain, "status_path", "must be a plain path below /, such as /.idempotency")
+	for i, entry := range c.TrustedProxies {
+		_, err := trustedRanges(entry)
+		f.Require(err == nil, fmt.Sprintf("trusted_proxies[%d]", i), "%v", err)
+	}
+	return f
 }

@@ -1,18 +1,20 @@
 package proxy
 
 import (
-	"math"
 	"strings"
 	"testing"
 
 	"idemproxy/internal/config/setting"
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/tracing"
 )
 
 func TestDefaultConfigs(t *testing.T) {
 	for name, faults := range map[string]setting.Errors{
 		"server":  DefaultServerConfig().Validate(),
-		"admin":   DefaultAdminConfig().Validate(),
-		"tracing": DefaultTracingConfig().Validate(),
+		"admin":   health.DefaultConfig().Validate(),
+		"tracing": tracing.DefaultConfig().Validate(),
 	} {
 		if len(faults) > 0 {
 			t.Errorf("the defaults of %s have faults: %v", name, faults)
@@ -59,7 +61,7 @@ func TestServerConfigValidate(t *testing.T) {
 		wantFault(t, c.Validate(), tc.path, tc.fragment)
 	}
 	c := DefaultServerConfig()
-	c.TLS = ServerTLS{CertFile: "c", KeyFile: "k", ClientCAFile: "a"}
+	c.TLS = listener.TLS{CertFile: "c", KeyFile: "k", ClientCAFile: "a"}
 	c.TrustedProxies = []string{"loopback", "private", "192.0.2.0/24", "192.0.2.7", "2001:db8::/32", "::1"}
 	for _, c.Listen = range []string{":0", "127.0.0.1:8080", "[::1]:8080", "localhost:http", "0.0.0.0:8080"} {
 		if faults := c.Validate(); len(faults) > 0 {
@@ -72,49 +74,8 @@ func TestServerConfigValidate(t *testing.T) {
 }
 
 func TestAdminConfigValidate(t *testing.T) {
-	if faults := (AdminConfig{ReadyRequiresStore: RequireStoreNever}).Validate(); len(faults) > 0 {
+	if faults := (health.Config{ReadyRequiresStore: health.RequireStoreNever}).Validate(); len(faults) > 0 {
 		t.Errorf("no admin listener: faults %v", faults)
 	}
-	wantFault(t, AdminConfig{Listen: "9090", ReadyRequiresStore: RequireStoreAtStartup}.Validate(), "listen", "must be an address")
-}
-
-func TestTracingTarget(t *testing.T) {
-	for endpoint, want := range map[string]collector{
-		"http://c:4318":            {url: "http://c:4318/v1/traces"},
-		"https://c":                {url: "https://c/v1/traces"},
-		"https://c/otlp/":          {url: "https://c/otlp/v1/traces"},
-		"https://c/x/v1/traces":    {url: "https://c/x/v1/traces"},
-		"http://[::1]:4318":        {url: "http://[::1]:4318/v1/traces"},
-		"c:4317":                   {grpc: true, url: "http://c:4317"},
-		"c":                        {grpc: true, url: "http://c:4317"},
-		"127.0.0.1:9":              {grpc: true, url: "http://127.0.0.1:9"},
-		"grpc://c":                 {grpc: true, url: "http://c:4317"},
-		"grpcs://c:443/":           {grpc: true, url: "https://c:443"},
-		"grpc://[::1]":             {grpc: true, url: "http://[::1]:4317"},
-		"https://collector.svc:80": {url: "https://collector.svc:80/v1/traces"},
-	} {
-		cfg := TracingConfig{OTLPEndpoint: endpoint, SampleRatio: 1}
-		if got, err := cfg.target(); err != nil || got != want {
-			t.Errorf("%s: %+v, %v; want %+v", endpoint, got, err, want)
-		}
-		if faults := cfg.Validate(); len(faults) > 0 {
-			t.Errorf("%s: %v", endpoint, faults)
-		}
-	}
-	for endpoint, fragment := range map[string]string{
-		"ftp://c":           "must begin with",
-		"http://u:p@c":      "no user or password",
-		"http://c/?k=v":     "neither query nor fragment",
-		"http://":           "has no host",
-		":4317":             "has no host",
-		"grpc://c:4317/x":   "gRPC has no path",
-		"http://c:port":     "not an endpoint",
-		"http://c\x00:4317": "not an endpoint",
-	} {
-		wantFault(t, TracingConfig{OTLPEndpoint: endpoint, SampleRatio: 1}.Validate(), "otlp_endpoint", fragment)
-	}
-	for _, ratio := range []float64{-0.1, 1.1, math.NaN(), math.Inf(1)} {
-		wantFault(t, TracingConfig{OTLPEndpoint: "c", SampleRatio: ratio}.Validate(), "sample_ratio", "from 0 to 1")
-	}
-	wantFault(t, TracingConfig{SampleRatio: 0.5}.Validate(), "sample_ratio", "no effect")
+	wantFault(t, health.Config{Listen: "9090", ReadyRequiresStore: health.RequireStoreAtStartup}.Validate(), "listen", "must be an address")
 }

@@ -22,28 +22,13 @@ func newCORS(rule *policy.Rule) *cors.Cors {
 	})
 }
 
-// routesByPath finds requests by host, path and method alone, since a preflight has neither the headers nor
-// the body of the request. Of rules that have these in common, one with CORS is found.
-func routesByPath(rules []policy.Rule) *routes {
-	var speaking, others []policy.Rule
-	for _, rule := range rules {
-		if newCORS(&rule) != nil {
-			speaking = append(speaking, withoutConditions(rule))
-		} else {
-			others = append(others, withoutConditions(rule))
-		}
-	}
-	rs, _ := newRoutes(append(speaking, others...), nil)
-	return rs
-}
-
 // preflight responds to a browser that asks whether a page may send a request, if a rule with CORS has its
 // host, path and method. It reports whether it did.
-func (rs *routes) preflight(w http.ResponseWriter, r *http.Request) bool {
+func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method != http.MethodOptions || r.Header.Get("Origin") == "" {
 		return false
 	}
-	rt := rs.byPath.lookupMethod(r, r.Header.Get("Access-Control-Request-Method"))
+	rt := t.route(t.router.MatchPreflight(r))
 	if rt == nil || rt.cors == nil {
 		return false
 	}

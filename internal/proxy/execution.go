@@ -19,6 +19,10 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/problem"
+	"idemproxy/internal/proxy/recorder"
+	"idemproxy/internal/proxy/sse"
+	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/proxy/upstream"
 )
 
@@ -40,11 +44,11 @@ type execution struct {
 	cancel  context.CancelCauseFunc
 	timeout *time.Timer
 	sent    time.Time
-	span    *span // of the upstream's part
+	span    *tracing.Span // of the upstream's part
 	ended   bool
 	outcome outcome
 
-	recorded *recordedBody // nil unless the response is recorded during delivery
+	recorded *recorder.Body // nil unless the response is recorded during delivery
 }
 
 // execute sends a claimed request to the upstream, on its own deadline and whatever becomes of the
@@ -53,21 +57,22 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	// A context without Done would make ReverseProxy watch the client by itself.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(x.r.Context()))
 	o.result = failed
-	e := &execution{exchange: x, proxy: p, claim: claim, body: body, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.toUpstream(), outcome: o}
+	e := &execution{exchange: x, proxy: p, claim: claim, body: body, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.Upstream(), outcome: o}
 	e.timeout = time.AfterFunc(e.responseTimeout(), func() { cancel(errResponseTimeout) })
-	p.executions.add(e)
+	p.active.add(e)
 	e.outcome.forwarded = e.sent
 	defer func() {
-		fault := recover()
-		p.executions.remove(e)
+		value := recover()
+		p.active.remove(e)
 		e.close()
-		if ended = e.outcome; fault != nil {
-			ended = p.panicked(x, ended, fault)
+		if ended = e.outcome; value != nil {
+			ended = p.panicked(x, ended, value)
 		}
 	}()
-	rp := p.reverseProxy(p.upstream.Guarded)
+	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Guarded)
 	rp.Rewrite, rp.ModifyResponse, rp.ErrorHandler = e.rewrite, e.modifyResponse, e.handleError
 	e.outcome.aborted = serveReverseProxy(rp, x.w, withBody(upstream.WithWaiter(ctx, memory), x.r, body))
+	e.closeRecording()
 	if e.outcome.aborted || e.outcome.clientGone || x.w.gone {
 		e.undelivered()
 	} else {
@@ -90,14 +95,14 @@ func (p *Proxy) responseTimeout(rule *policy.Rule) time.Duration {
 
 // rewrite makes the request that the upstream sees.
 func (e *execution) rewrite(pr *httputil.ProxyRequest) {
-	e.proxy.rewrite(pr)
+	e.proxy.forwarder.rewrite(pr)
 	e.route.rewriteHeader(pr)
 	pr.Out.Header.Del("Expect") // the whole body is here already
 	if e.route.rule.EventIDs {
 		pr.Out.Header.Set("Accept-Encoding", "identity") // compressed events can't be read
 	}
 	pr.Out.Header.Set(claimHeader, string(e.claim.Token()))
-	e.span.inject(pr.Out.Header)
+	e.span.Inject(pr.Out.Header)
 }
 
 // modifyResponse takes the response before the client sees anything of it. It records the response,
@@ -113,14 +118,14 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		res.Header.Set("Date", httpDate(time.Now()))
 	}
 	if rule.EventIDs {
-		numberEvents(res)
+		sse.AddIDs(res)
 	}
 	e.body = nil
 	e.memory.Release() // the request's body is the upstream's now
 	if release != nil {
 		e.timeout.Stop()
 		e.outcome.result = released
-		e.end(spanRelease, res.StatusCode, release)
+		e.end(tracing.SpanRelease, res.StatusCode, release)
 		if !isTrailersOnly(res) {
 			e.deliver(res, nil)
 		}
@@ -140,7 +145,7 @@ func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
 	} else if !e.releases(res) {
 		return nil
 	}
-	if effectiveStatus(res.StatusCode, res.Header) == http.StatusUnauthorized {
+	if problem.EffectiveStatus(res.StatusCode, res.Header) == http.StatusUnauthorized {
 		return e.claim.ReleaseUnauthenticated
 	}
 	return e.claim.Release
@@ -153,10 +158,10 @@ const maxMemoryWait = 30 * time.Second
 // receive records a response, either buffered or while it is being delivered.
 func (e *execution) receive(res *http.Response) error {
 	limit := int64(e.route.rule.MaxResponseBody)
-	whole := min(limit, wholeResponse)
+	whole := min(limit, recorder.MaxInlineBody)
 	switch {
 	case res.ContentLength > limit:
-		e.deliverUnstored(res, nil, causeTooLarge)
+		e.deliverUnstored(res, nil, recorder.CauseTooLarge)
 		return nil
 	case isStream(res), res.ContentLength > whole:
 		e.recordStream(res, nil)
@@ -170,7 +175,7 @@ func (e *execution) receive(res *http.Response) error {
 		e.outcome.unknown = metrics.CauseBody
 		return fmt.Errorf("read response: %w", err)
 	case err != nil:
-		e.deliverUnstored(res, body, causeNoMemory)
+		e.deliverUnstored(res, body, recorder.CauseNoMemory)
 	case int64(len(body)) > whole:
 		e.recordStream(res, body)
 	default:
@@ -181,7 +186,7 @@ func (e *execution) receive(res *http.Response) error {
 
 // releases reports whether a response means that the request was not processed.
 func (x exchange) releases(res *http.Response) bool {
-	return x.route.rule.Releases(effectiveStatus(res.StatusCode, res.Header)) || changesOnlyOrigin(x.r, res) ||
+	return x.route.rule.Releases(problem.EffectiveStatus(res.StatusCode, res.Header)) || changesOnlyOrigin(x.r, res) ||
 		x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
 }
 
@@ -208,7 +213,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 		}
 	}
 	return &dedup.Record{
-		Time: time.Now(), Status: res.StatusCode, Trace: e.span.id(),
+		Time: time.Now(), Status: res.StatusCode, Trace: e.span.ID(),
 		Header: dedup.Fields(header), Trailer: dedup.Fields(res.Trailer), Body: body,
 	}
 }
@@ -216,7 +221,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 // complete records the response, after the steps before that, and reports whether the store took the record.
 // A response that leaves the outcome unknown is not recorded.
 func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
-	if e.route.rule.Unknown(effectiveStatus(record.Status, http.Header(record.Header))) {
+	if e.route.rule.Unknown(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
 	}
@@ -225,7 +230,7 @@ func (e *execution) complete(record *dedup.Record, before ...func(context.Contex
 		e.undelivered()
 	}
 	claim := e.claim // the end may be kept for long, and must not keep the request
-	return e.end(spanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, before...) })
+	return e.end(tracing.SpanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, before...) })
 }
 
 // setLength gives a whole response its length. HTTP/1.1 sends trailers only with a chunked body,
@@ -247,12 +252,12 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 	rejection := e.proxy.upstreamFailure(e.ctx, err)
 	e.outcome.reason, e.outcome.err = rejection.Reason, rejection.Err
 	if rejection.Reason == policy.ReasonUpstreamUnreachable {
-		e.end(spanRelease, 0, e.claim.Release)
+		e.end(tracing.SpanRelease, 0, e.claim.Release)
 		e.proveNotForwarded()
 	} else {
 		e.endUnknown(unknownCause(rejection), 0)
 	}
-	e.route.refusals.write(e.w, e.r, rejection)
+	e.route.problems.Write(e.w, e.r, rejection)
 }
 
 // endUnknown ends the claim of a request that may have been executed. The status is that of its
@@ -263,16 +268,14 @@ func (e *execution) endUnknown(cause string, status int) {
 	}
 	e.outcome.result, e.outcome.unknown = failed, cause
 	claim := e.claim
-	e.end(spanUnknown, status, func(ctx context.Context) error { return claim.Unknown(ctx, cause) })
+	e.end(tracing.SpanUnknown, status, func(ctx context.Context) error { return claim.Unknown(ctx, cause) })
 }
 
 // close ends the execution, and the claim if nothing else has, as when a panic passes by.
 func (e *execution) close() {
 	e.timeout.Stop()
 	e.cancel(nil)
-	if e.recorded != nil {
-		e.recorded.Close() // ReverseProxy skips this if it panics
-	}
+	e.closeRecording()
 	if !e.ended {
 		e.endUnknown(metrics.CauseConnection, 0)
 	}
@@ -285,11 +288,11 @@ func (e *execution) close() {
 // client doesn't wait for it: see persist.
 func (e *execution) end(what string, status int, end func(context.Context) error) bool {
 	e.outcome.upstream = time.Since(e.sent)
-	e.span.endUpstream(status, e.outcome.result == failed)
-	span := e.exchange.span.child(what)
+	e.span.EndUpstream(status, e.outcome.result == failed)
+	span := e.exchange.span.Child(what)
 	err := end(context.Background())
 	e.ended = true
-	span.end(err)
+	span.End(err)
 	e.outcome.leaseLost = e.claim.Lost()
 	if err == nil {
 		return true
@@ -313,13 +316,13 @@ func (e *execution) persist(end func(context.Context) error) {
 	memory.Grow(keptBesideBody) // if there is room; else new requests are refused already
 	log := p.options.Log.With(zap.String("route", rt.rule.Name), zap.String("key_hash", string(o.id)))
 	rt.metrics.Unrecorded(1)
-	if p.background.unrecorded.Add(1) == 1 {
+	if p.active.unrecorded.Add(1) == 1 {
 		p.options.Log.Warn("the store confirms no responses: they are kept in memory until it does. Don't stop this replica while idemproxy_unrecorded is above 0, or their retries may get outcome_unknown")
 	}
-	p.background.run(func(ctx context.Context) {
+	p.active.background.Go(func(ctx context.Context) {
 		defer memory.Release()
 		defer rt.metrics.Unrecorded(-1)
-		defer p.background.unrecorded.Add(-1)
+		defer p.active.unrecorded.Add(-1)
 		err := claim.Persist(ctx, end)
 		switch {
 		case err == nil:

@@ -23,7 +23,7 @@ func TestExplain(t *testing.T) {
 		rule("posts", "/posts", func(r *policy.Rule) { r.Methods = []string{"POST"} }),
 		rule("shop", "/shop", func(r *policy.Rule) { r.Host = "shop.example.com" }),
 		rule("old", "/old", func(r *policy.Rule) { r.Mode = policy.ModeOff }),
-		rule("checkout", "/index.php", withQuery("route=pay")),
+		rule("checkout", "/index.php", func(r *policy.Rule) { r.Query = map[string]string{"route": "pay"} }),
 		rule("rest", "/index.php", func(r *policy.Rule) { r.Methods = []string{"POST"} }),
 	}
 	rules[5].Name = "checkout"

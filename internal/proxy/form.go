@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,58 +12,12 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/router"
 )
 
 // smallForm is how many bytes of a body may be read ahead without reserving memory.
 const smallForm = 64 << 10
-
-// A formRoute is a route with query conditions, which form fields can also meet.
-type formRoute struct {
-	route  *route
-	byPath *routes // matches the route's requests regardless of its conditions
-}
-
-// addQueryRoute registers the query conditions of rt.
-func (rs *routes) addQueryRoute(rt *route) {
-	byPath, _ := newRoutes([]policy.Rule{withoutConditions(*rt.rule)}, nil) // the caller reports invalid patterns
-	rs.forms = append(rs.forms, formRoute{rt, byPath})
-	for name, value := range rt.rule.Query {
-		if !slices.Contains(rs.parameters[name], value) {
-			rs.parameters[name] = append(rs.parameters[name], value)
-		}
-	}
-}
-
-// A formSearch describes how to search a request body for the fields that select a route.
-type formSearch struct {
-	limit     int64  // bytes to search; 0 if the body cannot affect routing
-	strictest *route // of the routes that a field could select
-	scan      func(sightings, string)
-}
-
-func (rs *routes) formSearch(r *http.Request) (s formSearch) {
-	if len(rs.forms) == 0 || r.ContentLength == 0 {
-		return s
-	}
-	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
-	case strings.HasPrefix(media, "multipart/form-data"):
-		s.scan = rs.scanMultipart
-	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack's default
-		s.scan = rs.scanQuery
-	default:
-		return s
-	}
-	for _, f := range rs.forms {
-		if f.byPath.lookup(r) != nil {
-			s.limit = max(s.limit, smallForm, int64(f.route.rule.MaxRequestBody))
-			s.strictest = stricter(s.strictest, f.route)
-		}
-	}
-	if r.ContentLength > 0 {
-		s.limit = min(s.limit, r.ContentLength)
-	}
-	return s
-}
 
 // A replacedBody reads from Reader, and closes the original body.
 type replacedBody struct {
@@ -74,42 +27,41 @@ type replacedBody struct {
 
 // A searchedForm is a request body that was read ahead for routing. Reading it starts from the beginning.
 type searchedForm struct {
-	replacedBody
-	parameters sightings
-	release    func() // returns the reserved memory; idempotent and safe for concurrent use
+	fields  router.Fields
+	release func() // returns the reserved memory; idempotent and safe for concurrent use
 
 	// If the search failed although a field could have selected an enforcing route, forwarding the
 	// request might bypass that route. The route rejects it instead.
-	undecided *route
+	undecided *router.Route
 	rejection *policy.Rejection
 }
 
 // searchForm reads ahead in a form whose fields could select a route, and replaces r.Body with the result.
 // It returns nil for other requests. The caller must release the form.
-func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, rs *routes) *searchedForm {
-	search := rs.formSearch(r)
-	if search.limit == 0 {
+func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *router.Router) *searchedForm {
+	search := routes.FormSearch(r)
+	if search.Limit == 0 {
 		return nil
 	}
-	enforced := search.strictest.rule.Mode == policy.ModeEnforce
-	form := &searchedForm{parameters: sightings{}, release: func() {}}
+	enforced := search.Strictest.Rule.Mode == policy.ModeEnforce
+	form := &searchedForm{release: func() {}}
 	setReadDeadline(w, time.Now().Add(p.options.Server.BodyTimeout))
-	text, err := readUpTo(r.Body, "", min(search.limit, smallForm))
+	text, err := readUpTo(r.Body, "", min(search.Limit, smallForm))
 	if err == nil || errors.Is(err, io.EOF) {
 		setReadDeadline(w, time.Time{})
 	}
-	if err == nil && search.limit > smallForm {
-		if form.release, err = p.reserveForm(r.Context(), search.limit, enforced); err == nil {
+	if err == nil && search.Limit > smallForm {
+		if form.release, err = p.reserveForm(r.Context(), search.Limit, enforced); err == nil {
 			source, stop := p.watchUpload(w, r.Body)
-			text, err = readUpTo(source, text, search.limit)
+			text, err = readUpTo(source, text, search.Limit)
 			stop()
 		}
 	}
 	if enforced && err != nil && !errors.Is(err, io.EOF) {
-		form.undecided, form.rejection = search.strictest, bodyRejection(err)
+		form.undecided, form.rejection = search.Strictest, bodyRejection(err)
 	}
 	defer p.parsers.acquire(len(text))()
-	search.scan(form.parameters, text)
+	form.fields = search.Scan(text)
 
 	body := r.Body
 	rest := readerFunc(func(b []byte) (int, error) {
@@ -119,8 +71,7 @@ func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, rs *routes) *
 		}
 		return body.Read(b)
 	})
-	form.replacedBody = replacedBody{io.MultiReader(strings.NewReader(text), rest), body}
-	r.Body = form
+	r.Body = replacedBody{io.MultiReader(strings.NewReader(text), rest), body}
 	return form
 }
 
@@ -153,7 +104,7 @@ func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Re
 				return
 			case <-time.After(timeout):
 			}
-			if received.Swap(0) < int64(progress(timeout)) && p.limits.LookaheadContended(timeout) {
+			if received.Swap(0) < int64(listener.MinProgress(timeout)) && p.limits.LookaheadContended(timeout) {
 				setReadDeadline(w, time.Now())
 			}
 		}

@@ -22,17 +22,17 @@ func (p *Proxy) asksStatus(r *http.Request) bool {
 // keyStatus responds on server.status_path with what is known of a key. The request has the headers
 // of a guarded one. Nothing is sent on, and no recorded response is given away.
 func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
-	rules := p.rules.Load()
-	rt, rejection := rules.routes.asked(r.URL)
+	table := p.table.Load()
+	rt, rejection := table.asked(r.URL)
 	if rejection != nil {
-		p.refusals.write(w, r, rejection)
+		p.unmatched.problems.Write(w, r, rejection)
 		return
 	}
 	id, status, rejection := p.askStatus(r, rt)
 	fields := []zap.Field{zap.String("route", rt.rule.Name), zap.String("key_hash", string(id))}
 	if rejection != nil {
 		rt.metrics.StatusQuery(metrics.StateRejected)
-		rt.refusals.write(w, r, rejection)
+		rt.problems.Write(w, r, rejection)
 		fields = append(fields, zap.String("state", metrics.StateRejected), zap.String("reason", string(rejection.Reason)), zap.Error(rejection.Err))
 	} else {
 		rt.metrics.StatusQuery(string(status.State))
@@ -41,7 +41,7 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(status) // a client that is gone needs no response
 		fields = append(fields, zap.String("state", string(status.State)))
 	}
-	if rules.accessLog {
+	if table.accessLog {
 		p.options.Log.Info("status", fields...)
 	}
 }
@@ -52,18 +52,18 @@ func (p *Proxy) askStatus(r *http.Request, rt *route) (driver.ID, dedup.KeyStatu
 	if rejection != nil {
 		return "", dedup.KeyStatus{}, rejection
 	}
-	return p.ledger.Status(r.Context(), rt.rule, p.rules.Load().routes.ruleNamed, req.scope, req.key, r.Header.Values)
+	return p.ledger.Status(r.Context(), rt.rule, p.table.Load().ruleNamed, req.scope, req.key, r.Header.Values)
 }
 
 // asked finds the route that a question names, or the only one there is, of those whose clients send keys.
-func (rs *routes) asked(u *url.URL) (*route, *policy.Rejection) {
+func (t *routeTable) asked(u *url.URL) (*route, *policy.Rejection) {
 	query, err := url.ParseQuery(u.RawQuery)
 	names := query["route"]
 	if err != nil || len(names) > 1 {
 		return nil, badRequest("The query must be ?route= and the name of a route.")
 	}
 	var found []*route
-	for _, rt := range rs.all {
+	for _, rt := range t.routes {
 		if rt.rule.Mode != policy.ModeOff && len(rt.rule.HeaderName) > 0 && (len(names) == 0 || names[0] == rt.rule.Name) {
 			found = append(found, rt)
 		}
@@ -79,8 +79,8 @@ func (rs *routes) asked(u *url.URL) (*route, *policy.Rejection) {
 }
 
 // ruleNamed returns the rule with the given name, or nil.
-func (rs *routes) ruleNamed(name string) *policy.Rule {
-	for _, rt := range rs.all {
+func (t *routeTable) ruleNamed(name string) *policy.Rule {
+	for _, rt := range t.routes {
 		if rt.rule.Name == name {
 			return rt.rule
 		}

@@ -14,6 +14,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/problem"
 )
 
 // observe forwards a request as if there were no rule. Beside it, one goroutine simulates guard: it
@@ -24,7 +26,7 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 	var took time.Duration
 	snapshot := *x.r
 	snapshot.Trailer = x.r.Trailer.Clone() // net/http writes to the original while the body is forwarded
-	p.background.run(func(ctx context.Context) {
+	p.active.background.Go(func(ctx context.Context) {
 		var o outcome
 		defer func() { // also after a panic
 			close(s.known)
@@ -141,7 +143,7 @@ func (s *simulation) settle(ctx context.Context, claim *dedup.Claim, end observe
 	}
 	err := settle(ctx)
 	if err != nil && !errors.Is(err, dedup.ErrFenced) {
-		s.proxy.background.run(func(ctx context.Context) { _ = claim.Persist(ctx, settle) })
+		s.proxy.active.background.Go(func(ctx context.Context) { _ = claim.Persist(ctx, settle) })
 	}
 	return would, err
 }
@@ -161,12 +163,12 @@ func (s *simulation) forward(x exchange) outcome {
 			body.end(observedBody{part: true})
 		}()
 	}
-	rp := s.proxy.reverseProxy(s.proxy.upstream.Unguarded)
+	rp := s.proxy.forwarder.reverseProxy(s.proxy.forwarder.upstream.Unguarded)
 	rp.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != http.StatusSwitchingProtocols {
 			s.frees, s.streams = x.releases(res), isStream(res)
 			s.location = redirectLocation(x.r, res)
-			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: effectiveStatus(res.StatusCode, res.Header)}
+			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: problem.EffectiveStatus(res.StatusCode, res.Header)}
 		}
 		return nil
 	}
@@ -174,7 +176,7 @@ func (s *simulation) forward(x exchange) outcome {
 		rejection := s.proxy.unguardedFailure(r, err)
 		o.reason = rejection.Reason
 		s.end(observedEnd{reason: rejection.Reason, unknown: unknownCause(rejection)})
-		x.route.refusals.write(x.w, x.r, rejection)
+		x.route.problems.Write(x.w, x.r, rejection)
 	}
 	enableFullDuplex(x.w, x.r)
 	if o.aborted = serveReverseProxy(rp, x.w, x.r); o.aborted && x.r.Context().Err() != nil {
@@ -214,7 +216,7 @@ func (b *passingBody) Read(p []byte) (int, error) {
 	}
 	size, timeout := len(b.bytes)+n, b.simulation.proxy.options.Server.BodyTimeout
 	late := time.Since(b.renewed) > timeout
-	if b.came += n; b.came >= progress(timeout) {
+	if b.came += n; b.came >= listener.MinProgress(timeout) {
 		b.came, b.renewed = 0, time.Now()
 	}
 	switch more := size - cap(b.bytes); {

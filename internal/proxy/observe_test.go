@@ -49,7 +49,7 @@ func TestAnObserverReleasesMemory(t *testing.T) {
 func TestAnObserverComparesBodies(t *testing.T) {
 	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes)))
 	f.postOverHTTP2("/pay", "k", "one")
-	f.background.running.wait(t.Context())
+	f.active.background.Wait(t.Context())
 	f.postOverHTTP2("/pay", "k", "two")
 	f.finish()
 	if got := f.counted("would_total"); got != `would_total{outcome="executed",route="/pay"} 1; would_total{outcome="key_reuse",route="/pay"} 1` {

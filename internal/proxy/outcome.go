@@ -50,10 +50,10 @@ const (
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)
 	if o.reason == policy.ReasonOverloaded {
-		note(&p.overload, "limits.max_concurrent or limits.max_buffered_bytes is reached")
+		p.health.Overloaded()
 	}
 	p.log(x, o, took)
-	x.span.finish(x.w.status, o)
+	x.span.Finish(x.w.status, string(o.result), string(o.reason), string(o.id), o.unknown)
 }
 
 // overhead returns how long the proxy and its store delayed the start of the response. From then on, the
@@ -118,7 +118,7 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	switch {
 	case trouble:
 		level = zap.WarnLevel
-	case !p.rules.Load().accessLog:
+	case !p.table.Load().accessLog:
 		return
 	}
 	line := p.options.Log.Check(level, "request")

@@ -1,26 +1,28 @@
+// Package proxy implements the request path: it validates a request, claims its key in the ledger, and then
+// executes it or replays the recorded response.
+//
+// The package reads no configuration files and does not depend on a particular store.
 package proxy
 
 import (
 	"context"
-	"crypto/tls"
-	"io"
-	"log"
-	"net"
 	"net/http"
-	"net/http/httputil"
 	"runtime"
 	"sync/atomic"
-	"time"
 
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
-	"golang.org/x/sync/singleflight"
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/listener"
 	"idemproxy/internal/proxy/livefile"
+	"idemproxy/internal/proxy/pause"
+	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/proxy/upstream"
 	"idemproxy/internal/store/driver"
 )
@@ -29,10 +31,10 @@ import (
 // are required.
 type Options struct {
 	Server    ServerConfig
-	Admin     AdminConfig
+	Admin     health.Config
 	Upstream  upstream.Config
 	Limits    limits.Config
-	Tracing   TracingConfig
+	Tracing   tracing.Config
 	Version   string // of the program, for its spans
 	Routes    []policy.Rule
 	Store     driver.Store // the Proxy uses it until Serve returns, and doesn't close it
@@ -42,138 +44,156 @@ type Options struct {
 	Replica   string // this replica's name, which claims and records carry; may be empty
 }
 
-// A Proxy stands in front of an upstream and makes the requests that its rules guard safe to
-// retry. Make one with New, then call Listen and Serve once each.
+// A Proxy is a reverse proxy that makes the requests that match its rules safe to retry. Create one with
+// New, then call Listen and Serve once each.
 type Proxy struct {
-	options    Options
-	rules      atomic.Pointer[rules]
+	options Options
+	table   atomic.Pointer[routeTable]
+
 	ledger     *dedup.Ledger
 	limits     *limits.Limits
 	parsers    parsers
-	upstream   *upstream.Upstream
-	unguarded  *httputil.ReverseProxy // for what no rule matches
-	refusals   *refusals              // the same
-	passed     *metrics.Route         // the same
-	authClient *http.Client           // for replay_auth
-	buffers    *buffers
-	silent     *log.Logger // errors are returned or logged by us
-	unmatched  *zap.Logger // writes a line a minute
-	trusted    trustedProxies
-	tracing    *tracing    // nil: none
-	tls        *tls.Config // of the listener; nil for plain HTTP
+	forwarder  *forwarder
+	unmatched  unmatched
+	authClient *http.Client    // for replay_auth
+	tracer     *tracing.Tracer // nil if tracing is disabled
 
-	listener, adminListener net.Listener
-
-	draining   atomic.Pointer[time.Time] // since when; nil: it does not
-	serving    context.Context           // ends when no more requests are served
-	stop       context.CancelFunc
-	running    counter // requests, also those that have upgraded their connection
-	sentOn     counter // requests that a pause waits for
-	pause      atomic.Pointer[pause]
-	executions executions
-	background *background
-
-	storeHealth atomic.Pointer[storeHealth] // nil before the first probe
-	probes      singleflight.Group          // of the store
-	watching    atomic.Int64                // calls of WatchStore since the watch began; 0: there is none
-	unreached   atomic.Pointer[episode]     // the upstream
-	overload    atomic.Pointer[episode]
+	server  *listener.Server
+	health  *health.Monitor
+	gate    *pause.Gate
+	active  activity
+	serving context.Context // canceled when the listener stops accepting requests
+	stop    context.CancelFunc
 }
 
-// New makes a Proxy. It fails on what Validate or CheckRoutes would refuse, and on certificates
-// and keys that can't be read; it neither listens nor connects.
+// New returns a Proxy that neither listens nor connects yet. It fails if the options are invalid, or if
+// certificates or keys cannot be read.
 func New(o Options) (*Proxy, error) {
-	reloadFailed := livefile.LogAndCount(o.Log, o.Metrics.FileReloadFailed)
-	up, err := upstream.New(o.Upstream, reloadFailed)
-	if err != nil {
-		return nil, err
-	}
-	trusted, err := newTrustedProxies(o.Server.TrustedProxies)
-	if err != nil {
-		return nil, err
-	}
-	listenTLS, err := serverTLS(o.Server.TLS, reloadFailed)
-	if err != nil {
-		return nil, err
-	}
-	spans, err := newTracing(o.Tracing, o.Version, o.Log)
-	if err != nil {
-		return nil, err
-	}
 	p := &Proxy{
 		options:    o,
 		ledger:     dedup.NewLedger(o.Store, o.Replica),
 		limits:     limits.New(o.Limits, o.Metrics),
 		parsers:    make(parsers, runtime.GOMAXPROCS(0)),
-		upstream:   up,
-		refusals:   refusalsOf(nil),
-		passed:     o.Metrics.Route(""),
 		authClient: newAuthClient(),
-		buffers:    newBuffers(),
-		silent:     log.New(io.Discard, "", 0),
-		unmatched:  o.Log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0) })),
-		trusted:    trusted,
-		tracing:    spans,
-		tls:        listenTLS,
-		background: newBackground(o.Log),
+		active:     activity{background: task.NewGroup(o.Log), executions: map[*execution]struct{}{}},
 	}
-	p.unguarded = p.reverseProxy(up.Unguarded)
-	p.unguarded.ErrorHandler = p.forwardFailed
+	reloadFailed := livefile.LogAndCount(o.Log, o.Metrics.FileReloadFailed)
+	var err error
+	if p.forwarder, err = newForwarder(o.Upstream, o.Server.TrustedProxies, reloadFailed); err != nil {
+		return nil, err
+	}
+	p.unmatched = p.newUnmatched()
+	p.gate = pause.NewGate(p.forwarder.upstream, o.Log)
 	p.serving, p.stop = context.WithCancel(context.Background())
-	return p, p.exchangeRules(Reloadable{o.Routes, o.Limits, o.AccessLog})
+	p.health = health.NewMonitor(p.serving, health.Options{
+		Config: o.Admin, Probe: p.ledger.Probe, FailClosed: func() bool { return p.table.Load().failClosed() },
+		Gate: p.gate, Background: p.active.background, Metrics: o.Metrics, Log: o.Log,
+	})
+	p.server, err = listener.New(listener.Options{
+		Addr: o.Server.Listen, Handler: p, AdminAddr: o.Admin.Listen, AdminHandler: p.health.Handler(),
+		TLS: o.Server.TLS, MaxConnections: o.Server.MaxConnections, ReadHeaderTimeout: o.Server.ReadHeaderTimeout,
+		BodyTimeout: o.Server.BodyTimeout, SendTimeout: o.Server.SendTimeout, IdleTimeout: o.Server.IdleTimeout,
+		ReloadFailed: reloadFailed, Log: o.Log,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if p.tracer, err = tracing.New(o.Tracing, o.Version, o.Log); err != nil {
+		return nil, err
+	}
+	return p, p.activate(Reloadable{o.Routes, o.Limits, o.AccessLog})
 }
 
 // ServeHTTP implements http.Handler.
 func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
-	p.running.Add(1)
-	defer p.running.Add(-1)
+	p.active.requests.Add(1)
+	defer p.active.requests.Add(-1)
 	w := p.newResponseWriter(rw, r)
-	defer w.leave()
+	defer w.ticket.Leave()
 	defer w.beginWait() // net/http sends the end of the response after this
-	resetOnAbort(r, func() {
+	listener.ResetOnAbort(r, func() {
 		defer p.recoverPanic(w, r)
 		defer readRest(w, r)()
 		p.dispatch(w, r)
 	})
 }
 
-// dispatch responds to what is for the proxy itself, and has the others served by their rule. What no
-// rule matches is forwarded as by any reverse proxy.
+// dispatch answers requests for the proxy itself, serves requests that match a route under its rule, and
+// forwards all others unchanged.
 func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
-	if rejection := prepare(r); rejection != nil {
+	if rejection := router.Normalize(r); rejection != nil {
 		boundUnread(w, r)
-		p.refusals.write(w, r, rejection)
+		p.unmatched.problems.Write(w, r, rejection)
 		return
 	}
 	if r.Host == "" {
-		r.Host = p.upstream.URL.Host // which the upstream gets then
+		r.Host = p.forwarder.upstream.URL.Host // match the host that the upstream will see
 	}
 	if p.asksStatus(r) {
 		p.keyStatus(w, r)
 		return
 	}
-	routes := p.rules.Load().routes
-	if routes.preflight(w, r) {
+	table := p.table.Load()
+	if table.preflight(w, r) {
 		return
 	}
-	form := p.searchForm(w, r, routes)
-	route := routes.match(r)
+
+	var fields router.Fields
+	form := p.searchForm(w, r, table.router)
 	if form != nil {
 		defer form.release()
-		if form.undecided != nil && (route == nil || route.rule.Mode != policy.ModeEnforce) {
-			route = form.undecided
-		}
+		fields = form.fields
 	}
-	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // then claim waits for the end of a pause
+	matched := table.router.Match(r, fields)
+	if form != nil && form.undecided != nil && (matched == nil || matched.Rule.Mode != policy.ModeEnforce) {
+		matched = form.undecided
+	}
+	route := table.route(matched)
+	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // if so, claim waits out a pause
 	if !guarded && !p.enterLater(w, r, nil) {
-		panic(http.ErrAbortHandler) // the client is gone
+		panic(http.ErrAbortHandler) // the client disconnected
 	}
 	if route == nil {
-		p.forward(w, r, routes)
+		p.forward(w, r, table.router.HasUnmatchedKey(r, fields))
 		return
 	}
 	if route.cors != nil {
 		w.replaceCORS = func() { route.replaceCORS(w, r) }
 	}
-	p.serve(exchange{w: w, r: r, form: form, route: route, span: p.tracing.begin(r, route)})
+	p.serve(exchange{w: w, r: r, form: form, route: route, span: p.tracer.Start(r, route.rule)})
+}
+
+// recoverPanic ends a panic of a request that no rule matches; see panicked. It must be deferred
+// itself.
+func (p *Proxy) recoverPanic(w *responseWriter, r *http.Request) {
+	switch value := recover(); value {
+	case nil:
+	case http.ErrAbortHandler:
+		panic(value)
+	default:
+		task.LogPanic(p.options.Log, value)
+		if w.status != 0 {
+			panic(http.ErrAbortHandler)
+		}
+		p.unmatched.problems.Write(w, r, internalError())
+	}
+}
+
+// panicked ends a panic, which is a fault of this program. It is logged once, and the request is
+// refused if its response has not begun. A claim has been ended by then with an unknown outcome.
+func (p *Proxy) panicked(x exchange, o outcome, value any) outcome {
+	task.LogPanic(p.options.Log, value)
+	if o.aborted = x.w.status != 0; !o.aborted {
+		o.reason = internalError().Reason
+		x.route.problems.Write(x.w, x.r, internalError())
+	}
+	return o
+}
+
+// internalError is the refusal of a request that this program failed to serve.
+func internalError() *policy.Rejection {
+	return &policy.Rejection{
+		Reason: policy.ReasonUpstreamFailed,
+		Detail: "This proxy failed while it served the request; the service behind it may have executed it. Retry once with the same key: the response says what is known.",
+	}
 }

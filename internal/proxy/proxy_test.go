@@ -17,6 +17,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/upstream"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
@@ -33,7 +34,7 @@ type front struct {
 
 func options(url string, rules ...policy.Rule) Options {
 	o := Options{
-		Server: DefaultServerConfig(), Admin: DefaultAdminConfig(), Upstream: upstream.DefaultConfig(),
+		Server: DefaultServerConfig(), Admin: health.DefaultConfig(), Upstream: upstream.DefaultConfig(),
 		Routes: rules, Store: memstore.Open(memstore.DefaultConfig()), Metrics: metrics.New("test"), AccessLog: true,
 	}
 	o.Upstream.URL = url
@@ -49,12 +50,11 @@ func newFront(t *testing.T, o Options) *front {
 		t.Fatal(err)
 	}
 	f := &front{t, p, httptest.NewUnstartedServer(p), logs}
-	main, _ := p.servers()
-	f.server.Config = main.Server
+	f.server.Config = p.server.Main
 	f.server.Start()
 	t.Cleanup(func() {
 		f.finish()
-		p.upstream.Close()
+		p.forwarder.upstream.Close()
 		o.Store.Close()
 		if text := strings.ToUpper(fmt.Sprint(logs.All())); strings.Contains(text, "SEKRIT") {
 			t.Errorf("the log has what a client sent: %s", text)
@@ -67,8 +67,8 @@ func newFront(t *testing.T, o Options) *front {
 func (f *front) finish() {
 	f.server.Close()
 	f.stop()
-	f.running.wait(context.Background())
-	f.background.running.wait(context.Background())
+	f.active.requests.Wait(context.Background())
+	f.active.background.Wait(context.Background())
 }
 
 // dial sends bytes as they are, on a connection of their own.
@@ -162,3 +162,19 @@ func (s *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Versio
 	}
 	return s.swap(id, next, swap)
 }
+
+// ruleFor is the default rule for a path, named by it.
+func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
+	r := policy.DefaultRule()
+	r.Name, r.Path = path, path
+	for _, c := range change {
+		c(&r)
+	}
+	return r
+}
+
+func withMethods(m ...string) func(*policy.Rule) {
+	return func(r *policy.Rule) { r.Methods, r.Name = m, m[0]+" "+r.Path }
+}
+
+func withMode(m policy.Mode) func(*policy.Rule) { return func(r *policy.Rule) { r.Mode = m } }

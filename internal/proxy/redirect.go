@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/router"
 )
 
 // redirectLocation returns the Location of a 307 or 308, with its path resolved
@@ -29,7 +30,7 @@ func redirectLocation(r *http.Request, res *http.Response) *url.URL {
 // such a redirect would replay it in a loop, because keys do not depend on the origin.
 func changesOnlyOrigin(r *http.Request, res *http.Response) bool {
 	location := redirectLocation(r, res)
-	if location == nil || location.Host == "" || !dedup.SameTarget(target(r), location.RequestURI()) {
+	if location == nil || location.Host == "" || !dedup.SameTarget(router.Target(r), location.RequestURI()) {
 		return false
 	}
 	// The forwarded request names the origin that the client used.

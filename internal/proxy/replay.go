@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"io"
 	"maps"
 	"net/http"
@@ -10,14 +11,15 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/sse"
 )
 
 // replay responds with a record: the same status, header, body and trailers, and the rule's
 // replay header.
 func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
 	record, rule, h := d.Replay, x.route.rule, x.w.Header()
-	span := x.span.toReplay(record.Trace)
-	defer span.end(nil)
+	span := x.span.Replay(record.Trace)
+	defer span.End(nil)
 	maps.Copy(h, record.Header)
 	removeOthersCORS(h, x.r)
 	if rule.ReplayHeader != "" {
@@ -41,7 +43,7 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 	if d.Recording != nil {
 		record, o.clientGone, o.err = p.play(x, d.Recording, last, memory)
 		o.aborted = o.clientGone || o.err != nil
-	} else if body := afterEvent(record.Body, last); len(body) > 0 { // after a 204 HTTP/2 refuses to write even nothing
+	} else if body := sse.After(record.Body, last); len(body) > 0 { // after a 204 HTTP/2 refuses to write even nothing
 		_, err := x.w.Write(body)
 		o.clientGone = err != nil
 	}
@@ -149,4 +151,35 @@ func (b *trailedBody) Read(p []byte) (int, error) {
 		removeOurs(b.rule, b.response.Trailer)
 	}
 	return n, err
+}
+
+// resumeSearch is how long an event is looked for that a running stream may not have recorded yet.
+const resumeSearch = 2 * time.Second
+
+// lastEvent is the ID of the event that a client has seen last; empty if the response has no events.
+func (x exchange) lastEvent(h http.Header) string {
+	last := x.r.Header.Get("Last-Event-ID")
+	if last == "" || !sse.IsEventStream(h) {
+		return ""
+	}
+	return last
+}
+
+// resume is afterEvent for a recording. What remains begins with the bytes of rest.
+func resume(ctx context.Context, recording *dedup.Recording, last string) (rest []byte, from *dedup.Recording) {
+	if recording.Live {
+		limited, cancel := context.WithTimeout(ctx, resumeSearch)
+		defer cancel()
+		ctx = limited
+	}
+	probe, search := recording.Clone(), sse.Search{ID: last}
+	for {
+		piece, err := probe.Next(ctx)
+		if err != nil {
+			return nil, recording
+		}
+		if at, found := search.End(piece); found {
+			return piece[at:], probe
+		}
+	}
 }

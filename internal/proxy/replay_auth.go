@@ -15,6 +15,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/upstream"
 )
 
@@ -93,8 +94,8 @@ func (p *Proxy) askReplayAuth(ctx context.Context, x exchange, memory *limits.Re
 	for _, name := range [...]string{"Expect", "Content-Length", "Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
 		ask.Header.Del(name)
 	}
-	p.trusted.setForwarded(pr)
-	uri := target(x.r)
+	p.forwarder.trusted.setForwarded(pr)
+	uri := router.Target(x.r)
 	for name, value := range map[string]string{
 		"X-Forwarded-Method": x.r.Method, "X-Original-Method": x.r.Method, "X-Forwarded-Uri": uri, "X-Original-Uri": uri,
 		"X-Original-Url": ask.Header.Get("X-Forwarded-Proto") + "://" + ask.Header.Get("X-Forwarded-Host") + uri,

@@ -7,17 +7,21 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
+
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/pause"
+	"idemproxy/internal/proxy/problem"
 )
 
 // A responseWriter knows what was sent to a client.
 type responseWriter struct {
 	http.ResponseWriter
-	client   context.Context // ends when the client is gone
-	interim  bool            // the client knows 1xx responses, which HTTP/1.0 has not
-	draining *atomic.Pointer[time.Time]
-	sentOn   *counter // has the request while a pause waits for it; see Proxy.enter
+	client  context.Context // ends when the client is gone
+	interim bool            // the client knows 1xx responses, which HTTP/1.0 has not
+	health  *health.Monitor
+	ticket  pause.Ticket
 
 	replaceCORS func() // nil: the service's headers pass
 
@@ -36,7 +40,7 @@ type responseWriter struct {
 }
 
 func (p *Proxy) newResponseWriter(rw http.ResponseWriter, r *http.Request) *responseWriter {
-	w := &responseWriter{ResponseWriter: rw, client: r.Context(), interim: r.ProtoAtLeast(1, 1), subscribes: r.Method == http.MethodGet, draining: &p.draining}
+	w := &responseWriter{ResponseWriter: rw, client: r.Context(), interim: r.ProtoAtLeast(1, 1), subscribes: r.Method == http.MethodGet, health: p.health, ticket: p.gate.Ticket()}
 	if r.ProtoMajor == 2 {
 		w.sendTimeout = p.options.Server.SendTimeout
 	}
@@ -55,32 +59,24 @@ func (w *responseWriter) WriteHeader(status int) {
 		// while ReverseProxy clears it, which may end the process.
 		w.Header()["Content-Length"] = nil
 	} else {
-		w.status, w.gone = effectiveStatus(status, w.Header()), w.client.Err() != nil
+		w.status, w.gone = problem.EffectiveStatus(status, w.Header()), w.client.Err() != nil
 		w.responded = time.Now()
 		if _, ok := w.Header()["Content-Type"]; !ok {
 			w.disableContentSniffing()
 		}
-		if w.draining.Load() != nil {
+		if w.health.Draining() {
 			w.closeConnection()
 		}
 		if w.replaceCORS != nil {
 			w.replaceCORS()
 		}
 		if w.subscribes && strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream") {
-			w.leave()
+			w.ticket.Leave()
 		}
 	}
 	w.ResponseWriter.WriteHeader(status)
 	if w.fullDuplex && w.Header().Get("Content-Length") == "0" {
 		_ = http.NewResponseController(w.ResponseWriter).Flush() // ReverseProxy waits for the rest of an upload first
-	}
-}
-
-// leave lets a pause begin in spite of this request.
-func (w *responseWriter) leave() {
-	if w.sentOn != nil {
-		w.sentOn.Add(-1)
-		w.sentOn = nil
 	}
 }
 
@@ -101,7 +97,7 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 	}
 	defer w.endWait()
 	written := 0
-	for part := range slices.Chunk(b, progress(w.sendTimeout)) {
+	for part := range slices.Chunk(b, listener.MinProgress(w.sendTimeout)) {
 		w.beginWait()
 		n, err := w.ResponseWriter.Write(part)
 		written += n
@@ -138,7 +134,7 @@ func (w *responseWriter) setWriteDeadline(t time.Time) {
 // Hijack implements http.Hijacker, which ReverseProxy needs to switch protocols.
 func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.status = http.StatusSwitchingProtocols
-	w.leave()
+	w.ticket.Leave()
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 

@@ -9,7 +9,6 @@ import (
 	"net/textproto"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestDraining: every response of a proxy that drains tells its client to leave the connection,
@@ -21,7 +20,7 @@ func TestDraining(t *testing.T) {
 	}), ruleFor("/pay"))
 	o.Server.StatusPath = "/status"
 	f := newFront(t, o)
-	f.draining.Store(new(time.Time))
+	f.health.Drain()
 	for name, version := range map[string]func(*http.Protocols, bool){"h1": (*http.Protocols).SetHTTP1, "h2": (*http.Protocols).SetUnencryptedHTTP2} {
 		transport := &http.Transport{Protocols: new(http.Protocols)}
 		version(transport.Protocols, true)

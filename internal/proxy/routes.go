@@ -1,298 +1,100 @@
 package proxy
 
 import (
-	"cmp"
-	"fmt"
-	"net"
-	"net/http"
-	"net/url"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/rs/cors"
 
-	"idemproxy/internal/config/setting"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/bearer"
+	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/problem"
+	"idemproxy/internal/proxy/router"
 )
 
-// A route is a rule with what is made of it once.
+// Reloadable holds the Options that Reload can change.
+type Reloadable struct {
+	Routes    []policy.Rule
+	Limits    limits.Config
+	AccessLog bool
+}
+
+// A route is a rule together with the state that serving it requires.
 type route struct {
 	rule     *policy.Rule
 	metrics  *metrics.Route
 	headers  ruleHeaders
-	refusals *refusals
+	problems *problem.Writer
 	tokens   *bearer.Verifier
-	cors     *cors.Cors // nil if the service speaks it
-	patterns patterns   // those of this rule alone, if it names parameters or headers
-	rank     []int      // by which the most specific of several rules is found
-
-	scriptDepth int // segments of the path if it names a script, otherwise 0
+	cors     *cors.Cors // nil if the upstream handles CORS
 }
 
-// patterns are those of net/http's ServeMux, which is used as a matcher only: its own responses
-// (redirects, 404, 405) are never given.
-type patterns struct {
-	mux   *http.ServeMux
-	route map[string]*route
+// A routeTable is an immutable snapshot of the reloadable configuration. Each request is served entirely
+// from one snapshot.
+type routeTable struct {
+	router    *router.Router
+	routes    []*route // indexed by router.Route.Index
+	tokens    *bearer.Verifiers
+	accessLog bool
 }
 
-// routes finds the rule of a request.
-type routes struct {
-	patterns                       // of the rules that name no parameters and headers
-	narrow     []*route            // the others, the least specific first
-	parameters map[string][]string // the values that query conditions name, by parameter
-	forms      []formRoute         // the routes with query conditions
-	byPath     *routes             // finds requests as if no rule named parameters and headers
-	all        []*route            // as configured
-	hasHosts   bool                // some rule is for one host
-	methods    map[string]bool     // those of any rule; most requests have another
-	keyHeaders []string            // of all rules
-	prefixes   []string            // what the paths begin with, in lower case, up to the first wildcard; most requests begin otherwise
-
-	scriptDepths []int // distinct nonzero values of route.scriptDepth
-}
-
-// CheckRoutes returns what is wrong with the patterns of the rules: not a pattern, or in
-// conflict with another one. Paths are those of the list, such as "routes[1].path".
-func CheckRoutes(rules []policy.Rule) setting.Errors {
-	_, faults := newRoutes(rules, nil)
-	return faults
-}
-
-func newRoutes(rules []policy.Rule, m *metrics.Metrics) (*routes, setting.Errors) {
-	rs := &routes{patterns: newPatterns(), methods: map[string]bool{}, parameters: map[string][]string{}}
-	var faults setting.Errors
-	for i := range rules {
-		rule := &rules[i]
-		rt := newRoute(rule, m)
-		rt.patterns = rs.patterns
-		if conditions(rule) > 0 {
-			rt.patterns = newPatterns()
-			rs.narrow = append(rs.narrow, rt)
-		}
-		if len(rule.Query) > 0 {
-			rs.addQueryRoute(rt)
-		}
-		if rt.scriptDepth > 0 && !slices.Contains(rs.scriptDepths, rt.scriptDepth) {
-			rs.scriptDepths = append(rs.scriptDepths, rt.scriptDepth)
-		}
-		rs.all = append(rs.all, rt)
-		rs.hasHosts = rs.hasHosts || rule.Host != ""
-		for _, name := range rule.HeaderName {
-			rs.keyHeaders = append(rs.keyHeaders, http.CanonicalHeaderKey(name))
-		}
-		rs.prefixes = append(rs.prefixes, literal(strings.ToLower(rule.Path)))
-		for _, method := range rule.Methods {
-			rs.methods[method] = true
-			if err := rt.patterns.add(method+" "+cleanHost(rule.Host)+rule.Path, rt); err != nil {
-				faults = append(faults, setting.Error{Path: pathOf(i), Message: err.Error()})
-				break
-			}
-		}
+// route returns the route for a result of the router, or nil if that is nil.
+func (t *routeTable) route(matched *router.Route) *route {
+	if matched == nil {
+		return nil
 	}
-	for _, rt := range rs.all {
-		for _, method := range rt.rule.Methods { // for lookupPath; an error means that there is one like it
-			_ = rt.patterns.add(method+" "+cleanHost(rt.rule.Host)+strings.ToLower(rt.rule.Path), rt)
-		}
-	}
-	slices.SortStableFunc(rs.narrow, func(a, b *route) int { return slices.Compare(a.rank, b.rank) })
-	rs.keyHeaders = slices.Compact(slices.Sorted(slices.Values(rs.keyHeaders)))
-	rs.byPath = rs
-	if len(rs.narrow) > 0 {
-		rs.byPath = routesByPath(rules)
-	}
-	return rs, append(faults, ambiguous(rules)...)
+	return t.routes[matched.Index]
 }
 
-func newRoute(rule *policy.Rule, m *metrics.Metrics) *route {
-	rt := &route{rule: rule, headers: newRuleHeaders(rule), refusals: refusalsOf(rule), cors: newCORS(rule), rank: rankOf(rule), scriptDepth: scriptDepth(rule.Path)}
-	if m != nil {
-		rt.metrics = m.Route(rule.Name)
-		if rule.Mode == policy.ModeObserve {
-			rt.metrics.EnableObserveMode()
-		}
-	}
-	return rt
+// failClosed reports whether any route rejects requests during a store outage.
+func (t *routeTable) failClosed() bool {
+	return slices.ContainsFunc(t.routes, func(rt *route) bool {
+		return rt.rule.Mode == policy.ModeEnforce && rt.rule.OnStoreFailure == policy.StoreReject
+	})
 }
 
-func pathOf(rule int) string { return fmt.Sprintf("routes[%d].path", rule) }
-
-func newPatterns() patterns { return patterns{http.NewServeMux(), map[string]*route{}} }
-
-// literal is what every cleaned path that a pattern matches begins with: the pattern up to
-// its first wildcard or escape.
-func literal(pattern string) string {
-	if i := strings.IndexAny(pattern, "{%"); i >= 0 {
-		pattern = pattern[:i]
+// Reload activates new routes and limits, and may be called while the Proxy is serving. Running requests
+// finish under their old rules, but count toward the new limits. If Reload fails, nothing has changed.
+func (p *Proxy) Reload(r Reloadable) error {
+	if err := p.activate(r); err != nil {
+		return err
 	}
-	return strings.TrimRight(pattern, "/")
-}
-
-// add registers a pattern. ServeMux says what is wrong with one by panicking, in a text
-// that names the two patterns and places in this source.
-func (ps patterns) add(pattern string, rt *route) (err error) {
-	defer func() {
-		if v := recover(); v != nil {
-			err = ps.fault(fmt.Sprint(v))
-		}
-	}()
-	ps.mux.Handle(pattern, http.NotFoundHandler())
-	ps.route[pattern] = rt
+	p.table.Load().tokens.Fetch()
 	return nil
 }
 
-// fault makes a fault for people of ServeMux's.
-func (ps patterns) fault(text string) error {
-	_, after, conflict := strings.Cut(text, `conflicts with pattern "`)
-	if !conflict {
-		_, what, _ := strings.Cut(text, `": `)
-		return fmt.Errorf("not a pattern of net/http: %s", what)
+// activate builds a route table and swaps it in. It fails if the routes are invalid, if they would break
+// retries of earlier requests, or if token verification keys cannot be read.
+func (p *Proxy) activate(r Reloadable) error {
+	matcher, errs := router.New(r.Routes)
+	if len(errs) > 0 {
+		return errs[:1].Err()
 	}
-	quoted, _ := strconv.QuotedPrefix(`"` + after)
-	other, _ := strconv.Unquote(quoted)
-	return fmt.Errorf("conflicts with route %q (%s): some request matches both, and neither pattern is more specific", ps.route[other].rule.Name, other)
-}
-
-// match returns the route of a request, or nil. Every path that some common server reads in the
-// request counts, so that no spelling slips past a rule: see readings.txt in testdata.
-func (rs *routes) match(r *http.Request) *route {
-	rt := rs.lookup(r)
-	if rt == nil || rt.rule.Mode == policy.ModeOff {
-		return nil
-	}
-	return rt
-}
-
-// missKey reports whether a request has a key and no rule, and may change something.
-func (rs *routes) missKey(r *http.Request) bool {
-	if !slices.ContainsFunc(rs.keyHeaders, func(name string) bool { return len(r.Header[name]) > 0 }) {
-		return false
-	}
-	safe := []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}
-	return !slices.Contains(safe, r.Method) && rs.lookup(r) == nil
-}
-
-// lookup is match for rules that are off, too. A service may take the method from a header:
-// the rules of both methods count.
-func (rs *routes) lookup(r *http.Request) *route {
-	rt := rs.lookupMethod(r, r.Method)
-	for name, values := range r.Header {
-		if !strings.HasPrefix(name, "X") || !slices.Contains(policy.MethodOverrides, http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))) {
-			continue
-		}
-		for _, method := range values {
-			rt = stricter(rt, rs.lookupMethod(r, strings.TrimSpace(method)))
+	var previous *bearer.Verifiers
+	if old := p.table.Load(); old != nil {
+		previous = old.tokens
+		if err := old.router.CheckReload(matcher); err != nil {
+			return err
 		}
 	}
-	return rt
-}
-
-func (rs *routes) lookupMethod(r *http.Request, method string) (rt *route) {
-	method = strings.ToUpper(method)
-	if !rs.methods[method] {
-		return nil
+	tokens, err := bearer.New(r.Routes, previous, p.options.Metrics, p.options.Log)
+	if err != nil {
+		return err
 	}
-	path, raw := r.URL.Path, r.URL.RawPath
-	rt = rs.lookupPath(r, method, path)
-	if plain := withoutFormat(path); plain != path {
-		// A rule for /import.csv itself says more than one for /{rest...}.
-		if other := rs.lookupPath(r, method, plain); rt == nil || other != nil && slices.Compare(other.rank, rt.rank) > 0 {
-			rt = stricter(rt, other)
+	table := &routeTable{router: matcher, tokens: tokens, accessLog: r.AccessLog}
+	for i := range r.Routes {
+		rule := &r.Routes[i]
+		rt := &route{
+			rule: rule, metrics: p.options.Metrics.Route(rule.Name), headers: newRuleHeaders(rule),
+			problems: problem.NewWriter(rule), tokens: tokens.For(rule), cors: newCORS(rule),
 		}
-	}
-	escaped := strings.Contains(raw, "%2F") || strings.Contains(raw, "%2f")
-	if !escaped && !isAmbiguous(path) {
-		return rt
-	}
-	for _, read := range readings {
-		rt = stricter(rt, rs.lookupPath(r, method, read(path)))
-		if escaped {
-			rt = stricter(rt, rs.lookupEscaped(r, method, read(raw)))
+		if rule.Mode == policy.ModeObserve {
+			rt.metrics.EnableObserveMode()
 		}
+		table.routes = append(table.routes, rt)
 	}
-	return rt
-}
-
-// lookupPath looks a path up as it is and in lower case: Express and ASP.NET ignore case.
-func (rs *routes) lookupPath(r *http.Request, method, path string) *route {
-	path = cleanPath(path)
-	lower := strings.ToLower(path)
-	begins := func(prefix string) bool { return strings.HasPrefix(lower, prefix) }
-	if !slices.ContainsFunc(rs.prefixes, begins) {
-		return nil
-	}
-	rt := rs.findWithPathInfo(r, method, path)
-	if lower != path {
-		rt = stricter(rt, rs.findWithPathInfo(r, method, lower))
-	}
-	return rt
-}
-
-// lookupEscaped is lookupPath for a path whose %2F are no slashes.
-func (rs *routes) lookupEscaped(r *http.Request, method, path string) (rt *route) {
-	path = cleanPath(plainDots(path))
-	for _, p := range [...]string{path, strings.ToLower(path)} {
-		if plain, err := url.PathUnescape(p); err == nil {
-			rt = stricter(rt, rs.find(r, method, &url.URL{Path: plain, RawPath: escaped(p)}))
-		}
-	}
-	return rt
-}
-
-// escaped escapes what a client left as it is, such as |: net/url ignores a RawPath that has it.
-func escaped(path string) string {
-	segments := strings.Split(path, "/")
-	for i, s := range segments {
-		plain, _ := url.PathUnescape(s) // which the caller has tried
-		segments[i] = url.PathEscape(plain)
-	}
-	return strings.Join(segments, "/")
-}
-
-// stricter chooses between the routes of two readings of a request: the one that guards
-// rather than one that observes or is off, then the one whose pattern says more.
-func stricter(a, b *route) *route {
-	switch {
-	case a == nil || b == nil:
-		return cmp.Or(a, b)
-	case a.rule.Mode != b.rule.Mode:
-		if a.rule.Mode == policy.ModeEnforce || b.rule.Mode == policy.ModeOff {
-			return a
-		}
-		return b
-	case slices.Compare(b.rank, a.rank) > 0:
-		return b
-	default:
-		return a
-	}
-}
-
-func (rs *routes) find(r *http.Request, method string, u *url.URL) *route {
-	host := ""
-	if rs.hasHosts {
-		host = cleanHost(r.Host)
-	}
-	read := &http.Request{Method: method, Host: host, URL: u}
-	rt := rs.patterns.find(read)
-	if len(rs.narrow) > 0 {
-		rt = rs.findNarrow(r, read, rt)
-	}
-	return rt
-}
-
-func (ps patterns) find(r *http.Request) *route {
-	_, pattern := ps.mux.Handler(r)
-	return ps.route[pattern]
-}
-
-// cleanHost is a host without its port, in lower case, without the brackets of an address
-// and the dot that may end a name.
-func cleanHost(h string) string {
-	if host, _, err := net.SplitHostPort(h); err == nil {
-		h = host
-	}
-	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
+	p.limits.SetConfig(r.Limits)
+	p.table.Store(table)
+	return nil
 }

@@ -2,164 +2,117 @@ package proxy
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"log"
 	"net"
-	"net/http"
-	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
-	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/task"
 )
 
-// maxHeaderBytes bounds the header of a request; beyond it net/http responds with 431.
-const maxHeaderBytes = 64 << 10
+// activity is the work in progress that a shutdown waits for.
+type activity struct {
+	requests   task.Counter // includes upgraded connections
+	background *task.Group
+	unrecorded atomic.Int64 // results that the store has not acknowledged yet
 
-// ErrLoop says that the upstream is the proxy itself.
-var ErrLoop = errors.New("upstream.url leads back to server.listen of this proxy; it must lead to the service behind it")
-
-// Listen binds the addresses of the server and, if it has one, of the admin listener.
-func (p *Proxy) Listen() (err error) {
-	if p.listener, err = net.Listen("tcp", p.options.Server.Listen); err != nil {
-		return fmt.Errorf("listen for requests (server.listen): %w", err)
-	}
-	if p.upstream.PointsTo(p.listener.(*net.TCPListener)) {
-		p.listener.Close()
-		return ErrLoop
-	}
-	if p.options.Admin.Listen == "" {
-		return nil
-	}
-	if p.adminListener, err = net.Listen("tcp", p.options.Admin.Listen); err != nil {
-		p.listener.Close()
-		return fmt.Errorf("listen for probes and metrics (admin.listen): %w", err)
-	}
-	return nil
+	mu         sync.Mutex
+	executions map[*execution]struct{}
 }
 
-// Addr is where clients reach the proxy, once Listen has succeeded.
-func (p *Proxy) Addr() net.Addr { return p.listener.Addr() }
-
-// AdminAddr is where probes and metrics are, once Listen has succeeded; nil without an
-// admin listener.
-func (p *Proxy) AdminAddr() net.Addr {
-	if p.adminListener == nil {
-		return nil
-	}
-	return p.adminListener.Addr()
+func (a *activity) add(e *execution) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.executions[e] = struct{}{}
 }
 
-// Serve serves until ctx ends, then drains: it turns readiness off, goes on serving for
-// the drain delay, stops listening, and lets running requests end and be recorded within
-// the shutdown grace. What can't end in that time stays a claim, and is an unknown outcome
-// to others. It returns an error only when a listener failed.
-func (p *Proxy) Serve(ctx context.Context) error {
-	main, admin := p.servers()
-	p.rules.Load().tokens.Fetch()
-	failed := make(chan error, 2)
-	serve := func(s *http.Server, l net.Listener) {
-		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			failed <- fmt.Errorf("serve on %v: %w", l.Addr(), err)
-		}
+func (a *activity) remove(e *execution) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.executions, e)
+}
+
+// cancel cancels the upstream requests of all executions.
+func (a *activity) cancel(cause error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for e := range a.executions {
+		e.cancel(cause)
 	}
-	go serve(main.Server, main.wrapListener(p.listener, p.options.Server, p.tls))
-	if p.adminListener != nil {
-		go serve(admin, p.adminListener)
-	}
-	var err error
+}
+
+// Listen binds the main and admin addresses. It returns listener.ErrLoop if the proxy is its own upstream.
+func (p *Proxy) Listen() error { return p.server.Listen(p.forwarder.upstream) }
+
+// Addr returns the address of the main listener. It is valid after Listen has succeeded.
+func (p *Proxy) Addr() net.Addr { return p.server.Addr() }
+
+// AdminAddr returns the address of the admin listener, or nil. It is valid after Listen has succeeded.
+func (p *Proxy) AdminAddr() net.Addr { return p.server.AdminAddr() }
+
+// Conditions returns readiness and the current health conditions; see [health.Monitor.Conditions].
+func (p *Proxy) Conditions() (ready bool, all []health.Condition) { return p.health.Conditions() }
+
+// WatchStore polls the store until it is usable; see [health.Monitor.WatchStore].
+func (p *Proxy) WatchStore() { p.health.WatchStore() }
+
+// Pause holds new requests back; see [pause.Gate.Pause].
+func (p *Proxy) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
+	return p.gate.Pause(ctx, limit, by)
+}
+
+// Resume ends a pause; see [pause.Gate.Resume].
+func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
+
+// Drain makes the instance unready and asks clients to close their connections. The proxy keeps serving
+// until Serve's context is done. The argument by names the requester in the log.
+func (p *Proxy) Drain(by string) {
+	p.health.Drain()
+	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance is now unready, and keeps serving until SIGTERM"))
+}
+
+// Serve serves until ctx is done, and then shuts down gracefully: it becomes unready, keeps serving for
+// drain_delay, stops listening, and gives running requests shutdown_grace to finish and be recorded.
+// Guarded requests that take longer become unknown outcomes. Serve returns an error only if a listener failed.
+func (p *Proxy) Serve(ctx context.Context) (err error) {
+	p.table.Load().tokens.Fetch()
 	select {
 	case <-ctx.Done():
-	case err = <-failed:
+	case err = <-p.server.Serve():
 	}
-	p.drain(main)
-	admin.Close()
-	p.upstream.Close()
+	p.drain()
+	p.server.Close()
+	p.forwarder.upstream.Close()
 	p.authClient.CloseIdleConnections()
 	return err
 }
 
-func (p *Proxy) servers() (main *clientServer, admin *http.Server) {
-	var protocols http.Protocols
-	protocols.SetHTTP1(true)
-	protocols.SetHTTP2(p.tls != nil)
-	protocols.SetUnencryptedHTTP2(p.tls == nil)
-	errorLog := log.New(serverLog{p.options.Log}, "", 0)
-	main = new(clientServer)
-	main.Server = &http.Server{
-		Handler:           p,
-		Protocols:         &protocols,
-		ReadHeaderTimeout: p.options.Server.ReadHeaderTimeout,
-		ConnContext:       upstream.WithClientConn,
-		IdleTimeout:       p.options.Server.IdleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          errorLog,
-		// An upload that the upstream doesn't take leaves room for the other requests of its connection.
-		// A connection has the largest window that net/http takes.
-		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1},
-
-		DisableGeneralOptionsHandler: true, // OPTIONS * is the upstream's too
-	}
-	admin = &http.Server{
-		Handler:           p.adminHandler(),
-		ReadHeaderTimeout: p.options.Server.ReadHeaderTimeout,
-		ReadTimeout:       p.options.Server.BodyTimeout,
-		WriteTimeout:      p.options.Server.SendTimeout,
-		IdleTimeout:       p.options.Server.IdleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          errorLog,
-	}
-	return main, admin
-}
-
-// A serverLog takes what net/http says of clients' connections.
-type serverLog struct{ log *zap.Logger }
-
-// Write implements io.Writer.
-func (l serverLog) Write(line []byte) (int, error) {
-	l.log.Debug(upstream.RedactError(errors.New(strings.TrimSpace(string(line)))).Error())
-	return len(line), nil
-}
-
-// Drain makes the replica not ready and lets clients leave their connections; by says who
-// asked for it. It serves on until Serve's context ends.
-func (p *Proxy) Drain(by string) {
-	p.beginDraining()
-	p.options.Log.Warn("draining was asked for: not ready from now on, and serving until SIGTERM", zap.String("by", by))
-}
-
-func (p *Proxy) beginDraining() {
-	now := time.Now()
-	p.draining.CompareAndSwap(nil, &now)
-	p.options.Metrics.Ready(false)
-}
-
 // drain shuts the proxy down gracefully. It counts requests itself because Shutdown waits neither
 // for upgraded connections nor for HTTP/2 requests whose client has disconnected.
-func (p *Proxy) drain(main *clientServer) {
-	p.beginDraining()
+func (p *Proxy) drain() {
+	p.health.Drain()
 	p.options.Log.Info("draining", zap.Duration("drain_delay", p.options.Server.DrainDelay), zap.Duration("shutdown_grace", p.options.Server.ShutdownGrace))
 	time.Sleep(p.options.Server.DrainDelay)
 
 	ctx, cancel := context.WithTimeout(context.Background(), p.options.Server.ShutdownGrace)
 	defer cancel()
 	p.stop()
-	err := main.Shutdown(ctx)
-	ended := p.running.wait(ctx)
-	p.background.wait(ctx)
-	p.tracing.close(ctx)
+	err := p.server.Main.Shutdown(ctx)
+	ended := p.active.requests.Wait(ctx)
+	p.active.background.Shutdown(ctx)
+	p.tracer.Shutdown(ctx)
 	if n := p.ledger.AwaitRollbacks(ctx); n > 0 {
 		p.options.Log.Warn("claims not rolled back before shutdown", zap.Int64("claims", n),
 			zap.String("hint", "these requests were never forwarded, but their keys may turn into unknown outcomes; see `idemproxy keys list --cause none`"))
 	}
 	if err != nil || !ended {
 		p.options.Log.Warn("not all requests and upgraded connections ended within server.shutdown_grace: they are cut off, and the outcome of guarded requests among them is unknown")
-		p.executions.cancel(errStopped)
+		p.active.cancel(errStopped)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // for telling the store so
 		defer cancel()
-		p.running.wait(ctx)
-		main.Close()
+		p.active.requests.Wait(ctx)
 	}
 }

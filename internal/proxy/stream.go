@@ -4,22 +4,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"mime"
 	"net/http"
-	"sync"
 	"time"
 
 	"idemproxy/internal/dedup"
-)
-
-// Reasons why a response was not stored. They appear in records, logs and rejections.
-const (
-	causeTooLarge  = "too large"
-	causeNoMemory  = "no memory left for it"
-	causeStoreFull = "no room in the store"
-	causeStoreSlow = "the store did not take it in time"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/recorder"
+	"idemproxy/internal/proxy/upstream"
 )
 
 // isStream reports whether res is a sequence of events that must be delivered as they arrive.
@@ -32,8 +25,8 @@ func isStream(res *http.Response) bool {
 	return kind == "text/event-stream" || kind == "application/x-ndjson"
 }
 
-// recordStream arranges for res to be recorded while it is delivered. The client sees the end of the body
-// only after the claim has ended. prefix holds the bytes that were already read from the body.
+// recordStream arranges for res to be recorded while it is delivered. prefix holds the bytes that were
+// already read from the body.
 func (e *execution) recordStream(res *http.Response, prefix []byte) {
 	if e.route.rule.Unknown(res.StatusCode) {
 		e.deliverUnstored(res, prefix, "")
@@ -41,82 +34,67 @@ func (e *execution) recordStream(res *http.Response, prefix []byte) {
 	}
 	e.timeout.Stop() // the recorder enforces its own timeout
 	e.undelivered()  // the recording can end long before the delivery
-	client, leave := context.WithCancel(e.r.Context())
-	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
-		return e.claim.LoadPart(client, n, e.responseTimeout())
+	e.recorded = recorder.Record(e.r.Context(), res, prefix, recorder.Options{
+		Execution: &recordedExecution{execution: e, response: res, stream: isStream(res)},
+		Claim:     e.claim, Rule: e.route.rule, Memory: e.memory, Sent: e.sent, Timeout: e.responseTimeout(),
+		Buffers: e.proxy.forwarder.buffers, Background: e.proxy.active.background, Log: e.proxy.options.Log,
 	})
-	tail, tailWriter := io.Pipe()
-	r := &recorder{execution: e, response: res, body: res.Body, stream: isStream(res), client: client, spool: spooled, tail: tailWriter}
-	if res.ContentLength > wholeResponse {
-		r.state = stateSpilling
-	}
-	r.accept(prefix)
-	e.recorded = &recordedBody{recorder: r, upstream: res.Body, spool: spooled, tail: tail, leave: leave}
 	res.Body, res.ContentLength = e.recorded, -1 // -1 makes ReverseProxy flush after each write
 }
 
-// A recordedBody is the client's side of a recording: the spool, followed by the recorder's tail.
-// Only the handler's goroutine uses it. The first Read hands the execution to the recorder's goroutine,
-// and Close takes it back.
-type recordedBody struct {
-	recorder *recorder
-	upstream io.Closer
-	spool    *spool
-	tail     *io.PipeReader
-	leave    context.CancelFunc // tells the recorder that the client is gone
-	running  sync.WaitGroup
-	spoolErr error // io.EOF after the whole spool has been read
-
-	started, closed bool
+// closeRecording waits for the recorder, if there is one, and adds its result to the outcome.
+func (e *execution) closeRecording() {
+	if e.recorded != nil {
+		e.recorded.Close() // ReverseProxy skips this if it panics
+		clientGone, err := e.recorded.Result()
+		e.outcome.clientGone, e.outcome.err, e.recorded = clientGone, errors.Join(e.outcome.err, err), nil
+	}
 }
 
-// start runs the recorder. It can't run before ReverseProxy has announced the trailers, because reading
-// the upstream's body modifies Response.Trailer.
-func (b *recordedBody) start() {
-	if b.started {
-		return
-	}
-	b.started = true
-	r := b.recorder
-	b.running.Go(func() {
-		err := errRecorderPanic
-		defer func() {
-			r.drain(true) // has an effect only after a panic
-			r.tail.CloseWithError(err)
-		}()
-		defer r.recoverPanic()
-		err = r.run()
-	})
+// A recordedExecution implements recorder.Execution. The recorder's goroutine owns the execution until
+// closeRecording returns.
+type recordedExecution struct {
+	*execution
+	response   *http.Response
+	stream     bool // see isStream
+	abandoned  bool
+	reopenable bool // the store acknowledged the record of an abandoned stream
 }
 
-// Read implements io.Reader.
-func (b *recordedBody) Read(p []byte) (n int, err error) {
-	b.start()
-	if b.spoolErr == nil {
-		n, b.spoolErr = b.spool.Read(p)
-	}
-	if b.spoolErr == io.EOF { //nolint:errorlint // a store error may wrap io.EOF
-		return b.tail.Read(p)
-	}
-	return n, b.spoolErr
+func (e *recordedExecution) Head() *dedup.Record { return e.newRecord(e.response, nil) }
+
+func (e *recordedExecution) CutOff() { e.cancel(errResponseTimeout) }
+
+func (e *recordedExecution) Complete(record *dedup.Record, before ...func(context.Context) error) {
+	e.complete(record, before...)
 }
 
-// Close ends the delivery and waits for the recorder, which continues without the client. It is idempotent.
-func (b *recordedBody) Close() error {
-	if b.closed {
-		return nil
+func (e *recordedExecution) Abandon(cause string, before ...func(context.Context) error) {
+	e.abandoned, e.reopenable = true, e.completeUnstored(e.response, cause, before...) && e.stream
+}
+
+// Fail records an incomplete response as an unknown outcome. An abandoned recording already counts as
+// executed. That is revised only for a stream that the proxy cut, which interrupts the upstream's work.
+func (e *recordedExecution) Fail(err error) {
+	cut, cause := context.Cause(e.ctx), metrics.CauseBody
+	if cut != nil {
+		err = cut
 	}
-	b.closed = true
-	b.start()
-	b.leave()
-	b.spool.detach()
-	b.tail.Close()
-	b.running.Wait()
-	if b.spoolErr != nil && b.spoolErr != io.EOF { //nolint:errorlint // a store error may wrap io.EOF
-		o := &b.recorder.execution.outcome
-		o.err = errors.Join(o.err, fmt.Errorf("deliver response to slow client: %w", b.spoolErr))
+	if errors.Is(cut, errResponseTimeout) {
+		cause = metrics.CauseTimeout
 	}
-	return b.upstream.Close()
+	e.outcome.err = errors.Join(e.outcome.err, upstream.RedactError(err))
+	if e.abandoned {
+		if cut == nil || !e.reopenable {
+			return
+		}
+		if err := e.claim.Reopen(context.Background()); err != nil {
+			e.outcome.err = errors.Join(e.outcome.err, err)
+			return
+		}
+		e.span, e.outcome.notKept = nil, "" // the upstream's span has already ended
+	}
+	e.endUnknown(cause, e.response.StatusCode)
 }
 
 // deliverUnstored records that the operation was executed, then delivers res without storing it.
@@ -130,7 +108,7 @@ func (e *execution) deliverUnstored(res *http.Response, prefix []byte, cause str
 func (e *execution) completeUnstored(res *http.Response, cause string, before ...func(context.Context) error) bool {
 	e.outcome.notKept = cause
 	go e.claim.KeepRecordAlive(e.ctx)
-	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.id(), Time: time.Now(), Status: res.StatusCode}, before...)
+	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, before...)
 }
 
 // deliver passes prefix and the rest of res to the client after the claim has ended. Once the client is
@@ -159,4 +137,10 @@ func (b *unrecordedBody) Close() error {
 	}
 	_, _ = io.Copy(io.Discard, b.Reader)
 	return b.upstream.Close()
+}
+
+// isTrailersOnly reports whether res is a gRPC status without a body. It must not be flushed: its header has
+// to end the HTTP/2 stream.
+func isTrailersOnly(res *http.Response) bool {
+	return res.ContentLength == 0 && res.Header.Get("Grpc-Status") != ""
 }

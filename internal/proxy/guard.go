@@ -1,0 +1,298 @@
+package proxy
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/tracing"
+)
+
+// An exchange is a request that a rule matches, and the way to respond.
+type exchange struct {
+	w     *responseWriter
+	r     *http.Request
+	form  *searchedForm // nil unless the body was read ahead for routing
+	route *route
+	span  *tracing.Span // nil if the request is not traced
+	proof *proof        // nil unless the request came from an outer proxy
+}
+
+// serve serves a request that a rule matches, and reports how it ended.
+func (p *Proxy) serve(x exchange) {
+	began := time.Now()
+	x.route.metrics.RequestStarted()
+	if x.route.rule.Mode == policy.ModeObserve {
+		p.observe(x, began)
+		return
+	}
+	x.proof = beginProof(x.r)
+	o := p.run(x, p.guard)
+	o.overhead = overhead(x.w, &o, began)
+	p.report(x, o, time.Since(began))
+	if o.aborted {
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// guard serves a request on an enforcing route. Nothing is stored or forwarded until the request is valid.
+func (p *Proxy) guard(x exchange) outcome {
+	if x.form != nil && x.form.rejection != nil {
+		return x.refuseUnread(x.form.rejection)
+	}
+	memory := p.limits.Reserve()
+	defer memory.Release()
+	req, rejection := p.validator(x.route, func() ([]byte, *policy.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
+	switch {
+	case rejection != nil && !req.bodyRead:
+		return x.refuseUnread(rejection)
+	case rejection != nil:
+		return x.refuse(outcome{}, rejection)
+	case !req.bodyRead:
+		return p.passThrough(x, outcome{}, nil)
+	case x.r.Context().Err() != nil:
+		return outcome{result: abandoned}
+	case req.op.ID == "":
+		x.r = withBody(x.r.Context(), x.r, req.body)
+		return p.passThrough(x, outcome{unguarded: req.op.Unguarded}, &memory)
+	}
+	return p.decide(x, req.op, req.body, &memory)
+}
+
+// decide asks the ledger what becomes of an operation, and does it. A client that leaves from now
+// on changes nothing, unless it waits for another's request.
+func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
+	rule := x.route.rule
+	decide, admitted := p.peek, p.limits.Admit()
+	if admitted {
+		decide = p.claim
+	}
+	leave := func() {
+		if admitted {
+			admitted = false
+			p.limits.Done()
+		}
+	}
+	defer leave()
+	o, d := decide(x, op, memory)
+	if isNested(x.r, d) {
+		return x.refuse(o, nestedProxy(d))
+	}
+	o.stuck = d.Stuck
+	if rule.ReplayAuth.URL != "" && d.RevealsResponse() {
+		// The authorization service may be the paused upstream.
+		if x.w.ticket.Enter() != nil && (d.Replay != nil && !holdReplay(memory, d) || !p.enterLater(x.w, x.r, memory)) {
+			return x.refuse(o, overloaded())
+		}
+		var allowed bool
+		if o, allowed = p.authorizeReplay(x, o, memory); !allowed {
+			return o
+		}
+	}
+	switch {
+	case d.Claim != nil:
+		o.takenOver = d.TakenOver
+		return p.execute(x, o, d.Claim, body, memory)
+	case d.Replay != nil:
+		leave() // a slow download or a follower must not block new keys
+		return p.serveReplay(x, o, d, memory)
+	case d.Rejection.Reason == policy.ReasonStoreUnavailable && rule.OnStoreFailure == policy.StorePassThrough:
+		o.err = d.Rejection
+		x.r = withBody(x.r.Context(), x.r, body)
+		return p.passThrough(x, o, memory)
+	case o.wait == metrics.WaitClientGone, d.Rejection.Reason == policy.ReasonOverloaded && x.r.Context().Err() != nil:
+		o.result = abandoned
+		return o
+	default:
+		return x.refuse(o, d.Rejection)
+	}
+}
+
+// serveReplay sends a recorded response, and tells the ledger if that was its first delivery.
+func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
+	if !holdReplay(memory, d) {
+		return x.refuse(o, overloaded())
+	}
+	awaitsDelivery := d.AwaitsDelivery()
+	if d.Recording != nil {
+		if rejection := d.Recording.Begin(x.r.Context()); rejection != nil {
+			return x.refuse(o, rejection)
+		}
+	}
+	o = p.replay(x, o, d, memory)
+	if awaitsDelivery && !o.aborted && !o.clientGone && !x.w.gone {
+		o.err = p.ledger.Delivered(context.Background(), d.Operation, d.Holder)
+	}
+	return o
+}
+
+// peek decides a request that exceeds max_concurrent. Duplicates don't need the
+// upstream, so they get their usual response; only new keys are rejected.
+func (p *Proxy) peek(x exchange, op dedup.Operation, _ *limits.Reservation) (outcome, dedup.Decision) {
+	if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
+		return outcome{id: d.Operation.ID}, d
+	}
+	return outcome{id: op.ID}, dedup.Decision{Rejection: overloaded()}
+}
+
+// claim gets the ledger's decision, waiting for a running duplicate if the rule says
+// so. It returns a claim only if the request may be forwarded now.
+func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation) (outcome, dedup.Decision) {
+	var o outcome
+	for {
+		d, decided := p.decideDuringPause(x, &o, op, memory)
+		if !decided {
+			span := x.span.Child(tracing.SpanClaim)
+			d = p.ledger.Claim(context.Background(), x.route.rule, op)
+			span.End(d.Err())
+		}
+		if d.Rejection != nil && d.Rejection.Reason == policy.ReasonStoreUnavailable {
+			p.health.WatchStore()
+		}
+		if x.route.rule.InFlight == policy.InFlightWait && d.InProgress() && !isNested(x.r, d) {
+			o, d = p.wait(x, o, d.Operation, memory, d)
+		}
+		o.id = d.Operation.ID
+		if d.Claim == nil || x.w.ticket.Enter() == nil {
+			return o, d
+		}
+		// The running request released the key during a pause, so this one is new after all.
+		d.Claim.RollBack(context.Background())
+		if !p.awaitResume(x, &o, op, memory) {
+			return o, dedup.Decision{Rejection: overloaded()}
+		}
+	}
+}
+
+// refuse responds with the proxy's own words.
+func (x exchange) refuse(o outcome, rejection *policy.Rejection) outcome {
+	o.result, o.reason, o.err = rejected, rejection.Reason, rejection.Err
+	x.proveNotForwarded()
+	x.route.problems.Write(x.w, x.r, rejection)
+	return o
+}
+
+// refuseUnread refuses a request whose body has not been read.
+func (x exchange) refuseUnread(rejection *policy.Rejection) outcome {
+	boundUnread(x.w, x.r)
+	return x.refuse(outcome{}, rejection)
+}
+
+// wait lets a request wait for the running one with its key. Meanwhile it leaves its place to
+// others, but keeps its body, since it may have to execute yet. Where there is no room to wait it
+// is refused as if the rule did not wait.
+//
+// It waits no longer than the rule says, than its client is there, and than the proxy serves.
+func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, refused dedup.Decision) (outcome, dedup.Decision) {
+	end := memory.BeginWaiting()
+	if end == nil {
+		o.wait = metrics.WaitQueueFull
+		return o, refused
+	}
+	defer end()
+	ctx, cancel := context.WithTimeout(x.r.Context(), x.route.rule.WaitTimeout)
+	defer cancel()
+	defer context.AfterFunc(p.serving, cancel)()
+
+	x.route.metrics.WaitStarted()
+	defer x.route.metrics.WaitFinished()
+	began := time.Now()
+	d := p.ledger.Wait(ctx, x.route.rule, op)
+	o.waited += time.Since(began)
+	switch {
+	case d.Replay != nil:
+		o.wait = metrics.WaitReplayed
+	case d.Claim != nil:
+		o.wait = metrics.WaitTookOver
+	case !d.InProgress():
+		o.wait = metrics.WaitRejected
+	case x.r.Context().Err() != nil:
+		o.wait = metrics.WaitClientGone
+	case p.serving.Err() != nil:
+		o.wait = metrics.WaitDrained
+	default:
+		o.wait = metrics.WaitTimedOut
+	}
+	return o, d
+}
+
+// run calls handle, which may panic, and notes whether the client was there at its end.
+func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
+	defer func() {
+		if value := recover(); value != nil {
+			o = p.panicked(x, outcome{result: failed}, value)
+		}
+		// net/http would make a 200 of no response, for a client that closed only its own direction.
+		o.aborted = o.aborted || o.result == abandoned
+		o.clientGone = o.clientGone || x.w.gone || o.aborted && x.r.Context().Err() != nil
+	}()
+	return handle(x)
+}
+
+// enterLater is enter after a pause. It reports false if the client leaves, or there is no room to wait with
+// what the request has in memory, which is nil while its body is unread.
+func (p *Proxy) enterLater(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
+	during := w.ticket.Enter()
+	switch {
+	case during == nil:
+		return true
+	case memory == nil:
+		readAhead(r)
+	default:
+		end := memory.BeginWaiting()
+		if end == nil {
+			return false
+		}
+		defer end()
+	}
+	for ; during != nil; during = w.ticket.Enter() {
+		select {
+		case <-during.Done():
+		case <-w.client.Done():
+			return false
+		}
+	}
+	return true
+}
+
+// decideDuringPause holds a guarded request back during a pause, unless it is a
+// duplicate, which does not need the upstream. It returns false once the request has
+// entered and may claim its key.
+func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) (dedup.Decision, bool) {
+	for x.w.ticket.Enter() != nil {
+		if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
+			return d, true
+		}
+		if !p.awaitResume(x, o, op, memory) {
+			return dedup.Decision{Operation: op, Rejection: overloaded()}, true
+		}
+	}
+	return dedup.Decision{}, false
+}
+
+// awaitResume waits for the pause to end, but for at most a third of op's TTL, so that
+// the caller cannot miss a record that another instance writes meanwhile. It returns
+// false if the client disconnects or too many requests are waiting.
+func (p *Proxy) awaitResume(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) bool {
+	during := p.gate.Current()
+	if during == nil {
+		return true
+	}
+	end := memory.BeginWaiting()
+	if end == nil {
+		return false
+	}
+	defer end()
+	began := time.Now()
+	select {
+	case <-during.Done():
+	case <-time.After(op.TTL / 3):
+	case <-x.r.Context().Done():
+	}
+	o.waited += time.Since(began)
+	return x.r.Context().Err() == nil
+}

@@ -1,0 +1,49 @@
+package health
+
+import (
+	"slices"
+
+	"idemproxy/internal/config/setting"
+)
+
+// Config is the listener for probes and metrics. Nothing on it changes anything.
+type Config struct {
+	// Listen is the address; empty means no admin listener.
+	Listen string `yaml:"listen"`
+	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With startup, an instance that has a
+	// fail-closed route is unready until it has reached the store once. With true, it is unready during every
+	// store outage, and with false during none.
+	ReadyRequiresStore StoreRequirement `yaml:"ready_requires_store"`
+}
+
+// StoreRequirement selects when readiness depends on the store.
+type StoreRequirement string
+
+// Values of admin.ready_requires_store.
+const (
+	RequireStoreAtStartup StoreRequirement = "startup"
+	RequireStoreAlways    StoreRequirement = "true"
+	RequireStoreNever     StoreRequirement = "false"
+)
+
+// UnmarshalText implements encoding.TextUnmarshaler, which lets true and false be written without quotes.
+func (r *StoreRequirement) UnmarshalText(text []byte) error {
+	*r = StoreRequirement(text)
+	return nil
+}
+
+// DefaultConfig has the defaults of the admin section.
+func DefaultConfig() Config {
+	return Config{Listen: ":9090", ReadyRequiresStore: RequireStoreAtStartup}
+}
+
+// Validate returns what is wrong with the admin section.
+func (c Config) Validate() setting.Errors {
+	var f setting.Errors
+	if c.Listen != "" {
+		f.RequireListenAddress("listen", c.Listen, `":9090" or "127.0.0.1:9090"`)
+	}
+	requirements := []StoreRequirement{RequireStoreAtStartup, RequireStoreAlways, RequireStoreNever}
+	f.Require(slices.Contains(requirements, c.ReadyRequiresStore), "ready_requires_store", "must be startup, true or false")
+	return f
+}

@@ -1,0 +1,75 @@
+package health
+
+import (
+	"fmt"
+	"net/http"
+	"time"
+)
+
+// Handler serves probes and metrics. Nothing on it changes anything.
+func (m *Monitor) Handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", m.options.Metrics.Handler())
+	mux.HandleFunc("GET /healthz", alive) // while the process lives, whatever the store does
+	mux.HandleFunc("GET /livez", alive)
+	mux.HandleFunc("GET /startupz", alive)
+	mux.HandleFunc("GET /readyz", m.ready)
+	return mux
+}
+
+func alive(w http.ResponseWriter, _ *http.Request) { writeLine(w, http.StatusOK, "ok") }
+
+// ready responds to readiness probes.
+func (m *Monitor) ready(w http.ResponseWriter, r *http.Request) {
+	if m.draining.Load() != nil {
+		writeLine(w, http.StatusServiceUnavailable, "not ready: "+drainingDetail)
+		return
+	}
+	err := m.storeError()
+	if err != nil && m.requiresStore() {
+		writeLine(w, http.StatusServiceUnavailable, "not ready: "+describeStoreError(err))
+		return
+	}
+	line := "ready"
+	if err != nil {
+		line += ", but " + describeStoreError(err)
+	} else if all := m.nonFatalConditions(); len(all) > 0 {
+		line += ", but " + all[0].Detail
+	}
+	writeLine(w, http.StatusOK, line)
+}
+
+func writeLine(w http.ResponseWriter, status int, line string) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.WriteHeader(status)
+	fmt.Fprintln(w, line)
+}
+
+// advisoryWait limits how long /readyz waits for a store probe that cannot change its status.
+// A hung store must not make the load balancer's check time out.
+const advisoryWait = 200 * time.Millisecond
+
+// storeError probes the store for /readyz. If readiness does not depend on the store and the
+// probe is slow, storeError returns the previous probe's result.
+func (m *Monitor) storeError() error {
+	if m.requiresStore() {
+		_, err := m.checkStore()
+		return err
+	}
+	if m.options.ReadyRequiresStore != RequireStoreNever {
+		result := make(chan error, 1)
+		go func() {
+			_, err := m.checkStore()
+			result <- err
+		}()
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(advisoryWait):
+		}
+	}
+	if h := m.storeHealth.Load(); h != nil {
+		return h.err
+	}
+	return nil
+}

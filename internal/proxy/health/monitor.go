@@ -1,0 +1,200 @@
+// Package health tracks readiness and health conditions, and serves the probe and metrics endpoints.
+package health
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/singleflight"
+
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/pause"
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/store/driver"
+)
+
+// Options configures a Monitor. All fields are required.
+type Options struct {
+	Config
+	Probe      func(context.Context) error // checks that the store is usable
+	FailClosed func() bool                 // reports whether any route rejects requests during a store outage
+	Gate       *pause.Gate
+	Background *task.Group
+	Metrics    *metrics.Metrics
+	Log        *zap.Logger
+}
+
+// A Monitor tracks an instance's readiness and health conditions. It is safe for concurrent use.
+type Monitor struct {
+	options Options
+	serving context.Context
+
+	draining    atomic.Pointer[time.Time]   // when draining began; nil until then
+	storeHealth atomic.Pointer[storeHealth] // nil before the first probe
+	probes      singleflight.Group
+	watching    atomic.Int64 // calls to WatchStore since polling began; 0 if not polling
+	unreachable atomic.Pointer[outage]
+	overload    atomic.Pointer[outage]
+}
+
+// NewMonitor returns a Monitor that polls the store on demand until serving is done.
+func NewMonitor(serving context.Context, o Options) *Monitor {
+	return &Monitor{options: o, serving: serving}
+}
+
+// Drain makes the instance permanently unready.
+func (m *Monitor) Drain() {
+	m.draining.CompareAndSwap(nil, new(time.Now()))
+	m.options.Metrics.Ready(false)
+}
+
+// Draining reports whether Drain has been called.
+func (m *Monitor) Draining() bool { return m.draining.Load() != nil }
+
+// UpstreamUnreachable reports that a request could not be sent to the upstream because of err.
+func (m *Monitor) UpstreamUnreachable(err error) {
+	recordOutage(&m.unreachable, "the upstream is unreachable: "+cmp.Or(describeNetworkError(err), "see the proxy's log for details"))
+}
+
+// Overloaded reports that a request was rejected because of a resource limit.
+func (m *Monitor) Overloaded() {
+	recordOutage(&m.overload, "limits.max_concurrent or limits.max_buffered_bytes has been reached")
+}
+
+// requiresStore reports whether an unusable store currently makes the instance unready.
+func (m *Monitor) requiresStore() bool {
+	if setting := m.options.ReadyRequiresStore; setting != RequireStoreAtStartup {
+		return setting == RequireStoreAlways
+	}
+	h := m.storeHealth.Load()
+	return (h == nil || !h.started) && m.options.FailClosed()
+}
+
+const (
+	// probeTimeout bounds a probe of the store; Kubernetes' own default for a probe is a second.
+	probeTimeout = 900 * time.Millisecond
+	// probeInterval is how long a failure holds without another probe.
+	probeInterval = time.Second
+	// outageCooldown is the time without a refusal after which an episode is over.
+	outageCooldown = 15 * time.Second
+)
+
+// storeHealth is the result of the latest store probe.
+type storeHealth struct {
+	probed time.Time
+	err    error
+	since  time.Time // when it began to fail; zero while it does not
+	// started is set once the store has been reached, or was not needed. It is never cleared.
+	started bool
+}
+
+// checkStore says whether requests can use the store, and since when they can't. Whoever asks during a
+// probe gets what that finds.
+func (m *Monitor) checkStore() (since time.Time, err error) {
+	h := m.storeHealth.Load()
+	if h == nil || h.err == nil || time.Since(h.probed) >= probeInterval {
+		found, _, _ := m.probes.Do("", func() (any, error) { return m.probeStore(), nil })
+		h = found.(*storeHealth)
+	}
+	return h.since, h.err
+}
+
+func (m *Monitor) probeStore() *storeHealth {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // the result is for others too
+	defer cancel()
+	h := &storeHealth{err: m.options.Probe(ctx), probed: time.Now()}
+	before := m.storeHealth.Load()
+	h.started = h.err == nil || errors.Is(h.err, driver.ErrFull) || !m.requiresStore()
+	failed := before != nil && before.err != nil
+	switch {
+	case h.err == nil && failed:
+		m.options.Log.Info("the store can be used again")
+	case h.err != nil && failed:
+		h.since = before.since
+	case h.err != nil:
+		h.since = h.probed
+		m.WatchStore()
+	}
+	if h.err != nil && (!failed || describeStoreError(h.err) != describeStoreError(before.err)) {
+		m.options.Log.Warn("the store can't be used", zap.Error(h.err))
+	}
+	m.storeHealth.Store(h)
+	m.options.Metrics.StoreAvailable(h.err == nil)
+	m.options.Metrics.Ready(h.err == nil || !m.requiresStore())
+	if m.draining.Load() != nil { // perhaps since a moment ago
+		m.options.Metrics.Ready(false)
+	}
+	return h
+}
+
+// WatchStore probes the store each second until it can be used. Whoever could not use it calls this, so
+// that it is known since when.
+func (m *Monitor) WatchStore() {
+	if m.watching.Add(1) != 1 {
+		return
+	}
+	m.options.Background.Go(func(context.Context) {
+		for m.serving.Err() == nil {
+			calls := m.watching.Load()
+			_, err := m.checkStore()
+			select {
+			case <-m.serving.Done():
+			case <-time.After(probeInterval):
+			}
+			if err == nil && m.watching.CompareAndSwap(calls, 0) {
+				return
+			}
+		}
+	})
+}
+
+// An outage is a time in which requests are refused for one reason.
+type outage struct {
+	since, last time.Time
+	why         string
+}
+
+func recordOutage(in *atomic.Pointer[outage], why string) {
+	now := time.Now()
+	next := &outage{now, now, why}
+	if before := in.Load(); before != nil && now.Sub(before.last) < outageCooldown {
+		next.since = before.since
+	}
+	in.Store(next)
+}
+
+// Conditions returns what is wrong now, the worst first, and whether the replica is ready all the same.
+func (m *Monitor) Conditions() (ready bool, all []Condition) {
+	ready = true
+	if since := m.draining.Load(); since != nil {
+		ready = false
+		all = append(all, Condition{Code: "draining", Since: *since, Detail: drainingDetail})
+	}
+	if since, err := m.checkStore(); err != nil {
+		ready = ready && !m.requiresStore()
+		all = append(all, Condition{Code: "store", Since: since, Detail: describeStoreError(err)})
+	}
+	return ready, append(all, m.nonFatalConditions()...)
+}
+
+// drainingDetail says how a drain ends, since nobody can take it back.
+const drainingDetail = "it is draining, and serves on; only a restart makes it ready again"
+
+// nonFatalConditions are the troubles of a replica that is ready.
+func (m *Monitor) nonFatalConditions() (all []Condition) {
+	if e := m.unreachable.Load(); e != nil && time.Since(e.last) < outageCooldown {
+		all = append(all, Condition{Code: "upstream", Since: e.since, Detail: e.why})
+	}
+	if during := m.options.Gate.Current(); during != nil {
+		all = append(all, Condition{Code: "paused", Since: during.Start, Detail: fmt.Sprintf("a pause keeps new requests from the service, for %v at most", during.Limit)})
+	}
+	if e := m.overload.Load(); e != nil && time.Since(e.last) < outageCooldown {
+		all = append(all, Condition{Code: "overloaded", Since: e.since, Detail: e.why})
+	}
+	return all
+}

@@ -1,0 +1,117 @@
+// Package pause holds new requests back while the upstream restarts.
+package pause
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/proxy/upstream"
+)
+
+// A Gate admits requests to the upstream, except during a pause. It is safe for concurrent use.
+type Gate struct {
+	upstream *upstream.Upstream
+	log      *zap.Logger
+	inFlight task.Counter // requests that have entered and not yet left
+	current  atomic.Pointer[Pause]
+}
+
+// NewGate returns an open Gate in front of up.
+func NewGate(up *upstream.Upstream, log *zap.Logger) *Gate { return &Gate{upstream: up, log: log} }
+
+// A Pause is a period during which the gate is closed.
+type Pause struct {
+	context.Context // done when the pause ends
+
+	Start time.Time
+	Limit time.Duration // maximum duration
+	end   func()
+}
+
+// Current returns the active pause, or nil.
+func (g *Gate) Current() *Pause { return g.current.Load() }
+
+// Pause closes the gate and waits for the requests in flight to finish. It fails, and reopens the gate, if
+// that takes more than half of limit or ctx is done first. The pause lasts until end or Resume is called,
+// or for limit at most. The argument by names the requester in the log.
+func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
+	active, cancel := context.WithCancel(context.Background())
+	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
+	p.end = sync.OnceFunc(func() {
+		g.upstream.Close() // keep-alive connections may not have survived the restart
+		g.current.CompareAndSwap(p, nil)
+		cancel()
+	})
+	if !g.current.CompareAndSwap(nil, p) {
+		cancel()
+		return nil, errors.New("a pause is already in progress")
+	}
+	g.log.Info("pause started", zap.Duration("for", limit), zap.String("by", by))
+	context.AfterFunc(active, func() { g.log.Info("pause ended") })
+	time.AfterFunc(limit, p.end)
+
+	ctx, stop := context.WithTimeout(ctx, limit/2)
+	defer stop()
+	if !g.inFlight.Wait(ctx) {
+		p.end()
+		return nil, fmt.Errorf("%d in-flight requests did not finish within %v, half of the pause's duration; retry with a longer pause", g.inFlight.Load(), limit/2)
+	}
+	g.upstream.Close()
+	if active.Err() != nil {
+		return nil, errors.New("the pause ended before the in-flight requests had finished")
+	}
+	return p.end, nil
+}
+
+// Resume waits until the upstream is ready, and then ends the pause. See [upstream.Upstream.WaitReady]
+// for the meaning of path.
+func (g *Gate) Resume(path string) error {
+	p := g.Current()
+	if p == nil {
+		return errors.New("no pause is in progress; if one has expired, it was too short and requests may have failed")
+	}
+	if err := g.upstream.WaitReady(p, path); err != nil {
+		return fmt.Errorf("the upstream did not respond before the pause expired: %w", upstream.RedactError(err))
+	}
+	p.end()
+	return nil
+}
+
+// A Ticket is one request's passage through a Gate. It is not safe for concurrent use.
+type Ticket struct {
+	gate    *Gate
+	entered bool
+}
+
+// Ticket returns a Ticket that has not entered yet.
+func (g *Gate) Ticket() Ticket { return Ticket{gate: g} }
+
+// Enter admits the request and returns nil, or returns the pause that blocks it. A new pause waits until
+// admitted requests call Leave. Enter is idempotent.
+func (t *Ticket) Enter() *Pause {
+	if t.entered {
+		return nil
+	}
+	t.gate.inFlight.Add(1) // before the check, so that a concurrent Pause cannot miss this request
+	if p := t.gate.Current(); p != nil {
+		t.gate.inFlight.Add(-1)
+		return p
+	}
+	t.entered = true
+	return nil
+}
+
+// Leave undoes Enter. It does nothing if the request has not entered.
+func (t *Ticket) Leave() {
+	if t.entered {
+		t.gate.inFlight.Add(-1)
+		t.entered = false
+	}
+}

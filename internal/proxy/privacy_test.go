@@ -1,0 +1,156 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
+)
+
+// statuses are those that the contract promises.
+func statuses() map[policy.Reason]int {
+	return map[policy.Reason]int{
+		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
+		"invalid_token": 401, "identity_unavailable": 503,
+		"request_too_large": 413, "request_timeout": 408,
+		"nested_proxy": 421, "in_progress": 409, "outcome_unknown": 409, "key_reuse": 422, "replay_scope": 409, "response_not_stored": 409,
+		"too_many_keys": 429, "record_unreadable": 503, "replay_auth_unavailable": 503, "overloaded": 503, "store_unavailable": 503,
+		"upstream_unreachable": 502, "upstream_timeout": 504, "upstream_failed": 502,
+	}
+}
+
+// marked is a request that has SEKRIT wherever a client can put something.
+func marked(path, body string, header ...string) string {
+	return "POST /" + path + "/SEKRIT?SEKRIT=SEKRIT HTTP/1.1\r\nHost: SEKRIT.example.com\r\nX-Sekrit: SEKRIT\r\nUser-Agent: SEKRIT\r\nX-Forwarded-For: SEKRIT\r\n" +
+		strings.Join(header, "\r\n") + "\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
+}
+
+const markedKey = "Idempotency-Key: SEKRIT"
+
+// refusing are rules that have every reason to refuse, each in a scope of its own.
+func refusing(t *testing.T) []policy.Rule {
+	secret := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(secret, []byte(strings.Repeat("s", 32)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	rules := []policy.Rule{
+		ruleFor("/{rest...}", func(r *policy.Rule) { r.MaxRequestBody = 16 }),
+		ruleFor("/identity/{rest...}", func(r *policy.Rule) { r.IdentityHeader = "X-Account" }),
+		ruleFor("/large/{rest...}", func(r *policy.Rule) { r.MaxResponseBody = 1 }),
+		ruleFor("/quota/{rest...}", func(r *policy.Rule) { r.MaxLiveKeysPerScope = 1 }),
+		ruleFor("/token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = "sub", secret }),
+		ruleFor("/far-token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.JWKSURL = "sub", "http://127.0.0.1:1/" }),
+		ruleFor("/asks/{rest...}", func(r *policy.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
+	}
+	for i := range rules {
+		rules[i].ScopeByRoute = true
+	}
+	return rules
+}
+
+// TestNothingOfTheClientIsTold makes every refusal happen to a client that sent a marker
+// everywhere, and looks for it in responses and logs.
+func TestNothingOfTheClientIsTold(t *testing.T) {
+	arrived, proceed := make(chan string, 2), make(chan struct{})
+	url := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case strings.HasPrefix(r.URL.Path, "/slow"):
+			arrived <- r.Header.Get(claimHeader)
+			<-proceed
+		case strings.HasPrefix(r.URL.Path, "/fails"):
+			panic(http.ErrAbortHandler)
+		}
+		_, _ = io.WriteString(w, "ok")
+	})
+	var down atomic.Bool
+	o := options(url, refusing(t)...)
+	o.Server.BodyTimeout = 300 * time.Millisecond
+	o.Store = &faultyStore{o.Store, func(_ driver.ID, _ driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+		if down.Load() {
+			return driver.Entry{}, false, fmt.Errorf("down: %w", driver.ErrNotApplied)
+		}
+		return swap()
+	}}
+	f := newFront(t, o)
+	hasty := options(url, ruleFor("/"))
+	hasty.Upstream.ResponseTimeout = 300 * time.Millisecond
+	full := options(url, ruleFor("/"))
+	full.Limits.MaxBufferedBytes = 1
+
+	seen := map[policy.Reason]bool{}
+	refused := func(f *front, reason policy.Reason, request string) {
+		t.Helper()
+		res, body := f.send(request)
+		seen[reason] = true
+		if res.StatusCode != statuses()[reason] || !strings.Contains(body, `"code":"`+string(reason)+`"`) {
+			t.Errorf("status %d, body %s; want %s", res.StatusCode, body, reason)
+		}
+		if text := strings.ToUpper(fmt.Sprint(res.Header, body)); strings.Contains(text, "SEKRIT") {
+			t.Errorf("%s: the client's bytes are in %s", reason, text)
+		}
+		if has := res.Header.Get("Retry-After") != ""; has != (reason == "in_progress" || reason == "too_many_keys" || res.StatusCode == 503) {
+			t.Errorf("%s: Retry-After %q", reason, res.Header["Retry-After"])
+		}
+	}
+	served := func(request string) {
+		t.Helper()
+		if res, body := f.send(request); res.StatusCode != 200 {
+			t.Errorf("status %d, body %s", res.StatusCode, body)
+		}
+	}
+
+	refused(f, "missing_key", marked("x", "SEKRIT"))
+	refused(f, "invalid_key", marked("x", "SEKRIT", markedKey+" x"))
+	refused(f, "bad_request", marked("x", "SEKRIT", markedKey, "Idempotency_Key: SEKRIT"))
+	refused(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nSEKRIT\r\n\r\n")
+	refused(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nIdempotency_Key: SEKRIT\r\n\r\n")
+	refused(f, "missing_identity", marked("identity", "SEKRIT", markedKey))
+	refused(f, "invalid_identity", marked("identity", "SEKRIT", markedKey, "X-Account: SEKRIT x"))
+	refused(f, "invalid_token", marked("token", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
+	refused(f, "identity_unavailable", marked("far-token", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
+	served(marked("asks", "SEKRIT", markedKey))
+	refused(f, "replay_auth_unavailable", marked("asks", "SEKRIT", markedKey))
+	refused(f, "request_too_large", marked("x", "SEKRIT-SEKRIT-SEKRIT", markedKey))
+	refused(f, "request_timeout", strings.TrimSuffix(marked("x", "SEKRIT+", markedKey), "+"))
+	served(marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT"))
+	refused(f, "key_reuse", marked("reuse", "SEKRIT2", markedKey, "Authorization: SEKRIT"))
+	refused(f, "replay_scope", marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT2"))
+	served(marked("large", "SEKRIT", markedKey))
+	refused(f, "response_not_stored", marked("large", "SEKRIT", markedKey))
+	refused(f, "upstream_failed", marked("fails", "SEKRIT", markedKey+"-failed"))
+	refused(f, "outcome_unknown", marked("fails", "SEKRIT", markedKey+"-failed"))
+	served(marked("quota", "SEKRIT", markedKey))
+	refused(f, "too_many_keys", marked("quota", "SEKRIT", markedKey+"-2"))
+	refused(newFront(t, full), "overloaded", marked("x", "SEKRIT", markedKey))
+	refused(newFront(t, options("http://127.0.0.1:1", ruleFor("/"))), "upstream_unreachable", marked("x", "SEKRIT", markedKey))
+
+	running := f.dial(marked("slow", "SEKRIT", markedKey+"-slow"))
+	defer running.Close()
+	claim := claimHeader + ": " + <-arrived
+	refused(f, "nested_proxy", marked("slow", "SEKRIT", markedKey+"-slow", claim))
+	refused(f, "in_progress", marked("slow", "SEKRIT2", markedKey+"-slow", claim))
+	refused(f, "in_progress", marked("slow", "SEKRIT", markedKey+"-slow", claimHeader+": SEKRIT"))
+	refused(newFront(t, hasty), "upstream_timeout", marked("slow", "SEKRIT", markedKey))
+	close(proceed)
+	f.active.requests.Wait(t.Context()) // or the end of this request waits for the store that is down
+
+	id := policy.Scope{Route: f.options.Routes[0].Name}.ID("SEKRIT-unreadable")
+	if _, _, err := o.Store.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Recorded, Token: "x", TTL: time.Hour, Data: []byte("SEKRIT")}); err != nil {
+		t.Fatal(err)
+	}
+	refused(f, "record_unreadable", marked("x", "SEKRIT", markedKey+"-unreadable"))
+	down.Store(true)
+	refused(f, "store_unavailable", marked("x", "SEKRIT", markedKey))
+	if len(seen) != len(policy.Reasons()) {
+		t.Errorf("only %d reasons were seen", len(seen))
+	}
+}

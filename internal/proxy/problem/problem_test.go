@@ -1,0 +1,77 @@
+package problem
+
+import (
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/metrics"
+)
+
+// TestEveryReason has a response and a counter. A new reason needs a row in newRefusals, one in
+// statuses, and one in metrics.Reasons.
+func TestEveryReason(t *testing.T) {
+	table, seen := defaultTemplates(), map[string]bool{}
+	if want := slices.Sorted(slices.Values(policy.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
+		t.Errorf("refusals of %v, want those of %v", slices.Sorted(maps.Keys(table)), want)
+	}
+	conflicts, rejects := metrics.Reasons()
+	for reason, is := range table {
+		w := httptest.NewRecorder()
+		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: reason, Detail: "It is so.", Err: errors.New("SEKRIT")})
+		var body map[string]any
+		if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil {
+			t.Fatal(err)
+		}
+		want := map[string]any{
+			"type": "urn:idemproxy:problem:" + string(reason), "title": is.title, "status": float64(statuses()[reason]),
+			"detail": "It is so.", "code": string(reason), "error": is.line,
+		}
+		if w.Code != statuses()[reason] || !maps.Equal(body, want) {
+			t.Errorf("%d %v, want %v", w.Code, body, want)
+		}
+		if is.title == "" || is.line == "" || seen[is.title] || seen[is.line] {
+			t.Errorf("%s: title %q, line %q", reason, is.title, is.line)
+		}
+		seen[is.title], seen[is.line] = true, true
+		if _, advice, _ := strings.Cut(is.page, ". "); advice == "" || strings.ContainsAny(is.page, "<>&") {
+			t.Errorf("%s: people read %q", reason, is.page)
+		}
+		// What the upstream did is counted as a failure.
+		isConflict, isReject := slices.Contains(conflicts, string(reason)), slices.Contains(rejects, string(reason))
+		if isConflict != (w.Code == 409 || w.Code == 422) || (isConflict || isReject) == strings.HasPrefix(string(reason), "upstream_") {
+			t.Errorf("%s: to metrics it is a conflict: %v, a reject: %v", reason, isConflict, isReject)
+		}
+	}
+}
+
+func TestRetryAfter(t *testing.T) {
+	for after, want := range map[time.Duration][]string{
+		0: {"", ""}, time.Nanosecond: {"1", "1"}, 1500 * time.Microsecond: {"1", "2"}, 1999 * time.Millisecond: {"1", "1999"},
+		5*time.Second - time.Microsecond: {"5", "5000"}, 90 * time.Second: {"90", "90000"},
+	} {
+		w := httptest.NewRecorder()
+		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: policy.ReasonInProgress, RetryAfter: after})
+		if got := []string{w.Header().Get("Retry-After"), w.Header().Get("Retry-After-Ms")}; !slices.Equal(got, want) {
+			t.Errorf("%v: %q, want %q", after, got, want)
+		}
+	}
+}
+
+// statuses are those that the contract promises.
+func statuses() map[policy.Reason]int {
+	return map[policy.Reason]int{
+		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
+		"invalid_token": 401, "identity_unavailable": 503,
+		"request_too_large": 413, "request_timeout": 408,
+		"nested_proxy": 421, "in_progress": 409, "outcome_unknown": 409, "key_reuse": 422, "replay_scope": 409, "response_not_stored": 409,
+		"too_many_keys": 429, "record_unreadable": 503, "replay_auth_unavailable": 503, "overloaded": 503, "store_unavailable": 503,
+		"upstream_unreachable": 502, "upstream_timeout": 504, "upstream_failed": 502,
+	}
+}

@@ -1,0 +1,137 @@
+// Package recorder records a streamed or large response while it is being delivered.
+//
+// One goroutine owns the recording. It reads at the upstream's pace and moves through explicit states; see
+// recorderState. The client reads from memory, or from the store if it falls behind; see spool.
+package recorder
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httputil"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/task"
+)
+
+// An Execution is the claimed request whose response is recorded. The recorder ends it with Complete or
+// Fail, or with Abandon, which Fail may follow. Calls are never concurrent, and none is made after
+// Body.Close has returned.
+type Execution interface {
+	// Head returns a record with the response's status and headers, and its trailers once they have arrived.
+	Head() *dedup.Record
+	// Complete stores record after the steps in before have succeeded.
+	Complete(record *dedup.Record, before ...func(context.Context) error)
+	// Abandon records that the operation was executed, but that its response is not stored.
+	Abandon(cause string, before ...func(context.Context) error)
+	// Fail reports that the upstream's body ended prematurely.
+	Fail(err error)
+	// CutOff cancels the upstream request because it has timed out.
+	CutOff()
+}
+
+// Options configures a recording. All fields are required.
+type Options struct {
+	Execution  Execution
+	Claim      *dedup.Claim
+	Rule       *policy.Rule
+	Memory     *limits.Reservation // owned by the recorder until Body.Close returns
+	Sent       time.Time           // when the request was forwarded
+	Timeout    time.Duration       // the route's response_timeout
+	Buffers    httputil.BufferPool
+	Background *task.Group
+	Log        *zap.Logger
+}
+
+// Record returns a Body that delivers res and records it at the same time. The client sees the end of the
+// body only after the claim has ended. prefix holds the bytes that were already read from res.Body, and
+// request is the context of the client's request. The caller must close the Body.
+func Record(request context.Context, res *http.Response, prefix []byte, o Options) *Body {
+	client, leave := context.WithCancel(request)
+	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
+		return o.Claim.LoadPart(client, n, o.Timeout)
+	})
+	tail, tailWriter := io.Pipe()
+	r := &recorder{Options: o, body: res.Body, request: request, client: client, spool: spooled, tail: tailWriter}
+	if res.ContentLength > MaxInlineBody {
+		r.state = stateSpilling
+	}
+	r.accept(prefix)
+	return &Body{recorder: r, upstream: res.Body, spool: spooled, tail: tail, leave: leave}
+}
+
+// A Body is the client's side of a recording: the spool, followed by the recorder's tail.
+// Only the handler's goroutine uses it. The first Read hands the execution to the recorder's goroutine,
+// and Close takes it back.
+type Body struct {
+	recorder *recorder
+	upstream io.Closer
+	spool    *spool
+	tail     *io.PipeReader
+	leave    context.CancelFunc // tells the recorder that the client is gone
+	running  sync.WaitGroup
+	spoolErr error // io.EOF after the whole spool has been read
+
+	started, closed bool
+}
+
+// start runs the recorder. It can't run before ReverseProxy has announced the trailers, because reading
+// the upstream's body modifies Response.Trailer.
+func (b *Body) start() {
+	if b.started {
+		return
+	}
+	b.started = true
+	r := b.recorder
+	b.running.Go(func() {
+		err := errRecorderPanic
+		defer func() {
+			r.drain(true) // has an effect only after a panic
+			r.tail.CloseWithError(err)
+		}()
+		defer task.Recover(r.Log)
+		err = r.run()
+	})
+}
+
+// Read implements io.Reader.
+func (b *Body) Read(p []byte) (n int, err error) {
+	b.start()
+	if b.spoolErr == nil {
+		n, b.spoolErr = b.spool.Read(p)
+	}
+	if b.spoolErr == io.EOF { //nolint:errorlint // a store error may wrap io.EOF
+		return b.tail.Read(p)
+	}
+	return n, b.spoolErr
+}
+
+// Close ends the delivery and waits for the recorder, which continues without the client. It is idempotent.
+func (b *Body) Close() error {
+	if b.closed {
+		return nil
+	}
+	b.closed = true
+	b.start()
+	b.leave()
+	b.spool.detach()
+	b.tail.Close()
+	b.running.Wait()
+	return b.upstream.Close()
+}
+
+// Result reports whether the client had disconnected when the upstream's body ended, and any error in
+// loading parts for a slow client. It is valid after Close.
+func (b *Body) Result() (clientGone bool, err error) {
+	if b.spoolErr != nil && b.spoolErr != io.EOF { //nolint:errorlint // a store error may wrap io.EOF
+		err = fmt.Errorf("deliver response to slow client: %w", b.spoolErr)
+	}
+	return b.recorder.clientGone, err
+}

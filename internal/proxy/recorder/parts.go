@@ -1,0 +1,129 @@
+package recorder
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/store/driver"
+)
+
+// storePause is how long a failed write is retried once it holds up the response.
+const storePause = 500 * time.Millisecond
+
+// A partWriter stores the parts of a response in order, with one write in flight at a time.
+// It is not safe for concurrent use.
+type partWriter struct {
+	dedup.Parts // the parts so far, including the one in flight
+	claim       *dedup.Claim
+	background  *task.Group
+	last        *partWrite
+}
+
+// newPartWriter starts storing head as part 0. The parts stay in the store at least until close is called.
+func newPartWriter(claim *dedup.Claim, b *task.Group, head *dedup.Record) *partWriter {
+	claim.PinParts()
+	w, first := &partWriter{claim: claim, background: b}, claim.FirstPart(head)
+	w.start(func(ctx context.Context) error { return claim.StorePart(ctx, 0, first) })
+	return w
+}
+
+// write waits for the previous write and, if that succeeded, starts storing part.
+func (w *partWriter) write(part []byte) error {
+	if err := w.last.wait(); err != nil {
+		return err
+	}
+	w.start(w.add(part))
+	return nil
+}
+
+// add counts part and returns the function that stores it.
+func (w *partWriter) add(part []byte) func(context.Context) error {
+	w.Add(part)
+	claim, n := w.claim, w.Count
+	return func(ctx context.Context) error { return claim.StorePart(ctx, n, part) }
+}
+
+func (w *partWriter) start(put func(context.Context) error) {
+	w.last = &partWrite{put: put, done: make(chan struct{}), err: errRecorderPanic}
+	w.background.Go(w.last.run)
+}
+
+// busy reports whether a write is in flight.
+func (w *partWriter) busy() bool {
+	select {
+	case <-w.last.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// finish adds the final part, if it is not empty, and returns the writes that must precede the record.
+func (w *partWriter) finish(part []byte) (remaining []func(context.Context) error) {
+	if err := w.last.wait(); err != nil {
+		remaining = append(remaining, postponed(err), w.last.put)
+	}
+	if len(part) > 0 {
+		remaining = append(remaining, w.add(part))
+	}
+	return remaining
+}
+
+// close unpins the parts in the background, and removes them unless keep is set.
+func (w *partWriter) close(keep bool) {
+	w.background.Go(func(ctx context.Context) {
+		_ = w.last.wait() // a write in flight could otherwise land after the removal
+		w.claim.UnpinParts(ctx)
+		if !keep {
+			w.claim.RemoveParts(ctx, w.Count)
+		}
+	})
+}
+
+// A partWrite is the background write of one part.
+type partWrite struct {
+	put      func(context.Context) error // idempotent
+	deadline atomic.Pointer[time.Time]   // for retries; nil until wait is called
+	done     chan struct{}               // closed when err is final
+	err      error
+}
+
+// run retries the write until it succeeds or has kept a caller of wait waiting for storePause.
+func (w *partWrite) run(ctx context.Context) {
+	defer close(w.done)
+	w.err = w.put(ctx)
+	for w.err != nil && ctx.Err() == nil {
+		time.Sleep(50 * time.Millisecond)
+		switch deadline := w.deadline.Load(); {
+		case deadline == nil:
+			w.err = w.put(ctx)
+		case errors.Is(w.err, driver.ErrFull), time.Now().After(*deadline):
+			return
+		default:
+			limited, cancel := context.WithDeadline(ctx, *deadline)
+			w.err = w.put(limited)
+			cancel()
+		}
+	}
+}
+
+// wait limits the retries and returns the result of the write.
+func (w *partWrite) wait() error {
+	deadline := time.Now().Add(storePause)
+	w.deadline.Store(&deadline)
+	<-w.done
+	return w.err
+}
+
+// postponed returns a step for execution.complete that fails once with err. This moves the remaining steps
+// to execution.persist, so that the client doesn't wait for a failing store twice.
+func postponed(err error) func(context.Context) error {
+	return func(context.Context) error {
+		defer func() { err = nil }()
+		return err
+	}
+}

@@ -1,0 +1,273 @@
+package recorder
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/store/driver"
+)
+
+// Reasons why a response was not stored. They appear in records, logs and rejections.
+const (
+	CauseTooLarge  = "too large"
+	CauseNoMemory  = "buffer memory exhausted"
+	causeStoreFull = "store full"
+	causeStoreSlow = "store write timed out"
+)
+
+const (
+	// MaxInlineBody is the largest body that is stored inside its record. Larger ones are stored in parts.
+	MaxInlineBody = 1 << 20
+	// flushInterval is how often an incomplete part is stored for followers.
+	flushInterval = 250 * time.Millisecond
+	// clientGrace is the total time that a recording waits for its client before it runs ahead.
+	// It keeps a brief lag from causing store reads.
+	clientGrace = time.Second
+)
+
+// errRecorderPanic aborts a response after a panic, which has been logged.
+var errRecorderPanic = errors.New("internal error while recording the response")
+
+// A recorderState says what a recorder does with the next bytes. States only move forward.
+type recorderState int
+
+const (
+	// stateBuffering keeps the whole body in memory, because it still fits into the record.
+	stateBuffering recorderState = iota
+	// stateSpilling stores the body in parts and keeps only the newest ones in memory.
+	stateSpilling
+	// stateAbandoned waits for the client to read the spool. The claim has ended without a stored response.
+	stateAbandoned
+	// stateRelaying passes the rest of an abandoned recording on at the client's pace.
+	stateRelaying
+)
+
+// A recorder reads a streamed or large response at the upstream's pace, records it and ends the claim.
+//
+// The goroutine that calls run owns the recorder and its execution until run returns. It shares only
+// spool and tail with the client; see recordedBody.
+type recorder struct {
+	Options
+	body    io.Reader       // the upstream's body
+	request context.Context // canceled when the client disconnects
+	client  context.Context // also canceled when the delivery ends
+	spool   *spool          // the recorded bytes
+	tail    *io.PipeWriter  // the relayed bytes, followed by the end of the body or its error
+
+	state      recorderState
+	length     int64            // bytes recorded so far
+	parts      *partWriter      // nil until parts are needed
+	timeout    *time.Timer      // see timedOut
+	flushDue   <-chan time.Time // nil unless a flush is scheduled
+	waited     time.Duration    // the used share of clientGrace
+	ranAhead   bool             // the client has had to read from the store
+	clientGone bool             // the client had disconnected when the body ended
+}
+
+// A chunk is the result of one read from the upstream.
+type chunk struct {
+	data []byte
+	err  error
+}
+
+// run consumes the upstream's body and returns the error that ended it: io.EOF if it is complete.
+func (r *recorder) run() error {
+	r.timeout = time.NewTimer(r.Timeout)
+	defer r.timeout.Stop()
+	buf, chunks, clientGone := r.Buffers.Get(), make(chan chunk, 1), r.client.Done()
+	r.advance()
+	go r.read(r.limit(buf), chunks)
+	for {
+		select {
+		case c := <-chunks:
+			r.accept(c.data)
+			if c.err != nil {
+				r.Buffers.Put(buf)
+				r.finish(c.err)
+				return c.err
+			}
+			r.advance()
+			go r.read(r.limit(buf), chunks)
+		case <-r.flushDue:
+			r.flush()
+		case <-clientGone:
+			clientGone = nil
+			r.timeout.Reset(r.Timeout)
+		case <-r.timeout.C:
+			r.timedOut()
+		}
+		if r.state == stateAbandoned {
+			r.advance()
+		}
+	}
+}
+
+// limit shortens buf so that a read doesn't start a new part before an old one can be evicted.
+func (r *recorder) limit(buf []byte) []byte {
+	return buf[:min(len(buf), dedup.PartSize-len(r.spool.open()))]
+}
+
+// read reads from the upstream once. It runs in its own goroutine so that run can react to timers.
+func (r *recorder) read(buf []byte, chunks chan<- chunk) {
+	c := chunk{err: errRecorderPanic}
+	defer func() { chunks <- c }()
+	defer task.Recover(r.Log)
+	n, err := r.body.Read(buf)
+	c = chunk{buf[:n], err}
+}
+
+func (r *recorder) recording() bool { return r.state < stateAbandoned }
+
+// accept passes b to the client and, while recording, to the store.
+func (r *recorder) accept(b []byte) {
+	if r.state == stateRelaying {
+		_, _ = r.tail.Write(b) // fails only if the client is gone
+		return
+	}
+	r.spool.write(b)
+	if r.length += int64(len(b)); r.length > MaxInlineBody {
+		r.state = stateSpilling
+	}
+	followable := r.Rule.InFlight == policy.InFlightWait
+	switch {
+	case r.length > int64(r.Rule.MaxResponseBody):
+		r.abandon(CauseTooLarge)
+	case time.Since(r.Sent) > dedup.MaxRecordingTime:
+		r.abandon(fmt.Sprintf("took longer than %v", dedup.MaxRecordingTime))
+	case !r.Memory.HoldForStream(r.memoryNeeded()):
+		r.abandon(CauseNoMemory)
+	case followable || r.state == stateSpilling:
+		if followable && r.flushDue == nil {
+			r.flushDue = time.After(flushInterval)
+		}
+		r.storeSealed()
+	}
+}
+
+// catchUpMemory covers the open part, the part being stored and the part that a slow client has loaded.
+const catchUpMemory = 3 * dedup.PartSize
+
+func (r *recorder) memoryNeeded() int64 {
+	if r.ranAhead {
+		return catchUpMemory
+	}
+	return max(int64(r.spool.resident), min(r.length, 2*dedup.PartSize))
+}
+
+// storeSealed stores the newly sealed parts. Only the last one may still be in flight afterward.
+func (r *recorder) storeSealed() {
+	if r.parts == nil {
+		r.parts = newPartWriter(r.Claim, r.Background, r.Execution.Head())
+	}
+	for _, part := range r.spool.sealedAfter(r.parts.Count) {
+		switch err := r.parts.write(part); {
+		case errors.Is(err, driver.ErrFull):
+			r.abandon(causeStoreFull)
+			return
+		case err != nil:
+			r.abandon(causeStoreSlow, postponed(err))
+			return
+		}
+	}
+}
+
+// flush stores the open part early so that followers see its events.
+func (r *recorder) flush() {
+	r.flushDue = nil
+	switch {
+	case !r.recording() || len(r.spool.open()) == 0:
+	case r.parts.busy():
+		r.flushDue = time.After(flushInterval)
+	default:
+		r.spool.seal()
+		r.storeSealed()
+	}
+}
+
+// advance frees memory for the next chunk, which may mean waiting for the client, and restarts the timeout.
+func (r *recorder) advance() {
+	switch r.state {
+	case stateBuffering:
+	case stateSpilling:
+		for r.spool.sealedBytes() > dedup.PartSize { // at least two parts, so the oldest is stored
+			r.awaitClient()
+			r.spool.evictOldest()
+		}
+	case stateAbandoned:
+		r.drain(false)
+		r.state = stateRelaying
+	case stateRelaying:
+		return // data doesn't extend the timeout, or an endless stream would outlive its client forever
+	}
+	r.timeout.Reset(r.Timeout)
+}
+
+// awaitClient gives the client the rest of clientGrace to read the oldest part from memory. If there is
+// no memory for catching up from the store, it waits for as long as server.send_timeout allows.
+func (r *recorder) awaitClient() {
+	for wait := clientGrace - r.waited; !r.ranAhead; wait = clientGrace {
+		began := time.Now()
+		delivered := r.spool.awaitOldest(time.After(wait))
+		r.waited += time.Since(began)
+		if delivered {
+			return
+		}
+		r.ranAhead = r.Memory.HoldForStream(catchUpMemory)
+	}
+}
+
+// timedOut handles response_timeout. Without a client, it cuts the upstream off, which fails the pending
+// read. A connected client may wait indefinitely, but an idle recording must not hold memory that long.
+func (r *recorder) timedOut() {
+	switch {
+	case r.client.Err() != nil:
+		r.Execution.CutOff()
+	case r.recording() && r.length > 0:
+		r.abandon(fmt.Sprintf("idle for %v", r.Timeout))
+	}
+}
+
+// abandon ends the claim without a stored response. The client still gets the whole body.
+func (r *recorder) abandon(cause string, before ...func(context.Context) error) {
+	r.state = stateAbandoned
+	r.Execution.Abandon(cause, before...)
+}
+
+// finish records how the upstream's body ended, and only then lets the client read to the end.
+func (r *recorder) finish(err error) {
+	keepParts := false
+	switch {
+	case !errors.Is(err, io.EOF):
+		r.Execution.Fail(err)
+	case r.state == stateBuffering:
+		record := r.Execution.Head()
+		record.Body = r.spool.body()
+		r.Execution.Complete(record) // followers continue from the record
+	case r.state == stateSpilling:
+		remaining := r.parts.finish(r.spool.open())
+		record := r.Execution.Head()
+		record.Parts, keepParts = r.parts.Parts, true
+		r.Execution.Complete(record, remaining...)
+	}
+	if r.state != stateRelaying {
+		// Writes to a closed connection can succeed, so the delivery may never notice.
+		r.clientGone = r.request.Err() != nil
+		r.drain(keepParts)
+	}
+}
+
+// drain waits until the client is done with the spool, then frees the memory and any unneeded parts.
+func (r *recorder) drain(keepParts bool) {
+	r.spool.drain()
+	r.Memory.Release()
+	if r.parts != nil {
+		r.parts.close(keepParts)
+		r.parts = nil
+	}
+}

@@ -1,0 +1,137 @@
+package router
+
+import (
+	"encoding/hex"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"idemproxy/internal/dedup/policy"
+)
+
+// smallForm is the number of bytes of a form that are searched even if a rule allows only smaller bodies.
+const smallForm = 64 << 10
+
+// A formRoute is a route with query conditions, which form fields can also meet.
+type formRoute struct {
+	rt     *Route
+	byPath *Router // matches the route's requests regardless of its conditions
+}
+
+// addQueryRoute registers the query conditions of rt.
+func (rs *Router) addQueryRoute(rt *Route) {
+	byPath, _ := New([]policy.Rule{withoutConditions(*rt.Rule)}) // the caller reports invalid patterns
+	rs.forms = append(rs.forms, formRoute{rt, byPath})
+	for name, value := range rt.Rule.Query {
+		if !slices.Contains(rs.parameters[name], value) {
+			rs.parameters[name] = append(rs.parameters[name], value)
+		}
+	}
+}
+
+// A FormSearch describes how to search a request body for the fields that select a route.
+type FormSearch struct {
+	Limit     int64  // bytes to search; 0 if the body cannot affect routing
+	Strictest *Route // of the routes that a field could select
+	scan      func(Fields, string)
+}
+
+func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
+	if len(rs.forms) == 0 || r.ContentLength == 0 {
+		return s
+	}
+	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
+	case strings.HasPrefix(media, "multipart/form-data"):
+		s.scan = rs.scanMultipart
+	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack's default
+		s.scan = rs.scanQuery
+	default:
+		return s
+	}
+	for _, f := range rs.forms {
+		if f.byPath.lookup(request{Request: r}) != nil {
+			s.Limit = max(s.Limit, smallForm, int64(f.rt.Rule.MaxRequestBody))
+			s.Strictest = stricter(s.Strictest, f.rt)
+		}
+	}
+	if r.ContentLength > 0 {
+		s.Limit = min(s.Limit, r.ContentLength)
+	}
+	return s
+}
+
+// Scan searches the first Limit bytes of a body, and returns the result for Match.
+func (s FormSearch) Scan(body string) Fields {
+	found := Fields{}
+	s.scan(found, body)
+	return found
+}
+
+// scanQuery searches a query string or URL-encoded form, splitting it at each & and also at each semicolon.
+func (rs *Router) scanQuery(seen Fields, query string) {
+	add := func(piece string, disputed bool) {
+		if name, value, _ := strings.Cut(piece, "="); name != "" {
+			rs.noteParameter(seen, field{unescaped(name), unescaped(value), disputed})
+		}
+	}
+	for piece := range strings.SplitSeq(query, "&") {
+		add(piece, false)
+		if strings.Contains(piece, ";") {
+			for part := range strings.SplitSeq(piece, ";") {
+				add(part, true)
+			}
+		}
+	}
+}
+
+// noteParameter updates the conditions that name f. PHP reads route[]=x as one value of route.
+func (rs *Router) noteParameter(seen Fields, f field) {
+	array, _, isArray := strings.Cut(f.name, "[")
+	for name, values := range rs.parameters {
+		if sameName(f.name, name) || isArray && sameName(array, name) {
+			for _, value := range values {
+				wanted := field{name: name, value: value}
+				seen[wanted] = seen[wanted].with(f, wanted)
+			}
+		}
+	}
+}
+
+// unescaped decodes a query component, and leaves invalid escapes as they are.
+func unescaped(s string) string {
+	if !strings.ContainsAny(s, "%+") {
+		return s
+	}
+	b := []byte(strings.ReplaceAll(s, "+", " "))
+	n := 0
+	for i := 0; i < len(b); i, n = i+1, n+1 {
+		if b[n] = b[i]; b[i] == '%' && i+2 < len(b) {
+			if _, err := hex.Decode(b[n:], b[i+1:i+3]); err == nil {
+				i += 2
+			}
+		}
+	}
+	return string(b[:n])
+}
+
+var (
+	emptyLine = regexp.MustCompile(`\n\r?\n`)
+	partName  = regexp.MustCompile(`(?i)\bname\s*=\s*("[^"]*"|'[^']*'|[^;\s]*)`)
+)
+
+// scanMultipart searches a multipart form as leniently as PHP does. Any line that begins with two hyphens
+// ends a part, because many clients quote the boundary incorrectly.
+func (rs *Router) scanMultipart(seen Fields, form string) {
+	for part := range strings.SplitSeq(form, "\n--") {
+		end := emptyLine.FindStringIndex(part)
+		if end == nil {
+			continue
+		}
+		value := strings.TrimSpace(part[end[1]:])
+		value = value[:min(len(value), 1<<10)] // it is compared once for each name, and there may be thousands
+		for _, name := range partName.FindAllStringSubmatch(part[:end[0]], -1) {
+			rs.noteParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
+		}
+	}
+}

@@ -1,0 +1,58 @@
+package router
+
+import (
+	"bufio"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+
+	"idemproxy/internal/dedup/policy"
+)
+
+// TestReadings: what any server in the table takes for a guarded request is one to us, or is refused.
+func TestReadings(t *testing.T) {
+	text, err := os.ReadFile("testdata/readings.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	rs, _ := New([]policy.Rule{ruleFor("/payments", withHost("pay.example"))})
+	for line := range strings.Lines(string(text)) {
+		if line[0] == '#' {
+			continue
+		}
+		columns := strings.Split(strings.TrimSpace(line), "\t")
+		head, err := strconv.Unquote(columns[0])
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(head + "\r\n\r\n")))
+		if err != nil || checkTarget(r) != nil || rs.Match(r, nil) != nil || r.RequestURI[0] != '/' && cleanHost(r.Host) != "pay.example" {
+			continue // in the absolute form the target names the host, and that is sent on
+		}
+		for _, reading := range columns[1:] {
+			reading, _ = strconv.Unquote(reading)
+			host, path, _ := strings.Cut(reading, " ")
+			if cleanHost(host) == "pay.example" && slowClean(path) == "/payments" {
+				t.Errorf("%q is read as %q and finds no rule", head, reading)
+			}
+		}
+	}
+}
+
+func TestPathInfo(t *testing.T) {
+	wantMatches(t, []policy.Rule{
+		ruleFor("/a.php"), ruleFor("/a.php/own"), ruleFor("/a.php/off", withMode(policy.ModeOff)),
+		ruleFor("/b.php"), ruleFor("/b.php/{rest...}"), ruleFor("/b.php", withQuery("do=pay")),
+		ruleFor("/shop/"), ruleFor("/shop/{id}/Pay.aspx"), ruleFor("/cgi-bin/pay"), ruleFor("/users/{name}"), ruleFor("/v1.0"),
+	}, map[string][]string{
+		"/a.php":              {"POST /a.php/x", "POST /A.PHP/x/y.php/z", "POST //a.php%2Fx", "POST /a.php;v=1/x"},
+		"/a.php/own":          {"POST /a.php/own", "POST /a.php/own.json"},
+		"/b.php/{rest...}":    {"POST /b.php/x"},
+		"/b.php?do=pay":       {"POST /b.php/x?do=pay"},
+		"/shop/{id}/Pay.aspx": {"POST /shop/1/pay.aspx/x"},
+		"/cgi-bin/pay":        {"POST /cgi-bin/pay/x"},
+		"":                    {"POST /a.php/off", "POST /a.phpx/y", "POST /users/jan@example.pl/avatar", "POST /v1.0/x"},
+	})
+}

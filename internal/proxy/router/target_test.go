@@ -1,0 +1,71 @@
+package router
+
+import (
+	"net/http"
+	"testing"
+)
+
+// TestTarget: what the upstream gets and the fingerprint covers, byte for byte.
+func TestTarget(t *testing.T) {
+	for _, tc := range []struct{ line, want string }{
+		{"POST /", "/"},
+		{"POST /a?b=1&c=%zz;d", "/a?b=1&c=%zz;d"},
+		{"POST /a?", "/a?"},
+		{"POST //a//b/../c/", "//a//b/../c/"},
+		{"POST /%70ayments%2F", "/%70ayments%2F"},
+		{`POST /a|b\c"^`, `/a|b\c"^`},
+		{"POST /a#b", "/a#b"},
+		{"POST /a?b=http://c/d", "/a?b=http://c/d"},
+		{"POST /http://b/c", "/http://b/c"},
+		{"OPTIONS *", "*"},
+		{"POST http://example.com/a?b", "/a?b"},
+		{"POST http://example.com", "/"},
+		{"POST http://example.com/", "/"},
+		{"POST http://example.com?b=/c", "/?b=/c"},
+		{"POST http://example.com?b=c://d/e", "/?b=c://d/e"},
+		{"POST http://example.com//a", "//a"},
+		{"POST http://u:p@example.com:80/a%2Fb?", "/a%2Fb?"},
+		{"POST HTTPS://[::1]:8443/a", "/a"},
+		{"POST x:/payments", "/payments"},
+		{"POST x:/y://h/payments", "/y://h/payments"},
+		{"POST http:/payments?a=b://c/d", "/payments?a=b://c/d"},
+	} {
+		r := sent(t, tc.line)
+		if got := Target(r); got != tc.want {
+			t.Errorf("target of %s is %q, want %q", tc.line, got, tc.want)
+		}
+	}
+	if r, _ := http.NewRequest("POST", "http://example.com/a%2Fb?c", nil); Target(r) != "" {
+		t.Errorf("a request that nobody sent has target %q", Target(r))
+	}
+}
+
+// TestCheckTarget: what servers read in different ways is refused, on every route.
+func TestCheckTarget(t *testing.T) {
+	for line, hosts := range map[string][]string{
+		"POST /a|b\"^[]?c=\\&d=%00": {"", "x", "x:80", "x:", "a_b.example", "[::1]", "[::1]:80"},
+		"POST http://x/a":           {"y"},
+		"OPTIONS *":                 {"x"},
+	} {
+		for _, host := range hosts {
+			if rejection := checkTarget(sent(t, line, "Host: "+host)); rejection != nil {
+				t.Errorf("%s @%s: %s", line, host, rejection.Detail)
+			}
+		}
+	}
+	for line, hosts := range map[string][]string{
+		"POST /a":   {"x:80:90", "x::80", "x:y", "x,y", "[::1", "::1", "[x]", "x@y", "x%41"},
+		"POST /a#b": {"x"}, "POST /a?b#c": {"x"}, `POST /a\b`: {"x"}, "POST /a%00": {"x"}, "POST *": {"x"}, "POST x:a": {"x"}, "CONNECT x:80": {"x:80"},
+	} {
+		for _, host := range hosts {
+			if checkTarget(sent(t, line, "Host: "+host)) == nil {
+				t.Errorf("%s @%s is not refused", line, host)
+			}
+		}
+	}
+	overHTTP2 := sent(t, "POST /")
+	overHTTP2.RequestURI = "/payments HTTP/1.1"
+	if checkTarget(overHTTP2) == nil {
+		t.Error("a target with spaces is not refused")
+	}
+}
