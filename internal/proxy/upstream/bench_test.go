@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// BenchmarkRoundTrip compares the two ways to the same upstream.
+// BenchmarkRoundTrip compares the guarded and unguarded transports.
 func BenchmarkRoundTrip(b *testing.B) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)

@@ -8,32 +8,32 @@ import (
 )
 
 func TestConfig(t *testing.T) {
-	if faults := DefaultConfig().Validate(); len(faults) > 0 {
-		t.Errorf("the defaults have faults: %v", faults)
+	if errs := DefaultConfig().Validate(); len(errs) > 0 {
+		t.Errorf("default configuration: got errors %v, want none", errs)
 	}
 	for _, test := range []struct {
 		change         func(*Config)
 		path, fragment string
 	}{
-		{func(c *Config) { c.ConnectTimeout = 0 }, "connect_timeout", "more than 0"},
-		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "more than 0"},
+		{func(c *Config) { c.ConnectTimeout = 0 }, "connect_timeout", "greater than 0"},
+		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "greater than 0"},
 		{func(c *Config) { c.MaxIdleConns = 0 }, "max_idle_conns", "at least 1"},
 		{func(c *Config) { c.TLS.CAFile = "a" }, "tls", "not https"},
 		{func(c *Config) { c.URL = "h2c://up:1"; c.TLS.CertFile, c.TLS.KeyFile = "c", "k" }, "tls", "not https"},
-		{func(c *Config) { c.URL = "https://up"; c.TLS.CertFile = "c" }, "tls.cert_file", "tls.key_file beside it"},
-		{func(c *Config) { c.URL = "https://up"; c.TLS.KeyFile = "k" }, "tls.key_file", "tls.cert_file beside it"},
-		{func(c *Config) { c.URL = "https://up"; c.TLS.ServerName = "up:443" }, "tls.server_name", "a name alone"},
+		{func(c *Config) { c.URL = "https://up"; c.TLS.CertFile = "c" }, "tls.cert_file", "requires tls.key_file"},
+		{func(c *Config) { c.URL = "https://up"; c.TLS.KeyFile = "k" }, "tls.key_file", "requires tls.cert_file"},
+		{func(c *Config) { c.URL = "https://up"; c.TLS.ServerName = "up:443" }, "tls.server_name", "a host name without scheme or port"},
 		{func(c *Config) { c.URL = "https://up"; c.TLS.CAFile, c.TLS.InsecureSkipVerify = "a", true }, "tls.ca_file", "no effect"},
 	} {
 		c := DefaultConfig()
 		test.change(&c)
-		faults := c.Validate()
-		if len(faults) != 1 || faults[0].Path != test.path || !strings.Contains(faults[0].Message, test.fragment) {
-			t.Errorf("faults %q, want one at %s: …%s…", faults, test.path, test.fragment)
+		errs := c.Validate()
+		if len(errs) != 1 || errs[0].Path != test.path || !strings.Contains(errs[0].Message, test.fragment) {
+			t.Errorf("got errors %q, want one at %s containing %q", errs, test.path, test.fragment)
 		}
 	}
-	if faults := (Config{}).Validate(); len(faults) != 4 {
-		t.Errorf("faults %v, want all at once", faults)
+	if errs := (Config{}).Validate(); len(errs) != 4 {
+		t.Errorf("got errors %v, want 4", errs)
 	}
 }
 
@@ -45,7 +45,7 @@ func TestURL(t *testing.T) {
 		c := DefaultConfig()
 		c.URL = url
 		if _, err := New(c, nil); err != nil || len(c.Validate()) > 0 {
-			t.Errorf("%s: %v, faults %v", url, err, c.Validate())
+			t.Errorf("%s: got %v from New and %v from Validate, want no errors", url, err, c.Validate())
 		}
 	}
 	for url, fragment := range map[string]string{
@@ -55,23 +55,23 @@ func TestURL(t *testing.T) {
 		"http:localhost":               "has no host: use http://host:port",
 		"h2c://":                       "has no host: use h2c://host:port",
 		"http://:3000":                 "has no host",
-		"http://localhost/api":         "must end after the host",
-		"http://localhost?a=SEKRIT":    "neither query nor fragment",
-		"http://localhost/#SEKRIT":     "neither query nor fragment",
-		"http://user:SEKRIT@localhost": "no user or password",
+		"http://localhost/api":         "must not contain a path",
+		"http://localhost?a=SEKRIT":    "must not contain a query or fragment",
+		"http://localhost/#SEKRIT":     "must not contain a query or fragment",
+		"http://user:SEKRIT@localhost": "must not contain a user name or password",
 		"http://localhost:SEKRIT":      "not a URL",
 		"http://localhost/%zzSEKRIT":   "not a URL",
 		"unix://run/app.sock":          "must begin with",
-		"unix:///run/app.sock?SEKRIT":  "neither query nor fragment",
+		"unix:///run/app.sock?SEKRIT":  "must not contain a query or fragment",
 	} {
 		c := DefaultConfig()
 		c.URL = url
-		faults := c.Validate()
-		if len(faults) != 1 || faults[0].Path != "url" || !strings.Contains(faults[0].Message, fragment) || strings.Contains(fmt.Sprint(faults), "SEKRIT") {
-			t.Errorf("%s: %v", url, faults)
+		errs := c.Validate()
+		if len(errs) != 1 || errs[0].Path != "url" || !strings.Contains(errs[0].Message, fragment) || strings.Contains(fmt.Sprint(errs), "SEKRIT") {
+			t.Errorf("%s: got errors %v, want one containing %q and no secret", url, errs, fragment)
 		}
 		if _, err := New(c, nil); err == nil || strings.Contains(err.Error(), "SEKRIT") {
-			t.Errorf("%s: %v", url, err)
+			t.Errorf("%s: got %v, want an error without the secret", url, err)
 		}
 	}
 }

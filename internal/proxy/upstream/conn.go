@@ -17,40 +17,41 @@ import (
 
 const (
 	writeBufferSize = 32 << 10
-	// writeGrace is how long the end of a request is waited for when the response is complete.
+	// writeGrace is how long release waits for the request to be fully written after the response
+	// is complete.
 	writeGrace = 5 * time.Millisecond
 )
 
-var errUnfinished = errors.New("the upstream responded before it had the whole request")
+var errEarlyResponse = errors.New("upstream responded before the request was fully written")
 
-// A conn is a connection of http1. It serves one request at a time. Its own Read and Write are
-// those below TLS.
+// A conn is an HTTP/1.1 connection that serves one request at a time. Its Read and Write methods
+// operate below the TLS layer.
 type conn struct {
 	net.Conn
-	stream net.Conn // carries HTTP: the conn itself, or TLS over it
+	stream net.Conn // carries HTTP: the conn itself, or a TLS connection on top of it
 	reader *bufio.Reader
 	writer *bufio.Writer
-	limit  *io.LimitedReader // between stream and reader
+	limit  *io.LimitedReader // between stream and reader; limits the size of response headers
 
 	pool      *http1
-	expiry    *time.Timer   // see expire
-	onTrial   bool          // see put
-	bodiless  bool          // the last response may have no body, but some services send one after it
-	keepAlive time.Duration // for which the service promised to keep it, halved
+	expiry    *time.Timer   // calls http1.expire
+	onTrial   bool          // see http1.put
+	bodiless  bool          // the last response allows no body, but some servers send one anyway
+	keepAlive time.Duration // half of the idle timeout that the upstream announced
 	reused    bool
 	client    any  // see clientOf
-	login     bool // the connection carries one, and is this client's only
+	pinned    bool // uses connection-based authentication, so only client may reuse it
 
 	readAvailable func([]byte) (int, error)
-	dontWait      bool // Read calls readAvailable
+	nonBlocking   bool // makes Read call readAvailable
 
-	// Of the present request:
-	unwatch     func() bool  // stops watching its context
-	writing     chan error   // has the result when another goroutine has written it; nil: there is none
-	proceed     chan bool    // whether the upstream wants a body that expects 100 Continue
-	writeErr    error        // set when it is written
-	written     atomic.Int64 // bytes
-	writeFailed atomic.Bool  // by the network, not by the request's body
+	// State of the current request.
+	unwatch     func() bool  // stops watching the request's context
+	writing     chan error   // receives the result of an asynchronous write; nil if the write was synchronous
+	proceed     chan bool    // receives whether to send the body of an "Expect: 100-continue" request
+	writeErr    error        // result of the write, once it has finished
+	written     atomic.Int64 // bytes written to the socket
+	writeFailed atomic.Bool  // a socket write failed, as opposed to a read of the request body
 }
 
 // open prepares a new connection for its first request. A nil config means no TLS.
@@ -74,7 +75,7 @@ func (c *conn) open(ctx context.Context, config *tls.Config) (err error) {
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	c.written.Add(int64(len(p))) // before, for the upstream may act and close before Write returns
+	c.written.Add(int64(len(p))) // count first: the upstream may execute the request and close before Write returns
 	n, err := c.Conn.Write(p)
 	c.written.Add(int64(n - len(p)))
 	if err != nil {
@@ -83,40 +84,42 @@ func (c *conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// CloseWrite ends what is written.
+// CloseWrite shuts down the writing side of the connection.
 func (c *conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-var errTruncated = errors.New("the upstream closed the connection without saying so in TLS")
+var errTruncated = errors.New("upstream closed the connection without a TLS close_notify")
 
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (n int, err error) {
-	if c.dontWait {
+	if c.nonBlocking {
 		n, err = c.readAvailable(p)
 	} else {
 		n, err = c.Conn.Read(p)
 	}
 	if c.stream != c && errors.Is(err, io.EOF) {
-		// crypto/tls would take it for the end of a response that has no length (RFC 9112, 9.8).
+		// Given io.EOF, crypto/tls would make a truncated response without a length look complete
+		// (RFC 9112, section 9.8).
 		return n, errTruncated
 	}
 	return n, err
 }
 
-// usable reports whether an idle connection is open, and nothing came that nobody asked for.
+// usable reports whether an idle connection is still open and has received no unsolicited data.
 func (c *conn) usable() bool {
-	c.dontWait = true
-	defer func() { c.dontWait = false }()
+	c.nonBlocking = true
+	defer func() { c.nonBlocking = false }()
 	_, err := c.reader.Peek(1)
 	return errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-// errSilent says that the upstream ended a connection that it had kept, and sent nothing on it.
-var errSilent = errors.New("the upstream closed a kept connection")
+// errIdleClosed means that the upstream closed a reused connection without sending any response
+// bytes.
+var errIdleClosed = errors.New("upstream closed a keep-alive connection")
 
-// roundTrip sends a request on this connection only.
+// roundTrip sends req on this connection and never retries.
 func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 	c.written.Store(0)
-	c.login = c.login || IsConnectionAuth(req.Header["Authorization"])
+	c.pinned = c.pinned || IsConnectionAuth(req.Header["Authorization"])
 	c.unwatch = context.AfterFunc(req.Context(), func() { _ = c.Close() })
 	c.startWrite(req)
 	res, err := c.readResponse(req)
@@ -124,26 +127,27 @@ func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 		return res, nil
 	}
 	c.release(false)
-	if err = c.cause(req, err); errors.Is(err, errSilent) {
+	if err = c.cause(req, err); errors.Is(err, errIdleClosed) {
 		c.pool.failed()
 	}
-	if c.written.Load() == 0 || !c.reused && refusesCertificate(err) {
+	if c.written.Load() == 0 || !c.reused && isCertificateRejection(err) {
 		return nil, notSent(err)
 	}
 	return nil, err
 }
 
-// release ends a request. The connection is kept for the next one if it may be.
+// release finishes the current request. If keep is true and the connection is still healthy, it
+// returns to the pool. Otherwise it is closed.
 func (c *conn) release(keep bool) {
 	if !keep {
 		_ = c.Close()
 	}
 	if c.writing != nil {
-		// The rest of a request that is in memory is there at once; a client's upload may never end.
+		// An in-memory body is written almost immediately, but a client's upload may never finish.
 		select {
 		case c.writeErr = <-c.writing:
 		case <-time.After(writeGrace):
-			c.writeErr = errUnfinished
+			c.writeErr = errEarlyResponse
 		}
 	}
 	if !c.unwatch() || !keep || c.writeErr != nil {

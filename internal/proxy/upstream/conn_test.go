@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// pool returns the client of guarded requests over HTTP/1.1, or nil.
+// pool returns the HTTP/1.1 transport for guarded requests, or nil if there is none.
 func pool(u *Upstream) *http1 {
 	guarded := u.Guarded
 	if both, ok := guarded.(byProtocol); ok {
@@ -27,14 +27,14 @@ func idle(t *testing.T, u *Upstream) *conn {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.idle) != 1 {
-		t.Fatalf("%d idle connections, want 1", len(h.idle))
+		t.Fatalf("got %d idle connections, want 1", len(h.idle))
 	}
 	return h.idle[0]
 }
 
-// A connection that the upstream has spoilt while it was idle is not used again.
+// An idle connection is not reused after the upstream closes it or sends unsolicited data.
 func TestStaleConnections(t *testing.T) {
-	for name, spoil := range map[string]func(net.Conn){
+	for name, invalidate := range map[string]func(net.Conn){
 		"FIN": func(c net.Conn) { c.(*net.TCPConn).CloseWrite() },
 		"RST": func(c net.Conn) { reset(c); c.Close() },
 		"a response without a request": func(c net.Conn) {
@@ -54,26 +54,26 @@ func TestStaleConnections(t *testing.T) {
 					t.Fatal(status, err)
 				}
 				if n, d := s.executed.Load(), s.dials.Load(); n != i+1 || d != i+1 {
-					t.Errorf("executed %d of %d, on %d connections", n, i+1, d)
+					t.Errorf("got %d executions on %d connections, want %d of each", n, d, i+1)
 				}
 				if i == 0 {
 					c := idle(t, u)
-					spoil(<-used)
-					eventually(t, "it has arrived", func() bool { return !c.usable() })
+					invalidate(<-used)
+					eventually(t, "the connection is unusable", func() bool { return !c.usable() })
 				}
 			}
 		})
 	}
 }
 
-// When nothing could be written on a reused connection the request goes out on a new one.
-func TestNothingWritten(t *testing.T) {
+// If nothing could be written to a reused connection, the request is sent on a new one.
+func TestRetryWhenNothingWasWritten(t *testing.T) {
 	for _, secure := range []bool{false, true} {
 		done := make(chan struct{})
 		respond := func(c net.Conn, n int, _ *http.Request) bool {
 			io.WriteString(c, created)
 			if n == 1 {
-				<-done // doesn't see that the connection is broken
+				<-done // keeps the server from noticing the broken connection
 			}
 			return true
 		}
@@ -89,7 +89,7 @@ func TestNothingWritten(t *testing.T) {
 				t.Error(status, err)
 			}
 			if n, d := s.executed.Load(), s.dials.Load(); n != i+1 || d != i+1 {
-				t.Errorf("TLS %v: executed %d of %d, on %d connections", secure, n, i+1, d)
+				t.Errorf("TLS %v: got %d executions on %d connections, want %d of each", secure, n, d, i+1)
 			}
 			if i == 0 {
 				idle(t, u).Conn.(*net.TCPConn).CloseWrite()
@@ -99,7 +99,7 @@ func TestNothingWritten(t *testing.T) {
 	}
 }
 
-// Idle connections are closed: at once those above the limit, the others after a time.
+// Idle connections above MaxIdleConns are closed immediately, and the rest after idleTimeout.
 func TestIdleConnections(t *testing.T) {
 	all := make(chan struct{})
 	s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
@@ -115,7 +115,7 @@ func TestIdleConnections(t *testing.T) {
 			failed <- err
 		}()
 	}
-	eventually(t, "three at once", func() bool { return s.executed.Load() == 3 })
+	eventually(t, "three requests are in flight", func() bool { return s.executed.Load() == 3 })
 	close(all)
 	for range 3 {
 		if err := <-failed; err != nil {
@@ -123,12 +123,12 @@ func TestIdleConnections(t *testing.T) {
 		}
 	}
 	idle(t, u)
-	eventually(t, "all are closed", func() bool { return s.open.Load() == 0 })
+	eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
 }
 
-// A server that closes each connection after its response, without saying so, fails no request, even if
-// it is late once.
-func TestServerThatCloses(t *testing.T) {
+// No request fails if the server closes every connection without sending "Connection: close", even
+// if one close is delayed.
+func TestServerClosesEveryConnection(t *testing.T) {
 	late := make(chan struct{})
 	s := serve(t, nil, func(c net.Conn, n int, _ *http.Request) bool {
 		io.WriteString(c, created)
@@ -141,22 +141,23 @@ func TestServerThatCloses(t *testing.T) {
 	defer close(late)
 	u := connect(t, s.url())
 	h := pool(u)
-	h.stayed = 0
+	h.passedTrials = 0
 	for i := range 50 {
 		if status, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x")); err != nil || status != 201 {
 			t.Fatal(status, err)
 		}
 		if i == 0 {
-			eventually(t, "it stayed open", func() bool {
+			eventually(t, "the first connection passes its trial", func() bool {
 				h.mu.Lock()
 				defer h.mu.Unlock()
-				return h.stayed == 1
+				return h.passedTrials == 1
 			})
 		}
 	}
 }
 
-// Without keep_alive only the connection of a login is kept, also when others fail.
+// With keep_alive off, only authenticated (NTLM) connections are pooled. They stay pooled when
+// another connection fails.
 func TestKeepAliveOff(t *testing.T) {
 	s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
 		io.WriteString(c, created)
@@ -170,15 +171,16 @@ func TestKeepAliveOff(t *testing.T) {
 			t.Fatal(err)
 		}
 		if d := s.dials.Load(); d != int32(i+1) {
-			t.Errorf("%d connections for %d requests", d, i+1)
+			t.Errorf("got %d connections, want %d", d, i+1)
 		}
 	}
 	pool(u).failed()
 	idle(t, u)
 }
 
-// Requests of an HTTP/2 client may be of many people: no login is left to the next one.
-func TestLoginOverHTTP2(t *testing.T) {
+// An HTTP/2 client connection may carry requests of many users, so an authenticated upstream
+// connection must not be reused for it.
+func TestConnectionAuthFromHTTP2Client(t *testing.T) {
 	s := serve(t, nil, always(created))
 	u := connect(t, s.url())
 	for i := range int32(3) {
@@ -188,12 +190,12 @@ func TestLoginOverHTTP2(t *testing.T) {
 			req.Header.Set("Authorization", "Negotiate x")
 		}
 		if _, _, err := roundTrip(u.Guarded, req); err != nil || i > 0 && s.dials.Load() != 2 {
-			t.Fatalf("%d connections for %d requests, %v", s.dials.Load(), i+1, err)
+			t.Fatalf("got %d connections for %d requests and error %v, want 2 connections and no error", s.dials.Load(), i+1, err)
 		}
 	}
 }
 
-// A lateConn doesn't return from Write before the upstream has acted.
+// A lateConn blocks in Write until the upstream has executed the request.
 type lateConn struct {
 	net.Conn
 	acted chan struct{}
@@ -206,8 +208,9 @@ func (c lateConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// The upstream acts and closes before the proxy's Write has returned, as on a machine that is too busy.
-func TestWriteThatReturnsLate(t *testing.T) {
+// The outcome is unknown if the upstream executes the request and closes the connection before
+// Write returns, which can happen on an overloaded machine.
+func TestWriteReturnsAfterUpstreamCloses(t *testing.T) {
 	acted := make(chan struct{})
 	s := serve(t, nil, func(c net.Conn, n int, _ *http.Request) bool {
 		if n == 1 {
@@ -229,12 +232,12 @@ func TestWriteThatReturnsLate(t *testing.T) {
 	req.Header.Set("X-Unread", "1")
 	_, _, err := roundTrip(u.Guarded, req)
 	if wantUnknown(t, err); s.executed.Load() != 2 {
-		t.Errorf("executed %d of 2", s.executed.Load())
+		t.Errorf("got %d executions, want 2", s.executed.Load())
 	}
 }
 
-// A client that breaks off its upload costs the others no connection.
-func TestClientThatBreaksOff(t *testing.T) {
+// An aborted upload does not cause other idle connections to be closed.
+func TestAbortedUploadKeepsIdleConnections(t *testing.T) {
 	both := make(chan struct{})
 	s := serve(t, nil, func(c net.Conn, n int, _ *http.Request) bool {
 		if n == 2 {
@@ -257,8 +260,8 @@ func TestClientThatBreaksOff(t *testing.T) {
 	idle(t, u)
 }
 
-// A body that should not be there may come after its header, and belongs to nobody.
-func TestLateLeftovers(t *testing.T) {
+// Bytes that arrive shortly after a 204 must not be read as the response to the next request.
+func TestStrayBodyAfterNoContent(t *testing.T) {
 	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
 		if req.Method != "DELETE" {
 			io.WriteString(c, created)
@@ -273,7 +276,7 @@ func TestLateLeftovers(t *testing.T) {
 	for range 20 {
 		for _, method := range []string{"DELETE", "POST"} {
 			if status, body, err := roundTrip(u.Guarded, request(t, u, method, "/", "x")); err != nil || status == 200 {
-				t.Fatalf("%s got %d %q, %v", method, status, body, err)
+				t.Fatalf("%s: got %d %q, %v, want the request's own response", method, status, body, err)
 			}
 		}
 	}

@@ -5,22 +5,25 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
+	"strconv"
 	"time"
 )
 
-// A Waiter says whether a request may wait for the upstream, with what it has in memory. BeginWaiting
-// returns what ends the waiting, or nil if there is no room.
+// A Waiter limits how many requests, and how much of their memory, may wait for an unreachable
+// upstream. BeginWaiting returns a function that ends the wait, or nil if the limit is reached.
 type Waiter interface{ BeginWaiting() (end func()) }
 
 type waiterKey struct{}
 
-// WithWaiter returns a context for a request that asks w before it waits for the upstream.
+// WithWaiter returns a context whose requests call w.BeginWaiting before they wait for an
+// unreachable upstream.
 func WithWaiter(ctx context.Context, w Waiter) context.Context {
 	return context.WithValue(ctx, waiterKey{}, w)
 }
 
-var errNoRoom = errors.New("the upstream is away, and too many requests wait for it")
+var errTooManyWaiting = errors.New("upstream is unreachable and too many requests are waiting for it")
 
 func beginWaiting(ctx context.Context) (end func()) {
 	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {
@@ -29,10 +32,11 @@ func beginWaiting(ctx context.Context) (end func()) {
 	return func() {}
 }
 
-// longestPause is that between two tries to connect.
-const longestPause = 200 * time.Millisecond
+// maxDialBackoff is the longest delay between two connection attempts.
+const maxDialBackoff = 200 * time.Millisecond
 
-// dial connects. While the upstream is away, as in a restart, it tries again until ctx ends.
+// dial connects to the upstream. It retries with backoff until ctx is done, so that requests
+// survive an upstream restart.
 func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error) {
 	c, err := dialer.DialContext(ctx, u.network, u.address)
 	if err == nil || ctx.Err() != nil {
@@ -40,21 +44,116 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 	}
 	end := beginWaiting(ctx)
 	if end == nil {
-		return nil, fmt.Errorf("%w: %w", errNoRoom, err)
+		return nil, fmt.Errorf("%w: %w", errTooManyWaiting, err)
 	}
 	defer end()
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, longestPause) {
+	for backoff := 10 * time.Millisecond; ; backoff = min(2*backoff, maxDialBackoff) {
 		select {
 		case <-ctx.Done():
-			return nil, err // why it was away says more than that time is over
-		case <-time.After(pause):
+			return nil, err // the dial error is more informative than ctx.Err()
+		case <-time.After(backoff):
 		}
 		next, nextErr := dialer.DialContext(ctx, u.network, u.address)
 		if nextErr == nil {
 			return next, nil
 		}
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // that comes a moment before ctx knows
+		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // the dial can time out just before ctx reports it
 			err = nextErr
 		}
 	}
+}
+
+// PointsTo reports whether the upstream's address leads to l, which would be a forwarding loop. It
+// makes a test connection, because a local address may be forwarded to another host. Call it before
+// serving on l.
+func (u *Upstream) PointsTo(l *net.TCPListener) bool {
+	own := l.Addr().(*net.TCPAddr)
+	if _, port, _ := net.SplitHostPort(u.address); u.network != "tcp" || port != strconv.Itoa(own.Port) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	c, err := (&net.Dialer{}).DialContext(ctx, u.network, u.address)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	from, to := c.LocalAddr().(*net.TCPAddr), c.RemoteAddr().(*net.TCPAddr)
+	isLocal := from.IP.Equal(to.IP) || from.IP.IsLoopback() // connections to 127.0.1.1 originate from 127.0.0.1
+	if !isLocal || !own.IP.IsUnspecified() && !own.IP.Equal(to.IP) {
+		return false
+	}
+	_ = l.SetDeadline(time.Now().Add(time.Second))
+	defer func() { _ = l.SetDeadline(time.Time{}) }()
+	for {
+		arrived, err := l.Accept()
+		if err != nil {
+			return false
+		}
+		_ = arrived.Close()
+		if arrived.RemoteAddr().String() == from.String() {
+			return true
+		}
+	}
+}
+
+const (
+	// probeHoldTime is how long a new connection must stay open for the upstream to count as ready.
+	// Port forwarders accept connections even while their container is down, and then close them.
+	probeHoldTime = time.Second
+	// probeTimeout limits one readiness request.
+	probeTimeout = 10 * time.Second
+)
+
+// WaitReady polls the upstream until a GET of path returns a status other than 404, 502, 503 or
+// 504. If path is empty, it waits until a new connection stays open instead. If ctx is done first,
+// WaitReady returns the error of the last attempt.
+func (u *Upstream) WaitReady(ctx context.Context, path string) error {
+	probe := u.probeConn
+	if path != "" {
+		probe = func(ctx context.Context) error { return u.probeGet(ctx, path) }
+	}
+	for {
+		err := probe(ctx)
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(maxDialBackoff):
+		}
+	}
+}
+
+func (u *Upstream) probeGet(ctx context.Context, path string) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.URL.String()+path, nil)
+	if err != nil {
+		return err
+	}
+	res, err := u.Guarded.RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	switch res.StatusCode {
+	case http.StatusNotFound, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return fmt.Errorf("readiness request returned status %d", res.StatusCode)
+	}
+	return nil
+}
+
+func (u *Upstream) probeConn(ctx context.Context) error {
+	c, err := u.dial(ctx, net.Dialer{})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	_ = c.SetReadDeadline(time.Now().Add(probeHoldTime)) // fails only on a closed connection, which Read reports
+	if _, err := c.Read(make([]byte, 1)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return errors.New("new connections are closed immediately")
+	}
+	return nil
 }

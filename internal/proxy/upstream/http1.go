@@ -10,20 +10,20 @@ import (
 	"sync"
 )
 
-// http1 sends requests over HTTP/1.1. Unlike http.Transport it never writes a request twice, tells when
-// nothing was written, reads a response that comes before the request's end, and leaves a connection
-// that carries a login to its client.
+// http1 is an HTTP/1.1 transport with a connection pool. Unlike http.Transport, it never writes a
+// request twice, reports when nothing was written, reads a response that arrives before the request
+// is fully sent, and pins a connection with connection-based authentication to its client.
 type http1 struct {
 	upstream *Upstream
-	tls      *tls.Config // nil: no TLS
+	tls      *tls.Config // nil for plaintext
 
-	mu     sync.Mutex
-	stayed int     // connections on trial that stayed open, in a row; see put
-	idle   []*conn // the latest used is the last, and is taken first
+	mu           sync.Mutex
+	passedTrials int     // consecutive connections that passed their trial; see put
+	idle         []*conn // LIFO: the most recently used connection is last
 }
 
-// RoundTrip implements http.RoundTripper. The context bounds a request up to the end of the
-// response's body.
+// RoundTrip implements http.RoundTripper. The request's context applies until the response body has
+// been read.
 func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err := validate(req); err != nil {
 		closeBody(req)
@@ -48,7 +48,7 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 	return c.roundTrip(req)
 }
 
-// rewind returns req with its body from the beginning, or nil if that can't be had.
+// rewind returns req with its body reset to the start, or nil if the body cannot be rewound.
 func rewind(req *http.Request) *http.Request {
 	if noBody(req) {
 		return req
@@ -60,9 +60,9 @@ func rewind(req *http.Request) *http.Request {
 	if err != nil {
 		return nil
 	}
-	again := *req
-	again.Body = body
-	return &again
+	clone := *req
+	clone.Body = body
+	return &clone
 }
 
 func closeBody(req *http.Request) {
@@ -71,7 +71,7 @@ func closeBody(req *http.Request) {
 	}
 }
 
-// connect makes a connection.
+// connect opens a new connection within the connect timeout.
 func (h *http1) connect(ctx context.Context) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.upstream.config.ConnectTimeout)
 	defer cancel()
@@ -87,7 +87,8 @@ func (h *http1) connect(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-// get takes an idle connection that the upstream has not closed, or returns nil.
+// get removes a usable idle connection from the pool and returns it. It returns nil if there is
+// none.
 func (h *http1) get(client any) *conn {
 	for {
 		c := h.pop(client)
@@ -99,17 +100,17 @@ func (h *http1) get(client any) *conn {
 	}
 }
 
-// pop takes the connection that carries the client's login, or one that carries none.
+// pop removes and returns the idle connection pinned to client or, failing that, an unpinned one.
 func (h *http1) pop(client any) *conn {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	found := -1
 	for i, c := range slices.Backward(h.idle) {
-		if c.login && c.client == client {
+		if c.pinned && c.client == client {
 			found = i
 			break
 		}
-		if !c.login && found < 0 {
+		if !c.pinned && found < 0 {
 			found = i
 		}
 	}
@@ -119,42 +120,43 @@ func (h *http1) pop(client any) *conn {
 	c := h.idle[found]
 	h.idle = slices.Delete(h.idle, found, found+1)
 	c.expiry.Stop()
-	if !c.login {
+	if !c.pinned {
 		c.client = client
 	}
 	return c
 }
 
-// put keeps a connection for the next request, if it may.
+// put offers c to the pool and reports whether it was accepted.
 //
-// Some servers close each connection without saying so in the response, and a request that is written
-// meanwhile has an unknown outcome. So none is used again before several in a row stayed open for a moment:
-// one alone may do so because the server is short of CPU time. A connection also rests for that moment after
-// a 204 and its like, since some services send a body after it.
+// Some servers close every connection without announcing it in the response, and a request written
+// just before the close has an unknown outcome. Connections are therefore reused only after
+// requiredTrials of them in a row have stayed open for trialPeriod. One trial is not enough,
+// because a server that is short of CPU time may close late. A connection also goes on trial after
+// a response that allows no body, such as a 204, because some servers send a body anyway.
 func (h *http1) put(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case c.login && c.client == nil, !c.login && !h.upstream.config.KeepAlive:
+	case c.pinned && c.client == nil, !c.pinned && !h.upstream.config.KeepAlive:
 		return false
-	case c.login:
-		c.expiry.Reset(min(idleTimeoutLogin, c.keepAlive))
-	case h.stayed < trials, c.bodiless:
+	case c.pinned:
+		c.expiry.Reset(min(idleTimeoutPinned, c.keepAlive))
+	case h.passedTrials < requiredTrials, c.bodiless:
 		c.onTrial, c.bodiless = true, false
-		c.expiry.Reset(settleTime)
+		c.expiry.Reset(trialPeriod)
 		return true
 	default:
 		c.expiry.Reset(min(idleTimeout, c.keepAlive))
 	}
 	if len(h.idle) >= h.upstream.config.MaxIdleConns {
-		_ = h.idle[0].Close() // or the logins of clients that are gone would keep all others out
+		_ = h.idle[0].Close() // evict the oldest, or connections pinned to departed clients could fill the pool
 		h.idle = slices.Delete(h.idle, 0, 1)
 	}
 	h.idle = append(h.idle, c)
 	return true
 }
 
-// expire ends the time that put has given a connection.
+// expire runs when c's trial period or idle timeout elapses.
 func (h *http1) expire(c *conn) {
 	h.mu.Lock()
 	trial := c.onTrial
@@ -164,7 +166,7 @@ func (h *http1) expire(c *conn) {
 		h.idle = slices.Delete(h.idle, i, i+1)
 	}
 	h.mu.Unlock()
-	if trial && h.judge(c.usable()) && h.put(c) {
+	if trial && h.recordTrial(c.usable()) && h.put(c) {
 		return
 	}
 	if trial || i >= 0 {
@@ -172,35 +174,36 @@ func (h *http1) expire(c *conn) {
 	}
 }
 
-// judge counts a trial, and reports whether the upstream is trusted to keep connections.
-func (h *http1) judge(stayed bool) bool {
+// recordTrial records the result of a trial and reports whether connections may be reused.
+func (h *http1) recordTrial(stayed bool) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !stayed {
-		h.stayed = 0
+		h.passedTrials = 0
 		return false
 	}
-	h.stayed++
-	return h.stayed >= trials
+	h.passedTrials++
+	return h.passedTrials >= requiredTrials
 }
 
-// failed is called when the upstream has ended a connection that it had kept. Others may be about to do
-// the same, as in a restart. Those with a login are left: their clients need them.
+// failed is called when the upstream has closed a keep-alive connection. It closes the other idle
+// connections, because the upstream may be restarting. Pinned connections stay open, because their
+// clients would have to authenticate again.
 func (h *http1) failed() {
-	h.judge(false)
-	h.closeIdle(func(c *conn) bool { return !c.login })
+	h.recordTrial(false)
+	h.closeIdle(func(c *conn) bool { return !c.pinned })
 }
 
-// CloseIdleConnections closes the connections that wait for a request.
+// CloseIdleConnections closes all idle connections.
 func (h *http1) CloseIdleConnections() {
 	h.closeIdle(func(*conn) bool { return true })
 }
 
-func (h *http1) closeIdle(which func(*conn) bool) {
+func (h *http1) closeIdle(match func(*conn) bool) {
 	var closing []*conn
 	h.mu.Lock()
 	h.idle = slices.DeleteFunc(h.idle, func(c *conn) bool {
-		if !which(c) {
+		if !match(c) {
 			return false
 		}
 		closing = append(closing, c)

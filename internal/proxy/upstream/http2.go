@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -17,15 +18,17 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// http2Pause is that between two tries, after the upstream took no request or spoke no HTTP/2.
-const http2Pause = 50 * time.Millisecond
+// http2Backoff is the base delay before a retry, after the upstream refused a stream or failed the
+// HTTP/2 handshake.
+const http2Backoff = 50 * time.Millisecond
 
-// http2 sends requests over connections that they share. It sends one again only if no stream was
-// opened for it, or the upstream refused its stream. http.Transport does so too, but can't repeat
-// most bodies, and doesn't tell what its errors prove.
+// http2 is an HTTP/2 transport that multiplexes requests over shared connections. It retries a
+// request only if no stream was opened for it or the upstream refused the stream. http.Transport
+// does the same, but it cannot rewind most bodies, and its errors do not show whether the request
+// was processed.
 type http2 struct {
 	upstream *Upstream
-	tls      *tls.Config // nil: no TLS
+	tls      *tls.Config // nil for h2c
 	dials    singleflight.Group
 
 	mu    sync.Mutex
@@ -36,12 +39,12 @@ type http2 struct {
 func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 	out := req
 	if !noBody(req) && req.GetBody == nil {
-		body := &keptBody{ReadCloser: req.Body}
-		defer body.forget()
+		body := &rewindableBody{ReadCloser: req.Body}
+		defer body.stopBuffering()
 		out = req.WithContext(req.Context())
-		out.Body, out.GetBody = body, body.again
+		out.Body, out.GetBody = body, body.rewind
 	}
-	for start, repeated := time.Now(), 0; ; repeated++ {
+	for start, retries := time.Now(), 0; ; retries++ {
 		c, err := h.reserve(req.Context())
 		if err != nil {
 			closeBody(req)
@@ -51,9 +54,9 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 		if err == nil {
 			return res, nil
 		}
-		if errors.Is(err, ErrNotSent) && req.Context().Err() == nil && (repeated == 0 || time.Since(start) < h.upstream.config.ConnectTimeout) {
+		if errors.Is(err, ErrNotSent) && req.Context().Err() == nil && (retries == 0 || time.Since(start) < h.upstream.config.ConnectTimeout) {
 			if out = rewind(out); out != nil {
-				time.Sleep(time.Duration(repeated) * http2Pause)
+				time.Sleep(time.Duration(retries) * http2Backoff)
 				continue
 			}
 		}
@@ -67,16 +70,17 @@ func roundTripOnce(c *http.ClientConn, req *http.Request) (*http.Response, error
 	var written atomic.Bool
 	trace := &httptrace.ClientTrace{WroteHeaders: func() { written.Store(true) }}
 	res, err := checkStatus(c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace))))
-	// What is cancelled may still be written after this.
-	if err != nil && (!written.Load() && ctx.Err() == nil || refused(err)) {
+	// The headers of a canceled request may still be written after RoundTrip returns.
+	if err != nil && (!written.Load() && ctx.Err() == nil || streamRefused(err)) {
 		return nil, notSent(err)
 	}
 	return res, err
 }
 
-// refused reports whether the upstream has refused a stream before acting (RFC 9113, 6.8 and 8.7):
-// by RST_STREAM, or by a GOAWAY with a lower ID. net/http has only texts for the latter.
-func refused(err error) bool {
+// streamRefused reports whether err proves that the upstream did not process the stream (RFC 9113,
+// sections 6.8 and 8.7): RST_STREAM with REFUSED_STREAM, or GOAWAY with a lower stream ID. net/http
+// exposes the latter only as error text.
+func streamRefused(err error) bool {
 	if stream, ok := errors.AsType[h2.StreamError](err); ok {
 		return stream.Code == h2.ErrCodeRefusedStream
 	}
@@ -85,7 +89,7 @@ func refused(err error) bool {
 		strings.HasPrefix(text, "http2: Transport received GOAWAY from server ErrCode:")
 }
 
-// reserve returns a connection that has room for one more stream.
+// reserve returns a connection on which one stream has been reserved.
 func (h *http2) reserve(ctx context.Context) (*http.ClientConn, error) {
 	for {
 		if c := h.get(); c != nil {
@@ -97,24 +101,24 @@ func (h *http2) reserve(ctx context.Context) (*http.ClientConn, error) {
 	}
 }
 
-// awaitDial waits until there is a new connection, which all who wait share.
+// awaitDial waits for a new connection. Concurrent callers share one dial.
 func (h *http2) awaitDial(ctx context.Context) error {
-	dialled := h.dials.DoChan("", h.dial)
+	dialed := h.dials.DoChan("", h.dial)
 	select {
-	case made := <-dialled:
-		return made.Err
+	case result := <-dialed:
+		return result.Err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(longestPause): // the upstream is away
+	case <-time.After(maxDialBackoff): // the upstream is probably down, so the wait counts against the limit
 	}
 	end := beginWaiting(ctx)
 	if end == nil {
-		return errNoRoom
+		return errTooManyWaiting
 	}
 	defer end()
 	select {
-	case made := <-dialled:
-		return made.Err
+	case result := <-dialed:
+		return result.Err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -132,8 +136,9 @@ func (h *http2) get() *http.ClientConn {
 	return nil
 }
 
-// dial adds a connection on which the upstream has greeted. One that is about to stop accepts
-// connections too, and so does the proxy of a container that is away.
+// dial adds a connection on which the server preface has arrived. A successful TCP connect is not
+// enough: a server that is shutting down also accepts connections, as does the port forwarder of a
+// stopped container.
 func (h *http2) dial() (any, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), h.upstream.config.ConnectTimeout)
 	defer cancel()
@@ -142,34 +147,34 @@ func (h *http2) dial() (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err = h.add(ctx, raw); err == nil || ctx.Err() != nil || refusesCertificate(err) {
+		if err = h.add(ctx, raw); err == nil || ctx.Err() != nil || isCertificateRejection(err) {
 			return nil, err
 		}
-		time.Sleep(http2Pause)
+		time.Sleep(http2Backoff)
 	}
 }
 
 func (h *http2) add(ctx context.Context, raw net.Conn) error {
-	greeted := &greetedConn{Conn: raw, result: make(chan error, 1)}
+	preface := &prefaceConn{Conn: raw, result: make(chan error, 1)}
 	t := &http.Transport{
-		DialContext:            func(context.Context, string, string) (net.Conn, error) { return greeted, nil },
+		DialContext:            func(context.Context, string, string) (net.Conn, error) { return preface, nil },
 		DisableCompression:     true,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 		IdleConnTimeout:        idleTimeoutHTTP2,
 		Protocols:              new(http.Protocols),
 	}
-	t.Protocols.SetUnencryptedHTTP2(true) // TLS is below
+	t.Protocols.SetUnencryptedHTTP2(true) // raw already provides TLS, if any
 	c, err := t.NewClientConn(ctx, "http", h.upstream.address)
 	if err != nil {
 		return err
 	}
 	select {
-	case err = <-greeted.result:
+	case err = <-preface.result:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	if err == nil && c.Available() == 0 {
-		err = errors.New("the upstream takes no requests on a new connection")
+		err = errors.New("upstream allows no streams on a new connection")
 	}
 	if err != nil {
 		_ = c.Close()
@@ -189,7 +194,7 @@ func (h *http2) connect(ctx context.Context) (net.Conn, error) {
 	secure := tls.Client(raw, h.tls)
 	err = secure.HandshakeContext(ctx)
 	if err == nil && secure.ConnectionState().NegotiatedProtocol != h2.NextProtoTLS {
-		err = errors.New("the upstream doesn't offer HTTP/2")
+		err = errors.New("upstream did not negotiate HTTP/2")
 	}
 	if err != nil {
 		_ = raw.Close()
@@ -209,34 +214,45 @@ func (h *http2) CloseIdleConnections() {
 	}
 }
 
-// A greetedConn tells when the first that came was understood, for then more is read, or why not.
-type greetedConn struct {
+// A prefaceConn reports on result whether the server preface has arrived. A second Read implies
+// success, because the HTTP/2 client keeps reading only if the first bytes were valid.
+type prefaceConn struct {
 	net.Conn
-	heard  bool
-	result chan error
+	hasRead bool
+	result  chan error
 }
 
 // Read implements net.Conn.
-func (c *greetedConn) Read(p []byte) (int, error) {
-	if c.heard {
+func (c *prefaceConn) Read(p []byte) (int, error) {
+	if c.hasRead {
 		c.report(nil)
 	}
 	n, err := c.Conn.Read(p)
-	if c.heard = true; err != nil {
+	if c.hasRead = true; err != nil {
 		c.report(err)
 	}
 	return n, err
 }
 
 // Close implements net.Conn.
-func (c *greetedConn) Close() error {
-	c.report(errors.New("the upstream doesn't speak HTTP/2"))
+func (c *prefaceConn) Close() error {
+	c.report(errors.New("upstream does not support HTTP/2"))
 	return c.Conn.Close()
 }
 
-func (c *greetedConn) report(err error) {
+func (c *prefaceConn) report(err error) {
 	select {
 	case c.result <- err:
 	default:
 	}
+}
+
+// checkStatus rejects a response whose status code does not have three digits. http.Transport
+// accepts such codes, but http.ResponseWriter panics on them.
+func checkStatus(res *http.Response, err error) (*http.Response, error) {
+	if err != nil || 100 <= res.StatusCode && res.StatusCode <= 999 {
+		return res, err
+	}
+	_ = res.Body.Close()
+	return nil, fmt.Errorf("unexpected response: HTTP/%d, status %d", res.ProtoMajor, res.StatusCode)
 }

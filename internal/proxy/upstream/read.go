@@ -18,16 +18,17 @@ import (
 	"time"
 )
 
-var errHeaderTooLarge = fmt.Errorf("the response's header is larger than %d bytes", maxHeaderBytes)
+var errHeaderTooLarge = fmt.Errorf("response header exceeds %d bytes", maxHeaderBytes)
 
-// readResponse reads up to the end of the response's header.
+// readResponse reads the header of the final response. It passes 1xx responses to the request's
+// httptrace.ClientTrace.
 func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 	trace := httptrace.ContextClientTrace(req.Context())
 	for first := true; ; first = false {
 		c.limit.N = maxHeaderBytes
-		if err := c.hideCodings(); err != nil {
+		if err := c.maskTransferEncodings(); err != nil {
 			if first && c.reused && c.reader.Buffered() == 0 && !errors.Is(err, net.ErrClosed) {
-				err = fmt.Errorf("%w: %w", errSilent, err)
+				err = fmt.Errorf("%w: %w", errIdleClosed, err)
 			}
 			return nil, err
 		}
@@ -41,7 +42,7 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 			return nil, fmt.Errorf("unexpected response: HTTP/%d, status %d", res.ProtoMajor, res.StatusCode)
 		case res.StatusCode >= 200 || res.StatusCode == http.StatusSwitchingProtocols:
 			c.limit.N = math.MaxInt64
-			c.wantsBody(false)
+			c.signalContinue(false)
 			c.attach(res)
 			return res, nil
 		}
@@ -50,26 +51,26 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 				return nil, err
 			}
 		}
-		if res.StatusCode == http.StatusContinue { // last, or net/http sends the client one more for reading its body
-			c.wantsBody(true)
+		if res.StatusCode == http.StatusContinue { // after Got1xxResponse, or reading the body would make net/http send the client a second 100
+			c.signalContinue(true)
 		}
 	}
 }
 
-// wantsBody tells whoever writes a request with "Expect: 100-continue" whether to send its body.
-func (c *conn) wantsBody(wants bool) {
+// signalContinue tells the writer of an "Expect: 100-continue" request whether to send the body.
+func (c *conn) signalContinue(wants bool) {
 	if c.proceed != nil {
 		select {
 		case c.proceed <- wants:
-		default: // it was told, or waits no longer
+		default: // already signaled
 		}
 	}
 }
 
-// hideCodings waits for a header, and makes another hop-by-hop header of each Transfer-Encoding in it that
-// means nothing: "identity", which old services send, and a second one, which comes from services that
-// repeat what they got from another. http.ReadResponse refuses both.
-func (c *conn) hideCodings() error {
+// maskTransferEncodings waits for a response header and overwrites redundant Transfer-Encoding
+// fields with the hop-by-hop field Keep-Alive, because http.ReadResponse rejects them. Old servers
+// send "identity", and servers that copy another response's header send "chunked" twice.
+func (c *conn) maskTransferEncodings() error {
 	for {
 		header, _ := c.reader.Peek(c.reader.Buffered())
 		coded := false
@@ -87,24 +88,25 @@ func (c *conn) hideCodings() error {
 			}
 		}
 		if _, err := c.reader.Peek(len(header) + 1); errors.Is(err, bufio.ErrBufferFull) {
-			return nil // such a large header comes from no old service
+			return nil // leave headers larger than the buffer unchanged; old servers send small ones
 		} else if err != nil {
 			return err
 		}
 	}
 }
 
-// attach makes the end of a response release the connection.
+// attach wraps res.Body so that the connection is released when the body ends.
 func (c *conn) attach(res *http.Response) {
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		res.Body = upgraded{c.reader, c.stream}
 		return
 	}
-	c.login = c.login || IsConnectionAuth(res.Header["Www-Authenticate"])
+	c.pinned = c.pinned || IsConnectionAuth(res.Header["Www-Authenticate"])
 	c.keepAlive = keepAlive(res.Header.Get("Keep-Alive"))
 	b := &body{Reader: res.Body, conn: c, res: res}
 	if res.Body == http.NoBody {
-		// A body that should not be there may follow, as with a 204: the next request would read it.
+		// Some servers send a body even where none is allowed, as with a 204. The next request
+		// would read it as its response.
 		length := res.Header.Get("Content-Length")
 		c.bodiless = length == ""
 		b.end(len(res.TransferEncoding) == 0 && (length == "" || length == "0"))
@@ -113,8 +115,8 @@ func (c *conn) attach(res *http.Response) {
 	res.Body = b
 }
 
-// keepAlive is half of the time that "Keep-Alive: timeout=5, max=100" promises. Somewhere in the other
-// half the upstream's clock may be ahead of ours.
+// keepAlive returns half of the timeout in a header such as "Keep-Alive: timeout=5, max=100". The
+// other half is a safety margin, because the upstream's timer may start before ours.
 func keepAlive(header string) time.Duration {
 	for parameter := range strings.SplitSeq(header, ",") {
 		if value, ok := strings.CutPrefix(strings.TrimSpace(parameter), "timeout="); ok {
@@ -126,7 +128,7 @@ func keepAlive(header string) time.Duration {
 	return math.MaxInt64
 }
 
-// An upgraded connection carries another protocol.
+// upgraded is the body of a 101 response, a connection that has switched protocols.
 type upgraded struct {
 	io.Reader
 	stream net.Conn
@@ -138,7 +140,7 @@ func (u upgraded) Write(p []byte) (int, error) { return u.stream.Write(p) }
 // Close implements io.Closer.
 func (u upgraded) Close() error { return u.stream.Close() }
 
-// CloseWrite tells the upstream that the client has said everything.
+// CloseWrite forwards the client's half-close to the upstream.
 func (u upgraded) CloseWrite() error { return closeWrite(u.stream) }
 
 func closeWrite(c net.Conn) error {
@@ -148,7 +150,8 @@ func closeWrite(c net.Conn) error {
 	return nil
 }
 
-// cause adds to an error of reading what led to it.
+// cause wraps a read error with its underlying cause, which is a canceled context or a failed
+// write.
 func (c *conn) cause(req *http.Request, err error) error {
 	switch ctx := req.Context(); {
 	case ctx.Err() != nil:
@@ -159,7 +162,7 @@ func (c *conn) cause(req *http.Request, err error) error {
 	return fmt.Errorf("read response: %w", err)
 }
 
-// A body is the body of a response.
+// A body is a response body that releases its connection on EOF, error or Close.
 type body struct {
 	io.Reader
 	conn  *conn
@@ -180,7 +183,7 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close implements io.Closer. It closes the connection of a body that was not read to its end.
+// Close implements io.Closer. If the body was not fully read, it closes the connection.
 func (b *body) Close() error {
 	b.end(false)
 	return nil
@@ -189,7 +192,7 @@ func (b *body) Close() error {
 func (b *body) end(complete bool) {
 	if b.ended.CompareAndSwap(false, true) {
 		req := b.res.Request
-		declined := req.Header.Get("Upgrade") != "" && !b.conn.login // some servers take the next request for another protocol
+		declined := req.Header.Get("Upgrade") != "" && !b.conn.pinned // after declining an upgrade, some servers misparse the next request
 		b.conn.release(complete && !b.res.Close && !req.Close && !declined)
 	}
 }

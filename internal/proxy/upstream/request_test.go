@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-func TestBytesOfRequests(t *testing.T) {
+func TestRequestWireFormat(t *testing.T) {
 	s := serve(t, nil, always(created))
 	u := connect(t, s.url())
 	for _, test := range []struct {
@@ -63,7 +63,7 @@ func TestBytesOfRequests(t *testing.T) {
 	}
 }
 
-// A request of up to 32 KiB arrives in one piece, because it is written in one.
+// A request of up to 32 KiB is sent in a single write.
 func TestOneWrite(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -83,7 +83,7 @@ func TestOneWrite(t *testing.T) {
 	}()
 	_, got, err := roundTrip(u.Guarded, request(t, u, "POST", "/", strings.Repeat("x", 30_000)))
 	if err != nil || got < "30000" {
-		t.Errorf("the first piece has %s bytes, %v", got, err)
+		t.Errorf("got %s bytes in the first read and error %v, want at least 30000", got, err)
 	}
 }
 
@@ -103,36 +103,37 @@ func TestLargeBodies(t *testing.T) {
 			}
 			_, got, err := roundTrip(u.Guarded, req)
 			if want := fmt.Sprintf("%x %s", sha256.Sum256([]byte(body)), sum); err != nil || got != want {
-				t.Errorf("%d bytes: got %q, %v", size, got, err)
+				t.Errorf("%d bytes: got %q, %v, want %q", size, got, err, want)
 			}
 		}
 	}
 }
 
-// A closeable knows whether it was closed.
-type closeable struct {
+// A closeRecorder records whether it was closed.
+type closeRecorder struct {
 	io.Reader
 	closed atomic.Bool
 }
 
-func (c *closeable) Close() error {
+func (c *closeRecorder) Close() error {
 	c.closed.Store(true)
 	return nil
 }
 
-// An upstream that does not want a large body says so and stops reading.
+// The upstream rejects a large body with an early response and stops reading. The client must
+// receive that response.
 func TestEarlyResponses(t *testing.T) {
-	const refusal = "HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig"
-	large := strings.Repeat("x", 16<<20) // more than the kernel takes
+	const rejection = "HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig"
+	large := strings.Repeat("x", 16<<20) // larger than the socket buffers
 	for name, end := range map[string]func(net.Conn){
-		"stays":                           func(net.Conn) {},
-		"closes its side":                 func(c net.Conn) { c.(*net.TCPConn).CloseWrite() },
-		"closes, so that a reset follows": nil,
+		"stays open":          func(net.Conn) {},
+		"half-closes":         func(c net.Conn) { c.(*net.TCPConn).CloseWrite() },
+		"closes with a reset": nil,
 	} {
 		t.Run(name, func(t *testing.T) {
 			done := make(chan struct{})
 			s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
-				io.WriteString(c, refusal)
+				io.WriteString(c, rejection)
 				if end != nil {
 					end(c)
 					<-done
@@ -144,24 +145,24 @@ func TestEarlyResponses(t *testing.T) {
 			for range 5 {
 				req := request(t, u, "POST", "/", large)
 				req.Header.Set("X-Unread", "1")
-				sent := &closeable{Reader: req.Body}
+				sent := &closeRecorder{Reader: req.Body}
 				req.Body = sent
 				if status, body, err := roundTrip(u.Guarded, req); status != 413 || body != "big" || err != nil {
-					t.Errorf("got %d %q, %v", status, body, err)
+					t.Errorf("got %d %q, %v, want 413 big", status, body, err)
 				}
 				if pool(u).pop(nil) != nil {
-					t.Error("the connection is kept, and the next request would follow a half one")
+					t.Error("a connection with a partially written request was pooled")
 				}
 				eventually(t, "the request's body is closed", sent.closed.Load)
 			}
 			if n := s.executed.Load(); n != 5 {
-				t.Errorf("executed %d", n)
+				t.Errorf("got %d executions, want 5", n)
 			}
 		})
 	}
 }
 
-// What can't be sent as it is meant is not sent at all.
+// Connection failures and invalid requests return ErrNotSent, and nothing is executed.
 func TestNotSent(t *testing.T) {
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -169,7 +170,7 @@ func TestNotSent(t *testing.T) {
 	}
 	closed.Close()
 	s := serve(t, nil, always(created))
-	gone, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, test := range []struct {
 		name, url string
@@ -179,8 +180,8 @@ func TestNotSent(t *testing.T) {
 		{name: "refused h2c", url: "h2c://" + closed.Addr().String()},
 		{name: "no socket", url: "unix:///nowhere/to.sock"},
 		{name: "no such host", url: "http://idemproxy.invalid:1"},
-		{name: "handshake that takes too long", url: "https://" + s.Addr().String()},
-		{name: "cancelled before", change: func(r *http.Request) *http.Request { return r.WithContext(gone) }},
+		{name: "handshake timeout", url: "https://" + s.Addr().String()},
+		{name: "already canceled", change: func(r *http.Request) *http.Request { return r.WithContext(canceled) }},
 		{name: "header value", change: func(r *http.Request) *http.Request { r.Header["X"] = []string{"a\r\nB: c"}; return r }},
 		{name: "header name", change: func(r *http.Request) *http.Request { r.Header["X: a\r\nB"] = []string{"c"}; return r }},
 		{name: "target", change: func(r *http.Request) *http.Request { r.URL.Opaque = "/a HTTP/1.1\r\nB: c"; return r }},
@@ -203,11 +204,11 @@ func TestNotSent(t *testing.T) {
 		})
 	}
 	if n := s.executed.Load(); n != 0 {
-		t.Errorf("executed %d", n)
+		t.Errorf("got %d executions, want 0", n)
 	}
 }
 
-func TestBodyThatFailsOnItsWay(t *testing.T) {
+func TestRequestBodyReadError(t *testing.T) {
 	s := serve(t, nil, always(created))
 	u := connect(t, s.url())
 	broken := errors.New("broken")
@@ -220,6 +221,6 @@ func TestBodyThatFailsOnItsWay(t *testing.T) {
 	req.ContentLength, req.Body = 200<<10, reader
 	_, _, err := roundTrip(u.Guarded, req)
 	if wantUnknown(t, err); !errors.Is(err, broken) || s.executed.Load() != 0 {
-		t.Errorf("executed %d, %v", s.executed.Load(), err)
+		t.Errorf("got %d executions and error %v, want 0 and the body's error", s.executed.Load(), err)
 	}
 }

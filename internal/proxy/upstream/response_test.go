@@ -18,39 +18,39 @@ import (
 func TestResponses(t *testing.T) {
 	const (
 		next  = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
-		stale = "HTTP/1.1 299 Stale\r\nContent-Length: 0\r\n\r\n" // belongs to no request
+		stale = "HTTP/1.1 299 Stale\r\nContent-Length: 0\r\n\r\n" // an unsolicited response
 	)
 	for _, test := range []struct {
 		name, method, response string
-		end                    string // close, reset or nothing
-		status                 int    // 0: RoundTrip fails
+		end                    string // "close", "reset" or empty
+		status                 int    // 0 if RoundTrip should fail
 		body                   string
-		cut                    bool // the body ends with an error
-		kept                   bool // the connection serves the next request
+		truncated              bool // reading the body fails
+		reused                 bool // the connection is reused for the next request
 	}{
-		{name: "length", response: created, status: 201, body: "ok", kept: true},
-		{name: "chunked", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", status: 200, body: "ok", kept: true},
-		{name: "empty", response: next, status: 200, kept: true},
-		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204}, // kept, but not for a request that comes at once
+		{name: "length", response: created, status: 201, body: "ok", reused: true},
+		{name: "chunked", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", status: 200, body: "ok", reused: true},
+		{name: "empty", response: next, status: 200, reused: true},
+		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204}, // pooled only after a trial period
 		{name: "204 with a length", response: "HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n", status: 204},
-		{name: "304", response: "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n", status: 304}, // the body may follow
+		{name: "304", response: "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n", status: 304}, // a stray body may follow
 		{name: "HEAD", method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", status: 200},
 		{name: "Connection: close", response: "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", status: 200, body: "ok"},
-		{name: "until the end", response: "HTTP/1.1 200 OK\r\n\r\nok", end: "close", status: 200, body: "ok"},
+		{name: "close-delimited", response: "HTTP/1.1 200 OK\r\n\r\nok", end: "close", status: 200, body: "ok"},
 		{name: "HTTP/1.0", response: "HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok", status: 200, body: "ok"},
 		{name: "too long", response: created + "k", status: 201, body: "ok"},
 		{name: "two responses", response: created + stale, status: 201, body: "ok"},
 		{name: "204 with a body", response: "HTTP/1.1 204 No Content\r\n\r\n" + stale, status: 204},
 
-		{name: "length cut", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nok", end: "close", status: 200, body: "ok", cut: true},
-		{name: "length reset", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nok", end: "reset", status: 200, body: "ok", cut: true},
-		{name: "until a reset", response: "HTTP/1.1 200 OK\r\n\r\nok", end: "reset", status: 200, body: "ok", cut: true},
-		{name: "last chunk missing", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n", end: "close", status: 200, body: "ok", cut: true},
-		{name: "trailer cut", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nA: b", end: "close", status: 200, body: "ok", cut: true},
+		{name: "truncated by close", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nok", end: "close", status: 200, body: "ok", truncated: true},
+		{name: "truncated by reset", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nok", end: "reset", status: 200, body: "ok", truncated: true},
+		{name: "close-delimited with reset", response: "HTTP/1.1 200 OK\r\n\r\nok", end: "reset", status: 200, body: "ok", truncated: true},
+		{name: "last chunk missing", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n", end: "close", status: 200, body: "ok", truncated: true},
+		{name: "truncated trailer", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nA: b", end: "close", status: 200, body: "ok", truncated: true},
 
 		{name: "nothing", end: "close"},
 		{name: "garbage", response: "SSH-2.0-OpenSSH_9.2\r\n\r\n"},
-		{name: "header cut", response: "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n", end: "close"},
+		{name: "truncated header", response: "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n", end: "close"},
 		{name: "status 42", response: "HTTP/1.1 042 Odd\r\n\r\n"},
 		{name: "HTTP/2", response: "HTTP/2.0 200 OK\r\nContent-Length: 0\r\n\r\n"},
 		{name: "switched", response: "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\n"},
@@ -66,7 +66,7 @@ func TestResponses(t *testing.T) {
 				}
 				io.WriteString(c, test.response)
 				if test.end == "reset" {
-					<-read // a reset would overtake it
+					<-read // a reset would discard unread response bytes
 					reset(c)
 				}
 				return test.end == ""
@@ -86,18 +86,18 @@ func TestResponses(t *testing.T) {
 			}
 			body := make([]byte, len(test.body))
 			if _, err := io.ReadFull(res.Body, body); err != nil || string(body) != test.body || res.StatusCode != test.status {
-				t.Errorf("got %d %q, %v", res.StatusCode, body, err)
+				t.Errorf("got %d %q, %v, want %d %q", res.StatusCode, body, err, test.status, test.body)
 			}
 			close(read)
-			if more, err := io.ReadAll(res.Body); len(more) > 0 || (err != nil) != test.cut {
-				t.Errorf("then %q, %v", more, err)
+			if more, err := io.ReadAll(res.Body); len(more) > 0 || (err != nil) != test.truncated {
+				t.Errorf("after the body: got %q, %v, want no data and error = %v", more, err, test.truncated)
 			}
 			res.Body.Close()
 			if status, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x")); err != nil || status != 200 {
 				t.Fatal("the next request:", status, err)
 			}
-			if kept := s.dials.Load() == 1; kept != test.kept {
-				t.Errorf("the connection was kept: %v, want %v", kept, test.kept)
+			if reused := s.dials.Load() == 1; reused != test.reused {
+				t.Errorf("connection reused = %v, want %v", reused, test.reused)
 			}
 		})
 	}
@@ -117,18 +117,18 @@ func TestInformationalResponsesAndTrailers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if body, err := io.ReadAll(res.Body); err != nil || string(body) != "ok" {
-		t.Errorf("got %q, %v", body, err)
+		t.Errorf("got %q, %v, want ok", body, err)
 	}
 	if want := (http.Header{"X-Sum": {"7"}, "X-Unannounced": {"8"}}); !reflect.DeepEqual(res.Trailer, want) {
-		t.Errorf("trailer %v", res.Trailer)
+		t.Errorf("got trailer %v, want %v", res.Trailer, want)
 	}
 	if want := []string{"100 []", "103 [</a> </b>]"}; !reflect.DeepEqual(hints, want) {
-		t.Errorf("1xx: %q", hints)
+		t.Errorf("got 1xx responses %q, want %q", hints, want)
 	}
 }
 
-func TestContextEndsARequest(t *testing.T) {
-	why := errors.New("the reason")
+func TestContextCancelsRequest(t *testing.T) {
+	cause := errors.New("the reason")
 	for name, response := range map[string]string{
 		"no response": "", "half a header": "HTTP/1.1 200 OK\r\n", "half a body": "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nok",
 	} {
@@ -136,18 +136,18 @@ func TestContextEndsARequest(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(t.Context())
 			s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
 				io.WriteString(c, response)
-				cancel(why)
+				cancel(cause)
 				return true
 			})
 			u := connect(t, s.url())
 			_, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x").WithContext(ctx))
-			if wantUnknown(t, err); !errors.Is(err, why) {
+			if wantUnknown(t, err); !errors.Is(err, cause) {
 				t.Error(err)
 			}
 			eventually(t, "the connection is closed", func() bool { return s.open.Load() == 0 })
 		})
 	}
-	t.Run("not the next one", func(t *testing.T) {
+	t.Run("later requests are unaffected", func(t *testing.T) {
 		s := serve(t, nil, always(created))
 		u := connect(t, s.url())
 		for range 200 {
@@ -161,7 +161,8 @@ func TestContextEndsARequest(t *testing.T) {
 	})
 }
 
-// net/http sends 100 Continue for reading a body, unless the upstream's was passed on before.
+// The body must be read only after the upstream's 100 Continue has been forwarded. Otherwise
+// net/http sends the client its own as well.
 func TestBodyIsReadAfter100Continue(t *testing.T) {
 	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
 		io.WriteString(c, "HTTP/1.1 100 Continue\r\n\r\n"+created)
@@ -181,7 +182,7 @@ func TestBodyIsReadAfter100Continue(t *testing.T) {
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
 			select {
 			case <-read:
-				t.Error("the body was read before")
+				t.Error("the body was read before 100 Continue was forwarded")
 			case <-time.After(10 * time.Millisecond):
 			}
 			return nil

@@ -15,16 +15,17 @@ import (
 	"time"
 )
 
-// A server reads requests from TCP connections and counts them. A test writes the responses.
+// A server is a fake upstream that parses and counts requests. The test's handler writes the raw
+// responses.
 type server struct {
 	net.Listener
 	executed, dials, open atomic.Int32
 
 	mu   sync.Mutex
-	seen []string // the requests' bytes
+	seen []string // raw bytes of each request
 }
 
-// A handler responds to the nth request, and reports whether the connection goes on.
+// A handler responds to the nth request and reports whether to keep the connection open.
 type handler func(c net.Conn, n int, req *http.Request) bool
 
 func serve(t *testing.T, l net.Listener, handle handler) *server {
@@ -121,12 +122,12 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 	}
 	t.Cleanup(u.Close)
 	if h := pool(u); h != nil {
-		h.stayed = trials // see TestServerThatCloses
+		h.passedTrials = requiredTrials // skip the trials; see TestServerClosesEveryConnection
 	}
 	return u
 }
 
-// request is a request as httputil.ReverseProxy hands it to its transport.
+// request builds a request like those that httputil.ReverseProxy passes to its transport.
 func request(t *testing.T, u *Upstream, method, target, body string) *http.Request {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -154,11 +155,11 @@ func roundTrip(rt http.RoundTripper, req *http.Request) (status int, body string
 	return res.StatusCode, string(b), err
 }
 
-// wantUnknown fails the test unless err leaves open whether the request was executed.
+// wantUnknown fails the test unless err implies an unknown outcome.
 func wantUnknown(t *testing.T, err error) {
 	t.Helper()
 	if err == nil || errors.Is(err, ErrNotSent) {
-		t.Errorf("got error %v, want one that doesn't say that the request was not sent", err)
+		t.Errorf("got error %v, want an error other than ErrNotSent", err)
 	}
 }
 
@@ -169,12 +170,12 @@ func wantNotSent(t *testing.T, err error) {
 	}
 }
 
-// eventually waits for what another goroutine is about to make true.
+// eventually polls ok until it returns true, and fails the test after 20 seconds.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("never came true: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

@@ -11,13 +11,14 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// config reads the files. The host is that of the upstream's URL.
+// config loads the certificate files and returns the TLS client configuration. host is the default
+// server name.
 func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
 		ServerName:         cmp.Or(c.ServerName, host),
 		ClientSessionCache: tls.NewLRUClientSessionCache(0),
-		InsecureSkipVerify: c.InsecureSkipVerify, //nolint:gosec // the operator's own wish, off by default
+		InsecureSkipVerify: c.InsecureSkipVerify, //nolint:gosec // explicit opt-in, off by default
 	}
 	if c.CAFile != "" {
 		var err error
@@ -36,9 +37,10 @@ func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) 
 	return config, nil
 }
 
-// refusesCertificate reports whether the upstream has refused our certificate. In TLS 1.3 it
-// says so after the request was written, but it reads no request before it accepts one.
-func refusesCertificate(err error) bool {
+// isCertificateRejection reports whether err is a TLS alert that rejects the client certificate. In
+// TLS 1.3 the alert arrives after the request was written, but the upstream reads no request before
+// it has accepted a certificate.
+func isCertificateRejection(err error) bool {
 	remote, ok := errors.AsType[*net.OpError](err)
 	if !ok || remote.Op != "remote error" {
 		return false
@@ -47,8 +49,8 @@ func refusesCertificate(err error) bool {
 	if alert.Kind() != reflect.Uint8 {
 		return false
 	}
-	switch tls.AlertError(alert.Uint()) { // RFC 8446, 6.2
-	case 42, 43, 44, 45, 46, 48, 49, 116: // the certificates, unknown_ca, access_denied, certificate_required
+	switch tls.AlertError(alert.Uint()) { // RFC 8446, section 6.2
+	case 42, 43, 44, 45, 46, 48, 49, 116: // bad_certificate through certificate_unknown, unknown_ca, access_denied, certificate_required
 		return true
 	}
 	return false

@@ -18,7 +18,8 @@ import (
 	"time"
 )
 
-// trust returns a configuration that trusts the certificate of httptest.
+// trust returns httptest's server TLS configuration and a client option that trusts its
+// certificate.
 func trust(t *testing.T) (server *tls.Config, client func(*Config)) {
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	defer s.Close()
@@ -29,7 +30,7 @@ func trust(t *testing.T) (server *tls.Config, client func(*Config)) {
 	return s.TLS.Clone(), func(c *Config) { c.TLS.CAFile = file }
 }
 
-// A tlsListener makes connections whose writes can be held back.
+// A tlsListener accepts TLS connections on top of a heldConn.
 type tlsListener struct {
 	net.Listener
 	config *tls.Config
@@ -43,7 +44,7 @@ func (l tlsListener) Accept() (net.Conn, error) {
 	return tls.Server(&heldConn{Conn: c}, l.config), nil
 }
 
-// A heldConn sends what is written to it in one piece, when it is released.
+// A heldConn buffers writes while hold is set, and release sends them in a single write.
 type heldConn struct {
 	net.Conn
 	hold   bool
@@ -58,7 +59,7 @@ func (c *heldConn) Write(p []byte) (int, error) {
 }
 
 func (c *heldConn) release() {
-	c.SetWriteDeadline(time.Time{}) // CloseWrite lets it pass
+	c.SetWriteDeadline(time.Time{}) // tls.Conn.CloseWrite leaves an expired deadline
 	c.hold = false
 	c.Conn.Write(c.buffer.Bytes())
 }
@@ -74,17 +75,18 @@ func serveTLS(t *testing.T, version uint16, handle handler) (*server, *Upstream)
 	return s, connect(t, "https://"+l.Addr().String(), client)
 }
 
-// TLS has ends and buffers of its own: what the socket says is not the whole truth.
+// TLS has its own buffers and close signal, so the socket's state alone does not show whether a
+// connection is reusable.
 func TestTLSConnections(t *testing.T) {
 	const untilEnd = "HTTP/1.1 200 OK\r\n\r\nok"
 	for _, test := range []struct {
-		name    string
-		respond func(raw *heldConn, c *tls.Conn)
-		cut     bool // the response is not complete
-		kept    bool
+		name      string
+		respond   func(raw *heldConn, c *tls.Conn)
+		truncated bool // the response is truncated
+		reused    bool
 	}{
 		{"kept", func(_ *heldConn, c *tls.Conn) { io.WriteString(c, created) }, false, true},
-		{"the end with the response", func(raw *heldConn, c *tls.Conn) {
+		{"close_notify with the response", func(raw *heldConn, c *tls.Conn) {
 			raw.hold = true
 			io.WriteString(c, created)
 			c.CloseWrite()
@@ -96,9 +98,9 @@ func TestTLSConnections(t *testing.T) {
 			io.WriteString(c, "HTTP/1.1 299 Stale\r\nContent-Length: 0\r\n\r\n")
 			raw.release()
 		}, false, false},
-		{"until an announced end", func(_ *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); c.Close() }, false, false},
-		{"until an end that was not announced", func(raw *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); raw.Close() }, true, false},
-		{"chunked before an end that was not announced", func(raw *heldConn, c *tls.Conn) {
+		{"close-delimited with close_notify", func(_ *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); c.Close() }, false, false},
+		{"close-delimited without close_notify", func(raw *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); raw.Close() }, true, false},
+		{"chunked without close_notify", func(raw *heldConn, c *tls.Conn) {
 			io.WriteString(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n")
 			raw.Close()
 		}, false, false},
@@ -115,18 +117,18 @@ func TestTLSConnections(t *testing.T) {
 					return true
 				})
 				_, body, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x"))
-				if (err != nil) != test.cut || body != "ok" {
-					t.Errorf("got %q, %v", body, err)
+				if (err != nil) != test.truncated || body != "ok" {
+					t.Errorf("got %q, %v, want ok and error = %v", body, err, test.truncated)
 				}
-				eventually(t, "the connection is idle, or its end has arrived", func() bool {
+				eventually(t, "the connection is idle or closed", func() bool {
 					c := pool(u).get(nil)
-					return (c != nil && pool(u).put(c)) == test.kept
+					return (c != nil && pool(u).put(c)) == test.reused
 				})
 				if status, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x")); err != nil || status != 201 {
 					t.Error("the next request:", status, err)
 				}
-				if kept := s.dials.Load() == 1; kept != test.kept {
-					t.Errorf("the connection was kept: %v", kept)
+				if reused := s.dials.Load() == 1; reused != test.reused {
+					t.Errorf("connection reused = %v, want %v", reused, test.reused)
 				}
 			})
 		}
@@ -140,8 +142,9 @@ func TestUntrustedCertificate(t *testing.T) {
 	wantNotSent(t, err)
 }
 
-// In TLS 1.3 the refusal of a client's certificate comes after the request was written.
-func TestRefusedClientCertificate(t *testing.T) {
+// In TLS 1.3, a client certificate is rejected after the request was written. The request still
+// counts as not sent.
+func TestRejectedClientCertificate(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		config, client := trust(t)
 		config.MinVersion, config.MaxVersion, config.ClientAuth = version, version, tls.RequireAnyClientCert
@@ -157,14 +160,14 @@ func TestRefusedClientCertificate(t *testing.T) {
 			req.Header.Set("Content-Type", kind)
 			_, _, err = roundTrip(u.Guarded, req)
 			if wantNotSent(t, err); s.executed.Load() != 0 {
-				t.Error("executed")
+				t.Error("the request was executed")
 			}
 		}
 	}
 }
 
-// An alertingReader says at the end of a connection that the certificate is revoked, in the words of
-// crypto/tls. No server in Go says that so late.
+// An alertingReader replaces io.EOF with a certificate_revoked alert as crypto/tls would report it.
+// No Go server sends that alert after the handshake.
 type alertingReader struct{ io.Reader }
 
 func (r alertingReader) Read(p []byte) (int, error) {
@@ -175,8 +178,8 @@ func (r alertingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// On a connection that has served a request the refusal proves nothing: the next may have been read.
-func TestClientCertificateRefusedLater(t *testing.T) {
+// On a reused connection, a certificate alert does not prove that the request was not processed.
+func TestCertificateAlertOnReusedConnection(t *testing.T) {
 	s, u := serveTLS(t, tls.VersionTLS13, func(c net.Conn, n int, _ *http.Request) bool {
 		if n == 1 {
 			io.WriteString(c, created)
@@ -189,8 +192,8 @@ func TestClientCertificateRefusedLater(t *testing.T) {
 	c := idle(t, u)
 	c.limit.R = alertingReader{c.limit.R}
 	_, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x"))
-	if wantUnknown(t, err); !refusesCertificate(err) || s.executed.Load() != 2 {
-		t.Errorf("executed %d of 2, %v", s.executed.Load(), err)
+	if wantUnknown(t, err); !isCertificateRejection(err) || s.executed.Load() != 2 {
+		t.Errorf("got %d executions and error %v, want 2 and a certificate alert", s.executed.Load(), err)
 	}
 }
 
@@ -209,34 +212,34 @@ func TestProtocolOverTLS(t *testing.T) {
 			req := request(t, u, "POST", "/", "x")
 			req.Header.Set("Content-Type", kind)
 			if _, got, err := roundTrip(rt, req); err != nil || got != want {
-				t.Errorf("%s: %s, %v", kind, got, err)
+				t.Errorf("%s: got %s, %v, want %s", kind, got, err, want)
 			}
 		}
 	}
 }
 
-// TestServerName: a service that is reached by its address is asked for the certificate of its name.
+// ServerName is used for SNI and verification when the upstream's URL has an IP address.
 func TestServerName(t *testing.T) {
 	_, trusting := trust(t)
-	var asked atomic.Value
+	var sni atomic.Value
 	s := httptest.NewUnstartedServer(http.NotFoundHandler())
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.EnableHTTP2 = true
 	s.TLS = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		asked.Store(hello.ServerName)
+		sni.Store(hello.ServerName)
 		return nil, nil
 	}}
 	s.StartTLS()
 	defer s.Close()
-	for name, fits := range map[string]bool{"example.com": true, "example.org": false} {
+	for name, valid := range map[string]bool{"example.com": true, "example.org": false} {
 		u := connect(t, s.URL, trusting, func(c *Config) { c.TLS.ServerName = name })
-		for way, transport := range map[string]http.RoundTripper{"guarded": u.Guarded, "unguarded": u.Unguarded} {
+		for kind, transport := range map[string]http.RoundTripper{"guarded": u.Guarded, "unguarded": u.Unguarded} {
 			for _, contentType := range []string{"text/plain", "application/grpc"} {
 				req := request(t, u, "POST", "/", "x")
 				req.Header.Set("Content-Type", contentType)
 				_, _, err := roundTrip(transport, req)
-				if got := asked.Load(); got != name || (err == nil) != fits {
-					t.Errorf("%s, %s, %s: asked for %s, %v", name, way, contentType, got, err)
+				if got := sni.Load(); got != name || (err == nil) != valid {
+					t.Errorf("%s, %s, %s: got SNI %s and error %v, want success = %v", name, kind, contentType, got, err, valid)
 				}
 			}
 		}

@@ -10,11 +10,13 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// readFirst is the largest body, in bytes, of an unguarded request that is read before it is sent.
-const readFirst = 16 << 10
+// maxSmallBody is the size in bytes up to which the body of an unguarded request is buffered before
+// it is sent.
+const maxSmallBody = 16 << 10
 
-// unguardedHTTP1 repeats a request once if that is harmless, and has each part of a response delivered as
-// it comes.
+// unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. It retries a safe request once
+// if a keep-alive connection was closed, and makes httputil.ReverseProxy flush responses
+// incrementally.
 type unguardedHTTP1 struct{ *http1 }
 
 // RoundTrip implements http.RoundTripper.
@@ -24,36 +26,36 @@ func (u unguardedHTTP1) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	res, err := u.http1.RoundTrip(req)
-	if errors.Is(err, errSilent) && repeatable(req) {
-		if again := rewind(req); again != nil {
-			res, err = u.http1.RoundTrip(again)
+	if errors.Is(err, errIdleClosed) && repeatable(req) {
+		if retry := rewind(req); retry != nil {
+			res, err = u.http1.RoundTrip(retry)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	if b, ok := res.Body.(*body); ok && (b.conn.writing != nil || res.ContentLength > int64(b.conn.reader.Buffered())) {
-		res.ContentLength = -1 // ReverseProxy then delivers each part as it comes, and doesn't wait for an upload's end
+		res.ContentLength = -1 // makes ReverseProxy flush after every write, even while the upload continues
 	}
 	return res, nil
 }
 
-// unguardedHTTP2 has each part of a response delivered as it comes, too.
+// unguardedHTTP2 is the HTTP/2 transport for unguarded requests.
 type unguardedHTTP2 struct{ *http2 }
 
 // RoundTrip implements http.RoundTripper.
 func (u unguardedHTTP2) RoundTrip(req *http.Request) (*http.Response, error) {
 	res, err := u.http2.RoundTrip(req)
 	if err == nil && res.ContentLength > 0 {
-		res.ContentLength = -1 // see above
+		res.ContentLength = -1 // makes ReverseProxy flush after every write
 	}
 	return res, err
 }
 
-// withSmallBody reads a small body, so that a slow client doesn't keep the upstream waiting, and the
-// request can go out on a second connection if nothing went out on the first.
+// withSmallBody buffers a small request body. A slow client then does not tie up the upstream, and
+// the request can be sent on a second connection if nothing was written to the first.
 func withSmallBody(req *http.Request) (*http.Request, error) {
-	if noBody(req) || req.GetBody != nil || req.ContentLength <= 0 || req.ContentLength > readFirst || req.Header.Get("Expect") != "" || len(req.Trailer) > 0 {
+	if noBody(req) || req.GetBody != nil || req.ContentLength <= 0 || req.ContentLength > maxSmallBody || req.Header.Get("Expect") != "" || len(req.Trailer) > 0 {
 		return req, nil
 	}
 	defer closeBody(req)
@@ -67,7 +69,8 @@ func withSmallBody(req *http.Request) (*http.Request, error) {
 	return &small, nil
 }
 
-// repeatable reports whether a request asks for nothing to be done.
+// repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override
+// and no idempotency key.
 func repeatable(req *http.Request) bool {
 	for _, name := range slices.Concat(policy.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {
 		if len(req.Header[name]) > 0 {

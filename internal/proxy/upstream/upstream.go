@@ -1,8 +1,9 @@
-// Package upstream sends requests to the service behind the proxy, and none of them twice.
+// Package upstream provides HTTP transports that send a guarded request to the upstream at most
+// once, and report when a failed request was provably not sent.
 //
-// http1.go keeps connections. conn.go uses one for a request, which write.go writes while read.go reads
-// the response. http2.go has connections that requests share, and body.go lets it repeat a refused one.
-// unguarded.go has what is different for requests that no rule guards.
+// The HTTP/1.1 connection pool is in http1.go. conn.go runs one request on a connection, using
+// write.go and read.go. The HTTP/2 transport is in http2.go, and rewind.go lets it retry refused
+// streams. unguarded.go adapts both transports for unguarded requests.
 package upstream
 
 import (
@@ -19,39 +20,41 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// ErrNotSent marks errors that prove that the upstream did not act on a guarded request:
-// there was no connection, nothing was written, or the upstream said that it did not process
-// it. After any other error the request may have been executed. Check it before timeouts:
-// a dial that took too long is both.
+// ErrNotSent is wrapped by errors that prove that the upstream did not execute a request: no
+// connection was established, nothing was written, or the upstream reported that it did not process
+// the request. After any other error the request may have been executed. Check for ErrNotSent
+// before checking for timeouts, because a dial timeout is both.
 var ErrNotSent = errors.New("request not sent")
 
 func notSent(err error) error { return fmt.Errorf("%w: %w", ErrNotSent, err) }
 
 const (
-	// idleTimeout is how long an HTTP/1.1 connection waits for its next request. It is shorter
-	// than the shortest that is common for servers (gunicorn: 2 s): a request that is written
-	// while the server closes the connection has an unknown outcome.
+	// idleTimeout is how long an HTTP/1.1 connection stays in the pool. It is below the shortest
+	// common server timeout (2s in gunicorn), because a request written while the server closes the
+	// connection has an unknown outcome.
 	idleTimeout = 1500 * time.Millisecond
-	// idleTimeoutLogin may be longer: after it, people have to log in again.
-	idleTimeoutLogin = time.Minute
-	// settleTime is how long a service has to leave connections open before any is used again.
-	settleTime = 50 * time.Millisecond
-	// trials is how many.
-	trials = 10
-	// idleTimeoutHTTP2 may be longer: a server announces the end with GOAWAY.
+	// idleTimeoutPinned applies to NTLM and Negotiate connections. It is longer because closing one
+	// forces the client to authenticate again.
+	idleTimeoutPinned = time.Minute
+	// trialPeriod is how long a connection must stay open to pass its trial; see http1.put.
+	trialPeriod = 50 * time.Millisecond
+	// requiredTrials is how many consecutive trials must pass before connections are reused.
+	requiredTrials = 10
+	// idleTimeoutHTTP2 can be long because HTTP/2 servers announce a close with GOAWAY.
 	idleTimeoutHTTP2 = 90 * time.Second
-	// maxHeaderBytes bounds the header of a response, and that of each 1xx response before it.
+	// maxHeaderBytes limits the size of each response header, including those of 1xx responses.
 	maxHeaderBytes = 1 << 20
 )
 
-// An Upstream is the service behind the proxy.
+// An Upstream holds the transports to the service behind the proxy. It is safe for concurrent use.
 type Upstream struct {
 	// URL has the scheme (http or https) and the host of every outgoing request.
 	URL *url.URL
-	// Guarded sends guarded requests. Its errors wrap ErrNotSent where that is proven.
+	// Guarded sends guarded requests. Its errors wrap ErrNotSent if the request was provably not
+	// executed.
 	Guarded http.RoundTripper
-	// Unguarded sends all other requests. If a kept connection ends without a response, it repeats a
-	// request that is safe and has no idempotency key, once.
+	// Unguarded sends all other requests. If a keep-alive connection closes without a response, it
+	// retries once, provided that the request is safe and has no idempotency key.
 	Unguarded http.RoundTripper
 
 	config  Config
@@ -79,8 +82,8 @@ func New(c Config, report livefile.Reporter) (*Upstream, error) {
 		if u.tls, err = c.TLS.config(target.Hostname(), report); err != nil {
 			return nil, fmt.Errorf("upstream.tls: %w", err)
 		}
-		// The request decides on the protocol, not the server: gRPC needs HTTP/2. Everything else
-		// gets HTTP/1.1, which can upgrade, and where written bytes can be counted.
+		// The request selects the protocol. gRPC requires HTTP/2. Everything else uses HTTP/1.1,
+		// which supports upgrades and lets us count the bytes written for each request.
 		guarded1, unguarded1 := u.http1()
 		guarded2, unguarded2 := u.http2()
 		u.Guarded, u.Unguarded = byProtocol{guarded1, guarded2}, byProtocol{unguarded1, unguarded2}
@@ -93,7 +96,7 @@ func New(c Config, report livefile.Reporter) (*Upstream, error) {
 	return u, nil
 }
 
-// Close closes the idle connections. Requests that are running end undisturbed.
+// Close closes idle connections. Requests in flight are not affected.
 func (u *Upstream) Close() {
 	for _, c := range u.closers {
 		c.CloseIdleConnections()
@@ -112,7 +115,7 @@ func (u *Upstream) http2() (guarded, unguarded http.RoundTripper) {
 	return h, unguardedHTTP2{h}
 }
 
-// tlsFor is the TLS of connections that speak one protocol; nil if there is none.
+// tlsFor returns the TLS configuration for one ALPN protocol, or nil for a plaintext upstream.
 func (u *Upstream) tlsFor(protocol string) *tls.Config {
 	config := u.tls.Clone()
 	if config != nil {
@@ -121,11 +124,11 @@ func (u *Upstream) tlsFor(protocol string) *tls.Config {
 	return config
 }
 
-// dialHTTP2 makes a connection that many requests share. TCP finds out within half a minute that the
-// other end has vanished. HTTP/2's pings would do that too, but gRPC services end a connection that
-// sends more than one in five minutes.
+// dialHTTP2 opens a connection on which TCP detects a dead peer within 30 seconds. HTTP/2 pings
+// would also work, but gRPC servers close connections that ping more than once in five minutes.
 //
-// An HTTP/1.1 service may be busy for longer before it reads a request, which looks the same to TCP.
+// HTTP/1.1 connections do not use these settings, because TCP cannot distinguish a dead peer from a
+// busy server that has not read the request yet.
 func (u *Upstream) dialHTTP2(ctx context.Context) (net.Conn, error) {
 	return u.dial(ctx, net.Dialer{
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3},
@@ -138,7 +141,7 @@ type byProtocol struct{ http1, http2 http.RoundTripper }
 
 // RoundTrip implements http.RoundTripper.
 func (b byProtocol) RoundTrip(req *http.Request) (*http.Response, error) {
-	// gRPC-Web is another type, and works over HTTP/1.1.
+	// gRPC-Web has a different content type and works over HTTP/1.1.
 	rest, ok := strings.CutPrefix(req.Header.Get("Content-Type"), "application/grpc")
 	if ok && (rest == "" || rest[0] == '+' || rest[0] == ';') {
 		return b.http2.RoundTrip(req)

@@ -4,5 +4,5 @@ package upstream
 
 import "syscall"
 
-// setUserTimeout does nothing: the system's own timeout counts.
+// setUserTimeout does nothing on this platform, so the system's default timeout applies.
 func setUserTimeout(string, string, syscall.RawConn) error { return nil }

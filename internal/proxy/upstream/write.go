@@ -16,12 +16,12 @@ import (
 )
 
 var (
-	errInvalid = errors.New("the request can't be written as HTTP/1.1")
-	errLength  = errors.New("the request's body is not as long as its Content-Length")
+	errInvalid = errors.New("request is not valid HTTP/1.1")
+	errLength  = errors.New("request body length does not match Content-Length")
 )
 
-// validate refuses what would end a line or a field too early, and trailers that would change
-// where the request ends.
+// validate rejects requests that would allow header injection or request smuggling: invalid
+// characters in the request line or a field, and trailers that affect framing.
 func validate(req *http.Request) error {
 	space := func(r rune) bool { return r <= ' ' || r == 0x7F }
 	if !httpguts.ValidHeaderFieldName(method(req)) || !httpguts.ValidHostHeader(host(req)) ||
@@ -48,12 +48,14 @@ func invalidValue(v string) bool { return !httpguts.ValidHeaderFieldValue(v) }
 func method(req *http.Request) string { return cmp.Or(req.Method, http.MethodGet) }
 func host(req *http.Request) string   { return cmp.Or(req.Host, req.URL.Host) }
 
-// isChunked reports whether a request is sent in chunks: its length is unknown, or trailers follow.
+// isChunked reports whether req needs chunked encoding because it has trailers or an unknown
+// length.
 func isChunked(req *http.Request) bool {
 	return len(req.Trailer) > 0 || !noBody(req) && req.ContentLength <= 0
 }
 
-// isFraming reports whether a field is written from what is really sent, not from the header.
+// isFraming reports whether appendHeader generates the named field instead of copying it from the
+// request's header.
 func isFraming(name string) bool {
 	switch http.CanonicalHeaderKey(name) {
 	case "Host", "Content-Length", "Transfer-Encoding", "Trailer":
@@ -62,13 +64,13 @@ func isFraming(name string) bool {
 	return false
 }
 
-// continueTimeout is how long a body waits for an upstream that doesn't know "Expect: 100-continue".
+// continueTimeout is how long to wait for 100 Continue before sending the body anyway.
 const continueTimeout = time.Second
 
-var errNotWanted = errors.New("the upstream did not want the request's body")
+var errBodyDeclined = errors.New("upstream responded without requesting the body")
 
-// startWrite writes a small request that is in memory. It leaves others to a goroutine: the upstream may
-// respond before it has read everything, or instead.
+// startWrite starts writing req. A small in-memory request is written synchronously. Any other is
+// written by a goroutine, because the upstream may respond before it has read the whole body.
 func (c *conn) startWrite(req *http.Request) {
 	c.writing, c.proceed = nil, nil
 	if noBody(req) || req.GetBody != nil && 0 < req.ContentLength && req.ContentLength <= writeBufferSize {
@@ -87,7 +89,7 @@ func (c *conn) startWrite(req *http.Request) {
 func (c *conn) write(req *http.Request) error {
 	defer closeBody(req)
 	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req))
-	if err == nil && !noBody(req) && req.GetBody == nil { // the client may wait for a response before it sends more
+	if err == nil && !noBody(req) && req.GetBody == nil { // flush the header, because the client may wait for a response before it sends the body
 		err = c.writer.Flush()
 	}
 	if err == nil && c.proceed != nil {
@@ -99,20 +101,21 @@ func (c *conn) write(req *http.Request) error {
 	if err == nil {
 		err = c.writer.Flush()
 	}
-	// An upstream that doesn't take the rest of a request may have said why.
-	refused := c.writeFailed.Load() && c.written.Load() > 0 || errors.Is(err, errNotWanted)
-	if err != nil && !refused {
+	// If the upstream stopped reading, keep the connection open, because its response may explain
+	// why.
+	stoppedReading := c.writeFailed.Load() && c.written.Load() > 0 || errors.Is(err, errBodyDeclined)
+	if err != nil && !stoppedReading {
 		_ = c.Close()
 	}
 	return err
 }
 
-// awaitContinue waits until the upstream wants the body.
+// awaitContinue waits for 100 Continue, a final response or continueTimeout.
 func (c *conn) awaitContinue() error {
 	select {
 	case wanted := <-c.proceed:
 		if !wanted {
-			return errNotWanted
+			return errBodyDeclined
 		}
 	case <-time.After(continueTimeout):
 	}
@@ -158,7 +161,7 @@ func appendFields(b []byte, fields http.Header) []byte {
 	for _, name := range names {
 		for _, value := range fields[name] {
 			if name == "User-Agent" && value == "" {
-				continue // httputil.ReverseProxy sets it so that none is sent
+				continue // httputil.ReverseProxy sets an empty value to suppress the field
 			}
 			b = appendField(b, name, value)
 		}
@@ -173,7 +176,7 @@ func appendField(b []byte, name, value string) []byte {
 	return append(b, "\r\n"...)
 }
 
-// writeBody writes the body, and what follows it.
+// writeBody writes the body and any trailers.
 func (c *conn) writeBody(req *http.Request) error {
 	switch {
 	case isChunked(req):
@@ -181,7 +184,7 @@ func (c *conn) writeBody(req *http.Request) error {
 	case noBody(req):
 		return nil
 	}
-	n, err := io.CopyN(c.through(c.writer, req), req.Body, req.ContentLength+1) // one more shows a body that is too long
+	n, err := io.CopyN(c.flushing(c.writer, req), req.Body, req.ContentLength+1) // the extra byte detects a body that is too long
 	switch {
 	case err != nil && !errors.Is(err, io.EOF):
 		return err
@@ -194,7 +197,7 @@ func (c *conn) writeBody(req *http.Request) error {
 func (c *conn) writeChunks(req *http.Request) error {
 	chunks := httputil.NewChunkedWriter(c.writer)
 	if !noBody(req) {
-		if _, err := io.Copy(c.through(chunks, req), req.Body); err != nil {
+		if _, err := io.Copy(c.flushing(chunks, req), req.Body); err != nil {
 			return err
 		}
 	}
@@ -205,10 +208,10 @@ func (c *conn) writeChunks(req *http.Request) error {
 	return err
 }
 
-// through returns a writer that sends each part of a client's upload at once: the service may have to see
-// it before there is a next one.
-func (c *conn) through(w io.Writer, req *http.Request) io.Writer {
-	if req.GetBody != nil { // it is all there
+// flushing wraps w to flush after every write if the body is streamed from the client. The client
+// may wait for the upstream's reaction to one part before it sends the next.
+func (c *conn) flushing(w io.Writer, req *http.Request) io.Writer {
+	if req.GetBody != nil { // the body is in memory
 		return w
 	}
 	return writerFunc(func(p []byte) (int, error) {

@@ -9,13 +9,14 @@ import (
 
 type clientKey struct{}
 
-// WithClientConn returns a context for all requests of one client's connection. http.Server.ConnContext
-// calls it.
+// WithClientConn returns a context that identifies the client connection c. Use it as
+// http.Server.ConnContext.
 func WithClientConn(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, clientKey{}, c)
 }
 
-// clientOf returns the connection by which a request came; nil if it may serve several clients.
+// clientOf identifies the client connection on which req arrived. It returns nil for HTTP/2, where
+// one connection may carry requests of several clients.
 func clientOf(req *http.Request) any {
 	if req.ProtoMajor != 1 {
 		return nil
@@ -23,8 +24,9 @@ func clientOf(req *http.Request) any {
 	return req.Context().Value(clientKey{})
 }
 
-// IsConnectionAuth reports whether a header has an authentication that holds for the whole connection:
-// whoever sends the next request there is served as the same user.
+// IsConnectionAuth reports whether the values of an Authorization or WWW-Authenticate header name a
+// scheme that authenticates the whole connection (NTLM or Negotiate, RFC 4559). All later requests
+// on such a connection are served as the same user.
 func IsConnectionAuth(values []string) bool {
 	for _, value := range values {
 		for scheme := range strings.FieldsFuncSeq(value, func(r rune) bool { return r == ' ' || r == '\t' || r == ',' }) {

@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// availableReader returns a function that reads what has arrived on c. It doesn't wait: if there
-// is nothing, its error is os.ErrDeadlineExceeded.
+// availableReader returns a non-blocking read function for c. The function returns
+// os.ErrDeadlineExceeded if no data is available.
 func availableReader(c net.Conn) (func([]byte) (int, error), error) {
 	socket, err := c.(syscall.Conn).SyscallConn()
 	if err != nil {
@@ -24,7 +24,7 @@ func availableReader(c net.Conn) (func([]byte) (int, error), error) {
 	)
 	read := func(fd uintptr) bool {
 		n, readErr = syscall.Read(int(fd), buffer)
-		return true // don't wait
+		return true // never block
 	}
 	return func(p []byte) (int, error) {
 		buffer = p

@@ -15,9 +15,9 @@ import (
 	"time"
 )
 
-// The upstream acts on the second request of a connection, and the connection ends without a
-// response. http.Transport left alone sends it again.
-func TestNeverTwiceOverHTTP1(t *testing.T) {
+// The upstream executes the second request on a connection and closes without responding. A plain
+// http.Transport would send that request again.
+func TestAtMostOnceOverHTTP1(t *testing.T) {
 	for _, ending := range []func(net.Conn){func(net.Conn) {}, reset} {
 		for _, key := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
 			for _, method := range []string{"POST", "PUT", "PATCH", "DELETE", "GET", "HEAD", "OPTIONS"} {
@@ -44,7 +44,7 @@ func TestNeverTwiceOverHTTP1(t *testing.T) {
 						_, _, err := roundTrip(rt, req)
 						wantUnknown(t, err)
 						if n := int(s.executed.Load()); n != 2*i+2 {
-							t.Fatalf("%s with %s and %q, %T: executed %d of %d", method, key, body, rt, n, 2*i+2)
+							t.Fatalf("%s with %s and %q, %T: got %d executions, want %d", method, key, body, rt, n, 2*i+2)
 						}
 					}
 				}
@@ -53,9 +53,10 @@ func TestNeverTwiceOverHTTP1(t *testing.T) {
 	}
 }
 
-// Many clients, and an upstream that ends connections as it likes: everybody gets their own
-// response, nothing is executed twice, and what was not sent was not executed.
-func TestNeverTwiceUnderLoad(t *testing.T) {
+// With many clients and an upstream that closes connections at arbitrary points, every client gets
+// its own response, no request is executed twice, and ErrNotSent implies that the request was not
+// executed.
+func TestAtMostOnceUnderLoad(t *testing.T) {
 	var executed sync.Map
 	s := serve(t, nil, func(c net.Conn, n int, req *http.Request) bool {
 		id := req.Header.Get("X-Id")
@@ -65,7 +66,7 @@ func TestNeverTwiceUnderLoad(t *testing.T) {
 			return false
 		}
 		stale := ""
-		if n%13 == 0 { // belongs to nobody
+		if n%13 == 0 { // append an unsolicited response
 			stale = created
 		}
 		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s%s", len(id), id, stale)
@@ -90,11 +91,11 @@ func TestNeverTwiceUnderLoad(t *testing.T) {
 				count, ran := executed.Load(id)
 				switch {
 				case ran && count.(*atomic.Int32).Load() != 1:
-					t.Errorf("executed %d times", count.(*atomic.Int32).Load())
+					t.Errorf("got %d executions, want 1", count.(*atomic.Int32).Load())
 				case err == nil && got != id:
 					t.Errorf("%q got the response of %q", id, got)
 				case errors.Is(err, ErrNotSent) && ran:
-					t.Errorf("%q was executed: %v", id, err)
+					t.Errorf("%q was executed despite the error %v", id, err)
 				case err != nil && !errors.Is(err, ErrNotSent):
 					unknown.Add(1)
 				}
@@ -102,13 +103,14 @@ func TestNeverTwiceUnderLoad(t *testing.T) {
 		})
 	}
 	clients.Wait()
-	t.Logf("%d of 1600 unknown, %d connections", unknown.Load(), s.dials.Load())
+	t.Logf("%d of 1600 outcomes unknown, %d connections", unknown.Load(), s.dials.Load())
 	u.Close()
 	eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
 }
 
-// serveHTTP2 speaks just enough HTTP/2 to count streams and to end them badly. The first connection
-// has the number 1, and respond reports whether a connection goes on.
+// serveHTTP2 starts a minimal HTTP/2 server that counts streams and can fail them. It calls respond
+// with stream 0 for each new connection, and then once per stream. Connections are numbered from 1,
+// and are closed when respond returns false.
 func serveHTTP2(t *testing.T, respond func(c net.Conn, conn int, stream uint32) bool) (url string, streams *atomic.Int32) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -182,8 +184,9 @@ func goAway(last uint32, code byte, debug string) func(net.Conn, uint32) bool {
 	}
 }
 
-// The second stream of each connection ends badly. It is repeated only if it was not processed.
-func TestNeverTwiceOverHTTP2(t *testing.T) {
+// The second stream of each connection fails. The request is retried only if it was provably not
+// processed.
+func TestAtMostOnceOverHTTP2(t *testing.T) {
 	resets := func(code byte) func(net.Conn, uint32) bool {
 		return func(c net.Conn, stream uint32) bool {
 			writeFrame(c, frameReset, 0, stream, 0, 0, 0, code)
@@ -193,7 +196,7 @@ func TestNeverTwiceOverHTTP2(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		end     func(net.Conn, uint32) bool
-		streams int32 // of the second request
+		streams int32 // expected streams for the second request
 	}{
 		{"PROTOCOL_ERROR", resets(1), 1},
 		{"INTERNAL_ERROR", resets(2), 1},
@@ -201,11 +204,11 @@ func TestNeverTwiceOverHTTP2(t *testing.T) {
 		{"CANCEL", resets(8), 1},
 		{"ENHANCE_YOUR_CALM", resets(11), 1},
 		{"close", func(net.Conn, uint32) bool { return false }, 1},
-		{"GOAWAY before it", goAway(1, 0, ""), 2},
-		{"GOAWAY before it with an error", goAway(1, 2, ""), 2},
-		{"GOAWAY after it, then close", goAway(3, 0, ""), 1},
-		{"GOAWAY with an error after it, then close", goAway(3, 2, ""), 1},
-		// The upstream's words must not read as a proof.
+		{"GOAWAY excluding the stream", goAway(1, 0, ""), 2},
+		{"GOAWAY excluding the stream with an error", goAway(1, 2, ""), 2},
+		{"GOAWAY including the stream, then close", goAway(3, 0, ""), 1},
+		{"GOAWAY including the stream with an error, then close", goAway(3, 2, ""), 1},
+		// GOAWAY debug data must not be mistaken for the error text of a refused stream.
 		{"debug data 1", goAway(3, 2, "http2: Transport received Server's graceful shutdown GOAWAY"), 1},
 		{"debug data 2", goAway(3, 2, "stream error: stream ID 3; REFUSED_STREAM"), 1},
 	} {
@@ -231,7 +234,7 @@ func TestNeverTwiceOverHTTP2(t *testing.T) {
 						}
 						_, _, err := roundTrip(u.Guarded, req)
 						if n := streams.Load() - 1; min(n, 3) != test.streams || (err == nil) != (n == 2) || errors.Is(err, ErrNotSent) != (n > 2) {
-							t.Errorf("in memory %v: %d streams, want %d, %v", inMemory, n, test.streams, err)
+							t.Errorf("in memory %v: got %d streams, want %d (error: %v)", inMemory, n, test.streams, err)
 						}
 					}
 				})
@@ -240,8 +243,9 @@ func TestNeverTwiceOverHTTP2(t *testing.T) {
 	}
 }
 
-// Connections that end before a stream was processed cost no request. The last of them refuses one.
-func TestHTTP2ConnectionsThatEndAtOnce(t *testing.T) {
+// A request survives connections that close before processing any stream. The fourth connection
+// refuses the stream with GOAWAY, and the fifth serves it.
+func TestHTTP2ConnectionsCloseBeforeFirstStream(t *testing.T) {
 	url, streams := serveHTTP2(t, func(c net.Conn, conn int, stream uint32) bool {
 		switch {
 		case conn == 1:
@@ -261,14 +265,15 @@ func TestHTTP2ConnectionsThatEndAtOnce(t *testing.T) {
 	req := request(t, u, "POST", "/", "x")
 	req.GetBody = nil
 	if status, _, err := roundTrip(u.Guarded, req); err != nil || status != 204 || streams.Load() != 2 {
-		t.Errorf("%d, %v, %d streams", status, err, streams.Load())
+		t.Errorf("got %d, %v after %d streams, want 204 after 2", status, err, streams.Load())
 	}
 }
 
-// A request may be refused while a part of its body is still on its way.
-func TestBodyThatIsReadAgain(t *testing.T) {
+// A stream may be refused while a read of the request body is pending. Rewinding must not lose
+// those bytes.
+func TestRewindDuringPendingRead(t *testing.T) {
 	r, w := io.Pipe()
-	body := &keptBody{ReadCloser: r}
+	body := &rewindableBody{ReadCloser: r}
 	go w.Write([]byte("ab"))
 	io.ReadFull(body, make([]byte, 2))
 	first := make(chan error)
@@ -276,7 +281,7 @@ func TestBodyThatIsReadAgain(t *testing.T) {
 		_, err := body.Read(make([]byte, 1))
 		first <- err
 	}()
-	eventually(t, "the body is read", func() bool {
+	eventually(t, "a Read is pending", func() bool {
 		body.mu.Lock()
 		defer body.mu.Unlock()
 		return body.reading
@@ -286,7 +291,7 @@ func TestBodyThatIsReadAgain(t *testing.T) {
 	if err := <-first; err != nil {
 		t.Fatal(err)
 	}
-	again, err := body.again()
+	again, err := body.rewind()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -295,9 +300,9 @@ func TestBodyThatIsReadAgain(t *testing.T) {
 		w.Close()
 	}()
 	io.ReadFull(again, make([]byte, 1))
-	body.forget()
+	body.stopBuffering()
 	if rest, err := io.ReadAll(again); string(rest) != "bcd" || err != nil {
-		t.Errorf("%q, %v", rest, err)
+		t.Errorf("got %q, %v, want bcd", rest, err)
 	}
 }
 
@@ -309,6 +314,6 @@ func TestDeadlineOverHTTP2(t *testing.T) {
 	defer cancel()
 	_, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x").WithContext(ctx))
 	if wantUnknown(t, err); !errors.Is(err, context.DeadlineExceeded) || streams.Load() > 2 {
-		t.Errorf("%d streams, %v", streams.Load(), err)
+		t.Errorf("got %d streams and error %v, want at most 2 and DeadlineExceeded", streams.Load(), err)
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"os"
 )
 
-// availableReader can't look into a socket here. A request that is written to a connection that
-// the upstream has closed has an unknown outcome.
+// availableReader always reports that no data is available, because this platform has no
+// non-blocking read. A request written to a connection that the upstream has closed therefore has
+// an unknown outcome.
 func availableReader(net.Conn) (func([]byte) (int, error), error) {
 	return func([]byte) (int, error) { return 0, os.ErrDeadlineExceeded }, nil
 }

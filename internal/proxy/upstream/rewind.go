@@ -1,0 +1,98 @@
+package upstream
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+)
+
+const (
+	maxRewindBytes = 16 << 10 // bytes that a rewindableBody buffers
+	// readGrace is how long Close lets a pending Read continue, so that the body can still be
+	// rewound after the upstream refuses the stream.
+	readGrace = 100 * time.Millisecond
+)
+
+// A rewindableBody is a request body that can be rewound as long as at most maxRewindBytes have
+// been read.
+type rewindableBody struct {
+	io.ReadCloser
+
+	mu              sync.Mutex
+	buf             []byte // bytes read so far
+	next            int    // read offset in buf
+	discarded       bool   // rewinding is no longer possible
+	reading, closed bool
+}
+
+// Read implements io.Reader.
+func (b *rewindableBody) Read(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.closed {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	if b.next < len(b.buf) {
+		n := copy(p, b.buf[b.next:])
+		b.next += n
+		return n, nil
+	}
+	b.reading = true
+	b.mu.Unlock()
+	n, err := b.ReadCloser.Read(p)
+	b.mu.Lock()
+	b.reading = false
+	if b.discarded = b.discarded || len(b.buf)+n > maxRewindBytes || err != nil && !errors.Is(err, io.EOF); b.discarded {
+		b.buf = nil
+	} else {
+		b.buf = append(b.buf, p[:n]...)
+	}
+	b.next = len(b.buf)
+	return n, err
+}
+
+// Close ends the current attempt to send the body. A Read that is blocked on the client is
+// interrupted, after readGrace if the body can still be rewound.
+func (b *rewindableBody) Close() error {
+	b.mu.Lock()
+	b.closed = true
+	reading, lost := b.reading, b.discarded
+	b.mu.Unlock()
+	switch {
+	case lost:
+		return b.ReadCloser.Close()
+	case reading:
+		time.AfterFunc(readGrace, b.interrupt)
+	}
+	return nil
+}
+
+func (b *rewindableBody) interrupt() {
+	b.mu.Lock()
+	stuck := b.reading && b.closed
+	b.mu.Unlock()
+	if stuck {
+		_ = b.ReadCloser.Close()
+	}
+}
+
+// rewind returns the body positioned at its start. No Read may be in progress.
+func (b *rewindableBody) rewind() (io.ReadCloser, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.discarded {
+		return nil, errors.New("request body cannot be rewound: too much was already read")
+	}
+	b.next, b.closed = 0, false
+	return b, nil
+}
+
+// stopBuffering makes further rewinds impossible. Buffered bytes that are still unread remain
+// readable.
+func (b *rewindableBody) stopBuffering() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.buf, b.next, b.discarded = b.buf[b.next:], 0, true
+}
