@@ -1,4 +1,4 @@
-// Package bearer finds out who sends a request, by its bearer token: a JWT (RFC 7519).
+// Package bearer identifies clients by verifying their JWT bearer tokens (RFC 7519).
 package bearer
 
 import (
@@ -20,20 +20,20 @@ import (
 )
 
 const (
-	leeway   = 30 * time.Second // in exp and nbf, for clocks that differ
-	maxToken = 16 << 10         // bytes; all of it is decoded before its signature is checked
+	leeway   = 30 * time.Second // allowed clock skew for exp and nbf
+	maxToken = 16 << 10         // bytes; the whole token is decoded before its signature is checked
 )
 
-// Verifiers verify the tokens of all routes. Equal settings share a Verifier, and equal
-// URLs their keys.
+// Verifiers holds the token verifiers of all routes. Routes with equal settings share a Verifier,
+// and verifiers with the same JWKS URL share its keys. It is safe for concurrent use.
 type Verifiers struct {
 	bySettings map[policy.JWT]*Verifier
 	remote     map[string]*remoteKeys // by URL
 }
 
-// New makes the verifiers of these rules. It reads files of keys, and connects to nothing.
-// Keys that before has fetched are kept; before may be nil.
-func New(rules []policy.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
+// New returns the verifiers for rules. It reads key files but makes no network requests. Keys
+// already fetched by previous, which may be nil, are reused.
+func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
 	vs := &Verifiers{bySettings: map[policy.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
 	report := livefile.LogAndCount(log, m.FileReloadFailed)
 	for _, rule := range rules {
@@ -43,20 +43,20 @@ func New(rules []policy.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Lo
 		}
 		v := &Verifier{settings: settings, parser: newParser(settings)}
 		var err error
-		switch at := string(settings.JWKSURL); {
+		switch jwksURL := string(settings.JWKSURL); {
 		case settings.Claim == "":
 		case settings.SecretFile != "":
 			v.keys, err = newFileKeys("secret_file", settings.SecretFile, loadSecret, report)
 		case settings.JWKSFile != "":
 			v.keys, err = newFileKeys("jwks_file", settings.JWKSFile, loadJWKS, report)
 		default:
-			if before != nil && vs.remote[at] == nil {
-				vs.remote[at] = before.remote[at]
+			if previous != nil && vs.remote[jwksURL] == nil {
+				vs.remote[jwksURL] = previous.remote[jwksURL]
 			}
-			if vs.remote[at] == nil {
-				vs.remote[at] = newRemoteKeys(at, m, log)
+			if vs.remote[jwksURL] == nil {
+				vs.remote[jwksURL] = newRemoteKeys(jwksURL, m, log)
 			}
-			v.keys = vs.remote[at]
+			v.keys = vs.remote[jwksURL]
 		}
 		if err != nil {
 			return nil, fmt.Errorf("route %s: identity.jwt.%w", rule.Name, err)
@@ -66,25 +66,26 @@ func New(rules []policy.Rule, before *Verifiers, m *metrics.Metrics, log *zap.Lo
 	return vs, nil
 }
 
-// For returns the verifier of a rule; nil if its mode is off.
+// For returns the verifier for rule. It may return nil if the rule's mode is off.
 func (vs *Verifiers) For(rule *policy.Rule) *Verifier { return vs.bySettings[rule.Identity.JWT] }
 
-// Fetch begins to fetch keys from their URLs, so that the first token need not wait.
+// Fetch starts fetching all JWKS URLs in the background, so that the first request does not have to
+// wait.
 func (vs *Verifiers) Fetch() {
 	for _, keys := range vs.remote {
 		keys.prefetch()
 	}
 }
 
-// A Verifier verifies tokens as one identity.jwt says.
+// A Verifier verifies tokens according to one identity.jwt section. It is safe for concurrent use.
 type Verifier struct {
 	settings policy.JWT
 	keys     keySource
 	parser   *jwt.Parser
 }
 
-// newParser takes the algorithms from the kind of keys, never from the token: otherwise a
-// public key would pass as the secret of an HMAC. A token without exp is valid.
+// newParser derives the allowed algorithms from the key type, never from the token. Otherwise an
+// attacker could use a public key as an HMAC secret. Tokens without exp are accepted.
 func newParser(settings policy.JWT) *jwt.Parser {
 	methods := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	if settings.SecretFile != "" {
@@ -92,7 +93,7 @@ func newParser(settings policy.JWT) *jwt.Parser {
 	}
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(methods), jwt.WithLeeway(leeway), jwt.WithStrictDecoding(),
-		jwt.WithJSONNumber(), // or 9007199254740993 and …992 would be one client
+		jwt.WithJSONNumber(), // as float64, the IDs 9007199254740993 and 9007199254740992 would be equal
 	}
 	if settings.Issuer != "" {
 		options = append(options, jwt.WithIssuer(settings.Issuer))
@@ -103,15 +104,16 @@ func newParser(settings policy.JWT) *jwt.Parser {
 	return jwt.NewParser(options...)
 }
 
-// An invalidToken says what is wrong with a token. The errors of the libraries repeat parts
-// of it, so they are not used.
+// An invalidToken describes why a token was rejected. It replaces the JWT libraries' errors, which
+// quote parts of the token.
 type invalidToken string
 
 // Error implements error.
 func (e invalidToken) Error() string { return "the bearer token " + string(e) }
 
-// Verify returns whom the token of a request names. It is nil without a token, and where the
-// settings want none. Verify waits for keys if there are none yet.
+// Verify returns the subject of r's bearer token, or a rejection. Both are nil if r has no token,
+// if the route does not use JWTs, or if the token is invalid and on_invalid is "missing". Verify
+// blocks while the keys are being fetched.
 func (v *Verifier) Verify(r *http.Request) (*policy.Subject, *policy.Rejection) {
 	if v.settings.Claim == "" {
 		return nil, nil
@@ -122,17 +124,18 @@ func (v *Verifier) Verify(r *http.Request) (*policy.Subject, *policy.Rejection) 
 	case err == nil:
 		return subject, nil
 	case !isInvalid:
-		return nil, &policy.Rejection{Reason: policy.ReasonIdentityUnavailable, Err: err, RetryAfter: time.Second, Detail: "The keys that verify clients' tokens can't be had; nothing was sent on. Retry with the same key."}
+		return nil, &policy.Rejection{Reason: policy.ReasonIdentityUnavailable, Err: err, RetryAfter: time.Second, Detail: "Token verification keys are unavailable. The request was not forwarded. Retry with the same idempotency key."}
 	case v.settings.OnInvalid == policy.InvalidMissing:
 		return nil, nil
 	default:
-		return nil, &policy.Rejection{Reason: policy.ReasonInvalidToken, Err: invalid, Detail: "The bearer token " + string(invalid) + "; nothing was sent on."}
+		return nil, &policy.Rejection{Reason: policy.ReasonInvalidToken, Err: invalid, Detail: "The bearer token " + string(invalid) + ". The request was not forwarded."}
 	}
 }
 
-// subject fails with an invalidToken, or with what kept the keys away.
+// subject verifies the token and extracts its subject. The error is an invalidToken unless the keys
+// are unavailable.
 func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy.Subject, error) {
-	token, err := tokenIn(authorization)
+	token, err := extractToken(authorization)
 	if token == "" || err != nil {
 		return nil, err
 	}
@@ -142,7 +145,7 @@ func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy
 	}
 	issuer, err := claims.GetIssuer()
 	if err != nil {
-		return nil, invalidToken("has an iss that is no string")
+		return nil, invalidToken("has an iss claim that is not a string")
 	}
 	subject := &policy.Subject{Issuer: issuer, Claim: v.settings.Claim}
 	switch value := claims[v.settings.Claim].(type) {
@@ -152,19 +155,19 @@ func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy
 		subject.Value = value.String()
 	}
 	if subject.Value == "" {
-		return nil, invalidToken("has no string or number as its claim " + v.settings.Claim)
+		return nil, invalidToken("has no string or number in the claim " + v.settings.Claim)
 	}
 	return subject, nil
 }
 
-// tokenIn returns the bearer token (RFC 6750, 2.1) among the Authorization headers; "" if
-// there are none, or credentials of another kind.
-func tokenIn(authorization []string) (string, error) {
+// extractToken returns the bearer token in the Authorization header values (RFC 6750, section 2.1).
+// It returns "" if the header is missing or uses another scheme.
+func extractToken(authorization []string) (string, error) {
 	if len(authorization) == 0 {
 		return "", nil
 	}
 	if len(authorization) > 1 {
-		return "", invalidToken("stands beside other credentials")
+		return "", invalidToken("is ambiguous because there are multiple Authorization headers")
 	}
 	scheme, token, _ := strings.Cut(authorization[0], " ")
 	token = strings.TrimLeft(token, " ")
@@ -179,17 +182,18 @@ func tokenIn(authorization []string) (string, error) {
 	return token, nil
 }
 
-// claims returns the claims of a valid token.
+// claims verifies token and returns its claims. If the signing key is unknown, it refreshes the
+// keys and tries again.
 func (v *Verifier) claims(ctx context.Context, token string) (jwt.MapClaims, error) {
 	keys, err := v.keys.current(ctx)
 	if err != nil {
 		return nil, err
 	}
-	claims, otherKey, err := v.parse(token, keys)
-	if otherKey {
-		newer, unknown := v.keys.newer(ctx, keys)
-		if unknown != nil {
-			return nil, unknown
+	claims, unknownKey, err := v.parse(token, keys)
+	if unknownKey {
+		newer, refreshErr := v.keys.refresh(ctx, keys)
+		if refreshErr != nil {
+			return nil, refreshErr
 		}
 		if newer != keys {
 			claims, _, err = v.parse(token, newer)
@@ -201,13 +205,13 @@ func (v *Verifier) claims(ctx context.Context, token string) (jwt.MapClaims, err
 	return claims, nil
 }
 
-// parse verifies a token. otherKey reports that a key which is not among these may have
-// signed it.
-func (v *Verifier) parse(token string, keys *keySet) (_ jwt.MapClaims, otherKey bool, _ error) {
+// parse verifies token against keys. unknownKey reports whether the token may have been signed by a
+// key outside that set.
+func (v *Verifier) parse(token string, keys *keySet) (_ jwt.MapClaims, unknownKey bool, _ error) {
 	claims, hasKID := jwt.MapClaims{}, true
 	_, err := v.parser.ParseWithClaims(token, claims, func(t *jwt.Token) (any, error) {
 		if _, ok := t.Header["crit"]; ok {
-			return nil, errors.New("crit names extensions, and we know none (RFC 7515, 4.1.11)")
+			return nil, errors.New("unsupported critical extension (RFC 7515, section 4.1.11)")
 		}
 		_, hasKID = t.Header[jwkset.HeaderKID]
 		return keys.find(t)
@@ -224,10 +228,10 @@ func reason(err error) invalidToken {
 	case errors.Is(err, jwt.ErrTokenNotValidYet):
 		return "is not valid yet"
 	case errors.Is(err, jwt.ErrTokenInvalidIssuer):
-		return "comes from another issuer"
+		return "has the wrong issuer"
 	case errors.Is(err, jwt.ErrTokenInvalidAudience):
-		return "is for another audience"
+		return "has the wrong audience"
 	default:
-		return "can't be verified"
+		return "could not be verified"
 	}
 }

@@ -33,7 +33,7 @@ import (
 
 const testSecret = "a secret of at least thirty-two bytes"
 
-// testKeys are made once; an RSA key takes its time.
+// testKeys generates the keys only once, because RSA key generation is slow.
 var testKeys = sync.OnceValue(func() (k struct {
 	rsa   *rsa.PrivateKey
 	ec    *ecdsa.PrivateKey
@@ -63,11 +63,11 @@ func secretFile(t testing.TB, content string) string {
 	return file
 }
 
-// tokenOf signs a token with further members of its head.
-func tokenOf(t testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClaims, head ...map[string]any) string {
+// signToken returns a signed token with the given extra header parameters.
+func signToken(t testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClaims, header ...map[string]any) string {
 	t.Helper()
 	token := jwt.NewWithClaims(method, claims)
-	for _, more := range head {
+	for _, more := range header {
 		for name, value := range more {
 			token.Header[name] = value
 		}
@@ -79,7 +79,7 @@ func tokenOf(t testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClai
 	return signed
 }
 
-// jwks is a JWK Set of public keys by their kid.
+// jwks returns a JWK Set with the public halves of keys, which are indexed by kid.
 func jwks(t testing.TB, keys map[string]crypto.Signer) string {
 	t.Helper()
 	var set jwkset.JWKSMarshal
@@ -120,8 +120,9 @@ func verifier(t testing.TB, settings policy.JWT) *Verifier {
 	return vs.For(&rule)
 }
 
-// verdict is whom a verifier finds: "iss|value", "" for nobody, or the reason of a refusal.
-func verdict(v *Verifier, authorization ...string) string {
+// verify returns the verified subject as "iss|value", the reason of a rejection, or "" if there is
+// no subject.
+func verify(v *Verifier, authorization ...string) string {
 	subject, rejection := v.Verify(&http.Request{Header: http.Header{"Authorization": authorization}})
 	switch {
 	case rejection != nil:
@@ -152,17 +153,17 @@ func TestTokens(t *testing.T) {
 		}
 		return c
 	}
-	ec := func(c jwt.MapClaims, head ...map[string]any) string {
-		return tokenOf(t, jwt.SigningMethodES256, k.ec, c, append([]map[string]any{{"kid": "ec"}}, head...)...)
+	ec := func(c jwt.MapClaims, header ...map[string]any) string {
+		return signToken(t, jwt.SigningMethodES256, k.ec, c, append([]map[string]any{{"kid": "ec"}}, header...)...)
 	}
-	hs := func(c jwt.MapClaims) string { return tokenOf(t, jwt.SigningMethodHS256, []byte(testSecret), c) }
+	hs := func(c jwt.MapClaims) string { return signToken(t, jwt.SigningMethodHS256, []byte(testSecret), c) }
 	der, err := x509.MarshalPKIXPublicKey(k.rsa.Public())
 	if err != nil {
 		t.Fatal(err)
 	}
 	publicPEM := pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})
 	valid := ec(good)
-	head, rest, _ := strings.Cut(valid, ".")
+	header, rest, _ := strings.Cut(valid, ".")
 	claims, signature, _ := strings.Cut(rest, ".")
 	part := func(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }
 	const alice, invalid = "https://id|alice", "invalid_token"
@@ -171,77 +172,77 @@ func TestTokens(t *testing.T) {
 		token string
 		want  string
 	}{
-		"ES256":                         {asymmetric, valid, alice},
-		"RS256":                         {asymmetric, tokenOf(t, jwt.SigningMethodRS256, k.rsa, good, map[string]any{"kid": "rsa"}), alice},
-		"PS512":                         {asymmetric, tokenOf(t, jwt.SigningMethodPS512, k.rsa, good, map[string]any{"kid": "rsa"}), alice},
-		"EdDSA":                         {asymmetric, tokenOf(t, jwt.SigningMethodEdDSA, k.ed, good, map[string]any{"kid": "ed"}), alice},
-		"HS256":                         {symmetric, hs(good), alice},
-		"HS512":                         {symmetric, tokenOf(t, jwt.SigningMethodHS512, []byte(testSecret), good), alice},
-		"no kid":                        {asymmetric, tokenOf(t, jwt.SigningMethodES256, k.ec, good), alice},
-		"no iss":                        {asymmetric, ec(with("iss", nil)), "|alice"},
-		"no exp":                        {asymmetric, ec(with("exp", nil)), alice},
-		"issuer and audience":           {strict, valid, alice},
-		"expired within the leeway":     {asymmetric, ec(with("exp", in(-5*time.Second))), alice},
-		"not yet, within the leeway":    {asymmetric, ec(with("nbf", in(5*time.Second))), alice},
-		"a number":                      {number, ec(with("account", json.Number("9007199254740993"))), "https://id|9007199254740993"},
-		"expired":                       {asymmetric, ec(with("exp", in(-time.Minute))), invalid},
-		"exp of another type":           {asymmetric, ec(with("exp", "tomorrow")), invalid},
-		"not yet":                       {asymmetric, ec(with("nbf", in(time.Minute))), invalid},
-		"another issuer":                {strict, ec(with("iss", "https://other")), invalid},
-		"no issuer where one is wanted": {strict, ec(with("iss", nil)), invalid},
-		"iss is no string":              {asymmetric, ec(with("iss", []string{"https://id"})), invalid},
-		"another audience":              {strict, ec(with("aud", "payments")), invalid},
-		"no audience":                   {strict, ec(with("aud", nil)), invalid},
-		"no claim":                      {asymmetric, ec(with("sub", nil)), invalid},
-		"an empty claim":                {asymmetric, ec(with("sub", "")), invalid},
-		"a claim that is a list":        {asymmetric, ec(with("sub", []string{"alice"})), invalid},
-		"a claim that is an object":     {number, ec(with("account", map[string]string{"id": "a"})), invalid},
-		"a claim that is true":          {number, ec(with("account", true)), invalid},
-		"a claim of another case":       {asymmetric, ec(jwt.MapClaims{"Sub": "alice"}), invalid},
-		"claims that are null":          {asymmetric, head + "." + part("null") + "." + signature, invalid},
-		"alg none":                      {asymmetric, tokenOf(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, good), invalid},
-		"alg none for a secret":         {symmetric, tokenOf(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, good), invalid},
-		"alg None":                      {asymmetric, part(`{"alg":"None","kid":"ec"}`) + "." + claims + ".", invalid},
-		"alg missing":                   {asymmetric, part(`{"kid":"ec"}`) + "." + claims + "." + signature, invalid},
-		"alg is a number":               {asymmetric, part(`{"alg":256}`) + "." + claims + "." + signature, invalid},
-		"HMAC with the public key":      {asymmetric, tokenOf(t, jwt.SigningMethodHS256, publicPEM, good, map[string]any{"kid": "rsa"}), invalid},
-		"HMAC with the DER":             {asymmetric, tokenOf(t, jwt.SigningMethodHS256, der, good), invalid},
-		"a signature for a secret":      {symmetric, valid, invalid},
-		"another secret":                {symmetric, tokenOf(t, jwt.SigningMethodHS256, []byte(testSecret+"!"), good), invalid},
-		"another key":                   {asymmetric, tokenOf(t, jwt.SigningMethodES256, k.other, good, map[string]any{"kid": "ec"}), invalid},
-		"another key without kid":       {asymmetric, tokenOf(t, jwt.SigningMethodES256, k.other, good), invalid},
-		"another's kid":                 {asymmetric, ec(good, map[string]any{"kid": "rsa"}), invalid},
-		"an unknown kid":                {asymmetric, ec(good, map[string]any{"kid": "nobody"}), invalid},
-		"a kid that is a path":          {asymmetric, ec(good, map[string]any{"kid": "../../../../dev/null"}), invalid},
-		"a kid that is SQL":             {asymmetric, ec(good, map[string]any{"kid": "x' UNION SELECT 'x"}), invalid},
-		"a kid that is no string":       {asymmetric, ec(good, map[string]any{"kid": []string{"ec"}}), invalid},
-		"its own key":                   {asymmetric, tokenOf(t, jwt.SigningMethodES256, k.other, good, map[string]any{"jwk": json.RawMessage(jwks(t, map[string]crypto.Signer{"a": k.other})), "jku": "http://127.0.0.1:1/"}), invalid},
-		"crit":                          {asymmetric, ec(good, map[string]any{"crit": []string{"exp"}}), invalid},
-		"crit, empty":                   {asymmetric, ec(good, map[string]any{"crit": []string{}}), invalid},
-		"crit for a secret":             {symmetric, tokenOf(t, jwt.SigningMethodHS256, []byte(testSecret), good, map[string]any{"crit": []string{"b64"}, "b64": false}), invalid},
-		"no signature":                  {asymmetric, head + "." + claims + ".", invalid},
-		"two parts":                     {asymmetric, head + "." + claims, invalid},
-		"four parts":                    {asymmetric, valid + ".", invalid},
-		"an encrypted token":            {asymmetric, valid + "." + head + "." + claims, invalid},
-		"changed claims":                {asymmetric, head + "." + part(`{"iss":"https://id","sub":"bob"}`) + "." + signature, invalid},
-		"changed head":                  {asymmetric, part(`{"alg":"ES256","kid":"ec"}`) + "." + claims + "." + signature, invalid},
-		"padded":                        {asymmetric, valid + "==", invalid},
-		"another spelling of its bits":  {asymmetric, valid[:len(valid)-1] + string(valid[len(valid)-1]+1), invalid},
-		"white space":                   {asymmetric, valid + " x", invalid},
-		"a list of tokens":              {asymmetric, valid + ", Bearer " + valid, invalid},
-		"no token":                      {asymmetric, "x", invalid},
-		"empty":                         {asymmetric, "", invalid},
-		"dots":                          {asymmetric, "..", invalid},
-		"too long":                      {asymmetric, ec(with("more", strings.Repeat("x", maxToken))), invalid},
+		"ES256":                        {asymmetric, valid, alice},
+		"RS256":                        {asymmetric, signToken(t, jwt.SigningMethodRS256, k.rsa, good, map[string]any{"kid": "rsa"}), alice},
+		"PS512":                        {asymmetric, signToken(t, jwt.SigningMethodPS512, k.rsa, good, map[string]any{"kid": "rsa"}), alice},
+		"EdDSA":                        {asymmetric, signToken(t, jwt.SigningMethodEdDSA, k.ed, good, map[string]any{"kid": "ed"}), alice},
+		"HS256":                        {symmetric, hs(good), alice},
+		"HS512":                        {symmetric, signToken(t, jwt.SigningMethodHS512, []byte(testSecret), good), alice},
+		"no kid":                       {asymmetric, signToken(t, jwt.SigningMethodES256, k.ec, good), alice},
+		"no iss":                       {asymmetric, ec(with("iss", nil)), "|alice"},
+		"no exp":                       {asymmetric, ec(with("exp", nil)), alice},
+		"issuer and audience":          {strict, valid, alice},
+		"expired within the leeway":    {asymmetric, ec(with("exp", in(-5*time.Second))), alice},
+		"nbf within the leeway":        {asymmetric, ec(with("nbf", in(5*time.Second))), alice},
+		"a number":                     {number, ec(with("account", json.Number("9007199254740993"))), "https://id|9007199254740993"},
+		"expired":                      {asymmetric, ec(with("exp", in(-time.Minute))), invalid},
+		"exp of another type":          {asymmetric, ec(with("exp", "tomorrow")), invalid},
+		"not valid yet":                {asymmetric, ec(with("nbf", in(time.Minute))), invalid},
+		"another issuer":               {strict, ec(with("iss", "https://other")), invalid},
+		"required issuer missing":      {strict, ec(with("iss", nil)), invalid},
+		"iss is not a string":          {asymmetric, ec(with("iss", []string{"https://id"})), invalid},
+		"another audience":             {strict, ec(with("aud", "payments")), invalid},
+		"no audience":                  {strict, ec(with("aud", nil)), invalid},
+		"no claim":                     {asymmetric, ec(with("sub", nil)), invalid},
+		"an empty claim":               {asymmetric, ec(with("sub", "")), invalid},
+		"a claim that is a list":       {asymmetric, ec(with("sub", []string{"alice"})), invalid},
+		"a claim that is an object":    {number, ec(with("account", map[string]string{"id": "a"})), invalid},
+		"a claim that is true":         {number, ec(with("account", true)), invalid},
+		"claim name in the wrong case": {asymmetric, ec(jwt.MapClaims{"Sub": "alice"}), invalid},
+		"claims that are null":         {asymmetric, header + "." + part("null") + "." + signature, invalid},
+		"alg none":                     {asymmetric, signToken(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, good), invalid},
+		"alg none for a secret":        {symmetric, signToken(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, good), invalid},
+		"alg None":                     {asymmetric, part(`{"alg":"None","kid":"ec"}`) + "." + claims + ".", invalid},
+		"alg missing":                  {asymmetric, part(`{"kid":"ec"}`) + "." + claims + "." + signature, invalid},
+		"alg is a number":              {asymmetric, part(`{"alg":256}`) + "." + claims + "." + signature, invalid},
+		"HMAC with the public key":     {asymmetric, signToken(t, jwt.SigningMethodHS256, publicPEM, good, map[string]any{"kid": "rsa"}), invalid},
+		"HMAC with the DER":            {asymmetric, signToken(t, jwt.SigningMethodHS256, der, good), invalid},
+		"ES256 for a secret":           {symmetric, valid, invalid},
+		"another secret":               {symmetric, signToken(t, jwt.SigningMethodHS256, []byte(testSecret+"!"), good), invalid},
+		"another key":                  {asymmetric, signToken(t, jwt.SigningMethodES256, k.other, good, map[string]any{"kid": "ec"}), invalid},
+		"another key without kid":      {asymmetric, signToken(t, jwt.SigningMethodES256, k.other, good), invalid},
+		"kid of another key":           {asymmetric, ec(good, map[string]any{"kid": "rsa"}), invalid},
+		"an unknown kid":               {asymmetric, ec(good, map[string]any{"kid": "nobody"}), invalid},
+		"a kid that is a path":         {asymmetric, ec(good, map[string]any{"kid": "../../../../dev/null"}), invalid},
+		"a kid that is SQL":            {asymmetric, ec(good, map[string]any{"kid": "x' UNION SELECT 'x"}), invalid},
+		"a kid that is not a string":   {asymmetric, ec(good, map[string]any{"kid": []string{"ec"}}), invalid},
+		"embedded jwk":                 {asymmetric, signToken(t, jwt.SigningMethodES256, k.other, good, map[string]any{"jwk": json.RawMessage(jwks(t, map[string]crypto.Signer{"a": k.other})), "jku": "http://127.0.0.1:1/"}), invalid},
+		"crit":                         {asymmetric, ec(good, map[string]any{"crit": []string{"exp"}}), invalid},
+		"crit, empty":                  {asymmetric, ec(good, map[string]any{"crit": []string{}}), invalid},
+		"crit for a secret":            {symmetric, signToken(t, jwt.SigningMethodHS256, []byte(testSecret), good, map[string]any{"crit": []string{"b64"}, "b64": false}), invalid},
+		"no signature":                 {asymmetric, header + "." + claims + ".", invalid},
+		"two parts":                    {asymmetric, header + "." + claims, invalid},
+		"four parts":                   {asymmetric, valid + ".", invalid},
+		"an encrypted token":           {asymmetric, valid + "." + header + "." + claims, invalid},
+		"changed claims":               {asymmetric, header + "." + part(`{"iss":"https://id","sub":"bob"}`) + "." + signature, invalid},
+		"changed header":               {asymmetric, part(`{"alg":"ES256","kid":"ec"}`) + "." + claims + "." + signature, invalid},
+		"padded":                       {asymmetric, valid + "==", invalid},
+		"non-canonical base64":         {asymmetric, valid[:len(valid)-1] + string(valid[len(valid)-1]+1), invalid},
+		"white space":                  {asymmetric, valid + " x", invalid},
+		"a list of tokens":             {asymmetric, valid + ", Bearer " + valid, invalid},
+		"no token":                     {asymmetric, "x", invalid},
+		"empty":                        {asymmetric, "", invalid},
+		"dots":                         {asymmetric, "..", invalid},
+		"too long":                     {asymmetric, ec(with("more", strings.Repeat("x", maxToken))), invalid},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := verdict(tc.v, "Bearer "+tc.token); got != tc.want {
-				t.Errorf("%q, want %q", got, tc.want)
+			if got := verify(tc.v, "Bearer "+tc.token); got != tc.want {
+				t.Errorf("got %q, want %q", got, tc.want)
 			}
 			lenient := *tc.v
 			lenient.settings.OnInvalid = policy.InvalidMissing
-			if tc.want == invalid && verdict(&lenient, "Bearer "+tc.token) != "" {
-				t.Error("with on_invalid: missing it names somebody")
+			if tc.want == invalid && verify(&lenient, "Bearer "+tc.token) != "" {
+				t.Error("on_invalid: missing: got a subject or rejection, want neither")
 			}
 		})
 	}
@@ -249,95 +250,95 @@ func TestTokens(t *testing.T) {
 
 func TestAuthorizationHeaders(t *testing.T) {
 	v := verifier(t, policy.JWT{SecretFile: secretFile(t, testSecret)})
-	token := tokenOf(t, jwt.SigningMethodHS256, []byte(testSecret), jwt.MapClaims{"sub": "alice"})
+	token := signToken(t, jwt.SigningMethodHS256, []byte(testSecret), jwt.MapClaims{"sub": "alice"})
 	for want, cases := range map[string][][]string{
 		"":              {nil, {""}, {"Basic YTpi"}, {token}, {"Bearer" + token}},
 		"|alice":        {{"Bearer " + token}, {"bearer " + token}, {"BEARER   " + token}},
 		"invalid_token": {{"Bearer"}, {"Bearer " + token, "Bearer " + token}, {"Bearer " + token, "Basic YTpi"}, {"", "Bearer " + token}},
 	} {
 		for _, lines := range cases {
-			if got := verdict(v, lines...); got != want {
-				t.Errorf("%.40q: %q, want %q", lines, got, want)
+			if got := verify(v, lines...); got != want {
+				t.Errorf("%.40q: got %q, want %q", lines, got, want)
 			}
 		}
 	}
 }
 
-// TestKeyFiles: what is wrong with a file is said at the start, with the setting.
+// An invalid key file is reported at startup, and the error names the setting.
 func TestKeyFiles(t *testing.T) {
 	k := testKeys()
 	secret := func(r *policy.JWT, file string) { r.SecretFile = file }
 	set := func(r *policy.JWT, file string) { r.JWKSFile = file }
 	oct := `{"keys":[{"kty":"oct","kid":"a","k":"` + base64.RawURLEncoding.EncodeToString([]byte(testSecret)) + `"}]}`
 	for name, tc := range map[string]struct {
-		place   func(*policy.JWT, string)
-		content string
-		want    string // "" when nothing is wrong
+		configure func(*policy.JWT, string)
+		content   string
+		want      string // substring of the error; empty for success
 	}{
-		"secret":               {secret, testSecret, ""},
-		"secret, short":        {secret, "changeme\n", "identity.jwt.secret_file: "},
-		"secret, empty":        {secret, "", "identity.jwt.secret_file: "},
-		"set":                  {set, jwks(t, map[string]crypto.Signer{"a": k.ec}), ""},
-		"set, a key we ignore": {set, strings.Replace(jwks(t, map[string]crypto.Signer{"a": k.ec}), "[", `[{"kty":"new"},{"kty":"EC","crv":"P-256"},`, 1), ""},
-		"set, no JSON":         {set, "-----BEGIN", "is no JWK Set"},
-		"set, empty":           {set, `{"keys":[]}`, "no public key"},
-		"set, secrets":         {set, oct, "no public key"},
-		"set, for encryption":  {set, strings.Replace(jwks(t, map[string]crypto.Signer{"a": k.ec}), `"kty"`, `"use":"enc","kty"`, 1), "no public key"},
+		"secret":              {secret, testSecret, ""},
+		"secret, short":       {secret, "changeme\n", "identity.jwt.secret_file: "},
+		"secret, empty":       {secret, "", "identity.jwt.secret_file: "},
+		"set":                 {set, jwks(t, map[string]crypto.Signer{"a": k.ec}), ""},
+		"set, unusable keys":  {set, strings.Replace(jwks(t, map[string]crypto.Signer{"a": k.ec}), "[", `[{"kty":"new"},{"kty":"EC","crv":"P-256"},`, 1), ""},
+		"set, no JSON":        {set, "-----BEGIN", "is not a JWK Set"},
+		"set, empty":          {set, `{"keys":[]}`, "no public key"},
+		"set, secrets":        {set, oct, "no public key"},
+		"set, for encryption": {set, strings.Replace(jwks(t, map[string]crypto.Signer{"a": k.ec}), `"kty"`, `"use":"enc","kty"`, 1), "no public key"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var settings policy.JWT
-			tc.place(&settings, secretFile(t, tc.content))
+			tc.configure(&settings, secretFile(t, tc.content))
 			_, err := verifiers(ruleWith(settings))
 			switch {
 			case tc.want == "" && err != nil:
 				t.Error(err)
 			case tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), "route pay: identity.jwt.")):
-				t.Errorf("error %v, want %q", err, tc.want)
+				t.Errorf("got error %v, want %q", err, tc.want)
 			case tc.want != "" && strings.Contains(err.Error(), "changeme"):
-				t.Errorf("the error has the secret: %v", err)
+				t.Errorf("error leaks the secret: %v", err)
 			}
 		})
 	}
-	nowhere := ruleWith(policy.JWT{JWKSFile: "/nowhere/keys"})
-	if _, err := verifiers(nowhere); err == nil || !strings.Contains(err.Error(), "identity.jwt.jwks_file: open /nowhere/keys") {
-		t.Errorf("error %v", err)
+	missing := ruleWith(policy.JWT{JWKSFile: "/nowhere/keys"})
+	if _, err := verifiers(missing); err == nil || !strings.Contains(err.Error(), "identity.jwt.jwks_file: open /nowhere/keys") {
+		t.Errorf("got error %v, want one that names the setting and the file", err)
 	}
-	nowhere.Mode = policy.ModeOff
-	if _, err := verifiers(nowhere); err != nil {
-		t.Errorf("a route that is off: %v", err)
+	missing.Mode = policy.ModeOff
+	if _, err := verifiers(missing); err != nil {
+		t.Errorf("mode off: got error %v, want nil", err)
 	}
 }
 
-// A keyServer serves a JWK Set, and counts who asks.
+// A keyServer serves a JWK Set and counts requests.
 type keyServer struct {
 	*httptest.Server
-	asked    atomic.Int64
+	fetches  atomic.Int64
 	response atomic.Pointer[http.HandlerFunc]
 }
 
 func newKeyServer(t *testing.T, set string) *keyServer {
 	t.Helper()
 	s := &keyServer{}
-	s.serves(set)
+	s.setKeys(set)
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.asked.Add(1)
+		s.fetches.Add(1)
 		(*s.response.Load())(w, r)
 	}))
 	t.Cleanup(s.Close)
 	return s
 }
 
-func (s *keyServer) responds(h http.HandlerFunc) { s.response.Store(&h) }
+func (s *keyServer) setHandler(h http.HandlerFunc) { s.response.Store(&h) }
 
-func (s *keyServer) serves(set string) {
-	s.responds(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(set)) })
+func (s *keyServer) setKeys(set string) {
+	s.setHandler(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(set)) })
 }
 
 func TestRemoteKeys(t *testing.T) {
 	k := testKeys()
-	old := tokenOf(t, jwt.SigningMethodES256, k.ec, jwt.MapClaims{"sub": "old"}, map[string]any{"kid": "old"})
-	renewed := tokenOf(t, jwt.SigningMethodES256, k.other, jwt.MapClaims{"sub": "new"}, map[string]any{"kid": "new"})
-	nameless := tokenOf(t, jwt.SigningMethodES256, k.other, jwt.MapClaims{"sub": "new"})
+	old := signToken(t, jwt.SigningMethodES256, k.ec, jwt.MapClaims{"sub": "old"}, map[string]any{"kid": "old"})
+	renewed := signToken(t, jwt.SigningMethodES256, k.other, jwt.MapClaims{"sub": "new"}, map[string]any{"kid": "new"})
+	noKID := signToken(t, jwt.SigningMethodES256, k.other, jwt.MapClaims{"sub": "new"})
 	oldSet, newSet := jwks(t, map[string]crypto.Signer{"old": k.ec}), jwks(t, map[string]crypto.Signer{"new": k.other})
 	fails := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) }
 	start := func(t *testing.T, set string) (*keyServer, *remoteKeys, func(token, want string)) {
@@ -346,8 +347,8 @@ func TestRemoteKeys(t *testing.T) {
 		v := verifier(t, policy.JWT{JWKSURL: policy.URL(s.URL), OnInvalid: policy.InvalidMissing})
 		return s, v.keys.(*remoteKeys), func(token, want string) {
 			t.Helper()
-			if got := verdict(v, "Bearer "+token); got != want {
-				t.Errorf("%q, want %q", got, want)
+			if got := verify(v, "Bearer "+token); got != want {
+				t.Errorf("got %q, want %q", got, want)
 			}
 		}
 	}
@@ -355,44 +356,44 @@ func TestRemoteKeys(t *testing.T) {
 	const unavailable = "identity_unavailable"
 
 	t.Run("rotation", func(t *testing.T) {
-		for _, token := range []string{renewed, nameless} {
+		for _, token := range []string{renewed, noKID} {
 			s, _, want := start(t, oldSet)
 			want(old, "|old")
-			s.serves(newSet)
+			s.setKeys(newSet)
 			want(old, "|old")
 			want(token, "|new")
-			want(old, "") // withdrawn
-			if n := s.asked.Load(); n != 3 {
-				t.Errorf("asked %d times", n)
+			want(old, "") // the old key was removed
+			if n := s.fetches.Load(); n != 3 {
+				t.Errorf("got %d fetches, want 3", n)
 			}
 		}
 	})
-	t.Run("made-up keys", func(t *testing.T) {
+	t.Run("unknown keys are rate limited", func(t *testing.T) {
 		s, _, want := start(t, oldSet)
 		for range 50 {
 			want(renewed, "")
-			want(nameless, "")
+			want(noKID, "")
 			want(old, "|old")
 		}
-		if n := s.asked.Load(); n > fetchBurst {
-			t.Errorf("asked %d times", n)
+		if n := s.fetches.Load(); n > fetchBurst {
+			t.Errorf("got %d fetches, want at most %d", n, fetchBurst)
 		}
 	})
-	t.Run("down at first", func(t *testing.T) {
+	t.Run("unavailable at startup", func(t *testing.T) {
 		s, keys, want := start(t, oldSet)
-		s.responds(fails)
+		s.setHandler(fails)
 		want(old, unavailable)
 		keys.limit = none
 		want(old, unavailable)
 		keys.limit = rate.NewLimiter(rate.Inf, 0)
-		s.serves(oldSet)
+		s.setKeys(oldSet)
 		want(old, "|old")
 	})
-	t.Run("down later", func(t *testing.T) {
+	t.Run("unavailable later", func(t *testing.T) {
 		s, keys, want := start(t, oldSet)
 		want(old, "|old")
-		s.responds(fails)
-		want(renewed, unavailable) // it may be there: nobody knows
+		s.setHandler(fails)
+		want(renewed, unavailable) // the key may exist, so the token is not reported as invalid
 		want(old, "|old")
 		keys.mu.Lock()
 		keys.age = 0
@@ -403,14 +404,14 @@ func TestRemoteKeys(t *testing.T) {
 		keys.limit = none
 		want(renewed, unavailable)
 	})
-	t.Run("old keys are forgotten", func(t *testing.T) {
+	t.Run("cached keys expire", func(t *testing.T) {
 		s, keys, want := start(t, oldSet)
 		want(old, "|old")
-		s.serves(newSet)
+		s.setKeys(newSet)
 		keys.age = 0
 		want(old, "")
 	})
-	t.Run("responses that are no keys", func(t *testing.T) {
+	t.Run("invalid responses", func(t *testing.T) {
 		for name, response := range map[string]http.HandlerFunc{
 			"redirect": func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/elsewhere" {
@@ -422,7 +423,7 @@ func TestRemoteKeys(t *testing.T) {
 			"too large": func(w http.ResponseWriter, _ *http.Request) {
 				_, _ = w.Write([]byte(`{"more":"` + strings.Repeat("x", maxJWKS) + `",` + oldSet[1:]))
 			},
-			"cut": func(w http.ResponseWriter, _ *http.Request) {
+			"truncated": func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Content-Length", "10000")
 				_, _ = w.Write([]byte(oldSet))
 			},
@@ -430,11 +431,11 @@ func TestRemoteKeys(t *testing.T) {
 			"text":  func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("maintenance")) },
 		} {
 			s, _, want := start(t, oldSet)
-			s.responds(response)
+			s.setHandler(response)
 			want(old, unavailable)
-			s.serves(oldSet)
+			s.setKeys(oldSet)
 			want(old, "|old")
-			s.responds(response)
+			s.setHandler(response)
 			want(old, "|old")
 			_ = name
 		}
@@ -442,7 +443,7 @@ func TestRemoteKeys(t *testing.T) {
 	t.Run("one fetch at a time", func(t *testing.T) {
 		s, _, want := start(t, oldSet)
 		proceed := make(chan struct{})
-		s.responds(func(w http.ResponseWriter, _ *http.Request) {
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 			<-proceed
 			_, _ = w.Write([]byte(oldSet))
 		})
@@ -457,14 +458,14 @@ func TestRemoteKeys(t *testing.T) {
 		begun.Wait()
 		close(proceed)
 		all.Wait()
-		if n := s.asked.Load(); n != 1 {
-			t.Errorf("asked %d times", n)
+		if n := s.fetches.Load(); n != 1 {
+			t.Errorf("got %d fetches, want 1", n)
 		}
 	})
-	t.Run("a client that leaves", func(t *testing.T) {
+	t.Run("canceled request", func(t *testing.T) {
 		s, keys, _ := start(t, oldSet)
 		proceed, arrived := make(chan struct{}), make(chan struct{}, 1)
-		s.responds(func(w http.ResponseWriter, _ *http.Request) {
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 			arrived <- struct{}{}
 			<-proceed
 			_, _ = w.Write([]byte(oldSet))
@@ -472,17 +473,16 @@ func TestRemoteKeys(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { <-arrived; cancel() }()
 		if _, err := keys.current(ctx); err == nil {
-			t.Error("there are keys")
+			t.Error("got keys, want a cancellation error")
 		}
 		close(proceed)
 		if set, err := keys.current(t.Context()); set == nil || err != nil {
-			t.Errorf("its fetch was cut: %v", err)
+			t.Errorf("got error %v, want the fetch to outlive the canceled request", err)
 		}
 	})
 }
 
-// A URL is asked once, whatever the routes want of the tokens, and its keys stay in use after
-// a reload.
+// Routes with different JWT settings share one fetch of a JWKS URL, and its keys survive a reload.
 func TestRoutesShareKeys(t *testing.T) {
 	s := newKeyServer(t, jwks(t, map[string]crypto.Signer{"a": testKeys().ec}))
 	plain := policy.DefaultRule()
@@ -492,18 +492,18 @@ func TestRoutesShareKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	vs.Fetch()
-	token := "Bearer " + tokenOf(t, jwt.SigningMethodES256, testKeys().ec, jwt.MapClaims{"sub": "a", "aud": "c"}, map[string]any{"kid": "a"})
+	token := "Bearer " + signToken(t, jwt.SigningMethodES256, testKeys().ec, jwt.MapClaims{"sub": "a", "aud": "c"}, map[string]any{"kid": "a"})
 	for range 2 {
 		for i, want := range []string{"|a", "|a", ""} {
-			if got := verdict(vs.For(&rules[i]), token); got != want {
-				t.Errorf("rule %d: %q, want %q", i, got, want)
+			if got := verify(vs.For(&rules[i]), token); got != want {
+				t.Errorf("rule %d: got %q, want %q", i, got, want)
 			}
 		}
 		if vs, err = New(rules, vs, metrics.New("test"), zap.NewNop()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := s.asked.Load(); n != 1 {
-		t.Errorf("asked %d times", n)
+	if n := s.fetches.Load(); n != 1 {
+		t.Errorf("got %d fetches, want 1", n)
 	}
 }

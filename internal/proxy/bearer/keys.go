@@ -15,22 +15,22 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// A keySet finds the key of a token.
+// A keySet looks up the verification key for a token.
 type keySet struct{ find jwt.Keyfunc }
 
-// A keySource has the keys that verify tokens.
+// A keySource provides token verification keys.
 type keySource interface {
-	// current returns the keys. It fails when there are none to be had.
+	// current returns the current keys, or an error if none are available.
 	current(ctx context.Context) (*keySet, error)
-	// newer is asked when a token needs a key that is not in had. It returns had itself if
-	// there are no others, and fails when nobody knows whether there are.
-	newer(ctx context.Context, had *keySet) (*keySet, error)
+	// refresh is called when a token needs a key that is not in stale. It returns stale itself if
+	// the keys are unchanged, and an error if that cannot be determined.
+	refresh(ctx context.Context, stale *keySet) (*keySet, error)
 }
 
-// fileKeys are keys in a file.
+// fileKeys is a keySource backed by a file that is reloaded when it changes.
 type fileKeys struct{ keys *livefile.Value[*keySet] }
 
-// newFileKeys loads a file that a setting names.
+// newFileKeys loads keys from file. Errors are prefixed with the name of the setting.
 func newFileKeys(setting, file string, load func(file string) (*keySet, error), report livefile.Reporter) (keySource, error) {
 	keys, err := livefile.New(report, func() (*keySet, error) { return load(file) }, file)
 	if err != nil {
@@ -41,10 +41,10 @@ func newFileKeys(setting, file string, load func(file string) (*keySet, error), 
 
 func (f fileKeys) current(context.Context) (*keySet, error) { return f.keys.Get(), nil }
 
-func (f fileKeys) newer(context.Context, *keySet) (*keySet, error) { return f.keys.Get(), nil }
+func (f fileKeys) refresh(context.Context, *keySet) (*keySet, error) { return f.keys.Get(), nil }
 
-// minSecret is the least number of bytes that RFC 7518, 3.2 allows for HS256. Whoever has a
-// token can guess shorter ones.
+// minSecret is the minimum HS256 key size in bytes (RFC 7518, section 3.2). A shorter secret can be
+// brute-forced from a single token.
 const minSecret = 32
 
 func loadSecret(file string) (*keySet, error) {
@@ -54,7 +54,7 @@ func loadSecret(file string) (*keySet, error) {
 	}
 	secret = bytes.TrimSuffix(bytes.TrimSuffix(secret, []byte("\n")), []byte("\r"))
 	if len(secret) < minSecret {
-		return nil, fmt.Errorf("%s holds %d bytes, and the secret of an HMAC needs %d (RFC 7518, 3.2)", file, len(secret), minSecret)
+		return nil, fmt.Errorf("%s contains %d bytes, but an HMAC secret needs at least %d (RFC 7518, section 3.2)", file, len(secret), minSecret)
 	}
 	return &keySet{func(*jwt.Token) (any, error) { return secret, nil }}, nil
 }
@@ -71,12 +71,13 @@ func loadJWKS(file string) (*keySet, error) {
 	return keys, nil
 }
 
-// parseJWKS reads a JWK Set. It leaves out what is broken or of an unknown kind (RFC 7517, 5),
-// what is not for signatures, and secrets: what is published proves nothing.
+// parseJWKS parses a JWK Set. It skips malformed keys and unknown key types (RFC 7517, section 5),
+// keys that are not for signatures, and symmetric keys, which anyone could use once they are
+// published.
 func parseJWKS(text []byte) (*keySet, error) {
 	var set jwkset.JWKSMarshal
 	if err := json.Unmarshal(text, &set); err != nil {
-		return nil, errors.New("is no JWK Set (RFC 7517)") // the decoder's error may repeat a key
+		return nil, errors.New("is not a JWK Set (RFC 7517)") // the decoder's error may quote key material
 	}
 	var usable []jwkset.JWK
 	for _, key := range set.Keys {
@@ -88,7 +89,7 @@ func parseJWKS(text []byte) (*keySet, error) {
 		}
 	}
 	if len(usable) == 0 {
-		return nil, errors.New("has no public key to verify signatures with")
+		return nil, errors.New("contains no public key for signature verification")
 	}
 	store := jwkset.NewMemoryStorage()
 	if err := store.KeyReplaceAll(context.Background(), usable); err != nil {

@@ -20,15 +20,15 @@ import (
 
 const (
 	fetchTimeout = 5 * time.Second
-	maxAge       = 5 * time.Minute // then keys are fetched again, so that withdrawn ones are forgotten
-	fetchEvery   = 5 * time.Second // on average, so that made-up tokens can't provoke more
-	fetchBurst   = 3               // fetches at once: keys often change soon after a start
+	maxAge       = 5 * time.Minute // cache lifetime, after which removed keys are no longer accepted
+	fetchEvery   = 5 * time.Second // average interval between fetches, so forged tokens cannot flood the provider
+	fetchBurst   = 3               // allows for a key rotation shortly after startup
 	maxJWKS      = 1 << 20         // bytes
 )
 
-// remoteKeys are keys that a URL serves. They are fetched when there are none, when they are
-// old, and when a token's key is unknown. One fetch runs at a time, and whoever needs it
-// waits for it. If it fails, the old keys stay in use.
+// remoteKeys is a keySource backed by a JWKS URL. It fetches the keys on first use, after maxAge,
+// and when a token's key is unknown. Concurrent callers share one fetch. If a fetch fails, the
+// previous keys stay in use.
 type remoteKeys struct {
 	url     string
 	client  *http.Client
@@ -38,22 +38,22 @@ type remoteKeys struct {
 	metrics *metrics.Metrics
 
 	mu      sync.Mutex
-	keys    *keySet // nil until a fetch succeeded
+	keys    *keySet // nil until a fetch succeeds
 	fetched time.Time
-	failed  error         // of the last fetch
-	running chan struct{} // closed at the end of the fetch that runs; nil when none does
+	lastErr error         // error of the last fetch
+	running chan struct{} // closed when the current fetch finishes; nil if none is running
 }
 
-// newRemoteKeys connects to nothing yet. Redirects are not followed: only the configuration
-// says where keys are.
-func newRemoteKeys(at string, m *metrics.Metrics, log *zap.Logger) *remoteKeys {
+// newRemoteKeys returns a remoteKeys without fetching. Redirects are not followed, so keys come
+// only from the configured URL.
+func newRemoteKeys(jwksURL string, m *metrics.Metrics, log *zap.Logger) *remoteKeys {
 	return &remoteKeys{
-		url: at, age: maxAge, limit: rate.NewLimiter(rate.Every(fetchEvery), fetchBurst), log: log, metrics: m,
-		failed: errors.New("identity.jwt.jwks_url was not asked yet"),
+		url: jwksURL, age: maxAge, limit: rate.NewLimiter(rate.Every(fetchEvery), fetchBurst), log: log, metrics: m,
+		lastErr: errors.New("identity.jwt.jwks_url has not been fetched yet"),
 		client: &http.Client{
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 			Transport: &http.Transport{
-				Proxy:                  http.ProxyFromEnvironment, // identity providers are often outside
+				Proxy:                  http.ProxyFromEnvironment, // identity providers are often on an external network
 				ForceAttemptHTTP2:      true,
 				IdleConnTimeout:        time.Minute,
 				MaxResponseHeaderBytes: 64 << 10,
@@ -77,34 +77,35 @@ func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 		k.start()
 	}
 	running := k.running
-	wait := keys == nil || running != nil && k.failed == nil
+	wait := keys == nil || running != nil && k.lastErr == nil
 	k.mu.Unlock()
 	if fresh || !wait {
 		return keys, nil
 	}
-	newest, err := k.after(ctx, running)
+	newest, err := k.await(ctx, running)
 	if newest == nil && keys == nil {
 		return nil, err
 	}
 	return cmp.Or(newest, keys), nil
 }
 
-// newer implements keySource. If it is too early for a fetch, the result of the last one counts.
-func (k *remoteKeys) newer(ctx context.Context, had *keySet) (*keySet, error) {
+// refresh implements keySource. If the rate limit prevents a fetch, it returns the result of the
+// last one.
+func (k *remoteKeys) refresh(ctx context.Context, stale *keySet) (*keySet, error) {
 	k.mu.Lock()
-	if k.keys != had {
+	if k.keys != stale {
 		defer k.mu.Unlock()
 		return k.keys, nil
 	}
 	k.start()
 	running := k.running
 	k.mu.Unlock()
-	return k.after(ctx, running)
+	return k.await(ctx, running)
 }
 
-// after waits for the fetch that is running, if there is one. It returns the keys that are
-// there then, and why the last fetch failed.
-func (k *remoteKeys) after(ctx context.Context, running <-chan struct{}) (*keySet, error) {
+// await waits for the running fetch, if any, and returns the current keys and the error of the last
+// fetch.
+func (k *remoteKeys) await(ctx context.Context, running <-chan struct{}) (*keySet, error) {
 	if running != nil {
 		select {
 		case <-running:
@@ -114,11 +115,11 @@ func (k *remoteKeys) after(ctx context.Context, running <-chan struct{}) (*keySe
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.keys, k.failed
+	return k.keys, k.lastErr
 }
 
-// start starts a fetch, unless one runs or it is too early. k.mu is held. The fetch outlives
-// the request that needs it: others wait for it too.
+// start starts a fetch unless one is running or the rate limit is reached. k.mu must be held. The
+// fetch outlives the request that triggered it, because other requests may be waiting for it.
 func (k *remoteKeys) start() {
 	if k.running != nil || !k.limit.Allow() {
 		return
@@ -129,23 +130,24 @@ func (k *remoteKeys) start() {
 		keys, err := k.fetch()
 		k.metrics.JWKSFetch(err == nil)
 		if err != nil {
-			k.log.Warn("can't fetch the keys of clients' tokens", zap.Error(err))
+			k.log.Warn("JWKS fetch failed", zap.Error(err))
 		}
 		k.mu.Lock()
 		if err == nil {
 			k.keys, k.fetched = keys, time.Now()
 		}
-		k.failed, k.running = err, nil
+		k.lastErr, k.running = err, nil
 		k.mu.Unlock()
 		close(running)
 	}()
 }
 
-// fetch gets the keys. Its errors name the host only: the path or query may be a secret.
+// fetch downloads and parses the keys. Its errors include only the URL's host, because the path or
+// query may contain a secret.
 func (k *remoteKeys) fetch() (*keySet, error) {
-	at, err := url.Parse(k.url)
+	jwksURL, err := url.Parse(k.url)
 	if err != nil {
-		return nil, errors.New("identity.jwt.jwks_url is no URL")
+		return nil, errors.New("identity.jwt.jwks_url is not a valid URL")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
@@ -158,8 +160,8 @@ func (k *remoteKeys) fetch() (*keySet, error) {
 		keys, err = parseJWKS(text)
 	}
 	if err != nil {
-		text, _, _ := strings.Cut(err.Error(), `"`) // net/http quotes what it read
-		return nil, fmt.Errorf("identity.jwt.jwks_url on %s: %s", at.Host, text)
+		text, _, _ := strings.Cut(err.Error(), `"`) // net/http quotes the bytes it read, which may be secret
+		return nil, fmt.Errorf("identity.jwt.jwks_url on %s: %s", jwksURL.Host, text)
 	}
 	return keys, nil
 }
@@ -176,14 +178,14 @@ func (k *remoteKeys) get(ctx context.Context) ([]byte, error) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("a response with status %d", res.StatusCode)
+		return nil, fmt.Errorf("unexpected status %d", res.StatusCode)
 	}
 	text, err := io.ReadAll(io.LimitReader(res.Body, maxJWKS+1))
 	if err != nil {
 		return nil, err
 	}
 	if len(text) > maxJWKS {
-		return nil, fmt.Errorf("a response with more than %d bytes", maxJWKS)
+		return nil, fmt.Errorf("response exceeds %d bytes", maxJWKS)
 	}
 	return text, nil
 }
