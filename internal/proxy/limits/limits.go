@@ -1,5 +1,5 @@
-// Package limits bounds what guarded requests take of this process at once: their number, and
-// the memory of their bodies.
+// Package limits caps the number of concurrent guarded requests and the memory used to buffer their
+// bodies.
 package limits
 
 import (
@@ -12,39 +12,40 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// driver.ErrFull says that a body found no room in memory.
-var ErrFull = errors.New("no room in limits.max_buffered_bytes")
+// ErrFull is returned when there is not enough memory to buffer a body.
+var ErrFull = errors.New("limits.max_buffered_bytes reached")
 
-// Limits counts what is in use. Unlike semaphores of golang.org/x/sync it can change its size.
+// Limits tracks concurrent requests and buffered bytes. Unlike the semaphore in golang.org/x/sync,
+// it can be resized. It is safe for concurrent use.
 type Limits struct {
 	metrics *metrics.Metrics
 
 	mu           sync.Mutex
 	config       Config
-	requests     int       // being served
-	waiting      int       // for the response to another request
-	waitingBytes int64     // of reserved, those of waiting requests
+	requests     int       // admitted requests that are not waiting
+	waiting      int       // requests between BeginWaiting and its end
+	waitingBytes int64     // the part of reserved that waiting requests hold
 	lookahead    int64     // the part of reserved that ReserveLookahead holds
 	denied       time.Time // when ReserveLookahead last failed
-	reserved     int64     // bytes
-	queue        list.List // of *growth, in the order in which they asked
+	reserved     int64     // total bytes reserved
+	queue        list.List // FIFO queue of *waiter
 }
 
-// A growth is a reservation that asks for n more bytes than it has.
-type growth struct {
-	n, has  int64
-	decided chan struct{} // closed when it got them, or never will
+// A waiter is a queued request to grow a reservation by n bytes.
+type waiter struct {
+	n, held int64         // bytes requested and bytes already reserved
+	decided chan struct{} // closed when the request is granted or denied
 	granted bool
 }
 
-// New makes Limits.
+// New returns Limits configured by c.
 func New(c Config, m *metrics.Metrics) *Limits {
 	l := &Limits{metrics: m}
 	l.SetConfig(c)
 	return l
 }
 
-// SetConfig puts other limits in force. What is in use stays so, and counts.
+// SetConfig applies new limits. Existing requests and reservations remain and count against them.
 func (l *Limits) SetConfig(c Config) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -54,7 +55,8 @@ func (l *Limits) SetConfig(c Config) {
 	l.grant()
 }
 
-// Admit admits a request, until End is called.
+// Admit reports whether another concurrent request is allowed. If it returns true, the caller must
+// call Done when the request finishes.
 func (l *Limits) Admit() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,27 +67,30 @@ func (l *Limits) Admit() bool {
 	return true
 }
 
-// Done ends a request that Begin admitted.
+// Done releases the slot acquired by Admit.
 func (l *Limits) Done() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests--
 }
 
-// Reserve returns a reservation for the bodies of one request. It has no bytes yet.
+// Reserve returns an empty reservation for the bodies of one request.
 func (l *Limits) Reserve() Reservation { return Reservation{limits: l} }
 
-// A Reservation is the memory that one request may use for bodies.
+// A Reservation is the memory that one request may use for bodies. It is not safe for concurrent
+// use.
 type Reservation struct {
 	limits *Limits
 	bytes  int64
 }
 
-// Grow reserves n more bytes if they are free now, and nobody has asked before.
+// Grow reserves n more bytes without blocking. It returns false if they are not available or other
+// reservations are queued.
 func (r *Reservation) Grow(n int64) bool { return r.growWithin(1, n) }
 
-// HoldForStream makes the reservation large enough for n bytes of a response that may last for hours, and
-// gives back what is far too much. It leaves half of all to others.
+// HoldForStream resizes the reservation to hold n bytes of a streamed response, and reports whether
+// it succeeded. It releases memory if the reservation is much larger than n. Because a stream may
+// last for hours, it can grow only while total usage stays within half of the limit.
 func (r *Reservation) HoldForStream(n int64) bool {
 	switch {
 	case n > r.bytes:
@@ -96,7 +101,7 @@ func (r *Reservation) HoldForStream(n int64) bool {
 	return true
 }
 
-// growWithin reserves n more bytes, if all reservations then fit into the limit divided by this.
+// growWithin reserves n more bytes if total usage then stays within 1/divisor of the limit.
 func (r *Reservation) growWithin(divisor, n int64) bool {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
@@ -108,8 +113,8 @@ func (r *Reservation) growWithin(divisor, n int64) bool {
 	return true
 }
 
-// GrowForReplay is Grow for a recorded response. It reserves at most half of all: the response may
-// be larger than what this replica would record now.
+// GrowForReplay is like Grow for a recorded response. It reserves at most half of the limit,
+// because the record may be larger than this instance's current limit allows.
 func (r *Reservation) GrowForReplay(n int64) bool {
 	r.limits.mu.Lock()
 	half := int64(r.limits.config.MaxBufferedBytes) / 2
@@ -117,33 +122,33 @@ func (r *Reservation) GrowForReplay(n int64) bool {
 	return r.Grow(min(n, half))
 }
 
-// growLater reserves n more bytes as soon as they are free. It returns driver.ErrFull when ctx ends or the
-// deadline comes before, or when the limit is too low for them.
-func (r *Reservation) growLater(ctx context.Context, deadline time.Time, n int64) error {
+// growBlocking reserves n more bytes, waiting until they are available. It returns ErrFull if ctx
+// is done or the deadline passes first, or if the reservation would exceed the limit by itself.
+func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n int64) error {
 	if r.Grow(n) {
 		return nil
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	l := r.limits
-	g := &growth{n: n, has: r.bytes, decided: make(chan struct{})}
+	w := &waiter{n: n, held: r.bytes, decided: make(chan struct{})}
 	l.mu.Lock()
-	if g.has+n > int64(l.config.MaxBufferedBytes) { // may be what others wait for
+	if w.held+n > int64(l.config.MaxBufferedBytes) { // can never fit, and queued reservations may need the bytes that r holds
 		l.mu.Unlock()
 		return ErrFull
 	}
-	place := l.queue.PushBack(g)
+	elem := l.queue.PushBack(w)
 	l.grant()
 	l.mu.Unlock()
 	select {
-	case <-g.decided:
+	case <-w.decided:
 	case <-ctx.Done():
 		l.mu.Lock()
-		l.queue.Remove(place) // does nothing if it was decided just now
-		l.grant()             // it may have been in the way of others
+		l.queue.Remove(elem) // no-op if grant has just removed it
+		l.grant()            // this waiter may have blocked the queue
 		l.mu.Unlock()
 	}
-	if !g.granted {
+	if !w.granted {
 		return ErrFull
 	}
 	r.add(n)
@@ -155,14 +160,14 @@ func (r *Reservation) add(n int64) {
 	r.limits.metrics.Buffered(n)
 }
 
-// Release gives all bytes back. The reservation can grow again.
+// Release returns all reserved bytes. The reservation remains usable.
 func (r *Reservation) Release() {
 	if r.bytes > 0 {
 		r.shrink(r.bytes)
 	}
 }
 
-// shrink gives n bytes back.
+// shrink releases n bytes.
 func (r *Reservation) shrink(n int64) {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
@@ -171,28 +176,30 @@ func (r *Reservation) shrink(n int64) {
 	r.add(-n)
 }
 
-// fits reports whether n more bytes are free.
+// fits reports whether n more bytes are available. l.mu must be held.
 func (l *Limits) fits(n int64) bool { return l.reserved+n <= int64(l.config.MaxBufferedBytes) }
 
-// grant decides about those who wait for bytes, in their order, as far as there are any.
+// grant serves queued waiters in FIFO order until memory runs out, and denies those that can never
+// fit. l.mu must be held.
 func (l *Limits) grant() {
-	for place := l.queue.Front(); place != nil; place = l.queue.Front() {
-		g := place.Value.(*growth)
-		possible := g.has+g.n <= int64(l.config.MaxBufferedBytes)
-		if possible && !l.fits(g.n) {
+	for elem := l.queue.Front(); elem != nil; elem = l.queue.Front() {
+		w := elem.Value.(*waiter)
+		possible := w.held+w.n <= int64(l.config.MaxBufferedBytes)
+		if possible && !l.fits(w.n) {
 			return
 		}
-		if g.granted = possible; possible {
-			l.reserved += g.n
+		if w.granted = possible; possible {
+			l.reserved += w.n
 		}
-		l.queue.Remove(place)
-		close(g.decided)
+		l.queue.Remove(elem)
+		close(w.decided)
 	}
 }
 
-// BeginWaiting lets a request wait for another request's response or for the upstream, until end is
-// called. Meanwhile it leaves its place to others. As many requests may wait as may be served, and their
-// bodies may take half of the memory. Where there is no room, end is nil.
+// BeginWaiting marks an admitted request as waiting for another request's response or for the
+// upstream, until end is called. A waiting request does not count against MaxConcurrent. Up to
+// MaxConcurrent requests may wait, and their bodies may use half of the memory. If either limit is
+// reached, end is nil.
 func (r *Reservation) BeginWaiting() (end func()) {
 	l, bytes := r.limits, r.bytes
 	l.mu.Lock()
@@ -206,10 +213,44 @@ func (r *Reservation) BeginWaiting() (end func()) {
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		// It counts again even if that is too many: most of those that waited end at once, and only one
-		// of a key executes.
+		// This may briefly exceed MaxConcurrent. Most requests finish right after waiting, and only
+		// one per key is executed.
 		l.requests++
 		l.waiting--
 		l.waitingBytes -= bytes
 	}
+}
+
+// ReserveLookahead reserves n bytes for a body that is read before its route is known, and reports whether
+// they were available. Such requests may turn out to be unguarded, so together they get at most a quarter of
+// the memory, unless a single one needs more. That leaves memory for streams; see HoldForStream.
+func (l *Limits) ReserveLookahead(n int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.queue.Len() > 0 || !l.fits(n) || l.lookahead > 0 && l.lookahead+n > int64(l.config.MaxBufferedBytes)/4 {
+		l.denied = time.Now()
+		return false
+	}
+	l.lookahead += n
+	l.reserved += n
+	l.metrics.Buffered(n)
+	return true
+}
+
+// ReleaseLookahead returns n bytes that ReserveLookahead reserved.
+func (l *Limits) ReleaseLookahead(n int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lookahead -= n
+	l.reserved -= n
+	l.metrics.Buffered(-n)
+	l.grant()
+}
+
+// LookaheadContended reports whether lookahead memory is needed elsewhere: it exceeds an eighth of the limit,
+// or ReserveLookahead failed within the given period.
+func (l *Limits) LookaheadContended(period time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.lookahead > int64(l.config.MaxBufferedBytes)/8 || time.Since(l.denied) < period
 }

@@ -10,12 +10,12 @@ import (
 const (
 	// firstStep is how much of a body is read before more memory is reserved.
 	firstStep = 4 << 10
-	// firstResponse is what a response of unknown length reserves at first.
+	// firstResponse is the initial reservation, in bytes, for a response of unknown length.
 	firstResponse = 64 << 10
 )
 
-// Read reads a body to its end. It returns driver.ErrFull when there is no memory for it now. The
-// length is -1 if it is not known.
+// Read reads body to EOF, growing the reservation as needed. It returns ErrFull if memory is not
+// immediately available. length is the declared length in bytes, or -1 if unknown.
 func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	return read(body, length, func(n int64) error {
 		if !r.Grow(n) {
@@ -25,18 +25,18 @@ func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	})
 }
 
-// ReadResponse reads a response's body, up to limit bytes, and waits for memory until ctx ends or the
-// deadline comes. With driver.ErrFull it returns what it has read.
+// ReadResponse reads up to limit bytes of a response body. It waits for memory until ctx is done or
+// the deadline passes, and then returns the bytes read so far with ErrFull.
 //
-// If the first reservation is too small it reserves the limit at once: many responses that each
-// wait for a little more could wait for each other.
+// If the initial reservation is too small, it reserves the full limit in one step. Responses that
+// each grew incrementally could deadlock waiting for each other's memory.
 func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body io.Reader, length, limit int64) ([]byte, error) {
 	var used, reserved int64
-	most := length
-	if most < 0 || most >= limit {
-		most = limit - 1
+	expected := length
+	if expected < 0 || expected >= limit {
+		expected = limit - 1
 	}
-	return read(io.LimitReader(body, limit), most, func(n int64) error {
+	return read(io.LimitReader(body, limit), expected, func(n int64) error {
 		used += n
 		if used <= reserved {
 			return nil
@@ -48,20 +48,20 @@ func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body
 		case reserved > 0:
 			want = max(used, limit)
 		}
-		err := r.growLater(ctx, deadline, want-reserved)
+		err := r.growBlocking(ctx, deadline, want-reserved)
 		reserved = want
 		return err
 	})
 }
 
-// read reads in steps of at most what has come already, and reserves each step first: a client
-// that announces much and sends little gets little.
+// read reads body into a buffer that roughly doubles at each step, and calls reserve before each
+// step. Memory therefore follows the bytes received, not the length that the client declared.
 func read(body io.Reader, length int64, reserve func(n int64) error) ([]byte, error) {
 	var b []byte
 	for {
 		if len(b) == cap(b) {
 			step := max(firstStep, cap(b))
-			if rest := length + 1 - int64(cap(b)); rest > 0 && rest <= int64(step+firstStep) { // one more byte shows the end
+			if rest := length + 1 - int64(cap(b)); rest > 0 && rest <= int64(step+firstStep) { // the extra byte detects EOF
 				step = int(rest)
 			}
 			if err := reserve(int64(step)); err != nil {
