@@ -1,4 +1,5 @@
-// Package livefile reads certificates, keys and tokens from files, and again when these change.
+// Package livefile loads certificates, keys and tokens from files, and reloads them when the files
+// change.
 package livefile
 
 import (
@@ -14,8 +15,8 @@ import (
 )
 
 const (
-	recheck  = time.Second // minimum interval between checks for changes
-	rereport = time.Minute // minimum interval between reports of a continuing failure
+	checkInterval  = time.Second // minimum interval between checks for changes
+	reportInterval = time.Minute // minimum interval between reports of a continuing failure
 )
 
 // A Reporter is called when changed files cannot be loaded.
@@ -63,7 +64,7 @@ func (v *Value[T]) Get() T {
 func (v *Value[T]) Current() (value T, ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if time.Since(v.checked) >= recheck {
+	if time.Since(v.checked) >= checkInterval {
 		v.checked = time.Now()
 		v.reload()
 	}
@@ -80,7 +81,7 @@ func (v *Value[T]) reload() {
 	v.stamps, v.err = stamps, err
 	if err == nil {
 		v.value = value
-	} else if v.report != nil && (changed || time.Since(v.reported) >= rereport) {
+	} else if v.report != nil && (changed || time.Since(v.reported) >= reportInterval) {
 		v.reported = time.Now()
 		v.report(v.files, err)
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestHalfWrittenFiles: a file that is half there is read again, also if its time doesn't change any
-// more: that of some file systems has whole seconds.
+// A partially written file is read again even if its modification time does not change, because
+// some file systems have a resolution of one second.
 func TestHalfWrittenFiles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	write := func(text string, at int64) {
@@ -24,10 +24,10 @@ func TestHalfWrittenFiles(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		write("first.", 1)
-		meanwhile := func() {}
+		afterRead := func() {}
 		v, err := New(nil, func() (string, error) {
 			b, err := os.ReadFile(file)
-			meanwhile()
+			afterRead()
 			if !strings.HasSuffix(string(b), ".") {
 				err = os.ErrInvalid
 			}
@@ -38,7 +38,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 		}
 		want := func(text string) {
 			t.Helper()
-			time.Sleep(recheck)
+			time.Sleep(checkInterval)
 			if got := v.Get(); got != text {
 				t.Errorf("got %q, want %q", got, text)
 			}
@@ -48,7 +48,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 		write("second.", 2)
 		want("second.")
 		write("third.", 3)
-		meanwhile = func() { write("third. And the rest.", 4) }
+		afterRead = func() { write("third. And the rest.", 4) }
 		want("third.")
 		want("third. And the rest.")
 	})
