@@ -6,33 +6,34 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config is the listener for operators: keys, status, drain, reload, log level.
+// Config configures the control listener, which lets operators inspect keys and status, drain,
+// reload and change the log level.
 type Config struct {
-	// Listen is the address, on loopback unless there is a token_file; empty means no
-	// control listener.
+	// Listen is the address of the control listener. It must be a loopback address unless
+	// token_file is set. Empty disables the listener.
 	Listen string `yaml:"listen"`
-	// TokenFile holds the token that every request must then carry, 16 characters or more.
-	// Without it nothing can be changed, and no recorded response is shown. A new token is
-	// taken up without a restart.
+	// TokenFile contains the bearer token, at least 16 characters long, that every API request must
+	// send. Without it, the API is read-only and does not show recorded responses. A new token
+	// takes effect without a restart.
 	TokenFile string `yaml:"token_file"`
-	// PProf adds Go's profiles below /debug/pprof/.
+	// PProf serves Go's runtime profiles under /debug/pprof/.
 	PProf bool `yaml:"pprof"`
 }
 
-// Validate returns what is wrong with the control section.
+// Validate returns the validation errors of the control section.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
+	var errs setting.Errors
 	if c.Listen == "" {
-		f.Require(c.TokenFile == "", "token_file", "has no effect without control.listen")
-		f.Require(!c.PProf, "pprof", "has no effect without control.listen")
-		return f
+		errs.Require(c.TokenFile == "", "token_file", "has no effect without control.listen")
+		errs.Require(!c.PProf, "pprof", "has no effect without control.listen")
+		return errs
 	}
-	host, isAddress := f.RequireListenAddress("listen", c.Listen, `"127.0.0.1:9091"`)
-	f.Require(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be on loopback, such as 127.0.0.1:9091, or have control.token_file beside it: whoever reaches it sees what goes on")
-	return f
+	host, isAddress := errs.RequireListenAddress("listen", c.Listen, `"127.0.0.1:9091"`)
+	errs.Require(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be a loopback address, such as 127.0.0.1:9091, unless control.token_file is set: the API exposes keys and settings")
+	return errs
 }
 
-// isLoopback reports whether only this machine reaches a host.
+// isLoopback reports whether host is localhost or a loopback IP address.
 func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()

@@ -1,4 +1,4 @@
-// Package control is the listener for operators: the API of docs/control-api.md, and a page.
+// Package control serves the operator API described in docs/control-api.md, and the control page.
 package control
 
 import (
@@ -19,34 +19,39 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Program is what operators look at and change.
+// A Program is the running instance that operators inspect and control. Its methods are called
+// concurrently. The by parameters identify the operator in logs.
 type Program interface {
-	// Routes are those in force.
+	// Routes returns the active routes.
 	Routes() []Route
-	// Conditions are what is wrong now, the worst first. Ready is what /readyz says.
+	// Conditions returns the readiness that /readyz reports and the current health conditions, most
+	// severe first.
 	Conditions() (ready bool, all []health.Condition)
-	// Drain makes it not ready, so that no more requests are led to it. It serves on until it
-	// is told to end.
+	// Drain marks the instance as not ready, so that load balancers stop sending it requests. The
+	// instance keeps serving until it is shut down.
 	Drain(by string)
-	// Pause keeps new requests from the service for at most this time, and returns when those that
-	// run have ended. end ends the pause.
+	// Pause holds back new requests for at most limit, and returns once the requests in flight have
+	// completed. Calling end ends the pause.
 	Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error)
-	// Resume ends it when the service responds: on a path, if there is one.
+	// Resume ends the pause once the upstream is ready. If path is not empty, it is polled to check
+	// readiness.
 	Resume(path string) error
-	// Reload loads the configuration again. Faults are what is wrong with a refused one.
-	Reload(by string) (result string, faults []string)
+	// Reload reloads the configuration. If the configuration is rejected, errs lists the validation
+	// errors.
+	Reload(by string) (result string, errs []string)
 }
 
-// A Route is a rule with its effective settings, for JSON and without secrets.
+// A Route is a rule with its effective settings. Settings is encoded as JSON and must not contain
+// secrets.
 type Route struct {
 	Rule     *policy.Rule
 	Settings any
 }
 
-// Options are what the listener works with. Version and Replica may be empty.
+// Options configures a Server. Version and Replica may be empty.
 type Options struct {
 	Config
-	Requests  net.Addr // where the program takes requests: local commands find it by that; nil: none do
+	Requests  net.Addr // address of the main listener, which names the local socket; nil disables that socket
 	Program   Program
 	Store     driver.Store
 	StoreType string
@@ -59,29 +64,29 @@ type Options struct {
 
 const (
 	maxHeader = 64 << 10 // bytes
-	maxBody   = 2 << 20  // the largest is a response to record
+	maxBody   = 2 << 20  // bytes; the largest body is a response to record
 
 	bodyTimeout = 30 * time.Second
 )
 
-// A Server serves operators.
+// A Server serves the control API and the control page.
 type Server struct {
 	Options
-	listener net.Listener // nil without an address
+	listener net.Listener // nil if control.listen is not set
 	server   *http.Server
 	mux      *http.ServeMux
-	token    *livefile.Value[tokenDigest] // nil: nothing can be changed
+	token    *livefile.Value[tokenDigest] // nil in read-only mode
 	started  time.Time
 }
 
-// Start serves on o.Listen, if there is one, and on a socket for local commands, until Close. It
-// fails on a token that can't be read or is too short.
+// Start serves on o.Listen, if set, and on a Unix socket for local commands, until Close is called.
+// It returns an error if listening fails or the token is unreadable or too short.
 func Start(o Options) (*Server, error) {
 	s, err := newServer(o)
 	if err != nil {
 		return nil, err
 	}
-	errorLog, _ := zap.NewStdLogAt(o.Log, zap.DebugLevel) // fails for no level that exists
+	errorLog, _ := zap.NewStdLogAt(o.Log, zap.DebugLevel) // fails only for an invalid level
 	s.server = &http.Server{
 		Handler: s, ReadHeaderTimeout: 10 * time.Second, WriteTimeout: 5 * time.Minute, IdleTimeout: 2 * time.Minute,
 		MaxHeaderBytes: maxHeader, ErrorLog: errorLog,
@@ -100,12 +105,12 @@ func Start(o Options) (*Server, error) {
 
 func (s *Server) listen() (err error) {
 	if s.listener, err = net.Listen("tcp", s.Listen); err != nil {
-		return fmt.Errorf("listen for operators (control.listen): %w", err)
+		return fmt.Errorf("listen on control.listen: %w", err)
 	}
-	// The check of the settings can't know where the name localhost leads.
+	// Config.Validate cannot know which address "localhost" resolves to.
 	if addr, ok := s.listener.Addr().(*net.TCPAddr); s.token == nil && ok && !addr.IP.IsLoopback() {
 		s.listener.Close()
-		return errors.New("listen for operators (control.listen): it leads beyond loopback, which needs control.token_file")
+		return errors.New("control.listen resolves to a non-loopback address, which requires control.token_file")
 	}
 	return nil
 }
@@ -113,7 +118,7 @@ func (s *Server) listen() (err error) {
 func (s *Server) serveLocal() {
 	local, err := listenLocal(s.Requests)
 	if err != nil {
-		s.Log.Warn("idemproxy drain and pause will not find this process", zap.Error(err))
+		s.Log.Warn("local control socket unavailable", zap.Error(err), zap.String("hint", "idemproxy drain and pause cannot reach this instance"))
 	} else if local != nil {
 		go s.serve(local)
 	}
@@ -121,11 +126,11 @@ func (s *Server) serveLocal() {
 
 func (s *Server) serve(l net.Listener) {
 	if err := s.server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		s.Log.Error("the control listener failed", zap.Error(err))
+		s.Log.Error("control listener failed", zap.Error(err))
 	}
 }
 
-// Addr is where operators reach it; nil without control.listen.
+// Addr returns the listener's address, or nil if control.listen is not set.
 func (s *Server) Addr() net.Addr {
 	if s.listener == nil {
 		return nil
@@ -133,7 +138,7 @@ func (s *Server) Addr() net.Addr {
 	return s.listener.Addr()
 }
 
-// Close ends it at once.
+// Close immediately closes all listeners and connections.
 func (s *Server) Close() error { return s.server.Close() }
 
 func newServer(o Options) (*Server, error) {
@@ -151,14 +156,14 @@ func newServer(o Options) (*Server, error) {
 	s.handle("GET /api/keys/{hash}", s.showKey, "body")
 	s.handle("DELETE /api/keys/{hash}", s.removeKey, "since")
 	s.handle("POST /api/keys/resolve", s.resolveKeys)
-	s.handle("POST "+lookupPath, s.lookUp)
+	s.handle("POST "+lookupPath, s.lookup)
 	s.handle("POST /drain", s.drain)
 	s.mux.HandleFunc("POST /pause", s.pause)
 	s.handle("POST /resume", s.resume, "ready")
 	s.handle("POST /reload", s.reload)
 	s.handle("GET /loglevel", s.logLevel)
 	s.handle("PUT /loglevel", s.setLogLevel)
-	s.mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { s.refuse(w, nil, refused("no_such_call")) })
+	s.mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { s.writeProblem(w, nil, problemCode("no_such_call")) })
 	if o.PProf {
 		s.mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		s.mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -167,7 +172,8 @@ func newServer(o Options) (*Server, error) {
 	return s, nil
 }
 
-// handle adds a call that has these parameters in its query, and responds with what it returns.
+// handle registers an endpoint that accepts only the given query parameters. The result of call is
+// written as JSON, and its error as a problem response.
 func (s *Server) handle(pattern string, call func(*http.Request) (any, error), parameters ...string) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		var result any
@@ -176,7 +182,7 @@ func (s *Server) handle(pattern string, call func(*http.Request) (any, error), p
 			result, err = call(r)
 		}
 		if err != nil {
-			s.refuse(w, result, err)
+			s.writeProblem(w, result, err)
 			return
 		}
 		s.writeJSON(w, http.StatusOK, "application/json", result)
@@ -185,13 +191,13 @@ func (s *Server) handle(pattern string, call func(*http.Request) (any, error), p
 
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.ContentLength != 0 { // http.Server.ReadTimeout would end long profiles too
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // fails only for a ResponseWriter that is not net/http's
+	if r.ContentLength != 0 { // http.Server.ReadTimeout would also cancel long-running profiles
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // always supported by net/http's ResponseWriter
 	}
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	if err := s.admit(r); err != nil {
-		s.refuse(w, nil, err)
+	if err := s.authorize(r); err != nil {
+		s.writeProblem(w, nil, err)
 		return
 	}
 	if isPage(r) {

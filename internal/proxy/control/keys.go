@@ -13,21 +13,22 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 )
 
 const (
-	defaultLimit = 500 // keys looked at for one page
+	defaultLimit = 500 // keys scanned per page
 	maxLimit     = 1000
 )
 
-// keys is for what a client does to keys, in its name.
+// keys returns a key administrator that attributes its actions to the sender of r.
 func (s *Server) keys(r *http.Request) keyadmin.Admin {
-	return keyadmin.Admin{Store: s.Store, By: s.by(r)}
+	return keyadmin.Admin{Store: s.Store, By: s.actor(r)}
 }
 
-// by says who makes a call.
-func (s *Server) by(r *http.Request) string {
+// actor identifies the sender of r for the log and the audit log.
+func (s *Server) actor(r *http.Request) string {
 	host, _, err := net.SplitHostPort(r.RemoteAddr)
 	if err != nil {
 		host = "a local command"
@@ -53,10 +54,10 @@ func (s *Server) purgeKeys(r *http.Request) (any, error) {
 		return nil, err
 	}
 	if f.State == dedup.KeyInProgress {
-		return nil, badRequest("state: claims of running requests can't be purged")
+		return nil, badRequest("state: keys that are in progress cannot be purged")
 	}
-	done, err := s.keys(r).Purge(r.Context(), f, cursor, limit)
-	return done, err
+	result, err := s.keys(r).Purge(r.Context(), f, cursor, limit)
+	return result, err
 }
 
 func (s *Server) showKey(r *http.Request) (any, error) {
@@ -67,11 +68,11 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 	body := r.URL.Query().Get("body")
 	switch {
 	case body != "" && body != "1":
-		return nil, badRequest("body: must be 1, or missing")
+		return nil, badRequest("body: must be 1 or omitted")
 	case body != "" && s.token == nil:
-		return nil, refused("read_only")
+		return nil, problemCode("read_only")
 	}
-	return about(s.keys(r).Show(r.Context(), id, body != ""))
+	return keyResult(s.keys(r).Show(r.Context(), id, body != ""))
 }
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
@@ -80,13 +81,13 @@ func (s *Server) resolveKeys(r *http.Request) (any, error) {
 		return nil, err
 	}
 	if len(resolution.Keys) > maxLimit {
-		return nil, badRequest(fmt.Sprintf("keys: must be at most %d", maxLimit))
+		return nil, badRequest(fmt.Sprintf("keys: must have at most %d entries", maxLimit))
 	}
 	if err := resolution.Validate(); err != nil {
 		return nil, badRequest(err.Error())
 	}
-	done, err := s.keys(r).Resolve(r.Context(), resolution)
-	return done, err
+	result, err := s.keys(r).Resolve(r.Context(), resolution)
+	return result, err
 }
 
 func (s *Server) removeKey(r *http.Request) (any, error) {
@@ -94,24 +95,24 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	seen := keyadmin.KeyRef{ID: id}
+	ref := keyadmin.KeyRef{ID: id}
 	if since := r.URL.Query().Get("since"); since != "" {
-		if seen.Since, err = time.Parse(time.RFC3339, since); err != nil {
-			return nil, badRequest("since: must be that of the key, as a list has it")
+		if ref.Since, err = time.Parse(time.RFC3339, since); err != nil {
+			return nil, badRequest("since: must be the key's RFC 3339 timestamp, as returned by GET /api/keys")
 		}
 	}
-	return about(s.keys(r).Remove(r.Context(), seen))
+	return keyResult(s.keys(r).Remove(r.Context(), ref))
 }
 
-// about is what is known of a key, nothing if the store did not tell.
-func about(k keyadmin.KeyDetails, err error) (any, error) {
+// keyResult converts k to a handler result, which is nil if the store returned no details.
+func keyResult(k keyadmin.KeyDetails, err error) (any, error) {
 	if k.ID == "" {
 		return nil, err
 	}
 	return k, err
 }
 
-// readKey reads which key is meant.
+// readKey parses the key hash in r's path.
 func readKey(r *http.Request) (driver.ID, error) {
 	id, err := keyadmin.ParseKeyHash(r.PathValue("hash"))
 	if err != nil {
@@ -144,36 +145,90 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	return f, q.Get("cursor"), limit, nil
 }
 
-// readBody reads JSON in which nothing is unknown, twice or after its end. form says what it must be.
-func readBody(r *http.Request, into any, form badRequest) error {
+// readBody decodes r's JSON body, rejecting unknown fields, duplicate fields and trailing data. If
+// the body is invalid, it returns usage.
+func readBody(r *http.Request, into any, usage badRequest) error {
 	err := json.UnmarshalRead(r.Body, into, json.RejectUnknownMembers(true))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return badRequest("The body is larger than 2 MiB.")
 	}
 	if err != nil {
-		return form
+		return usage
 	}
 	return nil
 }
 
-// checkQuery refuses unknown parameters, also in a body: a purge with a misspelt filter would remove everything.
+// checkQuery rejects unknown, repeated and empty query parameters, and DELETE requests with a body.
+// Otherwise a purge with a misspelled or misplaced filter would remove every key.
 func checkQuery(r *http.Request, known []string) error {
 	if r.Method == http.MethodDelete && r.ContentLength != 0 {
-		return badRequest("This call takes no body: its parameters belong into the query.")
+		return badRequest("This endpoint does not accept a body. Pass the parameters in the query string.")
 	}
 	q, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return badRequest("The query can't be read.")
+		return badRequest("The query string is malformed.")
 	}
 	for name, values := range q {
 		switch {
 		case name == "" || !slices.Contains(known, name):
-			return badRequest(fmt.Sprintf("The query has a parameter that this call doesn't know; it knows %v", known))
+			return badRequest(fmt.Sprintf("The query has an unknown parameter. This endpoint accepts %v.", known))
 		case len(values) > 1:
-			return badRequest(name + ": is given more than once")
+			return badRequest(name + ": must not be repeated")
 		case values[0] == "":
-			return badRequest(name + ": is empty; leave it out")
+			return badRequest(name + ": must not be empty")
 		}
 	}
 	return nil
+}
+
+// lookupPath is the only read-only POST endpoint.
+const lookupPath = "/api/lookup"
+
+// A lookupRequest identifies a key by the values that the client sends. It is a request body
+// because paths and queries end up in logs.
+type lookupRequest struct {
+	Route   string            `json:"route"`
+	Key     string            `json:"key"`
+	Headers map[string]string `json:"headers"` // tenant and identity headers
+}
+
+// keyHeaders lists the request headers that identify a key under a rule.
+type keyHeaders struct {
+	KeyHeader string   `json:"key_header"`
+	Headers   []string `json:"identity_headers"` // the tenant header comes first
+	ByToken   bool     `json:"identity_by_token,omitempty"`
+}
+
+func keyHeadersOf(rule *policy.Rule) keyHeaders {
+	n := keyHeaders{Headers: []string{}, ByToken: rule.Identity.JWT.Claim != ""}
+	if len(rule.HeaderName) > 0 {
+		n.KeyHeader = rule.HeaderName[0]
+	}
+	if rule.TenantHeader != "" {
+		n.Headers = append(n.Headers, rule.TenantHeader)
+	}
+	n.Headers = append(n.Headers, rule.IdentityHeaders()...)
+	return n
+}
+
+// lookup returns the details of the key that a lookupRequest identifies.
+func (s *Server) lookup(r *http.Request) (any, error) {
+	var l lookupRequest
+	if err := readBody(r, &l, `The body must be {"route": "…", "key": "…", "headers": {"NAME": "VALUE"}}.`); err != nil {
+		return nil, err
+	}
+	routes := s.Program.Routes()
+	i := slices.IndexFunc(routes, func(rt Route) bool { return rt.Rule.Name == l.Route })
+	if i < 0 {
+		return nil, badRequest("route: no such route")
+	}
+	header := http.Header{}
+	for name, value := range l.Headers {
+		header.Set(name, value)
+	}
+	id, rejection := routes[i].Rule.LookupID(l.Key, header.Values)
+	if rejection != nil {
+		return nil, badRequest(rejection.Detail)
+	}
+	return keyResult(s.keys(r).Show(r.Context(), id, false))
 }

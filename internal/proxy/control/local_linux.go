@@ -11,10 +11,12 @@ import (
 	"syscall"
 )
 
-// localPrefix begins the names of abstract sockets, which need no file and end with their process.
+// localPrefix is the name prefix of the local sockets. They are abstract Unix sockets, which need
+// no file and disappear with their process.
 const localPrefix = "@idemproxy/"
 
-// localName names the socket after the address for requests: all containers of a pod see it.
+// localName derives the socket's name from the main listener's address. Both are scoped to the
+// network namespace, which all containers of a pod share.
 func localName(listen string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
@@ -32,8 +34,8 @@ func listenLocal(requests net.Addr) (net.Listener, error) {
 	return localListener{l}, nil
 }
 
-// A localListener accepts only connections of root and of this process's own user: every user
-// can connect to an abstract socket.
+// A localListener accepts connections only from root and from this process's user. The check is
+// needed because abstract sockets have no file permissions.
 type localListener struct{ net.Listener }
 
 // Accept implements net.Listener.
@@ -43,15 +45,15 @@ func (l localListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if user, err := userOf(c.(*net.UnixConn)); err == nil && (user == 0 || user == os.Geteuid()) {
+		if user, err := peerUID(c.(*net.UnixConn)); err == nil && (user == 0 || user == os.Geteuid()) {
 			return c, nil
 		}
 		c.Close()
 	}
 }
 
-// userOf is the user who connected.
-func userOf(c *net.UnixConn) (int, error) {
+// peerUID returns the user ID of the process at the other end of c.
+func peerUID(c *net.UnixConn) (int, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return 0, err
@@ -65,14 +67,14 @@ func userOf(c *net.UnixConn) (int, error) {
 	return int(peer.Uid), nil
 }
 
-// LocalClient returns a client for the calls of the proxy of this network namespace that takes
-// requests on an address, as in server.listen. Without one it is the only proxy there.
+// LocalClient returns a client for the local socket of the instance whose server.listen is listen,
+// within this network namespace. If listen is empty, exactly one instance must be running.
 func LocalClient(listen string) (*http.Client, error) {
 	sockets, err := os.ReadFile("/proc/net/unix")
 	if err != nil {
 		return nil, fmt.Errorf("find the proxy's socket: %w", err)
 	}
-	var all, meant []string
+	var all, matches []string
 	for line := range strings.Lines(string(sockets)) {
 		const listening = "00010000"
 		fields := strings.Fields(line) // address, references, protocol, flags, type, state, inode, name
@@ -82,16 +84,16 @@ func LocalClient(listen string) (*http.Client, error) {
 		name := fields[7]
 		all = append(all, strings.TrimPrefix(name, localPrefix))
 		if listen == "" || name == localName(listen) {
-			meant = append(meant, name)
+			matches = append(matches, name)
 		}
 	}
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("no idemproxy serves here: run this in its container, or where it shares the network")
-	case len(meant) != 1:
-		return nil, fmt.Errorf("name the proxy that is meant by --listen: here are %s", strings.Join(all, ", "))
+		return nil, errors.New("no running idemproxy found: run this command in the proxy's container or network namespace")
+	case len(matches) != 1:
+		return nil, fmt.Errorf("select an instance with --listen: found %s", strings.Join(all, ", "))
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", meant[0])
+		return new(net.Dialer).DialContext(ctx, "unix", matches[0])
 	}}}, nil
 }

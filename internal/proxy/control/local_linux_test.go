@@ -10,15 +10,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// The user of the program, and nobody else, can drain it by its socket, and nothing more.
+// The local socket accepts only the process's own user, and allows draining but not reloading.
 func TestLocalCommands(t *testing.T) {
 	requests, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer requests.Close()
-	told := &program{}
-	s, err := Start(Options{Requests: requests.Addr(), Program: told, Log: zap.NewNop()})
+	program := &fakeProgram{}
+	s, err := Start(Options{Requests: requests.Addr(), Program: program, Log: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestLocalCommands(t *testing.T) {
 		return res.StatusCode
 	}
 	if status := post("/reload"); status != 404 {
-		t.Errorf("reload: %d", status)
+		t.Errorf("reload: got status %d, want 404", status)
 	}
 	if os.Geteuid() == 0 {
 		asNobody(t, func() {
@@ -52,14 +52,14 @@ func TestLocalCommands(t *testing.T) {
 			}
 		})
 	} else if os.Getenv("CI") == "true" {
-		t.Error("NOT TESTED: connections of other users; that takes root")
+		t.Error("NOT TESTED: connections from other users (requires root)")
 	}
-	if status := post("/drain"); status != 200 || !told.draining {
-		t.Errorf("drain: %d, draining is %v", status, told.draining)
+	if status := post("/drain"); status != 200 || !program.draining {
+		t.Errorf("drain: got status %d and draining = %v, want 200 and true", status, program.draining)
 	}
 }
 
-// asNobody runs f on a thread of the user nobody.
+// asNobody runs f on an OS thread whose effective user is "nobody".
 func asNobody(t *testing.T, f func()) {
 	t.Helper()
 	runtime.LockOSThread()

@@ -10,7 +10,7 @@ import (
 
 func listenLocal(net.Addr) (net.Listener, error) { return nil, nil }
 
-// LocalClient returns an error.
+// LocalClient always returns an error, because the local socket exists only on Linux.
 func LocalClient(string) (*http.Client, error) {
-	return nil, errors.New("this works on Linux only; elsewhere set control.listen and control.token_file, and use its API")
+	return nil, errors.New("this command requires Linux; on other systems, set control.listen and control.token_file and use the control API")
 }

@@ -7,13 +7,13 @@ import (
 	"path"
 )
 
-// pageFiles hold nothing of this process. The page asks the API for what it shows, with the
-// token that its reader types.
+// pageFiles contains the control page's static files. They hold no instance data, which the page
+// fetches from the API with the token that the operator enters.
 //
 //go:embed page
 var pageFiles embed.FS
 
-// pagePolicy lets the page load and ask only what is here.
+// pagePolicy is a Content-Security-Policy that restricts the page to its own origin.
 const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 var mediaTypes = map[string]string{
@@ -23,7 +23,7 @@ var mediaTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// pageFile is the file of the page that the path of a URL names; "" for none.
+// pageFile returns the embedded file for a URL path, or "" if there is none.
 func pageFile(url string) string {
 	name := "page" + url
 	if url == "/" {
@@ -35,14 +35,14 @@ func pageFile(url string) string {
 	return name
 }
 
-// isPage reports whether a request is for the page itself, which needs no token.
+// isPage reports whether r requests one of the page's static files, which need no token.
 func isPage(r *http.Request) bool {
 	return pageFile(r.URL.Path) != "" && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }
 
 func writePage(w http.ResponseWriter, r *http.Request) {
 	name := pageFile(r.URL.Path)
-	content, _ := pageFiles.ReadFile(name) // it is there
+	content, _ := pageFiles.ReadFile(name) // isPage has checked that the file exists
 	h := w.Header()
 	h.Set("Content-Type", mediaTypes[path.Ext(name)])
 	h.Set("Content-Security-Policy", pagePolicy)

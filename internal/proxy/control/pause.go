@@ -8,18 +8,18 @@ import (
 
 const (
 	defaultPause = time.Minute
-	longestPause = 5 * time.Minute // as the server's WriteTimeout
+	maxPause     = 5 * time.Minute // matches the server's WriteTimeout
 )
 
-// pauseFailed is why a pause did not begin, or not end as it should, for who asked for it.
-type pauseFailed struct{ error }
+// pauseError is a failure to pause or resume. Its message is sent to the client.
+type pauseError struct{ error }
 
-// pause responds when the requests that ran have ended. With hold the response goes on, and the pause
-// ends with it, also when the client dies.
+// pause responds once the requests in flight have completed. With the hold parameter, the response
+// stays open and the pause ends when the client disconnects, even if the client crashes.
 func (s *Server) pause(w http.ResponseWriter, r *http.Request) {
 	end, err := s.beginPause(r)
 	if err != nil {
-		s.refuse(w, nil, err)
+		s.writeProblem(w, nil, err)
 		return
 	}
 	s.writeJSON(w, http.StatusOK, "application/json", map[string]bool{"paused": true})
@@ -36,12 +36,12 @@ func (s *Server) beginPause(r *http.Request) (end func(), err error) {
 	}
 	limit := defaultPause
 	if text := r.URL.Query().Get("for"); text != "" {
-		if limit, err = time.ParseDuration(text); err != nil || limit <= 0 || limit > longestPause {
-			return nil, badRequest("for: must be a duration up to 5m, such as 60s")
+		if limit, err = time.ParseDuration(text); err != nil || limit <= 0 || limit > maxPause {
+			return nil, badRequest("for: must be a duration of at most 5m, such as 60s")
 		}
 	}
-	if end, err = s.Program.Pause(r.Context(), limit, s.by(r)); err != nil {
-		return nil, pauseFailed{err}
+	if end, err = s.Program.Pause(r.Context(), limit, s.actor(r)); err != nil {
+		return nil, pauseError{err}
 	}
 	return end, nil
 }
@@ -49,10 +49,10 @@ func (s *Server) beginPause(r *http.Request) (end func(), err error) {
 func (s *Server) resume(r *http.Request) (any, error) {
 	path := r.URL.Query().Get("ready")
 	if path != "" && !strings.HasPrefix(path, "/") {
-		return nil, badRequest("ready: must be a path of the service, such as /health")
+		return nil, badRequest("ready: must be a path on the upstream, such as /health")
 	}
 	if err := s.Program.Resume(path); err != nil {
-		return nil, pauseFailed{err}
+		return nil, pauseError{err}
 	}
 	return map[string]bool{"paused": false}, nil
 }

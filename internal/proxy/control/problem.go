@@ -11,42 +11,42 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// problems are the errors that calls return. Programs rely on the codes, which
-// docs/control-api.md lists.
+// problems lists the API's errors. Clients rely on the codes, which are documented in
+// docs/control-api.md.
 var problems = []struct {
-	code   refused
+	code   problemCode
 	status int
 	detail string
-	err    error // of dedup.Keys, if it is one
+	err    error // the Go error that maps to this problem, if any
 }{
-	{"no_such_call", http.StatusNotFound, "There is no such path, or not with this method.", nil},
-	{"wrong_host", http.StatusForbidden, "The Host header is neither loopback nor the host of control.listen; without control.token_file no other is served.", nil},
-	{"cross_origin", http.StatusForbidden, "A browser sends this for a page of another origin.", nil},
-	{"unauthorized", http.StatusUnauthorized, "The header Authorization: Bearer with the token of control.token_file is missing or wrong.", nil},
-	{"read_only", http.StatusForbidden, "Without control.token_file nothing is changed here, and no recorded response is shown.", nil},
-	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was refused; the old one stays in force.", nil},
-	{"audit_failed", http.StatusInternalServerError, "It is done, but the audit log could not be written.", keyadmin.ErrNotAudited},
-	{"key_free", http.StatusNotFound, "There is nothing under the key.", keyadmin.ErrKeyFree},
-	{"key_live", http.StatusConflict, "A request with the key is being executed; POST /api/keys/resolve with force settles it all the same.", keyadmin.ErrKeyLive},
-	{"key_completed", http.StatusConflict, "The key has a recorded response; DELETE removes it.", keyadmin.ErrKeyCompleted},
-	{"key_changed", http.StatusConflict, "The key changed meanwhile, and stays; look at it again.", keyadmin.ErrKeyChanged},
-	{"not_encoded", http.StatusInternalServerError, "The response could not be encoded; the proxy's log says why.", nil},
-	{"record_unreadable", http.StatusServiceUnavailable, "What lies under the key is no entry of this program.", driver.ErrUnreadable},
+	{"no_such_call", http.StatusNotFound, "No endpoint matches this method and path.", nil},
+	{"wrong_host", http.StatusForbidden, "Without control.token_file, the Host header must be a loopback address or the host of control.listen.", nil},
+	{"cross_origin", http.StatusForbidden, "Cross-origin requests are not allowed.", nil},
+	{"unauthorized", http.StatusUnauthorized, "The bearer token is missing or does not match control.token_file.", nil},
+	{"read_only", http.StatusForbidden, "Without control.token_file, the API is read-only and does not show recorded responses.", nil},
+	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was rejected. The previous configuration remains active.", nil},
+	{"audit_failed", http.StatusInternalServerError, "The operation succeeded, but the audit log could not be written.", keyadmin.ErrNotAudited},
+	{"key_free", http.StatusNotFound, "The key does not exist.", keyadmin.ErrKeyFree},
+	{"key_live", http.StatusConflict, "A request with this key is in progress. To resolve it anyway, use POST /api/keys/resolve with force.", keyadmin.ErrKeyLive},
+	{"key_completed", http.StatusConflict, "The key has a recorded response. Use DELETE to remove it.", keyadmin.ErrKeyCompleted},
+	{"key_changed", http.StatusConflict, "The key has changed since it was read and was not modified. Read it again.", keyadmin.ErrKeyChanged},
+	{"not_encoded", http.StatusInternalServerError, "The response could not be encoded. See the proxy's log for details.", nil},
+	{"record_unreadable", http.StatusServiceUnavailable, "The value stored under the key is not a valid idemproxy entry.", driver.ErrUnreadable},
 }
 
-// refused is the code of a problem, as an error.
-type refused string
+// A problemCode is an error that selects an entry of problems by its code.
+type problemCode string
 
 // Error implements error.
-func (code refused) Error() string { return string(code) }
+func (code problemCode) Error() string { return string(code) }
 
-// badRequest is what is wrong with a parameter or body, for who sent it.
+// A badRequest describes an invalid parameter or body. Its text is sent to the client.
 type badRequest string
 
 // Error implements error.
 func (detail badRequest) Error() string { return string(detail) }
 
-// ErrorOf returns the error of dedup.Keys that a code stands for, or nil.
+// ErrorOf returns the keyadmin or driver error that corresponds to an API error code, or nil.
 func ErrorOf(code string) error {
 	for _, p := range problems {
 		if string(p.code) == code {
@@ -56,16 +56,17 @@ func ErrorOf(code string) error {
 	return nil
 }
 
-// refuse responds with an error, and with what is known in spite of it.
-func (s *Server) refuse(w http.ResponseWriter, result any, err error) {
-	code, status, detail := refused("store_unavailable"), http.StatusServiceUnavailable, "The store can't be used; the proxy's log says why."
+// writeProblem writes err as an RFC 9457 problem response, including the partial result, if any.
+// Unrecognized errors are reported as store_unavailable.
+func (s *Server) writeProblem(w http.ResponseWriter, result any, err error) {
+	code, status, detail := problemCode("store_unavailable"), http.StatusServiceUnavailable, "The store is unavailable. See the proxy's log for details."
 	if errors.Is(err, driver.ErrCursor) {
-		err = badRequest("cursor: not one that a page before gave.")
+		err = badRequest("cursor: must be the next value of a previous page")
 	}
 	if bad, ok := errors.AsType[badRequest](err); ok {
 		code, status, detail = "bad_request", http.StatusBadRequest, string(bad)
 	}
-	if failed, ok := errors.AsType[pauseFailed](err); ok {
+	if failed, ok := errors.AsType[pauseError](err); ok {
 		code, status, detail = "pause_failed", http.StatusConflict, failed.Error()
 	}
 	for _, p := range problems {
@@ -76,28 +77,28 @@ func (s *Server) refuse(w http.ResponseWriter, result any, err error) {
 	}
 	switch code {
 	case "store_unavailable":
-		s.Log.Warn("the control listener could not use the store", zap.Error(err))
+		s.Log.Warn("control API store operation failed", zap.Error(err))
 	case "unauthorized":
 		w.Header().Set("WWW-Authenticate", "Bearer")
 	}
 	s.writeJSON(w, status, "application/problem+json", struct {
-		Type   string  `json:"type"`
-		Title  string  `json:"title"`
-		Status int     `json:"status"`
-		Detail string  `json:"detail"`
-		Code   refused `json:"code"`
-		Result any     `json:"result,omitempty"`
+		Type   string      `json:"type"`
+		Title  string      `json:"title"`
+		Status int         `json:"status"`
+		Detail string      `json:"detail"`
+		Code   problemCode `json:"code"`
+		Result any         `json:"result,omitempty"`
 	}{"urn:idemproxy:problem:" + string(code), http.StatusText(status), status, detail, code, result})
 }
 
 func (s *Server) writeJSON(w http.ResponseWriter, status int, contentType string, v any) {
 	body, err := json.Marshal(v)
 	if err != nil {
-		s.Log.Error("the control listener could not encode a response", zap.Error(err))
-		s.refuse(w, nil, refused("not_encoded"))
+		s.Log.Error("control API response encoding failed", zap.Error(err))
+		s.writeProblem(w, nil, problemCode("not_encoded"))
 		return
 	}
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(status)
-	_, _ = w.Write(append(body, '\n')) // a client that is gone needs no response
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }

@@ -14,18 +14,18 @@ import (
 )
 
 type processStatus struct {
-	Ready      bool               `json:"ready"`      // as /readyz says
-	Conditions []health.Condition `json:"conditions"` // the worst first
+	Ready      bool               `json:"ready"`      // same as /readyz
+	Conditions []health.Condition `json:"conditions"` // most severe first
 	Version    string             `json:"version"`
 	Go         string             `json:"go"`
 	Replica    string             `json:"replica,omitempty"`
 	Started    time.Time          `json:"started"`
 	Uptime     int64              `json:"uptime_seconds"`
 	LogLevel   string             `json:"log_level"`
-	ReadOnly   bool               `json:"read_only"` // there is no token: nothing can be changed
+	ReadOnly   bool               `json:"read_only"` // no token is configured
 	Store      storeStatus        `json:"store"`
-	Passed     int64              `json:"passed_through"` // requests that no route matches
-	Unguarded  int64              `json:"unmatched_keys"` // those of them that have a key and may change something
+	Passed     int64              `json:"passed_through"` // requests that match no route
+	Unguarded  int64              `json:"unmatched_keys"` // the subset with an idempotency key and an unsafe method
 	Routes     []routeStatus      `json:"routes"`
 }
 
@@ -34,14 +34,14 @@ type storeStatus struct {
 	Operations map[string]metrics.Timing `json:"operations"`
 }
 
-// routeStatus is a route in force, with its counters since the process began.
+// routeStatus describes an active route and its counters since the process started.
 type routeStatus struct {
 	Name    string   `json:"name"`
 	Mode    string   `json:"mode"`
 	Methods []string `json:"methods"`
 	Host    string   `json:"host,omitempty"`
 	Path    string   `json:"path"`
-	naming
+	keyHeaders
 	metrics.Counts
 	Settings any `json:"settings"`
 }
@@ -67,21 +67,21 @@ func (s *Server) status(*http.Request) (any, error) {
 		rule := rt.Rule
 		status.Routes = append(status.Routes, routeStatus{
 			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path,
-			naming: namingOf(rule), Counts: totals.Routes[rule.Name], Settings: rt.Settings,
+			keyHeaders: keyHeadersOf(rule), Counts: totals.Routes[rule.Name], Settings: rt.Settings,
 		})
 	}
 	return status, nil
 }
 
 func (s *Server) drain(r *http.Request) (any, error) {
-	s.Program.Drain(s.by(r))
+	s.Program.Drain(s.actor(r))
 	return map[string]bool{"draining": true}, nil
 }
 
 func (s *Server) reload(r *http.Request) (any, error) {
-	result, errs := s.Program.Reload(s.by(r))
+	result, errs := s.Program.Reload(s.actor(r))
 	if len(errs) > 0 {
-		return map[string]any{"result": result, "errors": errs}, refused("config_refused")
+		return map[string]any{"result": result, "errors": errs}, problemCode("config_refused")
 	}
 	return map[string]string{"result": result}, nil
 }
@@ -95,17 +95,17 @@ func (s *Server) logLevel(*http.Request) (any, error) {
 	return levelBody{&level}, nil
 }
 
-// setLogLevel sets a level that lasts until a restart, or a reload that changes log.level.
+// setLogLevel sets the log level until the next restart, or the next reload that changes log.level.
 func (s *Server) setLogLevel(r *http.Request) (any, error) {
 	var body levelBody
-	const form = badRequest(`The body must be {"level": "debug"}, or info, warn or error.`)
-	if err := readBody(r, &body, form); err != nil {
+	const usage = badRequest(`The body must be {"level": "LEVEL"}, where LEVEL is debug, info, warn or error.`)
+	if err := readBody(r, &body, usage); err != nil {
 		return nil, err
 	}
 	if body.Level == nil || *body.Level > zapcore.ErrorLevel {
-		return nil, form
+		return nil, usage
 	}
 	s.LogLevel.SetLevel(*body.Level)
-	s.Log.Warn("an operator set the log's level", zap.Stringer("to", *body.Level), zap.String("by", s.by(r)))
+	s.Log.Warn("log level changed", zap.Stringer("to", *body.Level), zap.String("by", s.actor(r)))
 	return body, nil
 }

@@ -12,15 +12,16 @@ import (
 	"strings"
 )
 
-const minToken = 16 // characters: it must not be guessed
+const minToken = 16 // minimum length, so that the token cannot be guessed
 
 type tokenDigest [sha256.Size]byte
 
-// ReadToken reads the listener's token, without the byte order mark and the white space that editors leave.
+// ReadToken reads the control token from file. It strips a byte order mark and surrounding white
+// space.
 func ReadToken(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
-		return "", fmt.Errorf("read the control listener's token: %w", err)
+		return "", fmt.Errorf("read control token: %w", err)
 	}
 	return strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff")), nil
 }
@@ -31,37 +32,38 @@ func readDigest(file string) (tokenDigest, error) {
 		return tokenDigest{}, err
 	}
 	if len(token) < minToken {
-		return tokenDigest{}, fmt.Errorf("%s must hold %d characters or more, such as `openssl rand -hex 32` prints", file, minToken)
+		return tokenDigest{}, fmt.Errorf("%s must contain at least %d characters; generate a token with `openssl rand -hex 32`", file, minToken)
 	}
 	return sha256.Sum256([]byte(token)), nil
 }
 
-// admit says why a request is not served. Pages of other origins in an operator's browser
-// don't know the token, and their requests tell their origin. Without a token, the check of
-// the host keeps out names that were made to lead here (DNS rebinding). Local commands need no
-// token, and can only drain and pause: the service beside the proxy may run as the same user.
-func (s *Server) admit(r *http.Request) error {
+// authorize returns an error if r must be rejected.
+//
+// Cross-origin browser requests are always rejected. If no token is configured, the Host check
+// prevents DNS rebinding. Requests on the local socket need no token but can only drain, pause and
+// resume, because the upstream may run as the same user.
+func (s *Server) authorize(r *http.Request) error {
 	_, local := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
 	switch {
 	case local && slices.Contains([]string{"/drain", "/pause", "/resume"}, r.URL.Path):
 		return nil
 	case local:
-		return refused("no_such_call")
+		return problemCode("no_such_call")
 	case s.token == nil && !s.isOwnHost(r.Host):
-		return refused("wrong_host")
+		return problemCode("wrong_host")
 	case isCrossOrigin(r):
-		return refused("cross_origin")
+		return problemCode("cross_origin")
 	case s.token != nil && !isPage(r) && !s.hasToken(r):
-		return refused("unauthorized")
-	case s.token == nil && !readsOnly(r):
-		return refused("read_only")
+		return problemCode("unauthorized")
+	case s.token == nil && !isReadOnly(r):
+		return problemCode("read_only")
 	default:
 		return nil
 	}
 }
 
-// readsOnly reports whether a call changes nothing.
-func readsOnly(r *http.Request) bool {
+// isReadOnly reports whether r cannot change any state.
+func isReadOnly(r *http.Request) bool {
 	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodPost && r.URL.Path == lookupPath
 }
 
@@ -70,13 +72,13 @@ func (s *Server) isOwnHost(host string) bool {
 	return isLoopback(host) || host == hostname(s.Listen)
 }
 
-// hostname is a host in lower case, without its port and the dot that may end it.
+// hostname returns host in lower case, without its port or trailing dot.
 func hostname(host string) string {
 	return strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 }
 
-// isCrossOrigin reports whether a browser sends this for a page of another origin. Another
-// port of this machine is one, too.
+// isCrossOrigin reports whether a browser sent r on behalf of another origin. Another port on the
+// same host counts as another origin.
 func isCrossOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" && site != "same-origin" && site != "none" {
 		return true
