@@ -73,7 +73,7 @@ func (vs *Verifiers) For(rule *policy.Rule) *Verifier { return vs.bySettings[rul
 // wait.
 func (vs *Verifiers) Fetch() {
 	for _, keys := range vs.remote {
-		keys.prefetch()
+		keys.start()
 	}
 }
 

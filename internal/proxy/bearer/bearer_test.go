@@ -352,7 +352,6 @@ func TestRemoteKeys(t *testing.T) {
 			}
 		}
 	}
-	none := rate.NewLimiter(0, 0)
 	const unavailable = "identity_unavailable"
 
 	t.Run("rotation", func(t *testing.T) {
@@ -383,9 +382,9 @@ func TestRemoteKeys(t *testing.T) {
 		s, keys, want := start(t, oldSet)
 		s.setHandler(fails)
 		want(old, unavailable)
-		keys.limit = none
+		keys.limit.SetBurst(0)
 		want(old, unavailable)
-		keys.limit = rate.NewLimiter(rate.Inf, 0)
+		keys.limit.SetLimit(rate.Inf)
 		s.setKeys(oldSet)
 		want(old, "|old")
 	})
@@ -401,7 +400,7 @@ func TestRemoteKeys(t *testing.T) {
 		for range 10 {
 			want(old, "|old")
 		}
-		keys.limit = none
+		keys.limit.SetBurst(0)
 		want(renewed, unavailable)
 	})
 	t.Run("cached keys expire", func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 
 	"idemproxy/internal/metrics"
@@ -36,12 +37,12 @@ type remoteKeys struct {
 	limit   *rate.Limiter
 	log     *zap.Logger
 	metrics *metrics.Metrics
+	fetches singleflight.Group
 
 	mu      sync.Mutex
 	keys    *keySet // nil until a fetch succeeds
 	fetched time.Time
-	lastErr error         // error of the last fetch
-	running chan struct{} // closed when the current fetch finishes; nil if none is running
+	lastErr error // error of the last fetch
 }
 
 // newRemoteKeys returns a remoteKeys without fetching. Redirects are not followed, so keys come
@@ -62,27 +63,20 @@ func newRemoteKeys(jwksURL string, m *metrics.Metrics, log *zap.Logger) *remoteK
 	}
 }
 
-func (k *remoteKeys) prefetch() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.start()
-}
-
-// current implements keySource.
+// current implements keySource. After a failed fetch, it returns expired keys without waiting.
 func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 	k.mu.Lock()
-	keys := k.keys
-	fresh := keys != nil && time.Since(k.fetched) < k.age
-	if !fresh {
-		k.start()
-	}
-	running := k.running
-	wait := keys == nil || running != nil && k.lastErr == nil
-	k.mu.Unlock()
-	if fresh || !wait {
+	keys, failing := k.keys, k.lastErr != nil
+	if keys != nil && time.Since(k.fetched) < k.age {
+		k.mu.Unlock()
 		return keys, nil
 	}
-	newest, err := k.await(ctx, running)
+	done := k.start()
+	k.mu.Unlock()
+	if keys != nil && failing {
+		return keys, nil
+	}
+	newest, err := k.await(ctx, done)
 	if newest == nil && keys == nil {
 		return nil, err
 	}
@@ -97,49 +91,44 @@ func (k *remoteKeys) refresh(ctx context.Context, stale *keySet) (*keySet, error
 		defer k.mu.Unlock()
 		return k.keys, nil
 	}
-	k.start()
-	running := k.running
+	done := k.start()
 	k.mu.Unlock()
-	return k.await(ctx, running)
+	return k.await(ctx, done)
 }
 
-// await waits for the running fetch, if any, and returns the current keys and the error of the last
-// fetch.
-func (k *remoteKeys) await(ctx context.Context, running <-chan struct{}) (*keySet, error) {
-	if running != nil {
-		select {
-		case <-running:
-		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for keys: %w", ctx.Err())
-		}
+// await waits for a fetch and returns the current keys and the error of the last fetch.
+func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result) (*keySet, error) {
+	select {
+	case <-done:
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for keys: %w", ctx.Err())
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.keys, k.lastErr
 }
 
-// start starts a fetch unless one is running or the rate limit is reached. k.mu must be held. The
-// fetch outlives the request that triggered it, because other requests may be waiting for it.
-func (k *remoteKeys) start() {
-	if k.running != nil || !k.limit.Allow() {
-		return
-	}
-	running := make(chan struct{})
-	k.running = running
-	go func() {
+// start joins the running fetch or starts one, which does nothing if the rate limit is reached.
+// The fetch outlives the request that triggered it, because other requests may be waiting for it.
+// Callers that decide based on k.keys must still hold k.mu, or they could repeat a finished fetch.
+func (k *remoteKeys) start() <-chan singleflight.Result {
+	return k.fetches.DoChan("", func() (any, error) {
+		if !k.limit.Allow() {
+			return nil, nil
+		}
 		keys, err := k.fetch()
 		k.metrics.JWKSFetch(err == nil)
 		if err != nil {
 			k.log.Warn("JWKS fetch failed", zap.Error(err))
 		}
 		k.mu.Lock()
-		if err == nil {
+		defer k.mu.Unlock()
+		if k.lastErr = err; err == nil {
 			k.keys, k.fetched = keys, time.Now()
 		}
-		k.lastErr, k.running = err, nil
-		k.mu.Unlock()
-		close(running)
-	}()
+		k.fetches.Forget("") // callers that see this result must not join this fetch
+		return nil, nil
+	})
 }
 
 // fetch downloads and parses the keys. Its errors include only the URL's host, because the path or
