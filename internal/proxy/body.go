@@ -17,25 +17,26 @@ import (
 	"idemproxy/internal/proxy/listener"
 )
 
-// A steadyReader reads the body of a request. The client has the timeout anew for each step of it.
-type steadyReader struct {
+// A minRateReader enforces the minimum upload rate. It extends the read deadline by timeout each
+// time the client has sent listener.MinProgress bytes.
+type minRateReader struct {
 	io.Reader
-	client  http.ResponseWriter
-	timeout time.Duration
-	came    int // bytes in this step
+	client   http.ResponseWriter
+	timeout  time.Duration
+	received int // bytes read since the deadline was last extended
 }
 
-func (r *steadyReader) renew() { setReadDeadline(r.client, time.Now().Add(r.timeout)) }
+func (r *minRateReader) renew() { setReadDeadline(r.client, time.Now().Add(r.timeout)) }
 
 func setReadDeadline(client http.ResponseWriter, t time.Time) {
-	_ = http.NewResponseController(client).SetReadDeadline(t) // fails only for a ResponseWriter that is not net/http's
+	_ = http.NewResponseController(client).SetReadDeadline(t) // net/http's ResponseWriters all support this
 }
 
 // Read implements io.Reader.
-func (r *steadyReader) Read(p []byte) (int, error) {
+func (r *minRateReader) Read(p []byte) (int, error) {
 	n, err := r.Reader.Read(p)
-	if r.came += n; r.came >= listener.MinProgress(r.timeout) {
-		r.came = 0
+	if r.received += n; r.received >= listener.MinProgress(r.timeout) {
+		r.received = 0
 		r.renew()
 	}
 	return n, err
@@ -50,9 +51,9 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 	if x.form != nil {
 		x.form.release() // its bytes move to memory, and must not count twice
 	}
-	// MaxBytesReader needs the server's own ResponseWriter: only then does it close the
-	// connection instead of reading what a client has too much.
-	source := &steadyReader{
+	// MaxBytesReader needs the server's own ResponseWriter to close the connection instead of
+	// reading the excess.
+	source := &minRateReader{
 		Reader: http.MaxBytesReader(x.w.ResponseWriter, x.r.Body, int64(limit)),
 		client: x.w.ResponseWriter, timeout: p.options.Server.BodyTimeout,
 	}
@@ -64,7 +65,7 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 		setReadDeadline(source.client, time.Time{})
 		return body, nil
 	}
-	// The deadline stays, or net/http would wait for the rest of the body before it responds.
+	// Keep the deadline, or net/http would wait for the rest of the body before responding.
 	return nil, bodyRejection(err)
 }
 
@@ -76,15 +77,15 @@ func bodyRejection(err error) *policy.Rejection {
 	case errors.Is(err, limits.ErrFull):
 		return overloaded()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return &policy.Rejection{Reason: policy.ReasonRequestTimeout, Err: err, Detail: "The body of the request came too slowly, or stopped; nothing was sent on."}
-	default: // the error may repeat what the client sent
-		return badRequest("The body of the request ended early or is malformed; nothing was sent on.")
+		return &policy.Rejection{Reason: policy.ReasonRequestTimeout, Err: err, Detail: "The request body arrived too slowly. The request was not forwarded."}
+	default: // the error may contain client data
+		return badRequest("The request body is truncated or malformed. The request was not forwarded.")
 	}
 }
 
-// overloaded refuses a request that the limits have no room for.
+// overloaded returns the rejection for a request that exceeds a concurrency or memory limit.
 func overloaded() *policy.Rejection {
-	return &policy.Rejection{Reason: policy.ReasonOverloaded, RetryAfter: time.Second, Detail: "The proxy has too many requests at the moment; nothing was sent on. Retry with the same key."}
+	return &policy.Rejection{Reason: policy.ReasonOverloaded, RetryAfter: time.Second, Detail: "The proxy is handling too many requests. The request was not forwarded. Retry with the same key."}
 }
 
 func badRequest(detail string) *policy.Rejection {
@@ -92,11 +93,11 @@ func badRequest(detail string) *policy.Rejection {
 }
 
 func tooLarge(limit setting.Size) *policy.Rejection {
-	return &policy.Rejection{Reason: policy.ReasonRequestTooLarge, Detail: fmt.Sprintf("The body of the request is larger than %v bytes; nothing was sent on.", int64(limit))}
+	return &policy.Rejection{Reason: policy.ReasonRequestTooLarge, Detail: fmt.Sprintf("The request body is larger than %v bytes. The request was not forwarded.", int64(limit))}
 }
 
-// withBody returns the request with another context and its body in memory, and with nothing of the way
-// in which that was sent.
+// withBody returns a shallow copy of r that has the given context and a fixed-length, in-memory
+// body.
 func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {
 	r = r.WithContext(ctx)
 	r.TransferEncoding, r.ContentLength = nil, int64(len(body))
@@ -108,21 +109,21 @@ func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {
 	return r
 }
 
-// unreadGrace is how long a refusal waits for the rest of a body.
+// unreadGrace is how long a rejection waits for the rest of the request body.
 const unreadGrace = 100 * time.Millisecond
 
-// boundUnread bounds how long net/http reads the rest of a body, to keep the connection: it does so
-// before it responds.
-func boundUnread(w http.ResponseWriter, r *http.Request) {
+// limitUnreadBody limits how long net/http drains an unread body, which it does before responding
+// so that it can reuse the connection.
+func limitUnreadBody(w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unreadGrace))
 	}
 }
 
-// readRest returns what reads the rest of a body after the response, if the client wants its connection
-// closed, as nginx does by default: net/http would close it at once, and a response that is on its way is
-// lost when there are unread bytes.
-func readRest(w *responseWriter, r *http.Request) func() {
+// drainAfterResponse returns a function that drains the request body after the response, if the
+// client asked to close the connection, as nginx does by default. net/http would close it
+// immediately, and closing with unread data sends a TCP reset that can discard the response.
+func drainAfterResponse(w *responseWriter, r *http.Request) func() {
 	if !r.Close || r.ContentLength == 0 || r.ProtoMajor != 1 {
 		return func() {}
 	}
@@ -139,12 +140,19 @@ func readRest(w *responseWriter, r *http.Request) func() {
 	}
 }
 
-// readAhead reads a small body: before its end net/http doesn't notice that a client leaves, and who
-// sends a form again and again in a pause means it once.
+// readAhead buffers a small body before a request waits out a pause. net/http detects a disconnect
+// only after the body has been read, and a form that the user has abandoned and resubmitted must
+// not be forwarded.
 func readAhead(r *http.Request) {
 	if 0 < r.ContentLength && r.ContentLength <= smallForm {
 		ahead := bufio.NewReaderSize(r.Body, int(r.ContentLength)+1)
-		_, _ = ahead.Peek(int(r.ContentLength) + 1) // whoever reads the body gets the error
+		_, _ = ahead.Peek(int(r.ContentLength) + 1) // a later Read returns any error
 		r.Body = replacedBody{ahead, r.Body}
 	}
+}
+
+// A replacedBody reads from Reader, and closes the original body.
+type replacedBody struct {
+	io.Reader
+	io.Closer
 }

@@ -105,15 +105,16 @@ func provesNotForwarded(res *http.Response, claim driver.Token, r *http.Request,
 	return got == want.value()
 }
 
-// isNested reports whether the claim in the way of a request is that of the proxy that sent it.
+// isNested reports whether the conflicting claim belongs to the outer proxy that forwarded r.
 func isNested(r *http.Request, d dedup.Decision) bool {
 	return d.InProgress() && d.Holder != "" && r.Header.Get(claimHeader) == string(d.Holder)
 }
 
-var errNested = errors.New("the request came through another idemproxy with the same store and the same store.key_prefix: give each of the two a store.key_prefix of its own")
+var errNested = errors.New("the request came through another idemproxy that shares this store and store.key_prefix; give each proxy its own store.key_prefix")
 
-// nestedProxy refuses such a request. 421 frees the key of the outer proxy. A service between the two
-// that has acted, and sends the header on with a request of its own, must not cause that.
+// nestedProxy returns the rejection for a request that satisfies isNested. Status 421 makes the
+// outer proxy release its key, so it is used only for an identical request. A different one may
+// come from an intermediate service that has already acted and passed the header on.
 func nestedProxy(d dedup.Decision) *policy.Rejection {
 	if !d.SameRequest {
 		d.Rejection.Err = errNested
@@ -121,6 +122,6 @@ func nestedProxy(d dedup.Decision) *policy.Rejection {
 	}
 	return &policy.Rejection{
 		Reason: policy.ReasonNestedProxy, Err: errNested,
-		Detail: "The request went through two proxies that keep their idempotency keys in the same place; it was not executed. Their operator must separate them.",
+		Detail: "The request passed through two proxies that share their idempotency keys, and was not executed. The operator must give each proxy its own key prefix.",
 	}
 }

@@ -10,34 +10,37 @@ import (
 	"idemproxy/internal/proxy/router"
 )
 
-// ServerConfig is the listener that clients reach.
+// ServerConfig configures the listener for client requests.
 type ServerConfig struct {
-	// Listen is the address, as host:port.
+	// Listen is the address to listen on, as host:port.
 	Listen string `yaml:"listen"`
-	// TLS makes it HTTPS; without, it speaks plain HTTP/1.1 and h2c.
+	// TLS enables HTTPS. Without it, the listener serves plain HTTP/1.1 and h2c.
 	TLS listener.TLS `yaml:"tls"`
-	// ReadHeaderTimeout bounds the time to receive a request's header.
+	// ReadHeaderTimeout limits the time to receive a request's headers.
 	ReadHeaderTimeout time.Duration `yaml:"read_header_timeout"`
-	// BodyTimeout refuses a guarded request whose body comes at less than 1 KiB a second for so long.
+	// BodyTimeout rejects a guarded request whose body arrives at less than 1 KiB/s for this long.
 	BodyTimeout time.Duration `yaml:"body_timeout"`
-	// SendTimeout ends a response that waits for its client, if this takes less than 1 KiB a second for so long.
+	// SendTimeout aborts a response if the client reads it at less than 1 KiB/s for this long.
 	SendTimeout time.Duration `yaml:"send_timeout"`
-	// IdleTimeout closes a connection that waits for its next request.
+	// IdleTimeout closes a keep-alive connection that has been idle for this long.
 	IdleTimeout time.Duration `yaml:"idle_timeout"`
-	// MaxConnections bounds the connections served at once; more wait. 0 means no bound.
+	// MaxConnections limits the number of concurrent client connections; further clients wait. 0
+	// means no limit.
 	MaxConnections int `yaml:"max_connections"`
-	// DrainDelay is how long the proxy goes on serving, not ready, after SIGTERM.
+	// DrainDelay is how long the proxy keeps serving after SIGTERM while it reports itself unready.
 	DrainDelay time.Duration `yaml:"drain_delay"`
-	// ShutdownGrace bounds the time for running requests to end and be recorded.
+	// ShutdownGrace limits how long a shutdown waits for running requests to finish and be
+	// recorded.
 	ShutdownGrace time.Duration `yaml:"shutdown_grace"`
-	// StatusPath is a path on which clients can ask about their own keys. Empty means none.
+	// StatusPath is a path at which clients can query the state of their own keys. Empty disables
+	// the endpoint.
 	StatusPath string `yaml:"status_path"`
-	// TrustedProxies are those whose X-Forwarded-*, X-Real-IP and Forwarded headers are kept: CIDRs,
-	// addresses, "loopback" and "private".
+	// TrustedProxies lists the peers whose X-Forwarded-*, X-Real-IP and Forwarded headers are kept.
+	// Entries are CIDRs, IP addresses, "loopback" or "private".
 	TrustedProxies []string `yaml:"trusted_proxies"`
 }
 
-// DefaultServerConfig has the defaults of the server section.
+// DefaultServerConfig returns the defaults of the server section.
 func DefaultServerConfig() ServerConfig {
 	return ServerConfig{
 		Listen:            ":8080",
@@ -50,26 +53,26 @@ func DefaultServerConfig() ServerConfig {
 	}
 }
 
-// Validate returns what is wrong with the server section.
+// Validate returns all validation errors in the server section.
 func (c ServerConfig) Validate() setting.Errors {
-	var f setting.Errors
-	f.RequireListenAddress("listen", c.Listen, `":8080" or "127.0.0.1:8080"`)
-	f.Require(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "needs tls.key_file beside it")
-	f.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "needs tls.cert_file beside it")
-	f.Require(c.TLS.ClientCAFile == "" || c.TLS.CertFile != "", "tls.client_ca_file", "has no effect without tls.cert_file and tls.key_file")
+	var errs setting.Errors
+	errs.RequireListenAddress("listen", c.Listen, `":8080" or "127.0.0.1:8080"`)
+	errs.Require(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "requires tls.key_file")
+	errs.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "requires tls.cert_file")
+	errs.Require(c.TLS.ClientCAFile == "" || c.TLS.CertFile != "", "tls.client_ca_file", "has no effect without tls.cert_file and tls.key_file")
 	for path, d := range map[string]time.Duration{
 		"read_header_timeout": c.ReadHeaderTimeout, "body_timeout": c.BodyTimeout, "send_timeout": c.SendTimeout,
 		"idle_timeout": c.IdleTimeout, "shutdown_grace": c.ShutdownGrace,
 	} {
-		f.Require(d > 0, path, "must be more than 0, such as 30s")
+		errs.Require(d > 0, path, "must be greater than 0, such as 30s")
 	}
-	f.Require(c.DrainDelay >= 0, "drain_delay", "must not be negative")
-	f.Require(c.MaxConnections >= 0, "max_connections", "must not be negative; 0 means no bound")
+	errs.Require(c.DrainDelay >= 0, "drain_delay", "must not be negative")
+	errs.Require(c.MaxConnections >= 0, "max_connections", "must not be negative; 0 means no limit")
 	isPlain := c.StatusPath != "/" && router.CleanPath(c.StatusPath) == c.StatusPath && !strings.ContainsAny(c.StatusPath, "?#%{}* ")
-	f.Require(c.StatusPath == "" || isPlain, "status_path", "must be a plain path below /, such as /.idempotency")
+	errs.Require(c.StatusPath == "" || isPlain, "status_path", "must be a literal path other than /, such as /.idempotency")
 	for i, entry := range c.TrustedProxies {
 		_, err := trustedRanges(entry)
-		f.Require(err == nil, fmt.Sprintf("trusted_proxies[%d]", i), "%v", err)
+		errs.Require(err == nil, fmt.Sprintf("trusted_proxies[%d]", i), "%v", err)
 	}
-	return f
+	return errs
 }

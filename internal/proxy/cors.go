@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// newCORS returns what speaks CORS for a rule; nil if the service does.
+// newCORS returns the CORS handler of a rule, or nil if CORS is left to the upstream.
 func newCORS(rule *policy.Rule) *cors.Cors {
 	if len(rule.CORS.Origins) == 0 || rule.Mode != policy.ModeEnforce {
 		return nil
@@ -22,8 +22,8 @@ func newCORS(rule *policy.Rule) *cors.Cors {
 	})
 }
 
-// preflight responds to a browser that asks whether a page may send a request, if a rule with CORS has its
-// host, path and method. It reports whether it did.
+// preflight answers a CORS preflight request if its host, path and method match a route that
+// handles CORS. It reports whether it responded.
 func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method != http.MethodOptions || r.Header.Get("Origin") == "" {
 		return false
@@ -36,12 +36,13 @@ func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// replaceCORS replaces the service's CORS headers, or those of a record, by the route's. These let pages
-// read all headers.
+// replaceCORS replaces the CORS headers of a live or replayed response with the route's, which
+// expose all response headers to scripts.
 func (rt *route) replaceCORS(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	removeCORS(h)
-	// The request's own method may be another one, which a header overrides.
+	// r.Method may not be one of the rule's methods if the route matched through a method override
+	// header.
 	rt.cors.HandlerFunc(w, &http.Request{Method: rt.rule.Methods[0], Header: r.Header})
 	if h.Get(allowOrigin) != "" {
 		h.Set("Access-Control-Expose-Headers", strings.Join(slices.Sorted(maps.Keys(h)), ", "))
@@ -54,8 +55,8 @@ func removeCORS(h http.Header) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
 }
 
-// removeOthersCORS removes the CORS headers of a record that were for a page of another origin.
-func removeOthersCORS(h http.Header, r *http.Request) {
+// removeForeignCORS removes recorded CORS headers that were issued for a different origin.
+func removeForeignCORS(h http.Header, r *http.Request) {
 	if origin := r.Header.Get("Origin"); origin != "" && h.Get(allowOrigin) != "*" && h.Get(allowOrigin) != origin {
 		removeCORS(h)
 	}

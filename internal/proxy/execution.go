@@ -10,7 +10,9 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httputil"
+	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -21,40 +23,43 @@ import (
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/problem"
 	"idemproxy/internal/proxy/recorder"
+	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/sse"
 	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/proxy/upstream"
 )
 
-// errResponseTimeout ends a guarded request whose response is not complete in time.
+// errResponseTimeout cancels a guarded request whose response is not complete in time.
 var errResponseTimeout = errors.New("no complete response within response_timeout")
 
-// errStopped ends a guarded request that the proxy can't wait for any longer.
-var errStopped = errors.New("the proxy stopped before the response was complete: server.shutdown_grace is too short for it")
+// errStopped cancels a guarded request that is still running at the end of the shutdown grace
+// period.
+var errStopped = errors.New("the proxy stopped before the response was complete; increase server.shutdown_grace")
 
-// An execution is a claimed request on its way to the upstream and back. Its claim is ended once:
-// see end.
+// An execution forwards one claimed request and records its response. It ends the claim exactly
+// once; see end.
 type execution struct {
 	exchange
 	proxy   *Proxy
 	claim   *dedup.Claim
-	body    []byte // of the request; nil once the response has begun
+	body    []byte // request body; nil once the response has begun
 	memory  *limits.Reservation
-	ctx     context.Context // of the request to the upstream
+	ctx     context.Context // context of the upstream request
 	cancel  context.CancelCauseFunc
 	timeout *time.Timer
 	sent    time.Time
-	span    *tracing.Span // of the upstream's part
+	span    *tracing.Span // upstream span
 	ended   bool
 	outcome outcome
 
 	recorded *recorder.Body // nil unless the response is recorded during delivery
 }
 
-// execute sends a claimed request to the upstream, on its own deadline and whatever becomes of the
-// client, records the response, and only then delivers it.
+// execute forwards a claimed request, records the response, and then delivers it. The upstream
+// request has its own timeout, and continues if the client disconnects.
 func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, memory *limits.Reservation) (ended outcome) {
-	// A context without Done would make ReverseProxy watch the client by itself.
+	// The context must be cancelable, or ReverseProxy would cancel the request itself when the
+	// client disconnects.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(x.r.Context()))
 	o.result = failed
 	e := &execution{exchange: x, proxy: p, claim: claim, body: body, memory: memory, ctx: ctx, cancel: cancel, sent: time.Now(), span: x.span.Upstream(), outcome: o}
@@ -66,7 +71,7 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 		p.active.remove(e)
 		e.close()
 		if ended = e.outcome; value != nil {
-			ended = p.panicked(x, ended, value)
+			ended = p.handlePanic(x, ended, value)
 		}
 	}()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Guarded)
@@ -81,7 +86,7 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	return e.outcome
 }
 
-// undelivered tells the claim that its client may not get the whole response.
+// undelivered marks the response as possibly not received by the client.
 func (e *execution) undelivered() {
 	e.outcome.err = errors.Join(e.outcome.err, e.claim.Undelivered(context.Background()))
 }
@@ -93,35 +98,35 @@ func (p *Proxy) responseTimeout(rule *policy.Rule) time.Duration {
 	return cmp.Or(rule.ResponseTimeout, p.options.Upstream.ResponseTimeout)
 }
 
-// rewrite makes the request that the upstream sees.
+// rewrite prepares the outbound request.
 func (e *execution) rewrite(pr *httputil.ProxyRequest) {
 	e.proxy.forwarder.rewrite(pr)
 	e.route.rewriteHeader(pr)
-	pr.Out.Header.Del("Expect") // the whole body is here already
+	pr.Out.Header.Del("Expect") // the body has already been received
 	if e.route.rule.EventIDs {
-		pr.Out.Header.Set("Accept-Encoding", "identity") // compressed events can't be read
+		pr.Out.Header.Set("Accept-Encoding", "identity") // compressed events cannot be parsed
 	}
 	pr.Out.Header.Set(claimHeader, string(e.claim.Token()))
 	e.span.Inject(pr.Out.Header)
 }
 
-// modifyResponse takes the response before the client sees anything of it. It records the response,
-// or what is known of it, and leaves a body to deliver.
+// modifyResponse runs before any part of the response reaches the client. It ends the claim or
+// starts a recording, and leaves the body to deliver in res.
 func (e *execution) modifyResponse(res *http.Response) error {
 	if res.StatusCode == http.StatusSwitchingProtocols {
-		return errors.New("the upstream switched protocols unasked")
+		return errors.New("the upstream switched protocols without an upgrade request")
 	}
 	rule := e.route.rule
 	release := e.releaseFor(res)
-	removeOurHeaders(rule, res)
-	if len(res.Header["Date"]) == 0 { // a replay has the same one (RFC 9110, 6.6.1)
+	removeReservedHeaders(rule, res)
+	if len(res.Header["Date"]) == 0 { // so that replays have the same Date (RFC 9110, section 6.6.1)
 		res.Header.Set("Date", httpDate(time.Now()))
 	}
 	if rule.EventIDs {
 		sse.AddIDs(res)
 	}
 	e.body = nil
-	e.memory.Release() // the request's body is the upstream's now
+	e.memory.Release() // the request body is no longer needed
 	if release != nil {
 		e.timeout.Stop()
 		e.outcome.result = released
@@ -190,7 +195,7 @@ func (x exchange) releases(res *http.Response) bool {
 		x.route.rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location"))
 }
 
-// record records a whole response, and then lets it be delivered.
+// record stores a fully buffered response and prepares it for delivery.
 func (e *execution) record(res *http.Response, body []byte) {
 	res.Body.Close()
 	res.Body = io.NopCloser(bytes.NewReader(body))
@@ -203,7 +208,7 @@ func (e *execution) record(res *http.Response, body []byte) {
 	res.Header = nil
 }
 
-// newRecord returns the record of a response. It has no body if that is in parts.
+// newRecord returns the record of a response. body is nil if it is stored in parts.
 func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	header := res.Header
 	if dropped := e.route.rule.DropResponseHeaders; len(dropped) > 0 {
@@ -218,8 +223,8 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	}
 }
 
-// complete records the response, after the steps before that, and reports whether the store took the record.
-// A response that leaves the outcome unknown is not recorded.
+// complete runs the steps in before, stores record, and reports whether the store acknowledged it.
+// If the status is one of unknown_statuses, it marks the outcome as unknown instead.
 func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
 	if e.route.rule.Unknown(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
@@ -229,12 +234,12 @@ func (e *execution) complete(record *dedup.Record, before ...func(context.Contex
 	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // a large delivery can stall
 		e.undelivered()
 	}
-	claim := e.claim // the end may be kept for long, and must not keep the request
+	claim := e.claim // the closure may be retried for a long time, and must not retain the request
 	return e.end(tracing.SpanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, before...) })
 }
 
-// setLength gives a whole response its length. HTTP/1.1 sends trailers only with a chunked body,
-// so that a response with trailers has none.
+// setLength sets the Content-Length of a buffered response. A response with trailers gets none,
+// because HTTP/1.1 sends trailers only with a chunked body.
 func setLength(res *http.Response, length int) {
 	switch {
 	case len(res.Trailer) > 0:
@@ -246,8 +251,8 @@ func setLength(res *http.Response, length int) {
 	}
 }
 
-// handleError refuses a request that got no complete response of the upstream. It ends the claim by
-// what is known: the request was provably not sent, or nobody knows.
+// handleError responds to a request that got no complete response from the upstream. It releases
+// the claim if the request was provably not sent, and otherwise marks the outcome as unknown.
 func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err error) {
 	rejection := e.proxy.upstreamFailure(e.ctx, err)
 	e.outcome.reason, e.outcome.err = rejection.Reason, rejection.Err
@@ -260,8 +265,8 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 	e.route.problems.Write(e.w, e.r, rejection)
 }
 
-// endUnknown ends the claim of a request that may have been executed. The status is that of its
-// response, if there was one. A cause that was noted already is the better one.
+// endUnknown ends the claim of a request that may have been executed. status is 0 if there was no
+// response. A cause that is already in the outcome is more specific, and takes precedence.
 func (e *execution) endUnknown(cause string, status int) {
 	if e.outcome.unknown != "" {
 		cause = e.outcome.unknown
@@ -271,7 +276,8 @@ func (e *execution) endUnknown(cause string, status int) {
 	e.end(tracing.SpanUnknown, status, func(ctx context.Context) error { return claim.Unknown(ctx, cause) })
 }
 
-// close ends the execution, and the claim if nothing else has, as when a panic passes by.
+// close frees the execution's resources. If the claim is still open, as after a panic, its outcome
+// becomes unknown.
 func (e *execution) close() {
 	e.timeout.Stop()
 	e.cancel(nil)
@@ -279,17 +285,17 @@ func (e *execution) close() {
 	if !e.ended {
 		e.endUnknown(metrics.CauseConnection, 0)
 	}
-	if e.outcome.notKept != "" { // its claim ended before the rest came
+	if e.outcome.notStored != "" { // the claim ended before the upstream had finished
 		e.outcome.upstream = time.Since(e.sent)
 	}
 }
 
-// end tells the store how the claim ended, and reports whether the store took it. If not, the
-// client doesn't wait for it: see persist.
-func (e *execution) end(what string, status int, end func(context.Context) error) bool {
+// end writes the claim's result by calling end, and reports whether the store acknowledged it. A
+// failed write is retried in the background, so the client does not wait; see persist.
+func (e *execution) end(spanName string, status int, end func(context.Context) error) bool {
 	e.outcome.upstream = time.Since(e.sent)
 	e.span.EndUpstream(status, e.outcome.result == failed)
-	span := e.exchange.span.Child(what)
+	span := e.exchange.span.Child(spanName)
 	err := end(context.Background())
 	e.ended = true
 	span.End(err)
@@ -304,20 +310,21 @@ func (e *execution) end(what string, status int, end func(context.Context) error
 	return false
 }
 
-// keptBesideBody is about what a response takes in memory besides its body, in bytes.
-const keptBesideBody = 16 << 10
+// recordOverhead approximates the memory that a response uses in addition to its body, in bytes.
+const recordOverhead = 16 << 10
 
-// persist goes on telling the store how the claim ended, in the background. The memory of the
-// response stays reserved for it. What the outcome says already is not counted again.
+// persist retries a failed write of the claim's result in the background, and keeps the response's
+// memory reserved until then. It counts only events that the outcome does not already include.
 func (e *execution) persist(end func(context.Context) error) {
 	p, claim, rt, o := e.proxy, e.claim, e.route, e.outcome
 	memory := *e.memory
 	*e.memory = p.limits.Reserve()
-	memory.Grow(keptBesideBody) // if there is room; else new requests are refused already
+	memory.Grow(recordOverhead) // best effort: if this fails, new requests are already being rejected
 	log := p.options.Log.With(zap.String("route", rt.rule.Name), zap.String("key_hash", string(o.id)))
 	rt.metrics.Unrecorded(1)
 	if p.active.unrecorded.Add(1) == 1 {
-		p.options.Log.Warn("the store confirms no responses: they are kept in memory until it does. Don't stop this replica while idemproxy_unrecorded is above 0, or their retries may get outcome_unknown")
+		p.options.Log.Warn("store is not acknowledging responses",
+			zap.String("hint", "responses are kept in memory until it does; do not stop this instance while idemproxy_unrecorded is above 0, or their retries may get outcome_unknown"))
 	}
 	p.active.background.Go(func(ctx context.Context) {
 		defer memory.Release()
@@ -330,12 +337,54 @@ func (e *execution) persist(end func(context.Context) error) {
 			if !o.leaseLost {
 				rt.metrics.LostLease()
 			}
-			log.Warn("a claim was another's before the store took its end", zap.Error(err))
+			log.Warn("claim lost before the result was stored", zap.Error(err))
 		default:
 			if o.unknown == "" {
 				rt.metrics.UnknownOutcome(metrics.CauseStore)
 			}
-			log.Error("the store never confirmed the end of this request: its retries may get outcome_unknown. Ask the service whether it was executed", zap.Error(err))
+			log.Error("result was never stored", zap.String("hint", "retries may get outcome_unknown; check with the upstream whether the request was executed"), zap.Error(err))
 		}
 	})
+}
+
+// redirectLocation returns the Location of a 307 or 308, with its path resolved
+// against r. Scheme and host are set only if the Location has them. It returns nil
+// for any other response.
+func redirectLocation(r *http.Request, res *http.Response) *url.URL {
+	if !dedup.PreservesRequest(res.StatusCode) || res.Header.Get("Location") == "" {
+		return nil
+	}
+	base := url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
+	location, err := base.Parse(res.Header.Get("Location"))
+	if err != nil {
+		return nil
+	}
+	return location
+}
+
+// changesOnlyOrigin reports whether res redirects r to the same target on another
+// scheme or host, as servers do to enforce HTTPS or a canonical name. Recording
+// such a redirect would replay it in a loop, because keys do not depend on the origin.
+func changesOnlyOrigin(r *http.Request, res *http.Response) bool {
+	location := redirectLocation(r, res)
+	if location == nil || location.Host == "" || !dedup.SameTarget(router.Target(r), location.RequestURI()) {
+		return false
+	}
+	// The forwarded request names the origin that the client used.
+	forwarded := func(name string) string {
+		first, _, _ := strings.Cut(res.Request.Header.Get(name), ",")
+		return strings.TrimSpace(first)
+	}
+	scheme := forwarded("X-Forwarded-Proto")
+	to := origin(cmp.Or(location.Scheme, scheme), location.Host)
+	return to != origin(scheme, forwarded("X-Forwarded-Host")) && to != origin(scheme, r.Host)
+}
+
+// origin serializes an origin (RFC 6454, section 6.2).
+func origin(scheme, host string) string {
+	defaultPort := ":80"
+	if strings.EqualFold(scheme, "https") {
+		defaultPort = ":443"
+	}
+	return strings.ToLower(scheme + "://" + strings.TrimSuffix(host, defaultPort))
 }

@@ -7,9 +7,9 @@ import (
 	"idemproxy/internal/proxy/router"
 )
 
-// An Explanation says which rule applies to a request, for people.
+// An Explanation describes how the proxy would handle a request.
 type Explanation struct {
-	// Route is the index of the rule that applies; -1 for none.
+	// Route is the index of the matching rule, or -1 if there is none.
 	Route int
 	// Rejection is set if the request is invalid. A route in observe mode forwards it regardless.
 	Rejection *policy.Rejection
@@ -17,7 +17,7 @@ type Explanation struct {
 	HasKey bool
 	// Operation has an empty ID if the request is rejected or unguarded.
 	Operation policy.Operation
-	// Others are the rules that don't, in their order.
+	// Others explains why each remaining rule does not apply, in configuration order.
 	Others []router.Mismatch
 }
 

@@ -19,13 +19,7 @@ import (
 // smallForm is how many bytes of a body may be read ahead without reserving memory.
 const smallForm = 64 << 10
 
-// A replacedBody reads from Reader, and closes the original body.
-type replacedBody struct {
-	io.Reader
-	io.Closer
-}
-
-// A searchedForm is a request body that was read ahead for routing. Reading it starts from the beginning.
+// A searchedForm is the result of reading ahead in a request body for routing.
 type searchedForm struct {
 	fields  router.Fields
 	release func() // returns the reserved memory; idempotent and safe for concurrent use
@@ -36,8 +30,9 @@ type searchedForm struct {
 	rejection *policy.Rejection
 }
 
-// searchForm reads ahead in a form whose fields could select a route, and replaces r.Body with the result.
-// It returns nil for other requests. The caller must release the form.
+// searchForm reads ahead in a form whose fields could select a route, and replaces r.Body so that
+// it can still be read from the start. It returns nil for other requests. The caller must release
+// the form.
 func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *router.Router) *searchedForm {
 	search := routes.FormSearch(r)
 	if search.Limit == 0 {

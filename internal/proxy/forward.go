@@ -59,13 +59,13 @@ func (p *Proxy) newUnmatched() unmatched {
 	return unmatched{rp, problem.NewWriter(nil), p.options.Metrics.Route(""), sampled}
 }
 
-// reverseProxy returns what all forwarding has in common.
+// reverseProxy returns a ReverseProxy with the settings that all requests share.
 func (f *forwarder) reverseProxy(transport http.RoundTripper) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{Rewrite: f.rewrite, Transport: transport, BufferPool: f.buffers, ErrorLog: f.silent}
 }
 
-// serveReverseProxy serves a request. It reports whether the client must see that the response is
-// not whole, which ReverseProxy says by a panic.
+// serveReverseProxy calls rp.ServeHTTP and reports whether it aborted the response, which it
+// signals by panicking with http.ErrAbortHandler.
 func serveReverseProxy(rp *httputil.ReverseProxy, w http.ResponseWriter, r *http.Request) (aborted bool) {
 	defer func() {
 		switch value := recover(); value {
@@ -80,34 +80,37 @@ func serveReverseProxy(rp *httputil.ReverseProxy, w http.ResponseWriter, r *http
 	return false
 }
 
-// forward passes a request through that none of the routes matches.
+// forward proxies a request that matches no route. hasKey reports whether it looks like it should
+// have matched one.
 func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 	p.unmatched.metrics.PassedThrough()
 	if hasKey {
 		p.options.Metrics.UnmatchedKey()
-		p.unmatched.log.Warn("requests with a key match no route, and nothing guards them; idemproxy_unmatched_keys_total counts them, and `idemproxy explain METHOD PATH` says which routes are near")
+		p.unmatched.log.Warn("request with an idempotency key matches no route",
+			zap.String("hint", "such requests are unguarded, and counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
 	}
 	enableFullDuplex(w, r)
 	p.unmatched.proxy.ServeHTTP(w, r)
 }
 
-// enableFullDuplex lets a response begin before the request's body is sent: otherwise net/http takes
-// the rest of that from under the transport's hands.
+// enableFullDuplex lets an HTTP/1 response begin before the request body has been read. By default,
+// net/http would discard the rest of the body while the transport is still sending it.
 func enableFullDuplex(w *responseWriter, r *http.Request) {
 	if r.ContentLength != 0 && r.ProtoMajor == 1 {
 		w.fullDuplex = true
-		_ = http.NewResponseController(w).EnableFullDuplex() // fails only for a ResponseWriter that is not net/http's
+		_ = http.NewResponseController(w).EnableFullDuplex() // net/http's ResponseWriters all support this
 	}
 }
 
-// forwardFailed refuses a request that no rule matches, and that got no response of the upstream.
+// forwardFailed is the ReverseProxy error handler for requests that match no route.
 func (p *Proxy) forwardFailed(w http.ResponseWriter, r *http.Request, err error) {
 	p.unmatched.problems.Write(w, r, p.unguardedFailure(r, err))
 }
 
-// unguardedFailure is the refusal of a request that passed through without a response.
+// unguardedFailure logs an upstream error of an unguarded request, and returns the rejection to
+// send.
 func (p *Proxy) unguardedFailure(r *http.Request, err error) *policy.Rejection {
-	if r.Context().Err() != nil { // the client is gone, and with it the request
+	if r.Context().Err() != nil { // the client disconnected, which canceled the request
 		panic(http.ErrAbortHandler)
 	}
 	rejection := p.upstreamFailure(context.Background(), err)
@@ -115,11 +118,12 @@ func (p *Proxy) unguardedFailure(r *http.Request, err error) *policy.Rejection {
 	return rejection
 }
 
-// passThrough forwards a request unguarded, though a rule matches it. In a pause it waits as enterLater does.
+// passThrough forwards a request unguarded even though it matches a route. It waits out a pause;
+// see waitToEnter.
 func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) outcome {
-	if !p.enterLater(x.w, x.r, memory) {
+	if !p.waitToEnter(x.w, x.r, memory) {
 		if x.r.Context().Err() == nil {
-			return x.refuse(o, overloaded())
+			return x.reject(o, overloaded())
 		}
 		return outcome{result: abandoned}
 	}
@@ -127,7 +131,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 	span := x.span.Upstream()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Unguarded)
 	if o.id != "" {
-		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // it has a key, and is sent once
+		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // a request with a key is never resent
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		p.forwarder.rewrite(pr)
@@ -135,7 +139,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 		span.Inject(pr.Out.Header)
 	}
 	rp.ModifyResponse = func(res *http.Response) error {
-		removeOurHeaders(x.route.rule, res)
+		removeReservedHeaders(x.route.rule, res)
 		return nil
 	}
 	rp.ErrorHandler = func(_ http.ResponseWriter, r *http.Request, err error) {
@@ -149,12 +153,12 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 	return o
 }
 
-// rewrite makes the request that the upstream sees of the one that came. ReverseProxy has
-// taken the hop-by-hop headers already, also those that Connection names.
+// rewrite prepares the outbound request. ReverseProxy has already removed the hop-by-hop headers,
+// including those listed in Connection.
 func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 	out, base := pr.Out, f.upstream.URL
 	out.URL.Scheme, out.URL.Host = base.Scheme, base.Host
-	delete(out.Header, "Content-Length") // written from the real length; a map of more than eight fields takes far more memory
+	delete(out.Header, "Content-Length") // the transport writes it from ContentLength, and maps above eight entries use far more memory
 	keepTarget(pr)
 	if f.preserveHost {
 		out.Host = pr.In.Host
@@ -162,11 +166,11 @@ func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 		out.Host = base.Host
 	}
 	f.trusted.setForwarded(pr)
-	out.Trailer = pr.In.Trailer // its values come after the body
+	out.Trailer = pr.In.Trailer // shared, because the values arrive after the body
 }
 
-// keepTarget forwards the request target byte for byte. ReverseProxy has dropped from the
-// query what Go can't parse, and net/url would re-encode some paths.
+// keepTarget forwards the request target byte for byte. Otherwise ReverseProxy would drop query
+// parameters that Go cannot parse, and net/url would re-encode some paths.
 func keepTarget(pr *httputil.ProxyRequest) {
 	u := pr.Out.URL
 	u.RawQuery, u.ForceQuery = pr.In.URL.RawQuery, pr.In.URL.ForceQuery
@@ -175,8 +179,9 @@ func keepTarget(pr *httputil.ProxyRequest) {
 	}
 }
 
-// rewriteHeader gives the upstream the headers that the rule relies on, also when the client named
-// them in Connection, which would hide them. The key is not among them if the rule keeps it back.
+// rewriteHeader restores the headers that the rule depends on if the client listed them in
+// Connection, which would hide them from the upstream. It removes the key unless forward_key is
+// set.
 func (rt *route) rewriteHeader(pr *httputil.ProxyRequest) {
 	if len(pr.In.Header["Connection"]) > 0 {
 		for name := range rt.headers.names {
@@ -193,7 +198,7 @@ func (rt *route) rewriteHeader(pr *httputil.ProxyRequest) {
 	}
 }
 
-// buffers lends the 32 KiB by which ReverseProxy copies a body.
+// buffers is a pool of the 32 KiB buffers that ReverseProxy uses to copy bodies.
 type buffers struct{ pool sync.Pool }
 
 func newBuffers() *buffers {
@@ -206,26 +211,27 @@ func (b *buffers) Get() []byte { return b.pool.Get().(*[32 << 10]byte)[:] }
 // Put implements httputil.BufferPool.
 func (b *buffers) Put(buf []byte) { b.pool.Put((*[32 << 10]byte)(buf)) }
 
-// upstreamFailure is the refusal of a request without a complete response of the upstream.
+// upstreamFailure classifies the error of a request that got no complete response from the
+// upstream.
 func (p *Proxy) upstreamFailure(ctx context.Context, err error) *policy.Rejection {
 	r := &policy.Rejection{Err: upstream.RedactError(err)}
 	dial, isOp := errors.AsType[*net.OpError](err)
 	switch {
 	case errors.Is(err, upstream.ErrNotSent) || isOp && dial.Op == "dial":
 		r.Reason = policy.ReasonUpstreamUnreachable
-		r.Detail = "The service behind this proxy can't be reached; the request was not sent. Retry with the same key."
+		r.Detail = "The upstream service is unreachable. The request was not sent. Retry with the same key."
 		p.health.UpstreamUnreachable(err)
 	case errors.Is(context.Cause(ctx), errResponseTimeout), errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
 		r.Reason = policy.ReasonUpstreamTimeout
-		r.Detail = "The service behind this proxy did not respond in time; it may have executed the request."
+		r.Detail = "The upstream service did not respond in time. It may have executed the request."
 	default:
 		r.Reason = policy.ReasonUpstreamFailed
-		r.Detail = "The service behind this proxy gave no complete response; it may have executed the request."
+		r.Detail = "The upstream service did not send a complete response. It may have executed the request."
 	}
 	return r
 }
 
-// unknownCause is the cause of an unknown outcome that led to this refusal.
+// unknownCause maps a result of upstreamFailure to the cause of an unknown outcome.
 func unknownCause(r *policy.Rejection) string {
 	switch {
 	case r.Reason == policy.ReasonUpstreamTimeout:

@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// What TrustedProxies may name besides addresses.
+// Keywords that trusted_proxies accepts in addition to addresses.
 const (
-	trustLoopback = "loopback" // this machine
+	trustLoopback = "loopback" // 127.0.0.0/8 and ::1
 	trustPrivate  = "private"  // RFC 1918 and RFC 4193
 )
 
-// trustedProxies are the peers whose word on the original request is passed on.
+// trustedProxies are the networks whose forwarding headers are passed on to the upstream.
 type trustedProxies []netip.Prefix
 
 func newTrustedProxies(entries []string) (trustedProxies, error) {
@@ -67,13 +67,13 @@ func (t trustedProxies) has(remote string) bool {
 	return false
 }
 
-// setForwarded tells the upstream who asked: X-Forwarded-For is extended by the peer, and
-// so is Forwarded (RFC 7239) where there is one; X-Forwarded-Host and -Proto are set.
-// What came in these headers is kept if a trusted proxy sent it, and dropped otherwise.
+// setForwarded sets X-Forwarded-Host and X-Forwarded-Proto, and appends the peer to X-Forwarded-For
+// and to an existing Forwarded header (RFC 7239). Incoming values of these headers are kept only if
+// the peer is a trusted proxy.
 func (t trustedProxies) setForwarded(pr *httputil.ProxyRequest) {
 	in, out := pr.In.Header, pr.Out.Header
 	if !t.has(pr.In.RemoteAddr) {
-		maps.DeleteFunc(out, func(name string, _ []string) bool { return name[0] == 'X' && claimsOrigin(name) })
+		maps.DeleteFunc(out, func(name string, _ []string) bool { return name[0] == 'X' && isForwardingHeader(name) })
 		pr.SetXForwarded()
 		return
 	}
@@ -91,14 +91,14 @@ func (t trustedProxies) setForwarded(pr *httputil.ProxyRequest) {
 	}
 }
 
-// claimsOrigin reports whether services may take a header for one that says where a request is from,
-// also by a name with underscores.
-func claimsOrigin(name string) bool {
+// isForwardingHeader reports whether name is X-Real-IP or an X-Forwarded-* header, including
+// spellings with underscores.
+func isForwardingHeader(name string) bool {
 	plain := fold(name)
 	return strings.HasPrefix(plain, "x-forwarded-") || plain == "x-real-ip"
 }
 
-// forwardedElement is what this proxy adds to Forwarded (RFC 7239, 4).
+// forwardedElement returns the element that this proxy appends to Forwarded (RFC 7239, section 4).
 func forwardedElement(pr *httputil.ProxyRequest) string {
 	host, _, _ := net.SplitHostPort(pr.In.RemoteAddr)
 	if strings.Contains(host, ":") {

@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/proxy/tracing"
 )
 
-// An exchange is a request that a rule matches, and the way to respond.
+// An exchange is a request that matches a route, together with its response writer.
 type exchange struct {
 	w     *responseWriter
 	r     *http.Request
@@ -22,7 +22,7 @@ type exchange struct {
 	proof *proof        // nil unless the request came from an outer proxy
 }
 
-// serve serves a request that a rule matches, and reports how it ended.
+// serve handles a request that matches a route, and reports its outcome.
 func (p *Proxy) serve(x exchange) {
 	began := time.Now()
 	x.route.metrics.RequestStarted()
@@ -42,16 +42,16 @@ func (p *Proxy) serve(x exchange) {
 // guard serves a request on an enforcing route. Nothing is stored or forwarded until the request is valid.
 func (p *Proxy) guard(x exchange) outcome {
 	if x.form != nil && x.form.rejection != nil {
-		return x.refuseUnread(x.form.rejection)
+		return x.rejectUnread(x.form.rejection)
 	}
 	memory := p.limits.Reserve()
 	defer memory.Release()
 	req, rejection := p.validator(x.route, func() ([]byte, *policy.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
 	switch {
 	case rejection != nil && !req.bodyRead:
-		return x.refuseUnread(rejection)
+		return x.rejectUnread(rejection)
 	case rejection != nil:
-		return x.refuse(outcome{}, rejection)
+		return x.reject(outcome{}, rejection)
 	case !req.bodyRead:
 		return p.passThrough(x, outcome{}, nil)
 	case x.r.Context().Err() != nil:
@@ -63,8 +63,8 @@ func (p *Proxy) guard(x exchange) outcome {
 	return p.decide(x, req.op, req.body, &memory)
 }
 
-// decide asks the ledger what becomes of an operation, and does it. A client that leaves from now
-// on changes nothing, unless it waits for another's request.
+// decide gets the ledger's decision for op and carries it out. From here on, a client disconnect
+// has no effect unless the request is waiting.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
 	decide, admitted := p.peek, p.limits.Admit()
@@ -80,13 +80,13 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	defer leave()
 	o, d := decide(x, op, memory)
 	if isNested(x.r, d) {
-		return x.refuse(o, nestedProxy(d))
+		return x.reject(o, nestedProxy(d))
 	}
 	o.stuck = d.Stuck
 	if rule.ReplayAuth.URL != "" && d.RevealsResponse() {
 		// The authorization service may be the paused upstream.
-		if x.w.ticket.Enter() != nil && (d.Replay != nil && !holdReplay(memory, d) || !p.enterLater(x.w, x.r, memory)) {
-			return x.refuse(o, overloaded())
+		if x.w.ticket.Enter() != nil && (d.Replay != nil && !reserveReplay(memory, d) || !p.waitToEnter(x.w, x.r, memory)) {
+			return x.reject(o, overloaded())
 		}
 		var allowed bool
 		if o, allowed = p.authorizeReplay(x, o, memory); !allowed {
@@ -108,19 +108,19 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 		o.result = abandoned
 		return o
 	default:
-		return x.refuse(o, d.Rejection)
+		return x.reject(o, d.Rejection)
 	}
 }
 
 // serveReplay sends a recorded response, and tells the ledger if that was its first delivery.
 func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
-	if !holdReplay(memory, d) {
-		return x.refuse(o, overloaded())
+	if !reserveReplay(memory, d) {
+		return x.reject(o, overloaded())
 	}
 	awaitsDelivery := d.AwaitsDelivery()
 	if d.Recording != nil {
 		if rejection := d.Recording.Begin(x.r.Context()); rejection != nil {
-			return x.refuse(o, rejection)
+			return x.reject(o, rejection)
 		}
 	}
 	o = p.replay(x, o, d, memory)
@@ -168,30 +168,31 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 	}
 }
 
-// refuse responds with the proxy's own words.
-func (x exchange) refuse(o outcome, rejection *policy.Rejection) outcome {
+// reject writes an error response and adds the rejection to the outcome.
+func (x exchange) reject(o outcome, rejection *policy.Rejection) outcome {
 	o.result, o.reason, o.err = rejected, rejection.Reason, rejection.Err
 	x.proveNotForwarded()
 	x.route.problems.Write(x.w, x.r, rejection)
 	return o
 }
 
-// refuseUnread refuses a request whose body has not been read.
-func (x exchange) refuseUnread(rejection *policy.Rejection) outcome {
-	boundUnread(x.w, x.r)
-	return x.refuse(outcome{}, rejection)
+// rejectUnread rejects a request whose body has not been read.
+func (x exchange) rejectUnread(rejection *policy.Rejection) outcome {
+	limitUnreadBody(x.w, x.r)
+	return x.reject(outcome{}, rejection)
 }
 
-// wait lets a request wait for the running one with its key. Meanwhile it leaves its place to
-// others, but keeps its body, since it may have to execute yet. Where there is no room to wait it
-// is refused as if the rule did not wait.
+// wait blocks until the running request with the same key finishes, wait_timeout passes, the client
+// disconnects or the proxy shuts down.
 //
-// It waits no longer than the rule says, than its client is there, and than the proxy serves.
-func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, refused dedup.Decision) (outcome, dedup.Decision) {
+// The request gives up its concurrency slot while it waits, but keeps its body, because it may
+// still have to execute. If the wait queue is full, wait returns the original in_progress
+// rejection.
+func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, inProgress dedup.Decision) (outcome, dedup.Decision) {
 	end := memory.BeginWaiting()
 	if end == nil {
 		o.wait = metrics.WaitQueueFull
-		return o, refused
+		return o, inProgress
 	}
 	defer end()
 	ctx, cancel := context.WithTimeout(x.r.Context(), x.route.rule.WaitTimeout)
@@ -220,25 +221,26 @@ func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.R
 	return o, d
 }
 
-// run calls handle, which may panic, and notes whether the client was there at its end.
+// run calls handle, recovers from its panics, and records whether the client disconnected.
 func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 	defer func() {
 		if value := recover(); value != nil {
-			o = p.panicked(x, outcome{result: failed}, value)
+			o = p.handlePanic(x, outcome{result: failed}, value)
 		}
-		// net/http would make a 200 of no response, for a client that closed only its own direction.
+		// Abort an abandoned request, or net/http would send an empty 200 to a client that only
+		// half-closed its connection.
 		o.aborted = o.aborted || o.result == abandoned
 		o.clientGone = o.clientGone || x.w.gone || o.aborted && x.r.Context().Err() != nil
 	}()
 	return handle(x)
 }
 
-// enterLater is enter after a pause. It reports false if the client leaves, or there is no room to wait with
-// what the request has in memory, which is nil while its body is unread.
-func (p *Proxy) enterLater(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
-	during := w.ticket.Enter()
+// waitToEnter admits a request to the upstream, waiting out a pause if necessary. It returns false
+// if the client disconnects or the wait queue is full. memory is nil if the body has not been read.
+func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
+	paused := w.ticket.Enter()
 	switch {
-	case during == nil:
+	case paused == nil:
 		return true
 	case memory == nil:
 		readAhead(r)
@@ -249,9 +251,9 @@ func (p *Proxy) enterLater(w *responseWriter, r *http.Request, memory *limits.Re
 		}
 		defer end()
 	}
-	for ; during != nil; during = w.ticket.Enter() {
+	for ; paused != nil; paused = w.ticket.Enter() {
 		select {
-		case <-during.Done():
+		case <-paused.Done():
 		case <-w.client.Done():
 			return false
 		}
@@ -278,8 +280,8 @@ func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, me
 // the caller cannot miss a record that another instance writes meanwhile. It returns
 // false if the client disconnects or too many requests are waiting.
 func (p *Proxy) awaitResume(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) bool {
-	during := p.gate.Current()
-	if during == nil {
+	paused := p.gate.Current()
+	if paused == nil {
 		return true
 	}
 	end := memory.BeginWaiting()
@@ -289,7 +291,7 @@ func (p *Proxy) awaitResume(x exchange, o *outcome, op dedup.Operation, memory *
 	defer end()
 	began := time.Now()
 	select {
-	case <-during.Done():
+	case <-paused.Done():
 	case <-time.After(op.TTL / 3):
 	case <-x.r.Context().Done():
 	}

@@ -85,7 +85,7 @@ func TestPanics(t *testing.T) {
 			f.active.requests.Wait(t.Context())
 			f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport = guarded, unguarded
 			panics := f.logs.FilterMessageSnippet("panic").All()
-			if len(panics) != 1 || panics[0].Level != zap.ErrorLevel || panics[0].ContextMap()["fault"] != tc.value || !strings.Contains(panics[0].Stack, "guarded_test.go") {
+			if len(panics) != 1 || panics[0].Level != zap.ErrorLevel || panics[0].ContextMap()["panic"] != tc.value || !strings.Contains(panics[0].Stack, "guard_test.go") {
 				t.Errorf("logged as %v", panics)
 			}
 			if tc.path == "/pay" {

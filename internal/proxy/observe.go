@@ -18,23 +18,23 @@ import (
 	"idemproxy/internal/proxy/problem"
 )
 
-// observe forwards a request as if there were no rule. Beside it, one goroutine simulates guard: it
-// claims and completes under IDs of its own, and keeps no response.
+// observe forwards a request unguarded, while another goroutine simulates guard. The simulation
+// uses separate IDs in the store, and does not store the response.
 func (p *Proxy) observe(x exchange, began time.Time) {
-	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), known: make(chan struct{})}
+	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), done: make(chan struct{})}
 	requests := make(chan outcome, 1)
 	var took time.Duration
 	snapshot := *x.r
 	snapshot.Trailer = x.r.Trailer.Clone() // net/http writes to the original while the body is forwarded
 	p.active.background.Go(func(ctx context.Context) {
 		var o outcome
-		defer func() { // also after a panic
-			close(s.known)
+		defer func() { // runs even after a panic
+			close(s.done)
 			passed := <-requests
 			passed.would, passed.unguarded, passed.id, passed.err = o.would, o.unguarded, o.id, errors.Join(passed.err, o.err)
 			p.report(x, passed, took)
 			select {
-			case body := <-s.bodies: // that was of no interest
+			case body := <-s.bodies: // the simulation returned without reading the body
 				body.memory.Release()
 			default:
 			}
@@ -42,7 +42,7 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 		o = s.guard(ctx, &snapshot)
 	})
 	o := p.run(x, s.forward)
-	s.end(observedEnd{reason: policy.ReasonUpstreamFailed, unknown: metrics.CauseBody}) // unless it is known better
+	s.end(observedEnd{reason: policy.ReasonUpstreamFailed, unknown: metrics.CauseBody}) // fallback if no result has been reported
 	took = time.Since(began)
 	requests <- o
 	if o.aborted {
@@ -50,33 +50,33 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 	}
 }
 
-// A simulation finds out what mode enforce would have done with a request.
+// A simulation determines what mode: enforce would have done with a request.
 type simulation struct {
 	exchange
 	proxy    *Proxy
-	bodies   chan observedBody // takes the request's body when it has passed
-	ends     chan observedEnd  // takes the end of the request
-	known    chan struct{}     // closed when that is known, and the store has what is to be kept
-	frees    bool              // the response means "not processed"; to be read after ends
-	streams  bool              // the response takes as long as its client listens; the same
-	location *url.URL          // of a 307 or 308; valid after a receive from ends
+	bodies   chan observedBody // receives the request body once it has been forwarded
+	ends     chan observedEnd  // receives the result of the request
+	done     chan struct{}     // closed when the simulation has finished, including its store writes
+	released bool              // the response means "not processed"; valid after a receive from ends
+	streams  bool              // the response is an event stream; valid after a receive from ends
+	location *url.URL          // target of a 307 or 308; valid after a receive from ends
 }
 
-// An observedBody is what is known of a request's body.
+// An observedBody is the copy of a request body that a simulation receives.
 type observedBody struct {
 	bytes   []byte
 	trailer http.Header   // nil unless the body was read to EOF
-	part    bool          // the upstream did not read all of it
-	reason  policy.Reason // why enforce would have refused it
+	partial bool          // the upstream did not read all of it
+	reason  policy.Reason // why enforcement would have rejected the body
 	memory  limits.Reservation
 }
 
-// An observedEnd is how a request ended.
+// An observedEnd is the result of an observed request.
 type observedEnd struct {
 	status    int
 	notStored bool
-	reason    policy.Reason // why the upstream gave no response
-	unknown   string        // the cause, if the outcome is unknown then
+	reason    policy.Reason // why there was no upstream response
+	unknown   string        // cause to record if that leaves the outcome unknown
 }
 
 // guard simulates Proxy.guard for r, a private copy of the request.
@@ -99,8 +99,8 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 	case op.ID == "":
 		return outcome{would: string(passedThrough), unguarded: op.Unguarded}
 	}
-	if body.part {
-		op.Fingerprint = policy.Fingerprint{} // it counts as any body
+	if body.partial {
+		op.Fingerprint = policy.Fingerprint{} // a zero fingerprint matches any request
 	}
 	sent, d := time.Now(), s.proxy.ledger.Claim(ctx, rule, op)
 	op = d.Operation
@@ -116,59 +116,59 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 	if end.reason == "" && !end.notStored && !s.streams && time.Since(sent) > s.proxy.responseTimeout(rule) {
 		end.reason, end.unknown = policy.ReasonUpstreamTimeout, metrics.CauseTimeout
 	}
-	would, err := s.settle(ctx, d.Claim, end)
+	would, err := s.endClaim(ctx, d.Claim, end)
 	return outcome{id: op.ID, would: would, err: err}
 }
 
-// settle ends the claim as enforce would, and returns the outcome.
-func (s *simulation) settle(ctx context.Context, claim *dedup.Claim, end observedEnd) (string, error) {
+// endClaim ends the claim as enforcement would, and returns the simulated outcome.
+func (s *simulation) endClaim(ctx context.Context, claim *dedup.Claim, end observedEnd) (string, error) {
 	if s.location != nil {
 		claim.RedirectsTo(s.location.RequestURI())
 	}
 	would := string(executed)
-	settle := func(ctx context.Context) error {
+	write := func(ctx context.Context) error {
 		return claim.Complete(ctx, &dedup.Record{NotStored: end.notStored, Time: time.Now(), Status: end.status})
 	}
 	switch {
-	case s.frees && end.status == http.StatusUnauthorized:
-		would, settle = string(released), claim.ReleaseUnauthenticated
-	case end.reason == policy.ReasonUpstreamUnreachable, end.reason == "" && s.frees:
-		would, settle = cmp.Or(string(end.reason), string(released)), claim.Release
+	case s.released && end.status == http.StatusUnauthorized:
+		would, write = string(released), claim.ReleaseUnauthenticated
+	case end.reason == policy.ReasonUpstreamUnreachable, end.reason == "" && s.released:
+		would, write = cmp.Or(string(end.reason), string(released)), claim.Release
 	case end.reason != "":
 		would = string(end.reason)
-		settle = func(ctx context.Context) error { return claim.Unknown(ctx, end.unknown) }
+		write = func(ctx context.Context) error { return claim.Unknown(ctx, end.unknown) }
 	case s.route.rule.Unknown(end.status):
 		would = string(failed)
-		settle = func(ctx context.Context) error { return claim.Unknown(ctx, metrics.CauseGateway) }
+		write = func(ctx context.Context) error { return claim.Unknown(ctx, metrics.CauseGateway) }
 	}
-	err := settle(ctx)
+	err := write(ctx)
 	if err != nil && !errors.Is(err, dedup.ErrFenced) {
-		s.proxy.active.background.Go(func(ctx context.Context) { _ = claim.Persist(ctx, settle) })
+		s.proxy.active.background.Go(func(ctx context.Context) { _ = claim.Persist(ctx, write) })
 	}
 	return would, err
 }
 
-// forward forwards the request, and looks at what passes.
+// forward proxies the request, and reports its body and result to the simulation.
 func (s *simulation) forward(x exchange) outcome {
 	o := outcome{result: passedThrough}
 	if x.r.ContentLength == 0 {
 		s.bodies <- observedBody{}
 	} else {
-		body := &passingBody{ReadCloser: x.r.Body, simulation: s, renewed: time.Now()}
+		body := &teeBody{ReadCloser: x.r.Body, simulation: s, renewed: time.Now()}
 		body.memory = s.proxy.limits.Reserve()
 		x.r.Body = body
 		defer func() {
 			body.mu.Lock()
 			defer body.mu.Unlock()
-			body.end(observedBody{part: true})
+			body.end(observedBody{partial: true})
 		}()
 	}
 	rp := s.proxy.forwarder.reverseProxy(s.proxy.forwarder.upstream.Unguarded)
 	rp.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != http.StatusSwitchingProtocols {
-			s.frees, s.streams = x.releases(res), isStream(res)
+			s.released, s.streams = x.releases(res), isStream(res)
 			s.location = redirectLocation(x.r, res)
-			res.Body = &passingResponse{ReadCloser: res.Body, simulation: s, status: problem.EffectiveStatus(res.StatusCode, res.Header)}
+			res.Body = &observedResponse{ReadCloser: res.Body, simulation: s, status: problem.EffectiveStatus(res.StatusCode, res.Header)}
 		}
 		return nil
 	}
@@ -180,13 +180,13 @@ func (s *simulation) forward(x exchange) outcome {
 	}
 	enableFullDuplex(x.w, x.r)
 	if o.aborted = serveReverseProxy(rp, x.w, x.r); o.aborted && x.r.Context().Err() != nil {
-		// Enforce would let the request run to its end. 499 is what others log for it.
+		// Enforcement would let the request finish. 499 is nginx's status for a client disconnect.
 		s.end(observedEnd{status: cmp.Or(x.w.status, 499)})
 	}
 	return o
 }
 
-// end says how the request ended. Only the first call counts.
+// end reports the result of the request. Only the first call has an effect.
 func (s *simulation) end(e observedEnd) {
 	select {
 	case s.ends <- e:
@@ -194,20 +194,20 @@ func (s *simulation) end(e observedEnd) {
 	}
 }
 
-// A passingBody is the body of a request on its way to the upstream. It keeps a copy for as long
-// as enforce would have received it.
-type passingBody struct {
+// A teeBody copies a request body while the transport reads it, subject to the size, rate and
+// memory limits that enforcement would apply.
+type teeBody struct {
 	io.ReadCloser
 	observedBody
 	simulation *simulation
-	renewed    time.Time  // when body_timeout began anew
-	came       int        // bytes since then
-	mu         sync.Mutex // the transport may still read when the request has ended
+	renewed    time.Time  // when body_timeout last restarted
+	received   int        // bytes read since renewed
+	mu         sync.Mutex // the transport may still be reading after the handler returns
 	ended      bool
 }
 
 // Read implements io.Reader.
-func (b *passingBody) Read(p []byte) (int, error) {
+func (b *teeBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -216,8 +216,8 @@ func (b *passingBody) Read(p []byte) (int, error) {
 	}
 	size, timeout := len(b.bytes)+n, b.simulation.proxy.options.Server.BodyTimeout
 	late := time.Since(b.renewed) > timeout
-	if b.came += n; b.came >= listener.MinProgress(timeout) {
-		b.came, b.renewed = 0, time.Now()
+	if b.received += n; b.received >= listener.MinProgress(timeout) {
+		b.received, b.renewed = 0, time.Now()
 	}
 	switch more := size - cap(b.bytes); {
 	case size > int(b.simulation.route.rule.MaxRequestBody):
@@ -234,7 +234,7 @@ func (b *passingBody) Read(p []byte) (int, error) {
 		switch {
 		case errors.Is(err, io.EOF):
 			b.end(observedBody{bytes: b.bytes, trailer: b.simulation.r.Trailer.Clone()})
-		case int64(size) == b.simulation.r.ContentLength: // the transport may not read on to EOF
+		case int64(size) == b.simulation.r.ContentLength: // the transport may stop reading before EOF
 			b.end(observedBody{bytes: b.bytes})
 		case err != nil:
 			b.end(observedBody{reason: policy.ReasonBadRequest})
@@ -243,8 +243,9 @@ func (b *passingBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// end says what the body was. Only the first call counts. It needs mu.
-func (b *passingBody) end(body observedBody) {
+// end passes the body to the simulation. Only the first call has an effect. The caller must hold
+// mu.
+func (b *teeBody) end(body observedBody) {
 	if !b.ended {
 		b.ended = true
 		body.memory = b.memory
@@ -252,12 +253,12 @@ func (b *passingBody) end(body observedBody) {
 	}
 }
 
-// recordGrace is how long the last byte of a response waits until the store knows of it, so that
-// a retry right behind it is taken for one.
+// recordGrace is how long the end of a response waits for the simulation's store write, so that an
+// immediate retry is counted as a replay.
 const recordGrace = 100 * time.Millisecond
 
-// A passingResponse is the body of a response on its way to the client.
-type passingResponse struct {
+// An observedResponse is a response body that reports its size and completion to a simulation.
+type observedResponse struct {
 	io.ReadCloser
 	simulation *simulation
 	status     int
@@ -266,7 +267,7 @@ type passingResponse struct {
 }
 
 // Read implements io.Reader.
-func (b *passingResponse) Read(p []byte) (int, error) {
+func (b *observedResponse) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.size += int64(n)
 	b.notStored = b.notStored || b.size > int64(b.simulation.route.rule.MaxResponseBody)
@@ -275,7 +276,7 @@ func (b *passingResponse) Read(p []byte) (int, error) {
 	}
 	if errors.Is(err, io.EOF) {
 		select {
-		case <-b.simulation.known:
+		case <-b.simulation.done:
 		case <-time.After(recordGrace):
 		}
 	}

@@ -10,30 +10,30 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An outcome is how a request ended that a rule matches.
+// An outcome describes how a request that matched a route ended.
 type outcome struct {
 	result     result
-	reason     policy.Reason // of a request that was refused, or got no response of the upstream
+	reason     policy.Reason // why the request was rejected or got no upstream response
 	id         driver.ID
-	err        error  // for the log
-	unknown    string // why nobody knows whether it was executed: a cause of metrics
-	takenOver  bool   // from an unknown outcome
+	err        error  // logged, never sent to the client
+	unknown    string // metrics.Cause* constant if the outcome is unknown
+	takenOver  bool   // the claim replaced an unknown outcome
 	leaseLost  bool
 	stuck      bool          // see dedup.Decision
 	forwarded  time.Time     // when the execution began; zero if there was none
 	overhead   time.Duration // latency added by the proxy and its store
-	upstream   time.Duration // that the upstream took
-	waited     time.Duration // for another request with the same key, or the end of a pause
-	wait       string        // how that ended: a result of metrics; empty if it did not wait
-	replayAuth string        // what replay_auth said: a result of metrics; empty if it was not asked
-	unguarded  string        // why a request passed that has no key and may have needed one
-	would      string        // what enforce would have done; only of a rule that observes
-	notKept    string        // why the response was not stored, though the request was executed
-	clientGone bool          // the client left before its response was delivered
-	aborted    bool          // the client must see that its response is not whole
+	upstream   time.Duration // upstream latency
+	waited     time.Duration // time spent waiting for a duplicate or a pause
+	wait       string        // metrics.Wait* constant; empty if the request did not wait
+	replayAuth string        // metrics.Replay* constant; empty if replay_auth was not called
+	unguarded  string        // why no key could be derived for a request that passed through
+	would      string        // simulated outcome; set only in observe mode
+	notStored  string        // why the response of an executed request was not stored
+	clientGone bool          // the client disconnected before the response was delivered
+	aborted    bool          // the connection must be aborted to signal an incomplete response
 }
 
-// A result is the outcome in a word, for logs, spans and metrics.
+// A result is the one-word summary of an outcome in logs, spans and metrics.
 type result string
 
 const (
@@ -41,12 +41,12 @@ const (
 	replayed      result = "replayed"
 	passedThrough result = "passed_through"
 	rejected      result = "rejected"
-	released      result = "released" // the response said "not processed"
+	released      result = "released" // the response meant "not processed"
 	failed        result = "failed"
-	abandoned     result = "abandoned" // the client left before anything was claimed
+	abandoned     result = "abandoned" // the client disconnected before a claim was made
 )
 
-// report logs and counts a request, and ends its span. Nothing else does.
+// report logs a request, updates its metrics and ends its span. It is the only place that does so.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)
 	if o.reason == policy.ReasonOverloaded {
@@ -109,14 +109,14 @@ func (o *outcome) count(m *metrics.Route, overhead time.Duration) {
 	}
 }
 
-// log writes the request's one line: what happened, and nothing that the client sent. Failures of
-// the store and the upstream are written even when access lines are not asked for.
+// log writes the request's log line, which contains no client data. Store and upstream failures are
+// logged even if the access log is disabled.
 func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
-	ofClient := o.reason == policy.ReasonBadRequest || o.reason == policy.ReasonRequestTimeout || o.reason == policy.ReasonInvalidToken
-	trouble := o.err != nil && !ofClient || o.unknown != "" || o.leaseLost || o.takenOver || o.stuck
+	clientError := o.reason == policy.ReasonBadRequest || o.reason == policy.ReasonRequestTimeout || o.reason == policy.ReasonInvalidToken
+	abnormal := o.err != nil && !clientError || o.unknown != "" || o.leaseLost || o.takenOver || o.stuck
 	level := zap.InfoLevel
 	switch {
-	case trouble:
+	case abnormal:
 		level = zap.WarnLevel
 	case !p.table.Load().accessLog:
 		return
@@ -138,7 +138,7 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	text("would", o.would)
 	text("key_hash", string(o.id))
 	text("unknown", o.unknown)
-	text("not_kept", o.notKept)
+	text("not_kept", o.notStored)
 	text("replay_auth", o.replayAuth)
 	duration := func(key string, d time.Duration) {
 		if d > 0 {

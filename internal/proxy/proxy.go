@@ -27,21 +27,21 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Options are what a Proxy is made of. All fields but Tracing, Version, AccessLog and Replica
-// are required.
+// Options configures a Proxy. All fields except Tracing, Version, AccessLog and Replica are
+// required.
 type Options struct {
 	Server    ServerConfig
 	Admin     health.Config
 	Upstream  upstream.Config
 	Limits    limits.Config
 	Tracing   tracing.Config
-	Version   string // of the program, for its spans
+	Version   string // program version, reported in spans
 	Routes    []policy.Rule
-	Store     driver.Store // the Proxy uses it until Serve returns, and doesn't close it
+	Store     driver.Store // used until Serve returns; the caller closes it
 	Metrics   *metrics.Metrics
 	Log       *zap.Logger
-	AccessLog bool   // a line for each request that a rule matches
-	Replica   string // this replica's name, which claims and records carry; may be empty
+	AccessLog bool   // log each request that matches a route
+	Replica   string // name of this instance, stored in claims and records
 }
 
 // A Proxy is a reverse proxy that makes the requests that match its rules safe to retry. Create one with
@@ -110,10 +110,10 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	defer p.active.requests.Add(-1)
 	w := p.newResponseWriter(rw, r)
 	defer w.ticket.Leave()
-	defer w.beginWait() // net/http sends the end of the response after this
+	defer w.startDeadline() // net/http sends the end of the response after this
 	listener.ResetOnAbort(r, func() {
 		defer p.recoverPanic(w, r)
-		defer readRest(w, r)()
+		defer drainAfterResponse(w, r)()
 		p.dispatch(w, r)
 	})
 }
@@ -122,15 +122,15 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 // forwards all others unchanged.
 func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	if rejection := router.Normalize(r); rejection != nil {
-		boundUnread(w, r)
+		limitUnreadBody(w, r)
 		p.unmatched.problems.Write(w, r, rejection)
 		return
 	}
 	if r.Host == "" {
 		r.Host = p.forwarder.upstream.URL.Host // match the host that the upstream will see
 	}
-	if p.asksStatus(r) {
-		p.keyStatus(w, r)
+	if p.isStatusQuery(r) {
+		p.serveStatus(w, r)
 		return
 	}
 	table := p.table.Load()
@@ -150,7 +150,7 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	}
 	route := table.route(matched)
 	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // if so, claim waits out a pause
-	if !guarded && !p.enterLater(w, r, nil) {
+	if !guarded && !p.waitToEnter(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client disconnected
 	}
 	if route == nil {
@@ -163,8 +163,8 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	p.serve(exchange{w: w, r: r, form: form, route: route, span: p.tracer.Start(r, route.rule)})
 }
 
-// recoverPanic ends a panic of a request that no rule matches; see panicked. It must be deferred
-// itself.
+// recoverPanic handles a panic in a request that matches no route; see handlePanic. It must be
+// called directly by a defer statement.
 func (p *Proxy) recoverPanic(w *responseWriter, r *http.Request) {
 	switch value := recover(); value {
 	case nil:
@@ -179,9 +179,9 @@ func (p *Proxy) recoverPanic(w *responseWriter, r *http.Request) {
 	}
 }
 
-// panicked ends a panic, which is a fault of this program. It is logged once, and the request is
-// refused if its response has not begun. A claim has been ended by then with an unknown outcome.
-func (p *Proxy) panicked(x exchange, o outcome, value any) outcome {
+// handlePanic logs a panic and sends an error response, or aborts a response that has already
+// begun. Any claim has already been marked as an unknown outcome.
+func (p *Proxy) handlePanic(x exchange, o outcome, value any) outcome {
 	task.LogPanic(p.options.Log, value)
 	if o.aborted = x.w.status != 0; !o.aborted {
 		o.reason = internalError().Reason
@@ -190,10 +190,10 @@ func (p *Proxy) panicked(x exchange, o outcome, value any) outcome {
 	return o
 }
 
-// internalError is the refusal of a request that this program failed to serve.
+// internalError returns the rejection that follows a panic.
 func internalError() *policy.Rejection {
 	return &policy.Rejection{
 		Reason: policy.ReasonUpstreamFailed,
-		Detail: "This proxy failed while it served the request; the service behind it may have executed it. Retry once with the same key: the response says what is known.",
+		Detail: "The proxy had an internal error, and the upstream service may have executed the request. Retry with the same key to learn its status.",
 	}
 }

@@ -14,14 +14,13 @@ import (
 	"idemproxy/internal/proxy/sse"
 )
 
-// replay responds with a record: the same status, header, body and trailers, and the rule's
-// replay header.
+// replay sends the recorded status, headers, body and trailers, and adds the rule's replay header.
 func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
 	record, rule, h := d.Replay, x.route.rule, x.w.Header()
 	span := x.span.Replay(record.Trace)
 	defer span.End(nil)
 	maps.Copy(h, record.Header)
-	removeOthersCORS(h, x.r)
+	removeForeignCORS(h, x.r)
 	if rule.ReplayHeader != "" {
 		h.Set(rule.ReplayHeader, "true")
 	}
@@ -34,16 +33,16 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 	for _, name := range names {
 		h.Add("Trailer", name)
 	}
-	last := x.lastEvent(h)
-	if last != "" || follows { // it is shorter, or its client would see the end before that is recorded
+	last := x.lastEventID(h)
+	if last != "" || follows { // the body is shorter than recorded, or must not look complete before it is recorded
 		h.Del("Content-Length")
 	}
 	x.w.WriteHeader(record.Status)
 	o.result = replayed
 	if d.Recording != nil {
-		record, o.clientGone, o.err = p.play(x, d.Recording, last, memory)
+		record, o.clientGone, o.err = p.replayParts(x, d.Recording, last, memory)
 		o.aborted = o.clientGone || o.err != nil
-	} else if body := sse.After(record.Body, last); len(body) > 0 { // after a 204 HTTP/2 refuses to write even nothing
+	} else if body := sse.After(record.Body, last); len(body) > 0 { // HTTP/2 rejects even an empty write after a 204
 		_, err := x.w.Write(body)
 		o.clientGone = err != nil
 	}
@@ -64,9 +63,9 @@ func setTrailers(h http.Header, trailer dedup.Fields, announced []string) {
 	}
 }
 
-// holdReplay reserves the memory that a replay takes, if it is there.
-func holdReplay(memory *limits.Reservation, d dedup.Decision) bool {
-	memory.Release() // the request's body is not needed any more
+// reserveReplay reserves the memory that a replay needs, and reports whether it was available.
+func reserveReplay(memory *limits.Reservation, d dedup.Decision) bool {
+	memory.Release() // the request body is no longer needed
 	switch {
 	case d.Recording == nil:
 		return memory.GrowForReplay(int64(len(d.Replay.Body)))
@@ -77,27 +76,27 @@ func holdReplay(memory *limits.Reservation, d dedup.Decision) bool {
 	}
 }
 
-// play sends a body that was recorded in parts, or still is, behind the last event that the client has
-// seen. It returns the record, which may have been completed meanwhile. If the client is gone, or after an
-// error, the response is not whole.
-func (p *Proxy) play(x exchange, recording *dedup.Recording, last string, memory *limits.Reservation) (record *dedup.Record, gone bool, err error) {
+// replayParts sends a body that is stored in parts and may still be growing, starting after the SSE
+// event with the ID last. It returns the latest version of the record. The response is incomplete
+// if gone is true or err is not nil.
+func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string, memory *limits.Reservation) (record *dedup.Record, gone bool, err error) {
 	control, ctx := http.NewResponseController(x.w), x.r.Context()
 	var part []byte
 	if last != "" {
 		part, recording = resume(ctx, recording, last)
 	}
 	for {
-		_, err = x.w.Write(part) // at first it may be nothing, and only the header goes out
+		_, err = x.w.Write(part) // the first write may be empty, and then sends only the headers
 		if err == nil && recording.Live {
 			err = control.Flush()
-			memory.HoldForStream(recording.BufferSize()) // less, as soon as it waits for the service
+			memory.HoldForStream(recording.BufferSize()) // shrinks once the follower has caught up
 		}
 		if err != nil {
 			return recording.Record, true, nil
 		}
 		part, err = recording.Next(ctx)
 		switch {
-		case err == io.EOF: //nolint:errorlint // the error of a store may wrap one
+		case err == io.EOF: //nolint:errorlint // a store error may wrap io.EOF
 			return recording.Record, false, nil
 		case ctx.Err() != nil:
 			return recording.Record, true, nil
@@ -107,8 +106,8 @@ func (p *Proxy) play(x exchange, recording *dedup.Recording, last string, memory
 	}
 }
 
-// The headers by which a client sees how long a response is kept, under expose_expiry. Both are
-// HTTP dates (RFC 9110, 5.6.7), whose second is never later than the truth.
+// Response headers that expose_expiry enables. Both are HTTP dates (RFC 9110, section 5.6.7),
+// rounded down to the second.
 const (
 	expiresHeader  = "Idempotency-Expires"
 	originalHeader = "X-Idempotent-Original-Date"
@@ -116,17 +115,17 @@ const (
 
 func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
 
-// removeOurHeaders removes from an upstream's response what only the proxy may say, and from the
-// trailer when that has come.
-func removeOurHeaders(rule *policy.Rule, res *http.Response) {
-	removeOurs(rule, res.Header)
-	removeOurs(rule, res.Trailer)
+// removeReservedHeaders removes the fields that only the proxy may set from an upstream response's
+// headers and, once they arrive, from its trailers.
+func removeReservedHeaders(rule *policy.Rule, res *http.Response) {
+	removeReserved(rule, res.Header)
+	removeReserved(rule, res.Trailer)
 	if res.StatusCode != http.StatusSwitchingProtocols {
-		res.Body = &trailedBody{res.Body, rule, res}
+		res.Body = &trailerFilter{res.Body, rule, res}
 	}
 }
 
-func removeOurs(rule *policy.Rule, h http.Header) {
+func removeReserved(rule *policy.Rule, h http.Header) {
 	delete(h, notForwardedHeader)
 	if rule.ReplayHeader != "" {
 		h.Del(rule.ReplayHeader)
@@ -137,27 +136,28 @@ func removeOurs(rule *policy.Rule, h http.Header) {
 	}
 }
 
-// A trailedBody removes our headers from the trailer, which comes with its end.
-type trailedBody struct {
+// A trailerFilter removes reserved fields from a response's trailers when its body reaches EOF.
+type trailerFilter struct {
 	io.ReadCloser
 	rule     *policy.Rule
 	response *http.Response
 }
 
 // Read implements io.Reader.
-func (b *trailedBody) Read(p []byte) (int, error) {
+func (b *trailerFilter) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if err == io.EOF {
-		removeOurs(b.rule, b.response.Trailer)
+		removeReserved(b.rule, b.response.Trailer)
 	}
 	return n, err
 }
 
-// resumeSearch is how long an event is looked for that a running stream may not have recorded yet.
-const resumeSearch = 2 * time.Second
+// resumeTimeout is how long resume waits for an event that a running stream may not have recorded
+// yet.
+const resumeTimeout = 2 * time.Second
 
-// lastEvent is the ID of the event that a client has seen last; empty if the response has no events.
-func (x exchange) lastEvent(h http.Header) string {
+// lastEventID returns the client's Last-Event-ID if h describes an SSE response, and "" otherwise.
+func (x exchange) lastEventID(h http.Header) string {
 	last := x.r.Header.Get("Last-Event-ID")
 	if last == "" || !sse.IsEventStream(h) {
 		return ""
@@ -165,10 +165,11 @@ func (x exchange) lastEvent(h http.Header) string {
 	return last
 }
 
-// resume is afterEvent for a recording. What remains begins with the bytes of rest.
+// resume skips a recording past the SSE event with the ID last. The remaining body is rest followed
+// by the parts of from. If there is no such event, nothing is skipped.
 func resume(ctx context.Context, recording *dedup.Recording, last string) (rest []byte, from *dedup.Recording) {
 	if recording.Live {
-		limited, cancel := context.WithTimeout(ctx, resumeSearch)
+		limited, cancel := context.WithTimeout(ctx, resumeTimeout)
 		defer cancel()
 		ctx = limited
 	}

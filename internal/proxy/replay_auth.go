@@ -19,14 +19,14 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
-// maxRefusal bounds the response by which replay_auth refuses, which is held in memory.
-const maxRefusal = 1 << 20
+// maxDenialBody limits the body of a denial from replay_auth, which is buffered in memory.
+const maxDenialBody = 1 << 20
 
-// newAuthClient is for all services of replay_auth. What it asks changes nothing, so that it may
-// be repeated on another connection.
+// newAuthClient returns the client for all replay_auth endpoints. Its requests have no side
+// effects, so it can use http.Transport, which may resend them.
 func newAuthClient() *http.Client {
 	return &http.Client{
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // to a login: for the client
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // pass login redirects on to the client
 		Transport: &http.Transport{
 			DialContext:            (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
 			TLSHandshakeTimeout:    5 * time.Second,
@@ -39,21 +39,21 @@ func newAuthClient() *http.Client {
 	}
 }
 
-// authorizeReplay asks the rule's replay_auth whether the client may have a recorded response. If
-// it may not, the response of replay_auth was passed on. Nothing is claimed while it asks, and a
-// client that leaves ends the question.
+// authorizeReplay calls the rule's replay_auth endpoint, and reports whether the client may receive
+// the recorded response. If not, it has already responded, normally by relaying the denial. A
+// client disconnect cancels the call.
 func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservation) (outcome, bool) {
 	ctx, cancel := context.WithTimeout(x.r.Context(), x.route.rule.ReplayAuth.Timeout)
 	defer cancel()
-	res, body, err := p.askReplayAuth(ctx, x, memory) //nolint:bodyclose // it has closed it
+	res, body, err := p.callReplayAuth(ctx, x, memory) //nolint:bodyclose // callReplayAuth closes it
 	switch {
 	case x.r.Context().Err() != nil:
 		o.result = abandoned
 		return o, false
 	case err != nil:
-		o = x.refuse(o, &policy.Rejection{
-			Reason: policy.ReasonReplayAuth, Err: fmt.Errorf("ask replay_auth: %w", upstream.RedactError(err)), RetryAfter: time.Second,
-			Detail: "There is a response for this idempotency key, and it can't be checked now whether you may have it; nothing was sent on. Retry with the same key.",
+		o = x.reject(o, &policy.Rejection{
+			Reason: policy.ReasonReplayAuth, Err: fmt.Errorf("call replay_auth: %w", upstream.RedactError(err)), RetryAfter: time.Second,
+			Detail: "A response exists for this idempotency key, but your permission to receive it could not be checked. The request was not forwarded. Retry with the same key.",
 		})
 		o.replayAuth = metrics.ReplayUnavailable
 		return o, false
@@ -62,66 +62,66 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 		return o, true
 	}
 	removeHopByHop(res.Header)
-	removeOurHeaders(x.route.rule, res)
+	removeReservedHeaders(x.route.rule, res)
 	setLength(res, len(body))
 	maps.Copy(x.w.Header(), res.Header)
 	x.proveNotForwarded()
 	x.w.WriteHeader(res.StatusCode)
-	_, _ = x.w.Write(body) // a client that is gone can ask again
+	_, _ = x.w.Write(body) // fails only if the client disconnected
 	o.result, o.reason, o.replayAuth = rejected, metrics.ReasonReplayDenied, metrics.ReplayDenied
 	return o, false
 }
 
-// askReplayAuth sends a GET with the client's header, which names the request as Traefik's and
-// nginx's forward authentication do. It returns a response with a status of 200 or more, and its
-// body unless that means yes.
-func (p *Proxy) askReplayAuth(ctx context.Context, x exchange, memory *limits.Reservation) (*http.Response, []byte, error) {
-	ask, err := http.NewRequestWithContext(ctx, http.MethodGet, string(x.route.rule.ReplayAuth.URL), nil)
+// callReplayAuth sends a GET with the client's headers, and describes the original request as
+// Traefik's ForwardAuth and nginx's auth_request do. It returns the response, and also its body if
+// the status is 300 or above.
+func (p *Proxy) callReplayAuth(ctx context.Context, x exchange, memory *limits.Reservation) (*http.Response, []byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, string(x.route.rule.ReplayAuth.URL), nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	ask.Header = x.r.Header.Clone()
-	ask.Close = upstream.IsConnectionAuth(ask.Header["Authorization"]) // the next client must not be taken for this one
-	removeHopByHop(ask.Header)
-	pr := &httputil.ProxyRequest{In: x.r, Out: ask}
+	req.Header = x.r.Header.Clone()
+	req.Close = upstream.IsConnectionAuth(req.Header["Authorization"]) // never reuse an authenticated connection for another client
+	removeHopByHop(req.Header)
+	pr := &httputil.ProxyRequest{In: x.r, Out: req}
 	x.route.rewriteHeader(pr)
-	for name := range ask.Header {
-		// Some services take X_Forwarded_Uri for the name with hyphens.
+	for name := range req.Header {
+		// Some servers treat X_Forwarded_Uri as X-Forwarded-Uri.
 		if plain := fold(name); strings.Contains(name, "_") && (strings.HasPrefix(plain, "x-forwarded-") || strings.HasPrefix(plain, "x-original-")) {
-			delete(ask.Header, name)
+			delete(req.Header, name)
 		}
 	}
 	for _, name := range [...]string{"Expect", "Content-Length", "Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
-		ask.Header.Del(name)
+		req.Header.Del(name)
 	}
 	p.forwarder.trusted.setForwarded(pr)
 	uri := router.Target(x.r)
 	for name, value := range map[string]string{
 		"X-Forwarded-Method": x.r.Method, "X-Original-Method": x.r.Method, "X-Forwarded-Uri": uri, "X-Original-Uri": uri,
-		"X-Original-Url": ask.Header.Get("X-Forwarded-Proto") + "://" + ask.Header.Get("X-Forwarded-Host") + uri,
+		"X-Original-Url": req.Header.Get("X-Forwarded-Proto") + "://" + req.Header.Get("X-Forwarded-Host") + uri,
 	} {
-		ask.Header.Set(name, value)
+		req.Header.Set(name, value)
 	}
-	res, err := p.authClient.Do(ask)
+	res, err := p.authClient.Do(req)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer res.Body.Close()
 	if res.StatusCode < 200 {
-		return nil, nil, errors.New("it switched protocols unasked")
+		return nil, nil, errors.New("unexpected protocol switch")
 	}
 	if res.StatusCode < 300 {
-		_, _ = io.CopyN(io.Discard, res.Body, 4<<10) // so that the connection can be used again
+		_, _ = io.CopyN(io.Discard, res.Body, 4<<10) // drain the body so that the connection can be reused
 		return res, nil, nil
 	}
-	body, err := memory.Read(io.LimitReader(res.Body, maxRefusal+1), res.ContentLength)
-	if err == nil && len(body) > maxRefusal {
-		err = fmt.Errorf("it refused with more than %d bytes", maxRefusal)
+	body, err := memory.Read(io.LimitReader(res.Body, maxDenialBody+1), res.ContentLength)
+	if err == nil && len(body) > maxDenialBody {
+		err = fmt.Errorf("response body exceeds %d bytes", maxDenialBody)
 	}
 	return res, body, err
 }
 
-// removeHopByHop removes what is about a connection (RFC 9110, 7.6.1), as ReverseProxy does.
+// removeHopByHop removes hop-by-hop headers (RFC 9110, section 7.6.1), as ReverseProxy does.
 func removeHopByHop(h http.Header) {
 	for _, value := range h["Connection"] {
 		for name := range strings.SplitSeq(value, ",") {

@@ -15,48 +15,49 @@ import (
 	"idemproxy/internal/proxy/problem"
 )
 
-// A responseWriter knows what was sent to a client.
+// A responseWriter tracks the state of a response, and enforces send_timeout for HTTP/2.
 type responseWriter struct {
 	http.ResponseWriter
-	client  context.Context // ends when the client is gone
-	interim bool            // the client knows 1xx responses, which HTTP/1.0 has not
+	client  context.Context // canceled when the client disconnects
+	interim bool            // the client supports 1xx responses, which HTTP/1.0 does not
 	health  *health.Monitor
 	ticket  pause.Ticket
 
-	replaceCORS func() // nil: the service's headers pass
+	replaceCORS func() // nil if the upstream's CORS headers are kept
 
-	subscribes bool // the client asks again when an event stream ends
-	// The response may begin before the request's body is sent.
+	reconnects bool // GET request: the client reconnects to an SSE stream, so a pause need not wait for it
+	// fullDuplex means that the response may begin before the request body has been read.
 	fullDuplex bool
-	status     int  // 0 before the response begins; 1xx is no part of it
-	gone       bool // the client left before the response began
+	status     int  // final status; 0 until it is written
+	gone       bool // the client disconnected before the response began
 
 	upload    time.Duration // spent receiving the request body
 	responded time.Time     // when status was set
 
-	// Over HTTP/2 each response waits for its client by itself; 0 over HTTP/1, where the connection does.
+	// sendTimeout is set only for HTTP/2, where each stream needs its own deadline. For HTTP/1, the
+	// connection enforces it.
 	sendTimeout time.Duration
-	taken       int // bytes of the body
+	written     int // body bytes written
 }
 
 func (p *Proxy) newResponseWriter(rw http.ResponseWriter, r *http.Request) *responseWriter {
-	w := &responseWriter{ResponseWriter: rw, client: r.Context(), interim: r.ProtoAtLeast(1, 1), subscribes: r.Method == http.MethodGet, health: p.health, ticket: p.gate.Ticket()}
+	w := &responseWriter{ResponseWriter: rw, client: r.Context(), interim: r.ProtoAtLeast(1, 1), reconnects: r.Method == http.MethodGet, health: p.health, ticket: p.gate.Ticket()}
 	if r.ProtoMajor == 2 {
 		w.sendTimeout = p.options.Server.SendTimeout
 	}
 	return w
 }
 
-// WriteHeader implements http.ResponseWriter. It adds what must stand in every response, and in
-// no 1xx before it: ReverseProxy clears all headers after a 1xx.
+// WriteHeader implements http.ResponseWriter. It adds the proxy's own headers only to the final
+// response, because ReverseProxy clears all headers after a 1xx.
 func (w *responseWriter) WriteHeader(status int) {
 	if status < 200 {
 		if !w.interim {
 			return
 		}
-		removeHopByHop(w.Header()) // HTTP/2 clients take it for an error
-		// This has net/http copy the header. Else it may still read it for an HTTP/2 client that is gone,
-		// while ReverseProxy clears it, which may end the process.
+		removeHopByHop(w.Header()) // HTTP/2 clients treat them as a protocol error
+		// This key makes net/http clone the header map. Otherwise it may still be reading the map
+		// for a disconnected HTTP/2 client while ReverseProxy clears it, which crashes the process.
 		w.Header()["Content-Length"] = nil
 	} else {
 		w.status, w.gone = problem.EffectiveStatus(status, w.Header()), w.client.Err() != nil
@@ -70,21 +71,21 @@ func (w *responseWriter) WriteHeader(status int) {
 		if w.replaceCORS != nil {
 			w.replaceCORS()
 		}
-		if w.subscribes && strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream") {
+		if w.reconnects && strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream") {
 			w.ticket.Leave()
 		}
 	}
 	w.ResponseWriter.WriteHeader(status)
 	if w.fullDuplex && w.Header().Get("Content-Length") == "0" {
-		_ = http.NewResponseController(w.ResponseWriter).Flush() // ReverseProxy waits for the rest of an upload first
+		_ = http.NewResponseController(w.ResponseWriter).Flush() // otherwise ReverseProxy would first wait for the upload to finish
 	}
 }
 
 // disableContentSniffing keeps net/http from inventing a Content-Type.
 func (w *responseWriter) disableContentSniffing() { w.Header()["Content-Type"] = nil }
 
-// closeConnection tells the client to leave its connection, since the proxy is about to end: the
-// next request might meet its end. Over HTTP/2 net/http makes it a GOAWAY.
+// closeConnection asks the client not to reuse its connection, because the next request could race
+// with the shutdown. For HTTP/2, net/http sends a GOAWAY.
 func (w *responseWriter) closeConnection() { w.Header().Set("Connection", "close") }
 
 // Write implements http.ResponseWriter.
@@ -95,13 +96,13 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 	if w.sendTimeout == 0 {
 		return w.ResponseWriter.Write(b)
 	}
-	defer w.endWait()
+	defer w.clearDeadline()
 	written := 0
 	for part := range slices.Chunk(b, listener.MinProgress(w.sendTimeout)) {
-		w.beginWait()
+		w.startDeadline()
 		n, err := w.ResponseWriter.Write(part)
 		written += n
-		w.taken += n
+		w.written += n
 		if err != nil {
 			return written, err
 		}
@@ -109,25 +110,25 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 	return written, nil
 }
 
-// FlushError is for http.ResponseController.
+// FlushError implements flushing for http.ResponseController.
 func (w *responseWriter) FlushError() error {
-	w.beginWait()
-	defer w.endWait()
+	w.startDeadline()
+	defer w.clearDeadline()
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
-// beginWait bounds the time in which the client must take what is written next. It has a second more
-// for each 16 KiB that it took before: Envoy and browsers take megabytes at once, and then pause.
-func (w *responseWriter) beginWait() {
-	w.setWriteDeadline(time.Now().Add(w.sendTimeout + time.Duration(w.taken/(16<<10))*time.Second))
+// startDeadline sets the deadline for the next write. It adds one second for every 16 KiB already
+// written, because Envoy and browsers buffer megabytes quickly and then stall.
+func (w *responseWriter) startDeadline() {
+	w.setWriteDeadline(time.Now().Add(w.sendTimeout + time.Duration(w.written/(16<<10))*time.Second))
 }
 
-// endWait is called when nothing waits for the client: the upstream may take its time.
-func (w *responseWriter) endWait() { w.setWriteDeadline(time.Time{}) }
+// clearDeadline removes the deadline between writes, when a delay is caused by the upstream.
+func (w *responseWriter) clearDeadline() { w.setWriteDeadline(time.Time{}) }
 
 func (w *responseWriter) setWriteDeadline(t time.Time) {
 	if w.sendTimeout > 0 {
-		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(t) // fails only for a ResponseWriter that is not net/http's
+		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(t) // net/http's ResponseWriters all support this
 	}
 }
 
@@ -138,5 +139,5 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying ResponseWriter for http.ResponseController.
 func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -109,9 +109,10 @@ func (p *Proxy) drain() {
 			zap.String("hint", "these requests were never forwarded, but their keys may turn into unknown outcomes; see `idemproxy keys list --cause none`"))
 	}
 	if err != nil || !ended {
-		p.options.Log.Warn("not all requests and upgraded connections ended within server.shutdown_grace: they are cut off, and the outcome of guarded requests among them is unknown")
+		p.options.Log.Warn("shutdown grace period expired",
+			zap.String("hint", "remaining requests and upgraded connections are aborted, and guarded requests become unknown outcomes; consider increasing server.shutdown_grace"))
 		p.active.cancel(errStopped)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // for telling the store so
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // time to store the unknown outcomes
 		defer cancel()
 		p.active.requests.Wait(ctx)
 	}

@@ -92,7 +92,7 @@ func (e *recordedExecution) Fail(err error) {
 			e.outcome.err = errors.Join(e.outcome.err, err)
 			return
 		}
-		e.span, e.outcome.notKept = nil, "" // the upstream's span has already ended
+		e.span, e.outcome.notStored = nil, "" // the upstream's span has already ended
 	}
 	e.endUnknown(cause, e.response.StatusCode)
 }
@@ -106,7 +106,7 @@ func (e *execution) deliverUnstored(res *http.Response, prefix []byte, cause str
 
 // completeUnstored is like complete, but records only the status and why the response was not stored.
 func (e *execution) completeUnstored(res *http.Response, cause string, before ...func(context.Context) error) bool {
-	e.outcome.notKept = cause
+	e.outcome.notStored = cause
 	go e.claim.KeepRecordAlive(e.ctx)
 	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, before...)
 }

@@ -76,11 +76,11 @@ func (v validator) validate(r *http.Request) (req validated, rejection *policy.R
 }
 
 func missingKey(rule *policy.Rule, statusQuery bool) *policy.Rejection {
-	value := "a value of your choice that names this one operation; send the same value when you retry it."
+	value := "a unique value that identifies this operation. Send the same value when you retry."
 	if statusQuery {
 		value = "the key to look up."
 	}
-	return &policy.Rejection{Reason: policy.ReasonMissingKey, Detail: "This request needs the header " + rule.HeaderName[0] + ": " + value}
+	return &policy.Rejection{Reason: policy.ReasonMissingKey, Detail: "This request requires the header " + rule.HeaderName[0] + ": " + value}
 }
 
 // parsers is a semaphore that limits concurrent parsing of large bodies, which briefly takes several times
@@ -99,30 +99,30 @@ func (p parsers) acquire(size int) (release func()) {
 	return func() { <-p }
 }
 
-// checkHeader refuses a request that hides a key under another header's name, and one that is to
-// be guarded and can't be.
+// checkHeader rejects a request that disguises one of the rule's headers, or that must be guarded
+// but uses an unsupported protocol feature.
 func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 	detail := ""
 	switch {
 	case rt.headers.spoofedIn(r.Header):
-		detail = "A header is there under a name with underscores that some services take for the one with hyphens; send the one with hyphens only."
+		detail = "A header name uses underscores in place of hyphens, which some servers treat as the same header. Send only the standard spelling."
 	case guarded && r.Header.Get("Upgrade") != "":
-		detail = "A request that is to be safe to retry can't upgrade its connection."
+		detail = "An idempotent request cannot upgrade the connection."
 	case guarded && !r.ProtoAtLeast(1, 1) && r.Header.Get("Content-Length") == "":
-		detail = "An HTTP/1.0 request needs a Content-Length here."
+		detail = "An HTTP/1.0 request to this route requires a Content-Length."
 	default:
 		return nil
 	}
 	return badRequest(detail)
 }
 
-// checkTrailer refuses a request whose trailer, which comes after its body, has what may stand in
-// the header only: services may take it for that (RFC 9110, 6.5.1).
+// checkTrailer rejects a request whose trailers contain a field that is allowed only in the
+// headers, because some servers merge the two (RFC 9110, section 6.5.1).
 func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 	for name := range r.Trailer {
 		switch plain := fold(name); {
 		case rt.headers.folded[plain], plain == "host", plain == "authorization", plain == "content-length", plain == "transfer-encoding", plain == "trailer":
-			return badRequest("The trailer of the request has a field that may stand in the header only; nothing was sent on.")
+			return badRequest("The request's trailers contain a field that is allowed only as a header. The request was not forwarded.")
 		}
 	}
 	return nil
@@ -130,9 +130,9 @@ func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 
 // ruleHeaders are the request headers that a rule relies on.
 type ruleHeaders struct {
-	names         map[string]bool // in lower case
-	folded        map[string]bool // the same, with hyphens for underscores
-	hasUnderscore bool            // in one of the names
+	names         map[string]bool // lowercase
+	folded        map[string]bool // lowercase, with underscores replaced by hyphens
+	hasUnderscore bool            // some name contains an underscore
 }
 
 func newRuleHeaders(rule *policy.Rule) ruleHeaders {
@@ -158,9 +158,9 @@ func newRuleHeaders(rule *policy.Rule) ruleHeaders {
 	return r
 }
 
-// spoofedIn reports whether a request has a header that some upstreams take for one of these: CGI
-// and what grew out of it fold hyphens and underscores into one, so that Idempotency_Key would be
-// a second key that nobody checked.
+// spoofedIn reports whether h contains a different spelling of one of the rule's headers. CGI and
+// its descendants treat hyphens and underscores alike, so Idempotency_Key would be a second,
+// unchecked key.
 func (r ruleHeaders) spoofedIn(h http.Header) bool {
 	for name := range h {
 		if (r.hasUnderscore || strings.Contains(name, "_")) && r.folded[fold(name)] && !r.names[strings.ToLower(name)] {

@@ -13,22 +13,22 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// asksStatus reports whether a request is one for keyStatus.
-func (p *Proxy) asksStatus(r *http.Request) bool {
+// isStatusQuery reports whether r is addressed to the status endpoint.
+func (p *Proxy) isStatusQuery(r *http.Request) bool {
 	path := p.options.Server.StatusPath
 	return path != "" && r.URL.Path == path && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }
 
-// keyStatus responds on server.status_path with what is known of a key. The request has the headers
-// of a guarded one. Nothing is sent on, and no recorded response is given away.
-func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
+// serveStatus responds with the state of a key. The client sends the same key and identity headers
+// as for a guarded request. Nothing is forwarded, and the recorded response is not revealed.
+func (p *Proxy) serveStatus(w *responseWriter, r *http.Request) {
 	table := p.table.Load()
-	rt, rejection := table.asked(r.URL)
+	rt, rejection := table.statusRoute(r.URL)
 	if rejection != nil {
 		p.unmatched.problems.Write(w, r, rejection)
 		return
 	}
-	id, status, rejection := p.askStatus(r, rt)
+	id, status, rejection := p.lookupStatus(r, rt)
 	fields := []zap.Field{zap.String("route", rt.rule.Name), zap.String("key_hash", string(id))}
 	if rejection != nil {
 		rt.metrics.StatusQuery(metrics.StateRejected)
@@ -38,7 +38,7 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 		rt.metrics.StatusQuery(string(status.State))
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(status) // a client that is gone needs no response
+		_ = json.NewEncoder(w).Encode(status) // fails only if the client disconnected
 		fields = append(fields, zap.String("state", string(status.State)))
 	}
 	if table.accessLog {
@@ -46,8 +46,8 @@ func (p *Proxy) keyStatus(w *responseWriter, r *http.Request) {
 	}
 }
 
-// askStatus validates a status query and looks up its key.
-func (p *Proxy) askStatus(r *http.Request, rt *route) (driver.ID, dedup.KeyStatus, *policy.Rejection) {
+// lookupStatus validates a status query and looks up its key.
+func (p *Proxy) lookupStatus(r *http.Request, rt *route) (driver.ID, dedup.KeyStatus, *policy.Rejection) {
 	req, rejection := p.validator(rt, nil).validate(r)
 	if rejection != nil {
 		return "", dedup.KeyStatus{}, rejection
@@ -55,12 +55,13 @@ func (p *Proxy) askStatus(r *http.Request, rt *route) (driver.ID, dedup.KeyStatu
 	return p.ledger.Status(r.Context(), rt.rule, p.table.Load().ruleNamed, req.scope, req.key, r.Header.Values)
 }
 
-// asked finds the route that a question names, or the only one there is, of those whose clients send keys.
-func (t *routeTable) asked(u *url.URL) (*route, *policy.Rejection) {
+// statusRoute returns the route that a status query names with ?route=. The parameter is optional
+// if only one route accepts client-supplied keys.
+func (t *routeTable) statusRoute(u *url.URL) (*route, *policy.Rejection) {
 	query, err := url.ParseQuery(u.RawQuery)
 	names := query["route"]
 	if err != nil || len(names) > 1 {
-		return nil, badRequest("The query must be ?route= and the name of a route.")
+		return nil, badRequest("The query string must be valid and contain at most one route parameter.")
 	}
 	var found []*route
 	for _, rt := range t.routes {
@@ -72,9 +73,9 @@ func (t *routeTable) asked(u *url.URL) (*route, *policy.Rejection) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) == 0:
-		return nil, badRequest("There is no such route.")
+		return nil, badRequest("No such route accepts idempotency keys.")
 	default:
-		return nil, badRequest("Say by ?route= and its name to which route the key belongs.")
+		return nil, badRequest("Specify the key's route with ?route=NAME.")
 	}
 }
 
