@@ -138,7 +138,7 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	text("would", o.would)
 	text("key_hash", string(o.id))
 	text("unknown", o.unknown)
-	text("not_kept", o.notStored)
+	text("not_stored", o.notStored)
 	text("replay_auth", o.replayAuth)
 	duration := func(key string, d time.Duration) {
 		if d > 0 {

@@ -123,7 +123,7 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 				}
 			}
 			if want.detail != "" {
-				p.AwaitLog(t, `"outcome":"executed"`, `"not_kept":"`, want.detail)
+				p.AwaitLog(t, `"outcome":"executed"`, `"not_stored":"`, want.detail)
 			}
 		}
 		p.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="timeout",route="payments"}`: 2})
