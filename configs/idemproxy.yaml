@@ -1,207 +1,207 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# Every setting with its default, and an example route. Copy what you change.
+# Every setting with its default, and an example route. Copy only the settings that you change.
 #
 # Durations need a unit: 24h, 30m, 500ms. Sizes: 65536, 64KiB, 1MiB. ${VAR} and
-# ${VAR:-default} are expanded inside values; $${ is a literal ${. Settings can also be given
-# by variables, such as IDEMPROXY_UPSTREAM_URL or, for the first route, IDEMPROXY_ROUTES_0_TTL.
+# ${VAR:-default} are expanded inside values; $${ is a literal ${. Environment variables override
+# settings, for example IDEMPROXY_UPSTREAM_URL or, for the first route, IDEMPROXY_ROUTES_0_TTL.
 
 server:
-  listen: ":8080"            # where requests arrive: HTTP/1.1, and HTTP/2 with or without TLS
-  tls:                       # "" = plain HTTP. Renewed files are taken up without a restart
+  listen: ":8080"            # client listener: HTTP/1.1, and HTTP/2 with or without TLS
+  tls:                       # "" = plain HTTP. Rotated files are reloaded without a restart
     cert_file: ""
     key_file: ""
-    client_ca_file: ""       # clients must then show a certificate of one of these authorities
-  read_header_timeout: 10s   # to receive the header of a request
-  body_timeout: 30s          # a guarded request whose body comes at less than 1 KiB a second for so long is refused
-  send_timeout: 60s          # a client that takes less than 1 KiB a second of a response for so long is cut off
-  idle_timeout: 120s         # how long a connection may wait for its next request
-  max_connections: 0         # more wait to be accepted; 0 = no bound
-  drain_delay: 0s            # after SIGTERM: not ready, but still serving, so that load balancers notice
-  shutdown_grace: 30s        # then: for running requests to end and be recorded
-  status_path: ""            # such as /.idempotency: GET on it tells clients what is known of a key; "" = none
-  # whose X-Forwarded-* and Forwarded are kept: CIDRs, addresses, loopback, private
+    client_ca_file: ""       # if set, clients must present a certificate signed by one of these CAs (mTLS)
+  read_header_timeout: 10s   # time allowed to read request headers
+  body_timeout: 30s          # reject a guarded request whose body arrives at under 1 KiB/s for this long
+  send_timeout: 60s          # disconnect a client that reads a response at under 1 KiB/s for this long
+  idle_timeout: 120s         # how long an idle keep-alive connection stays open
+  max_connections: 0         # further connections wait to be accepted; 0 = no limit
+  drain_delay: 0s            # after SIGTERM, keep serving but report not ready, so that load balancers can react
+  shutdown_grace: 30s        # time after drain_delay for in-flight requests to finish and be recorded
+  status_path: ""            # path at which clients can GET a key's status, such as /.idempotency; "" = disabled
+  # Peers whose X-Forwarded-* and Forwarded headers are trusted: CIDRs, addresses, loopback, private
   trusted_proxies: [loopback, private]
 
 admin:
-  listen: ":9090"            # /metrics, /healthz, /readyz; "" = none
+  listen: ":9090"            # /metrics, /healthz, /readyz; "" = disabled
   # ready_requires_store: startup # /readyz waits for the store once | true: 503 during every store outage | false: never
 
-control:                     # for operators: keys, status, drain, reload, log level (docs/control-api.md)
-  listen: ""                 # "" = none | 127.0.0.1:9091; beyond loopback only with token_file
-  token_file: ""             # a file with the token of all requests; without it nothing can be changed
-  pprof: false               # Go's profiles below /debug/pprof/
+control:                     # operator API: keys, status, drain, reload, log level (docs/control-api.md)
+  listen: ""                 # such as 127.0.0.1:9091; non-loopback addresses require token_file; "" = disabled
+  token_file: ""             # file with the token that every request must present; without it the API is read-only
+  pprof: false               # serve Go profiles under /debug/pprof/
 
 upstream:
-  url: http://127.0.0.1:3000 # the service: http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
-  connect_timeout: 5s        # to connect, TLS included
-  response_timeout: 5m       # for the response to a guarded request; over = unknown outcome
-  keep_alive: true           # use a connection again that the service left open; false for old services
-  max_idle_conns: 256        # connections kept for the next requests
-  preserve_host: true        # false: the service sees its own host name instead of the client's
+  url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
+  connect_timeout: 5s        # includes the TLS handshake
+  response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
+  keep_alive: true           # reuse upstream connections; set to false for legacy servers
+  max_idle_conns: 256        # idle keep-alive connections to retain
+  preserve_host: true        # false: send the upstream's host name in Host instead of the client's value
   tls:                       # for https://
-    ca_file: ""              # "" = the system's certificates
-    cert_file: ""            # what the proxy shows the service; renewed files are taken up
+    ca_file: ""              # "" = system roots
+    cert_file: ""            # client certificate for mTLS; rotated files are reloaded
     key_file: ""
-    server_name: ""          # the name in its certificate, where url has another or an address
+    server_name: ""          # name to verify in the upstream's certificate, if it differs from the host in url
     insecure_skip_verify: false
 
-limits:                      # beyond either: 503 overloaded
+limits:                      # requests that exceed either limit get 503 overloaded
   max_concurrent: 1024       # concurrent guarded requests; 0 = no limit
-  max_buffered_bytes: 0B     # bodies of guarded requests and responses in memory;
+  max_buffered_bytes: 0B     # memory for guarded request and response bodies;
                              # 0 = a quarter of the container's memory, at most 256 MiB
 
 store:
-  type: memory               # memory: one replica, forgotten at restart; file: one replica, on its disk;
-                             # redis and postgres: shared by all replicas, kept by the server
-  key_prefix: "idem:"        # begins every key; services on one Redis or PostgreSQL need one each
-  timeout: 500ms             # for one store operation
-  compress_above: 0B         # records larger than this are compressed in the store; 0 = none
+  type: memory               # memory: single instance, lost on restart; file: single instance, on local disk;
+                             # redis and postgres: shared by all instances
+  key_prefix: "idem:"        # must be unique for each service that shares a Redis or PostgreSQL store
+  timeout: 500ms             # per store operation
+  compress_above: 0B         # compress records larger than this; 0 = never
   memory:
-    max_entries: 200000      # full = 503; what is alive is never evicted
-    max_bytes: 0B            # full, too; 0 as for max_buffered_bytes
-    cleanup_interval: 60s    # between two removals of what has expired
+    max_entries: 200000      # when full, new keys get 503; unexpired entries are never evicted
+    max_bytes: 0B            # size limit; 0 = same default as limits.max_buffered_bytes
+    cleanup_interval: 60s    # how often expired entries are removed
   file:
-    path: /var/lib/idemproxy/idemproxy.db # for one process at a time
-    max_size: 0B             # at this size new claims are refused; 0 = as large as the disk
+    path: /var/lib/idemproxy/idemproxy.db # only one process can open it at a time
+    max_size: 0B             # reject new claims at this size; 0 = limited only by the disk
   redis:
-    # One server, or the one address of a Cluster: url. A Cluster: addresses. Sentinel: addresses and master_name.
+    # Single server or Cluster endpoint: url. Cluster nodes: addresses. Sentinel: addresses and master_name.
     url: ""                  # redis://[user[:password]@]host[:port][/db], rediss:// for TLS, unix://; "" = redis://127.0.0.1:6379/0
-    url_file: ""             # a file that holds the url
+    url_file: ""             # file that contains the URL
     addresses: []            # [host:port, …]
     master_name: ""
-    db: 0                    # beside addresses; a url has its own
-    cluster: auto            # whether one address is that of a Cluster: auto | true | false
-    sentinel:                # by default what Redis itself gets
+    db: 0                    # used with addresses; a URL specifies its own database
+    cluster: auto            # whether a single address is a Cluster endpoint: auto | true | false
+    sentinel:                # defaults to the settings for Redis itself
       username: ""
       password: ""
       password_file: ""
-      # tls: false           # whether they speak TLS, with the settings of tls below
+      # tls: false           # whether to connect to Sentinels with the tls settings below
     username: ""
     password: ""
-    password_file: ""        # a file that holds the password, read again for every new connection
-    tls:                     # on with rediss:// or when anything is set here
-      # enabled: true        # where nothing else is needed; false: for Sentinels alone
-      ca_file: ""            # "" = the system's certificates
+    password_file: ""        # re-read for every new connection
+    tls:                     # enabled by rediss:// or by setting anything here
+      # enabled: true        # true: TLS with default settings; false: TLS for Sentinels only
+      ca_file: ""            # "" = system roots
       cert_file: ""
       key_file: ""
       insecure_skip_verify: false
-      server_name: ""        # "" = the host of the url
-    connect_timeout: 5s      # for TCP, TLS and login, in the background: operations still end after timeout
-    pool_size: 0             # most connections to one server; 0 = 64
-    wait_replicas: 0         # replicas that must have a claim before it counts; records wait for them too
-    require_noeviction: false # true: don't start, and reject new keys, unless Redis can't evict claims (recommended)
-    eviction_policy: ""      # noeviction, if the service's console says so and Redis itself doesn't report it
+      server_name: ""        # "" = the host in the URL
+    connect_timeout: 5s      # for TCP, TLS and authentication, in the background; store.timeout still applies
+    pool_size: 0             # maximum connections per server; 0 = 64
+    wait_replicas: 0         # replicas that must acknowledge each claim and record
+    require_noeviction: false # true (recommended): fail at startup, and reject new keys, if Redis may evict claims
+    eviction_policy: ""      # set to noeviction if your provider guarantees it but Redis does not report it
   postgres:
     url: ""                  # postgres://[user[:password]@]host[:port]/database[?sslmode=verify-full]
-    url_file: ""             # a file that holds the url; its user and password are read again for every new connection
-    username: ""             # if the url has none
-    password: ""             # the same; needs no percent-encoding
-    password_file: ""        # read again for every new connection, such as a token that a sidecar renews
-    connect_timeout: 5s      # for a new connection; operations fail after store.timeout, and it goes on for the next ones
+    url_file: ""             # file that contains the URL; its credentials are re-read for every new connection
+    username: ""             # used if the URL has no user
+    password: ""             # used if the URL has no password; needs no percent-encoding
+    password_file: ""        # re-read for every new connection, so a sidecar can rotate it
+    connect_timeout: 5s      # connecting continues in the background after an operation hits store.timeout
     table: idemproxy.idempotency_keys # schema.table
-    auto_migrate: true       # makes the table; false: run what `idemproxy schema postgres` prints
-    purge_interval: 1m       # between two removals of what has expired
-    max_conns: 10            # most connections to the server
-  encryption:                # AES-256-GCM, in every store; without keys responses are readable there
-    keys: []                 # [{id: k1, key_file: /run/secrets/k1}]: the first encrypts, all decrypt; or key: 32 bytes as base64 or hex
-    accept_plain: false      # true reads entries from before keys were set, for the longest ttl after that
+    auto_migrate: true       # create the table; if false, run the SQL from `idemproxy schema postgres` yourself
+    purge_interval: 1m       # how often expired rows are deleted
+    max_conns: 10            # connection pool size
+  encryption:                # AES-256-GCM, for any store type; without keys, responses are stored in plaintext
+    keys: []                 # [{id: k1, key_file: /run/secrets/k1}], or key: 32 bytes in base64 or hex; the first encrypts, all decrypt
+    accept_plain: false      # true: also read unencrypted entries; keep it on for the longest ttl after adding keys
 
 log:
   level: info                # debug | info | warn | error
   format: json               # json | console
-  access: true               # a line for every request that a route matches
+  access: true               # log every request that matches a route
 
-tracing:                     # OpenTelemetry, of the requests that a route matches
-  otlp_endpoint: ""          # "" = none | http://host:4318, https://… | gRPC: host:4317, grpc://…, with TLS grpcs://…
-  sample_ratio: 1            # of the traces that begin here; of others the client's decision counts
+tracing:                     # OpenTelemetry spans for requests that match a route
+  otlp_endpoint: ""          # "" = disabled | HTTP: http://host:4318, https://… | gRPC: host:4317, grpc://…, grpcs://… for TLS
+  sample_ratio: 1            # for traces that start here; otherwise the caller's sampling decision applies
 
-# Any field of a route but name, methods, host and path: what every route starts from.
+# Inherited by every route. Any route setting except name, methods, host, path, query, headers and release_redirects.
 defaults: {}
 
-# The most specific path wins, by the rules of Go's net/http; two that conflict are an
-# error. Requests that no route matches pass through unguarded.
+# The most specific path wins, as in Go's net/http. Conflicting patterns are an
+# error. Requests that match no route pass through unguarded.
 routes:
-  - name: payments           # label in metrics and logs
+  - name: payments           # identifies the route in metrics and logs
     methods: [POST, PUT, PATCH, DELETE]
-    host: ""                 # only requests for this host
-    path: /api/payments      # also /api/orders/{id} and /api/{rest...}
-    query: {}                # only requests with these parameters or form fields, such as {route: checkout/confirm}
-    headers: {}              # only requests with these headers, such as {SOAPAction: "urn:shop#pay"}
-    mode: enforce            # observe: forward everything, count and log what would have been done
-                             # off: forward everything unguarded, also what a less specific route would guard
+    host: ""                 # match only this host
+    path: /api/payments      # or a pattern, such as /api/orders/{id} or /api/{rest...}
+    query: {}                # match only these query parameters or form fields, such as {route: checkout/confirm}
+    headers: {}              # match only these headers, such as {SOAPAction: "urn:shop#pay"}
+    mode: enforce            # observe: forward everything, and count and log what enforce would do
+                             # off: forward everything unguarded, even if a less specific route matches
 
-    # The key
+    # Idempotency key
     header_name: Idempotency-Key # or a list of aliases: [Idempotency-Key, X-Idempotency-Key]
-    missing_header: reject   # 400 without a key | pass-through: forward it unguarded | derive: see key_from
-    key_from: []             # with derive, tried in order: [{header: X-GitHub-Delivery}, {json: /id},
+    missing_header: reject   # reject: 400 | pass-through: forward unguarded | derive: see key_from
+    key_from: []             # sources for derive, tried in order: [{header: X-GitHub-Delivery}, {json: /id},
                              # {query: request_id}, {form: token}, {all: [{json: /code}, {json: /reference}]},
-                             # {fingerprint: 10s}]. The last one needs an identity, or cookies or headers of
-                             # fingerprint, to tell clients apart; pass in its place forwards what has no key
+                             # {fingerprint: 10s}]. fingerprint needs an identity, or fingerprint cookies or headers, to
+                             # distinguish clients. End the list with pass instead to forward requests that have no key
     max_key_length: 255      # bytes
-    forward_key: true        # the service sees the key
-    ttl: 24h                 # how long a response is kept, from its completion
-    lease: 30s               # renewed while the request runs; over without a response = unknown outcome
-    version: ""              # changing it forgets all earlier records of this route
+    forward_key: true        # forward the key header to the upstream
+    ttl: 24h                 # how long a response is kept after it completes
+    lease: 30s               # renewed while the request runs; expiry leaves an unknown outcome
+    version: ""              # changing it invalidates all existing records of this route
 
-    # Whose key: the same key of two clients is two operations
-    tenant_header: ""        # header with the client's tenant
-    # require_tenant: true   # 400 without a tenant; only with tenant_header
-    identity_header: ""      # header that names the client; short for identity: {headers: [it]}
+    # Key scope: the same key from two clients identifies two operations
+    tenant_header: ""        # header that identifies the tenant
+    # require_tenant: true   # 400 if the tenant is missing; requires tenant_header
+    identity_header: ""      # header that identifies the client; shorthand for identity: {headers: [NAME]}
     identity:
-      headers: []            # several that name the client together
-      on_missing: reject     # 400 | anonymous: all such clients are one
-      jwt:                   # the client is who a verified bearer token says
-        claim: ""            # such as sub; "" = no tokens are read. Keys from one of the next three:
+      headers: []            # headers that together identify the client
+      on_missing: reject     # reject: 400 | anonymous: unidentified clients share one scope
+      jwt:                   # identify the client by a verified bearer token
+        claim: ""            # such as sub; "" = disabled. Requires one of the next three settings
         jwks_url: ""         # https://id.example.com/.well-known/jwks.json
         jwks_file: ""
-        secret_file: ""      # of an HMAC, 32 bytes or more
-        issuer: ""           # what iss must be; "" = anything, and each issuer's clients are others
-        audience: ""         # what must be in aud; "" = anything
-        on_invalid: reject   # 401 | missing: as if there were no token
-    max_scope_length: 255    # bytes of each of these values
-    scope_by_route: false    # true: one key on two routes is two operations
-    max_live_keys_per_scope: 0 # most live keys of one client; beyond it 429; 0 = no bound
+        secret_file: ""      # HMAC secret of at least 32 bytes
+        issuer: ""           # required iss claim; "" = any issuer, each with separate scopes
+        audience: ""         # required value in the aud claim; "" = any
+        on_invalid: reject   # reject: 401 | missing: treat the token as absent
+    max_scope_length: 255    # maximum bytes per tenant or identity value
+    scope_by_route: false    # true: the same key on two routes identifies two operations
+    max_live_keys_per_scope: 0 # key quota per client; new keys beyond it get 429; 0 = no limit
 
-    # The same request, or another one with the same key?
+    # Fingerprint: distinguishes a retry from a different request that reuses the key
     fingerprint:
       enabled: true
       parts: [method, path, query, body]
-      body: auto             # forms by fields and files, others byte by byte | json: also JSON by value | exact: all byte by byte
-      headers: []            # more headers that must be the same
-      cookies: []            # cookies that must be the same, such as [PHPSESSID]
-      ignore: []             # what doesn't count: form fields, such as [token, "*.x"]; with json also JSON pointers,
+      body: auto             # auto: forms by field and file, others bytewise | json: also JSON by value | exact: always bytewise
+      headers: []            # additional headers that must match
+      cookies: []            # cookies that must match, such as [PHPSESSID]
+      ignore: []             # form fields to ignore, such as [token, "*.x"]; with body: json, also JSON pointers,
                              # such as [/timestamp]
-    mismatch_status: 422     # 422 | 409, for another request with the same key
+    mismatch_status: 422     # status for a reused key: 422 | 409
 
     # Responses
-    replay_scope_headers: [Authorization] # a replay needs the same values (of a verified token: the same client);
-                             # [] = key and request are enough
-    replay_auth:             # asked before each replay, with the client's headers: 2xx = replay
-      url: ""                # "" = nobody is asked
+    replay_scope_headers: [Authorization] # a replay requires the same values (for a verified token, the same client);
+                             # [] = the key and fingerprint are sufficient
+    replay_auth:             # called with the client's headers before each replay; 2xx allows it
+      url: ""                # "" = disabled
       timeout: 5s
-    replay_header: X-Idempotent-Replay    # on replays, with the value true; "" = none
-    release_statuses: [401, 421, 425, 429] # mean "not processed": the key is free again; also classes: 5xx
-    release_redirects: []    # so does a redirect to these paths, such as [/login]; read docs/rules.md before
-    unknown_statuses: [502, 503, 504]     # a gateway's, which may hide that the request ran: see on_unknown_outcome;
-                             # [] = recorded like others
+    replay_header: X-Idempotent-Replay    # set to true on replays; "" = omit
+    release_statuses: [401, 421, 425, 429] # statuses that mean "not processed" and free the key; classes such as 5xx work too
+    release_redirects: []    # redirects to these paths, such as [/login], also free the key; read docs/rules.md first
+    unknown_statuses: [502, 503, 504]     # gateway errors that may hide an executed request; see on_unknown_outcome
+                             # [] = record them like any other response
     drop_response_headers: []             # delivered, but not recorded, such as [Set-Cookie]
-    docs_url: ""                          # linked from the proxy's own responses
-    cors:                    # for pages of other origins, instead of the service's own CORS headers
-      origins: []            # such as [https://shop.example]; [] = the service's headers pass
-      credentials: false     # true: these pages may send cookies
-    expose_expiry: false     # true: Idempotency-Expires, and when a replayed response was first given
+    docs_url: ""                          # linked from the proxy's error responses
+    cors:                    # replaces the upstream's CORS headers
+      origins: []            # such as [https://shop.example]; [] = keep the upstream's headers
+      credentials: false     # true: allow these origins to send cookies
+    expose_expiry: false     # true: add Idempotency-Expires and, on replays, the time of the original response
     errors:
       format: problem        # RFC 9457 | simple: {"error": …, "code": …}
-      codes: {}              # other codes, such as {key_reuse: IDEMPOTENCY_CONFLICT}
-    max_request_body: 1MiB   # larger = 413
-    max_response_body: 1MiB  # larger is delivered, but can't be replayed
-    event_ids: false         # true: numbers events of text/event-stream, so that a retry gets only what was missed
+      codes: {}              # custom error codes, such as {key_reuse: IDEMPOTENCY_CONFLICT}
+    max_request_body: 1MiB   # larger requests get 413
+    max_response_body: 1MiB  # larger responses are delivered but cannot be replayed
+    event_ids: false         # true: add IDs to Server-Sent Events (SSE), so that a retry can resume the stream
 
-    # While the first request with the key runs
+    # While the first request is in progress
     # response_timeout: 10m  # overrides upstream.response_timeout
-    in_flight: reject        # 409 | wait: for its response, which is then replayed
-    wait_timeout: 10s        # with wait; over, or the proxy stops = 409
+    in_flight: reject        # reject: 409 | wait: wait for the first response and replay it
+    wait_timeout: 10s        # with in_flight: wait; 409 on timeout or shutdown
 
-    # When things go wrong
-    on_unknown_outcome: hold # 409 until ttl ends or an operator frees the key | release: the next client executes again
-    on_store_failure: reject # 503 | pass-through: forward it unguarded
+    # Failure handling
+    on_unknown_outcome: hold # hold: 409 until the key expires or is resolved | release: the next retry executes again
+    on_store_failure: reject # reject: 503 | pass-through: forward unguarded

@@ -1,8 +1,8 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# Behaves like the public API of CaptainDNS. docs/coming-from.md maps what it documents to
-# these settings, and says where we knowingly differ.
+# Behaves like the public API of CaptainDNS. docs/coming-from.md maps its documented behavior to
+# these settings and lists the intentional differences.
 #
-#   UPSTREAM_URL  the service    REDIS_URL  where claims and records live
+#   UPSTREAM_URL  the upstream    REDIS_URL  the store for claims and records
 
 upstream:
   url: ${UPSTREAM_URL:-http://api:3000}
@@ -15,20 +15,20 @@ store:
 
 routes:
   - name: public-api
-    methods: [POST]          # nothing else is guarded
+    methods: [POST]          # only POST is guarded
     path: /public/v1/{rest...}
     header_name: Idempotency-Key
     missing_header: pass-through # the header is optional
     max_key_length: 255      # 1 to 255 printable ASCII characters without spaces
     ttl: 24h
     identity:
-      headers: [Authorization] # each API key has its own name space; it is hashed
-      on_missing: anonymous  # the API says 401 itself
-    replay_scope_headers: [] # the API key is in the scope already
+      headers: [Authorization] # each API key has its own scope, which is stored hashed
+      on_missing: anonymous  # the API returns 401 itself
+    replay_scope_headers: [] # the API key is already part of the scope
     fingerprint:
-      parts: [body]          # SHA-256 of the body, byte by byte
+      parts: [body]          # SHA-256 of the raw body
     mismatch_status: 409
     errors:
       codes: {key_reuse: IDEMPOTENCY_CONFLICT}
-    release_statuses: ["3xx", "4xx", "5xx"] # only success is recorded
+    release_statuses: ["3xx", "4xx", "5xx"] # record only successful responses
     replay_header: X-Idempotent-Replay

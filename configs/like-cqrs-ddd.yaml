@@ -1,8 +1,8 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # Behaves like @cqrs-ddd/pipeline-idempotency with partitioned keys. docs/coming-from.md
-# maps its options to these, and says where we knowingly differ.
+# maps its options to these settings and lists the intentional differences.
 #
-#   UPSTREAM_URL  the service    REDIS_URL  where claims and records live
+#   UPSTREAM_URL  the upstream    REDIS_URL  the store for claims and records
 
 upstream:
   url: ${UPSTREAM_URL:-http://commands:3000}
@@ -15,15 +15,15 @@ store:
 
 defaults:
   ttl: 24h                   # ttl: 86_400_000
-  version: v1                # version: changing it forgets every earlier record
-  scope_by_route: true       # action: the route's name is a part of the key
+  version: v1                # version: changing it invalidates all existing records
+  scope_by_route: true       # action: the route name is part of the key
   tenant_header: X-Tenant-Id # includeTenant
   require_tenant: true       # requireTenant
   identity:
-    headers: [X-User-Id]     # principal: a gateway sets it after it has authenticated the client
+    headers: [X-User-Id]     # principal: set by a gateway after it authenticates the client
     on_missing: reject       # MissingIdempotencyPartitionError
-  replay_scope_headers: [X-Ability-Digest] # replayScopeFactory: other permissions, no replay
-  release_statuses: ["4xx", "5xx"] # releaseOnError: a command that failed may be sent again
+  replay_scope_headers: [X-Ability-Digest] # replayScopeFactory: no replay if the permissions differ
+  release_statuses: ["4xx", "5xx"] # releaseOnError: a failed command can be retried
 
 routes:
   - name: payments.charge

@@ -1,10 +1,10 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# An API of many tenants. Verified tokens say who a client is, so that no client can use, see
-# or block another's keys.
+# A multi-tenant API. Clients are identified by verified tokens, so no client can use, read
+# or block another client's keys.
 #
 #   UPSTREAM_URL   the API
 #   OIDC_ISSUER    the identity provider, such as https://id.example.com
-#   AUTHZ_URL      responds with 2xx while a client may use the API
+#   AUTHZ_URL      an endpoint that returns 2xx if the client is authorized
 
 upstream:
   url: ${UPSTREAM_URL:-http://api:3000}
@@ -17,20 +17,20 @@ store:
     require_noeviction: true
 
 defaults:
-  # Set by the gateway, which takes it from the host name; a request without one is refused.
+  # The gateway derives this header from the host name. Requests without it are rejected.
   tenant_header: X-Tenant-Id
   identity:
     jwt:
-      claim: sub             # with its issuer: the client. A renewed token is the same client
+      claim: sub             # with the issuer, identifies the client across token renewals
       jwks_url: ${OIDC_ISSUER:-https://id.example.com}/.well-known/jwks.json
       issuer: ${OIDC_ISSUER:-https://id.example.com}
-      audience: api          # tokens for other services are no proof here
-      on_invalid: reject     # 401, before anything is claimed or sent
-  # A client may have lost the right to see a response: ask before each replay.
+      audience: api          # reject tokens issued for other services
+      on_invalid: reject     # 401 before the key is claimed or the request is forwarded
+  # A client's access may have been revoked, so authorize every replay.
   replay_auth:
     url: ${AUTHZ_URL:-http://authz:9000/check}
     timeout: 2s
-  max_live_keys_per_scope: 10000 # one client can't fill the store of all
+  max_live_keys_per_scope: 10000 # key quota, so that one client can't fill the shared store
   drop_response_headers: [Set-Cookie]
 
 routes:
@@ -38,7 +38,7 @@ routes:
     methods: [POST, PUT, PATCH, DELETE]
     path: /v1/{rest...}
 
-  # Imports are large and take long.
+  # Imports are large and slow.
   - name: imports
     methods: [POST]
     path: /v1/imports

@@ -1,16 +1,16 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# A payments API behind two replicas of idemproxy, which share one Redis.
+# A payments API behind two idemproxy instances that share one Redis.
 #
-#   REDIS_PASSWORD_FILE  file with the password of Redis, such as a mounted secret
+#   REDIS_PASSWORD_FILE  file with the Redis password, such as a mounted secret
 #   UPSTREAM_URL         the API
 
 server:
-  drain_delay: 5s            # load balancers need a moment to notice that a replica ends
-  shutdown_grace: 65s        # longer than upstream.response_timeout: running charges end and are recorded
+  drain_delay: 5s            # gives load balancers time to stop routing to a terminating instance
+  shutdown_grace: 65s        # longer than upstream.response_timeout, so in-flight charges finish and are recorded
 
 upstream:
   url: ${UPSTREAM_URL:-http://payments-api:3000}
-  response_timeout: 60s      # the card networks are slow at times
+  response_timeout: 60s      # card networks can be slow
 
 store:
   type: redis
@@ -19,17 +19,17 @@ store:
     addresses: ["${REDIS_ADDRESS:-redis:6379}"]
     username: payments
     password_file: ${REDIS_PASSWORD_FILE:-/run/secrets/redis-password}
-    require_noeviction: true # an evicted claim is a double charge
+    require_noeviction: true # an evicted claim can cause a double charge
 
 defaults:
-  ttl: 72h                   # longer than any client goes on retrying
+  ttl: 72h                   # longer than any client's retry period
   identity:
     headers: [X-Account-Id]  # set by the API gateway, which authenticates clients
-  expose_expiry: true        # clients see until when a retry gets the same response
+  expose_expiry: true        # tell clients how long a retry gets the same response
   docs_url: https://docs.example.com/payments/idempotency
 
 routes:
-  # A charge whose outcome is unknown is not repeated before a person has looked.
+  # A charge with an unknown outcome is held until an operator resolves it.
   - name: charges
     methods: [POST]
     path: /v1/payments
@@ -41,7 +41,7 @@ routes:
     path: /v1/payments/{id}/refunds
     on_unknown_outcome: hold
 
-  # Older apps send X-Request-Id, or no key. An order may be created twice, but must not be lost.
+  # Older apps send X-Request-Id or no key. A duplicate order is better than a lost one.
   - name: orders
     methods: [POST]
     path: /v1/orders
@@ -50,14 +50,14 @@ routes:
     on_unknown_outcome: release
     drop_response_headers: [Set-Cookie]
 
-  # A new rule, tried out first: everything passes, and idemproxy_would_total counts what it
-  # would have done.
+  # A new route on trial: all requests pass through, and idemproxy_would_total counts what
+  # enforce mode would have done.
   - name: payouts
     methods: [POST]
     path: /v1/payouts
     mode: observe
 
-  # The body has a fresh timestamp, so the key alone names the job.
+  # The body contains a new timestamp on each attempt, so only the key identifies the job.
   - name: jobs
     methods: [POST]
     path: /v1/jobs

@@ -1,9 +1,9 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# A service that receives webhooks. Their senders number each delivery, and repeat it with the
-# same number until they get 2xx.
+# A webhook receiver. Senders assign an ID to each delivery, and retry with the
+# same ID until they get a 2xx response.
 #
-#   UPSTREAM_URL  the service; it verifies the signatures
-#   REDIS_URL     where claims and records are kept
+#   UPSTREAM_URL  the receiver, which verifies the signatures
+#   REDIS_URL     the store for claims and records
 
 upstream:
   url: ${UPSTREAM_URL:-http://webhooks:3000}
@@ -15,14 +15,14 @@ store:
     url: ${REDIS_URL:-redis://redis:6379/0}
 
 defaults:
-  scope_by_route: true       # the senders number independently of each other
-  # What the service didn't accept is delivered again, and must then be executed.
+  scope_by_route: true       # IDs from different senders may collide
+  # Senders retry failed deliveries, and those retries must reach the upstream.
   release_statuses: ["4xx", "5xx"]
-  # If there was no response: a lost event is worse here than one that is seen twice.
+  # If the outcome is unknown, a duplicate event is better than a lost one.
   on_unknown_outcome: release
 
 routes:
-  # https://docs.github.com/webhooks: one GUID a delivery, also when it is redelivered,
+  # https://docs.github.com/webhooks: each delivery has a GUID that stays the same on redelivery,
   # which is possible for three days.
   - name: github
     methods: [POST]
@@ -32,7 +32,7 @@ routes:
     ttl: 96h
     max_request_body: 25MiB  # the largest payload that GitHub sends
 
-  # https://docs.stripe.com/webhooks: delivered for up to three days, and by hand for longer.
+  # https://docs.stripe.com/webhooks: retried for up to three days, and manually for longer.
   # The signature and the number of pending webhooks differ from one delivery to the next.
   - name: stripe
     methods: [POST]
@@ -44,7 +44,7 @@ routes:
       ignore: [/pending_webhooks]
     ttl: 720h
 
-  # https://shopify.dev/docs/apps/build/webhooks: tried again for two days at most.
+  # https://shopify.dev/docs/apps/build/webhooks: retried for up to two days.
   - name: shopify
     methods: [POST]
     path: /webhooks/shopify

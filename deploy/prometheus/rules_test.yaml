@@ -2,7 +2,7 @@
 rule_files: [rules.yaml]
 evaluation_interval: 1m
 tests:
-  - name: a quiet day, some replays and a conflict now and then
+  - name: normal traffic with occasional conflicts fires no alert
     interval: 1m
     input_series:
       - {series: 'up{job="p",instance="a"}', values: '1x60'}
@@ -30,7 +30,7 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
 
-  - name: one outcome is unknown, and its client asks again and again
+  - name: a client keeps retrying a request with an unknown outcome
     interval: 1m
     input_series:
       - {series: 'idemproxy_requests_total{job="p",route="pay",outcome="executed"}', values: '0+600x60'}
@@ -42,15 +42,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: p, route: pay, cause: timeout}
             exp_annotations:
-              summary: 'Requests of route pay may have been executed, and nobody has a response (timeout).'
-              description: 'Clients that retry get 409 outcome_unknown until somebody settles it. First list the keys, `idemproxy keys list --state unknown --route pay`, and ask the service what it did; then settle each with `idemproxy keys resolve --hash KEY_HASH`, and `--not-executed` or `--as 201 --body-file FILE`.'
+              summary: 'Requests on route pay may have been executed but have no recorded response (timeout).'
+              description: 'Clients that retry get 409 outcome_unknown until the key is resolved. First list the keys with `idemproxy keys list --state unknown --route pay` and check whether the upstream executed them. Then resolve each with `idemproxy keys resolve --hash KEY_HASH` and either `--not-executed` or `--as 201 --body-file FILE`.'
               runbook: docs/operations.md#an-outcome-is-unknown
       - {alertname: IdemproxyUnknownOutcome, eval_time: 45m, exp_alerts: []}
       - {alertname: IdemproxyManyUnknownOutcomes, eval_time: 20m, exp_alerts: []}
     promql_expr_test:
       - {expr: 'sum by (alertname, alertstate) (ALERTS{alertname="IdemproxyHeldKeyRetries"})', eval_time: 40m, exp_samples: [{labels: '{alertname="IdemproxyHeldKeyRetries", alertstate="firing"}', value: 1}]}
 
-  - name: everything that goes wrong at once, and is seen
+  - name: simultaneous failures each fire their alert
     interval: 1m
     input_series:
       - {series: 'up{job="p",instance="b"}', values: '1x10 0x50'}

@@ -52,25 +52,26 @@ func read(t *testing.T, file string) string {
 	return string(content)
 }
 
-// TestAlertsSayWhatToDo, and where that is written: each runbook is a heading of the page it
-// names. That they fire is shown by deploy/prometheus/rules_test.yaml (make check-deploy).
-func TestAlertsSayWhatToDo(t *testing.T) {
+// TestAlertsHaveRunbooks checks that every alert describes its impact and first step, and links to
+// an existing heading of docs/operations.md. deploy/prometheus/rules_test.yaml tests that the
+// alerts fire (make check-deploy).
+func TestAlertsHaveRunbooks(t *testing.T) {
 	page := read(t, "../../docs/operations.md")
-	places := headings(page)
+	anchors := headingAnchors(page)
 	tests := read(t, "../../deploy/prometheus/rules_test.yaml")
 	names := make(map[string]bool)
 	for _, a := range alerts(t) {
 		if names[a.Alert] || !strings.HasPrefix(a.Alert, "Idemproxy") {
-			t.Errorf("alert %q: is there twice, or is not named for the program", a.Alert)
+			t.Errorf("alert %q is a duplicate or lacks the Idemproxy prefix", a.Alert)
 		}
 		names[a.Alert] = true
 		if s := a.Labels["severity"]; s != "warning" && s != "critical" {
-			t.Errorf("%s: severity %q", a.Alert, s)
+			t.Errorf("%s: got severity %q, want warning or critical", a.Alert, s)
 		}
 		if a.For == "" || a.Annotations["summary"] == "" || !regexp.MustCompile(`(?i)clients.* First `).MatchString(a.Annotations["description"]) {
-			t.Errorf("%s lacks one of for, summary, and a description that says what clients get and what to do first", a.Alert)
+			t.Errorf("%s needs a for duration, a summary, and a description with the client impact and a first step", a.Alert)
 		}
-		if place, ok := strings.CutPrefix(a.Annotations["runbook"], "docs/operations.md#"); !ok || !places[place] {
+		if anchor, ok := strings.CutPrefix(a.Annotations["runbook"], "docs/operations.md#"); !ok || !anchors[anchor] {
 			t.Errorf("%s: docs/operations.md has no heading for %q", a.Alert, a.Annotations["runbook"])
 		}
 		if !strings.Contains(page, "`"+a.Alert+"`") {
@@ -81,12 +82,12 @@ func TestAlertsSayWhatToDo(t *testing.T) {
 		}
 	}
 	if len(names) < 10 {
-		t.Errorf("there are %d alerts: is it still a file of rules?", len(names))
+		t.Errorf("got %d alerts, want at least 10", len(names))
 	}
 }
 
-// headings are the places of a page that links can name, as GitHub and others make them.
-func headings(page string) map[string]bool {
+// headingAnchors returns the GitHub-style anchors of the headings in a Markdown page.
+func headingAnchors(page string) map[string]bool {
 	found := make(map[string]bool)
 	dropped := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(page, -1) {
@@ -95,7 +96,7 @@ func headings(page string) map[string]bool {
 	return found
 }
 
-// A panel is one of the dashboard's; of its many fields those that can be wrong.
+// A panel holds the fields of a Grafana panel that the tests check.
 type panel struct {
 	ID      int    `json:"id"`
 	Type    string `json:"type"`
@@ -107,8 +108,8 @@ type panel struct {
 	} `json:"targets"`
 }
 
-// TestDashboard: Grafana would load deploy/grafana/idemproxy.json, and it shows every metric
-// there is. Its queries, as promtool reads them, are kept in testdata for make check-deploy.
+// TestDashboard checks that the Grafana dashboard is well formed and shows every metric. It also
+// keeps a copy of the queries in testdata, where make check-deploy parses them with promtool.
 func TestDashboard(t *testing.T) {
 	var board struct {
 		UID        string
@@ -122,20 +123,20 @@ func TestDashboard(t *testing.T) {
 	ids, titles, queries := make(map[int]bool), make(map[string]bool), "groups:\n- name: the queries of deploy/grafana/idemproxy.json\n  rules:\n"
 	for _, p := range board.Panels {
 		if ids[p.ID] || titles[p.Title] || p.ID == 0 || p.Title == "" {
-			t.Errorf("panel %d %q has no id or title of its own", p.ID, p.Title)
+			t.Errorf("panel %d %q has a missing or duplicate ID or title", p.ID, p.Title)
 		}
 		ids[p.ID], titles[p.Title] = true, true
 		if p.GridPos.X+p.GridPos.W > 24 || p.GridPos.H == 0 {
-			t.Errorf("panel %q lies outside the grid: %+v", p.Title, p.GridPos)
+			t.Errorf("panel %q is outside the grid: %+v", p.Title, p.GridPos)
 		}
 		if (p.Type == "row") != (len(p.Targets) == 0) {
 			t.Errorf("panel %q of type %s has %d queries", p.Title, p.Type, len(p.Targets))
 		}
 		for i, target := range p.Targets {
 			if target.Datasource["uid"] != "${datasource}" {
-				t.Errorf("panel %q asks the source %v, which is not the variable", p.Title, target.Datasource)
+				t.Errorf("panel %q uses data source %v, want ${datasource}", p.Title, target.Datasource)
 			}
-			queries += fmt.Sprintf("  - record: panel_%d_%d\n    expr: %s\n", p.ID, i, quote(t, withoutVariables(target.Expr)))
+			queries += fmt.Sprintf("  - record: panel_%d_%d\n    expr: %s\n", p.ID, i, quote(t, substituteVariables(target.Expr)))
 		}
 	}
 	for name := range registered(t) {
@@ -144,13 +145,13 @@ func TestDashboard(t *testing.T) {
 		}
 	}
 	if board.UID == "" || len(board.Templating.List) == 0 || board.Templating.List[0].Type != "datasource" {
-		t.Errorf("uid %q, variables %+v: the first should be the data source", board.UID, board.Templating.List)
+		t.Errorf("got UID %q and variables %+v, want a UID and the data source as the first variable", board.UID, board.Templating.List)
 	}
 	golden(t, "testdata/dashboard_queries.yaml", queries)
 }
 
-// withoutVariables gives Grafana's variables a value.
-func withoutVariables(query string) string {
+// substituteVariables replaces Grafana variables in query with sample values.
+func substituteVariables(query string) string {
 	return strings.NewReplacer("$__rate_interval", "5m", "$job", ".*", "$route", ".*").Replace(query)
 }
 
@@ -163,21 +164,21 @@ func quote(t *testing.T, s string) string {
 	return string(quoted)
 }
 
-// TestQueriesNameMetrics: what alerts and dashboard ask for is there, with these labels and,
-// where the program has a list of them, these values.
-func TestQueriesNameMetrics(t *testing.T) {
+// TestQueriesUseExistingMetrics checks that the alerts and the dashboard refer only to existing
+// metrics, labels and label values.
+func TestQueriesUseExistingMetrics(t *testing.T) {
 	texts := []string{read(t, "testdata/dashboard_queries.yaml"), read(t, "../../deploy/prometheus/rules_test.yaml")}
 	for _, a := range alerts(t) {
 		texts = append(texts, a.Expr)
 	}
-	known := series(t)
+	known := knownSeries(t)
 	named := regexp.MustCompile(`\b(idemproxy_\w+?)(_bucket|_count|_sum)?\b(?:\\?\{([^}]*)\})?`)
 	matcher := regexp.MustCompile(`(\w+)(=~|!=|=)\\?"([^"\\]*)`)
 	for _, text := range texts {
 		for _, m := range named.FindAllStringSubmatch(text, -1) {
 			values, ok := known[m[1]]
 			if !ok {
-				t.Errorf("there is no metric %s (%.80s)", m[1], m[0])
+				t.Errorf("unknown metric %s (%.80s)", m[1], m[0])
 				continue
 			}
 			for _, l := range matcher.FindAllStringSubmatch(m[3], -1) {
@@ -189,7 +190,7 @@ func TestQueriesNameMetrics(t *testing.T) {
 				}
 				for _, v := range strings.Split(l[3], "|") {
 					if l[1] != "route" && !values[l[1]][v] {
-						t.Errorf("%s: %s is never %q", m[1], l[1], v)
+						t.Errorf("%s: label %s has no value %q", m[1], l[1], v)
 					}
 				}
 			}
@@ -197,8 +198,8 @@ func TestQueriesNameMetrics(t *testing.T) {
 	}
 }
 
-// series is every metric, its labels, and the values that they have.
-func series(t *testing.T) map[string]map[string]map[string]bool {
+// knownSeries returns the set of label values by metric name and label name.
+func knownSeries(t *testing.T) map[string]map[string]map[string]bool {
 	t.Helper()
 	known := make(map[string]map[string]map[string]bool)
 	for name, family := range registered(t) {

@@ -1,12 +1,8 @@
-// Package metrics counts what idemproxy does. It owns every collector, in a registry
-// of its own, and offers one method for each event, so that whoever reports an event
-// knows no metric names, labels or units.
+// Package metrics defines idemproxy's Prometheus metrics. It keeps all collectors in a private
+// registry and provides one method per event, so callers do not deal with metric names, labels or
+// units.
 //
-// Label values come from closed lists in this package and from the configuration (the
-// names of the rules): nothing that a client, an upstream or a store sent becomes a
-// label, and the number of series is known once the configuration is. A value outside
-// its list is counted as "other".
-//
-// It does not decide, log or trace, knows neither HTTP requests nor stores, and uses
-// neither globals nor Prometheus's default registry.
+// Label values come only from fixed lists in this package and from configured rule names, never
+// from a client, an upstream or a store. The configuration therefore determines the cardinality. A
+// value that is not in its list is counted as "other".
 package metrics

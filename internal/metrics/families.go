@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// families are the collectors that have labels, and the one histogram without.
+// families holds the collectors that Metrics and Route update.
 type families struct {
 	requests        *prometheus.CounterVec
 	replays         *prometheus.CounterVec
@@ -21,7 +21,7 @@ type families struct {
 	storeFailures   *prometheus.CounterVec
 	configReloads   *prometheus.CounterVec
 	waits           *prometheus.CounterVec
-	asks            *prometheus.CounterVec
+	statusQueries   *prometheus.CounterVec
 	operators       *prometheus.CounterVec
 	inFlight        *prometheus.GaugeVec
 	waiting         *prometheus.GaugeVec
@@ -38,88 +38,88 @@ type families struct {
 }
 
 func newFamilies(registry *prometheus.Registry) families {
-	registered := factory{promauto.With(registry)}
+	auto := factory{promauto.With(registry)}
 	f := families{
-		inFlight:   registered.gauge("in_flight", "Requests being served now.", "route"),
-		waiting:    registered.gauge("waiting", "Requests waiting for another with the same key now.", "route"),
-		unrecorded: registered.gauge("unrecorded", "Responses, and other ends of requests, that the store has not taken yet. They wait in this replica's memory.", "route"),
-		storeDuration: registered.histogram("store_duration_seconds",
-			"Time of store operations in seconds, failed ones included.",
+		inFlight:   auto.gauge("in_flight", "Requests currently being served.", "route"),
+		waiting:    auto.gauge("waiting", "Requests currently waiting for an in-progress request with the same key.", "route"),
+		unrecorded: auto.gauge("unrecorded", "Responses and other request results held in this instance's memory until the store accepts them.", "route"),
+		storeDuration: auto.histogram("store_duration_seconds",
+			"Latency of store operations in seconds, including failed operations.",
 			[]float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5}, "op"),
-		upstream: registered.histogram("upstream_duration_seconds",
-			"Time from sending a guarded request to the end of the upstream's response in seconds.",
+		upstream: auto.histogram("upstream_duration_seconds",
+			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}, "route"),
-		overhead: registered.histogram("overhead_seconds",
-			"Seconds by which the proxy and its store delayed the start of a guarded response. Excludes upload, download, upstream and waiting time.",
+		overhead: auto.histogram("overhead_seconds",
+			"Latency in seconds that the proxy and its store add before a guarded response starts. Excludes upload, download, upstream and waiting time.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
-		storeDown: registered.NewGauge(prometheus.GaugeOpts{
+		storeDown: auto.NewGauge(prometheus.GaugeOpts{
 			Name: "idemproxy_store_unavailable",
 			Help: "1 if the latest probe found the store down, full or unsafe, else 0.",
 		}),
-		fileFailures: registered.NewCounter(prometheus.CounterOpts{
+		fileFailures: auto.NewCounter(prometheus.CounterOpts{
 			Name: "idemproxy_file_reload_failures_total",
-			Help: "Failed reloads of certificate, key and token files. A file that stays broken counts once a minute while it is in use.",
+			Help: "Failed reloads of certificate, key and token files. A file that stays invalid is counted once a minute while it is in use.",
 		}),
-		records: registered.NewHistogram(prometheus.HistogramOpts{
+		records: auto.NewHistogram(prometheus.HistogramOpts{
 			Name:    "idemproxy_records_bytes",
-			Help:    "Size of the records handed to the store in bytes.",
+			Help:    "Size in bytes of records written to the store.",
 			Buckets: prometheus.ExponentialBuckets(256, 4, 9), // 256 B to 16 MiB
 		}),
 	}
-	f.addCounters(registered)
+	f.addCounters(auto)
 	return f
 }
 
-func (f *families) addCounters(registered factory) {
-	f.requests = registered.counter("requests_total",
-		"Requests, by rule and by how each ended.", "route", "outcome")
-	f.replays = registered.counter("replays_total",
-		"Requests that got a recorded response, and never reached the upstream.", "route")
-	f.conflicts = registered.counter("conflicts_total",
-		"Requests refused because of what was found under their key.", "route", "reason")
-	f.rejects = registered.counter("rejects_total",
-		"Requests refused for any reason other than what was found under their key.", "route", "reason")
-	f.unknownOutcomes = registered.counter("unknown_outcomes_total",
-		"Requests that may have been executed although no response of theirs was recorded. "+
-			"Those of a replica that died are counted here (cause lease) only when another takes its claim over; "+
-			"under on_unknown_outcome: hold they are seen in conflicts_total{reason=outcome_unknown}.", "route", "cause")
-	f.lostLeases = registered.counter("lost_leases_total",
-		"Executions whose claim was found gone or somebody else's before they were recorded.", "route")
-	f.clientsGone = registered.counter("clients_gone_total",
-		"Clients that hung up before the response to their guarded request was delivered.", "route")
-	f.stuckKeys = registered.counter("stuck_keys_total",
-		"Keys that may be refused until their ttl ends although nothing was executed: the store did not respond to their claims, and there was no room to withdraw more of these.", "route")
-	f.would = registered.counter("would_total",
-		"Requests of rules in mode observe, all of them passed through, by what enforce would have done with them.", "route", "outcome")
-	f.replayAuths = registered.counter("replay_auths_total",
-		"Questions to replay_auth, by rule and result.", "route", "result")
-	f.jwksFetches = registered.counter("jwks_fetches_total",
-		"Attempts to fetch the keys of clients' tokens; on a failure those at hand stay in use.", "result")
-	f.storeFailures = registered.counter("store_failures_total",
-		"Store operations that failed.", "op")
-	f.evictedKeys = registered.NewCounter(prometheus.CounterOpts{
+func (f *families) addCounters(auto factory) {
+	f.requests = auto.counter("requests_total",
+		"Requests by route and outcome.", "route", "outcome")
+	f.replays = auto.counter("replays_total",
+		"Requests served from a recorded response without reaching the upstream.", "route")
+	f.conflicts = auto.counter("conflicts_total",
+		"Requests rejected because they conflict with the stored state of their key.", "route", "reason")
+	f.rejects = auto.counter("rejects_total",
+		"Requests rejected for any reason other than a key conflict.", "route", "reason")
+	f.unknownOutcomes = auto.counter("unknown_outcomes_total",
+		"Requests that may have been executed but have no recorded response. "+
+			"Requests of a crashed instance are counted (cause lease) only when a retry takes over the claim; "+
+			"with on_unknown_outcome: hold, their retries appear in conflicts_total{reason=outcome_unknown}.", "route", "cause")
+	f.lostLeases = auto.counter("lost_leases_total",
+		"Executions whose claim disappeared or was taken over before the response was recorded.", "route")
+	f.clientsGone = auto.counter("clients_gone_total",
+		"Clients that disconnected before the response to their guarded request was delivered.", "route")
+	f.stuckKeys = auto.counter("stuck_keys_total",
+		"Keys that may be rejected until they expire although nothing was executed, because the store did not respond to their claims and the rollback queue was full.", "route")
+	f.would = auto.counter("would_total",
+		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
+	f.replayAuths = auto.counter("replay_auths_total",
+		"Replay authorization checks (replay_auth) by route and result.", "route", "result")
+	f.jwksFetches = auto.counter("jwks_fetches_total",
+		"Attempts to fetch the JWKS that verifies client tokens. After a failure, the cached keys remain in use.", "result")
+	f.storeFailures = auto.counter("store_failures_total",
+		"Failed store operations.", "op")
+	f.evictedKeys = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_store_evicted_keys_total",
-		Help: "Keys that the store's server was seen to evict, of whatever program. Evicted claims and records are executed again.",
+		Help: "Keys evicted by the store's server, including keys of other applications. A retry whose claim or record was evicted is executed again.",
 	})
-	f.logDropped = registered.NewCounter(prometheus.CounterOpts{
+	f.logDropped = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_log_dropped_lines_total",
-		Help: "Lines of the log that were dropped because nobody read it.",
+		Help: "Log lines dropped because the log output was blocked.",
 	})
-	f.unmatchedKeys = registered.NewCounter(prometheus.CounterOpts{
+	f.unmatchedKeys = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_unmatched_keys_total",
-		Help: "Requests that may change something, have a header of a key, and match no rule: nothing guards them.",
+		Help: "Requests with an unsafe method and an idempotency key header that match no route and are therefore unguarded.",
 	})
-	f.configReloads = registered.counter("config_reloads_total",
-		"Attempts to load the configuration again; when it is refused the old one stays in force.", "result")
-	f.operators = registered.counter("operator_actions_total",
-		"Keys that operators resolved or purged, as the store's audit log tells every replica.", "action")
-	f.asks = registered.counter("status_requests_total",
-		"Questions of clients about a key, by what they were told.", "route", "state")
-	f.waits = registered.counter("waits_total",
-		"Requests that had to wait for another with the same key, by how that ended.", "route", "result")
+	f.configReloads = auto.counter("config_reloads_total",
+		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")
+	f.operators = auto.counter("operator_actions_total",
+		"Keys resolved or purged by operators. Every instance counts all actions in the store's audit log.", "action")
+	f.statusQueries = auto.counter("status_requests_total",
+		"Key status queries from clients, by the state returned.", "route", "state")
+	f.waits = auto.counter("waits_total",
+		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 }
 
-// A factory makes collectors and registers them.
+// A factory creates and registers collectors.
 type factory struct{ promauto.Factory }
 
 func (f factory) counter(name, help string, labels ...string) *prometheus.CounterVec {

@@ -2,7 +2,7 @@ package metrics
 
 import "slices"
 
-// Outcomes of a request: the label "outcome". Every request has exactly one.
+// Values of the "outcome" label. Every request has exactly one outcome.
 const (
 	outcomeExecuted      = "executed"
 	outcomeReplayed      = "replayed"
@@ -12,64 +12,64 @@ const (
 	outcomeFailed        = "failed"
 )
 
-// StateRejected is the label "state" of a question about a key that got no reply.
+// StateRejected is the "state" label value of a key status query that was rejected.
 const StateRejected = "rejected"
 
-// Causes of an unknown outcome: the label "cause" of idemproxy_unknown_outcomes_total.
+// Values of the "cause" label of idemproxy_unknown_outcomes_total.
 const (
-	// CauseTimeout: the upstream was given the request and no whole response came in time.
+	// CauseTimeout means that the request was forwarded but no complete response arrived in time.
 	CauseTimeout = "timeout"
-	// CauseReset: the upstream reset the connection before the response's header came.
+	// CauseReset means that the upstream reset the connection before sending response headers.
 	CauseReset = "reset"
-	// CauseConnection: the connection ended otherwise, or what came was no response.
+	// CauseConnection means that the connection failed in another way, or the response was
+	// malformed.
 	CauseConnection = "connection"
-	// CauseGateway: the response had a status of unknown_statuses.
+	// CauseGateway means that the response status is listed in unknown_statuses.
 	CauseGateway = "gateway"
-	// CauseBody: the response's header came, its body did not come to its end.
+	// CauseBody means that the response headers arrived but the body was truncated.
 	CauseBody = "body"
-	// CauseStore: the upstream responded, but the response was never recorded.
+	// CauseStore means that the upstream responded but the response was never recorded.
 	CauseStore = "store"
-	// CauseLease: a claim was found whose lease had ended without a completion.
+	// CauseLease means that a claim's lease expired before the claim was completed.
 	CauseLease = "lease"
 )
 
-// Causes returns all of them.
+// Causes returns all causes of unknown outcomes.
 func Causes() []string {
 	return []string{CauseTimeout, CauseReset, CauseConnection, CauseGateway, CauseBody, CauseStore, CauseLease}
 }
 
-// Results of asking whether a client may have a replay: the label "result" of
-// idemproxy_replay_auths_total.
+// Values of the "result" label of idemproxy_replay_auths_total.
 const (
 	ReplayAllowed     = "allowed"
 	ReplayDenied      = "denied"
 	ReplayUnavailable = "unavailable"
 )
 
-// ReasonReplayDenied is the reason of a replay that replay_auth refused, with a response of
-// its own.
+// ReasonReplayDenied is the rejection reason for a replay that the replay_auth service denied with
+// its own response.
 const ReasonReplayDenied = "replay_refused"
 
-// Results of a wait for another request's response: the label "result" of
-// idemproxy_waits_total.
+// Values of the "result" label of idemproxy_waits_total.
 const (
-	// WaitReplayed: the response came, and was replayed.
+	// WaitReplayed means that the first request completed and its response was replayed.
 	WaitReplayed = "replayed"
-	// WaitTookOver: the key was free again, and this request was executed.
+	// WaitTookOver means that the key became free and the waiting request was executed.
 	WaitTookOver = "took_over"
-	// WaitRejected: what was found in the end is a reason to refuse, counted besides.
+	// WaitRejected means that the wait ended in a rejection, which is also counted by its reason.
 	WaitRejected = "rejected"
-	// WaitTimedOut: wait_timeout was over.
+	// WaitTimedOut means that wait_timeout elapsed.
 	WaitTimedOut = "timed_out"
-	// WaitClientGone: the client hung up.
+	// WaitClientGone means that the client disconnected.
 	WaitClientGone = "client_gone"
-	// WaitDrained: the proxy stopped serving.
+	// WaitDrained means that the proxy stopped serving.
 	WaitDrained = "drained"
-	// WaitQueueFull: too many were waiting already, or with too large bodies.
+	// WaitQueueFull means that the limit on waiting requests, or on their buffered bodies, was
+	// reached.
 	WaitQueueFull = "queue_full"
 )
 
-// Operations of a store: the label "op".
+// Values of the "op" label of the store metrics.
 const (
 	OpClaim    = "claim"
 	OpRenew    = "renew"
@@ -78,27 +78,27 @@ const (
 	OpGet      = "get"
 	OpList     = "list"
 	OpProbe    = "ping"
-	OpShared   = "shared" // a write of what all replicas share: the audit log, and live keys
-	OpPurge    = "purge"  // a removal of what has expired, which only PostgreSQL needs
+	OpShared   = "shared" // update of state shared by all instances: the audit log and key quotas
+	OpPurge    = "purge"  // removal of expired entries (PostgreSQL only)
 )
 
-// Results of loading the configuration again: the label "result" of
-// idemproxy_config_reloads_total.
+// Values of the "result" label of idemproxy_config_reloads_total.
 const (
-	// ReloadOK: what changed is in force.
+	// ReloadOK means that the new configuration is active.
 	ReloadOK = "ok"
-	// ReloadRejected: the new configuration is wrong, and the old one stays in force.
+	// ReloadRejected means that the new configuration is invalid and the previous one remains
+	// active.
 	ReloadRejected = "rejected"
-	// ReloadUnchanged: no setting has another value.
+	// ReloadUnchanged means that no setting changed.
 	ReloadUnchanged = "unchanged"
 )
 
-// other is the label value of what is in none of the lists.
+// other replaces any label value that is not in its list.
 const other = "other"
 
-// Reasons returns the codes of the proxy's own responses, and ReasonReplayDenied: those counted
-// by idemproxy_conflicts_total, and those counted by idemproxy_rejects_total. Any other code is
-// counted there as "other"; a new code needs a place here.
+// Reasons returns the "reason" label values of idemproxy_conflicts_total and
+// idemproxy_rejects_total. They are the proxy's error codes, plus ReasonReplayDenied. A new code
+// must be added here, or it is counted as "other".
 func Reasons() (conflicts, rejects []string) {
 	conflicts = []string{"in_progress", "key_reuse", "replay_scope", "outcome_unknown", "response_not_stored"}
 	rejects = []string{
@@ -109,9 +109,9 @@ func Reasons() (conflicts, rejects []string) {
 	return conflicts, rejects
 }
 
-// forecasts returns what enforce can do with a request: the label "outcome" of
-// idemproxy_would_total. Rejections stand there by their reason.
-func forecasts() []string {
+// observedOutcomes returns the "outcome" label values of idemproxy_would_total. Rejections are
+// listed by reason.
+func observedOutcomes() []string {
 	conflicts, rejects := Reasons()
 	return slices.Concat(
 		[]string{outcomeExecuted, outcomeReplayed, outcomePassedThrough, outcomeReleased, outcomeFailed}, conflicts, rejects,

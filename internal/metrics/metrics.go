@@ -12,14 +12,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Metrics holds every collector of one process. All methods may be called concurrently
-// and cost some tens of nanoseconds.
+// Metrics holds all collectors of a process. It is safe for concurrent use, and recording an event
+// takes tens of nanoseconds.
 type Metrics struct {
 	registry *prometheus.Registry
 	families families
 
-	operations       closed[operation]
-	actions, reloads closed[prometheus.Counter]
+	operations       labelSet[operation]
+	actions, reloads labelSet[prometheus.Counter]
 	buffered         atomic.Int64
 	maxBuffered      atomic.Int64
 	notReady         atomic.Int64
@@ -28,17 +28,17 @@ type Metrics struct {
 	routes map[string]*Route
 }
 
-// operation has the children of one store operation.
+// operation holds the metrics of one store operation.
 type operation struct {
-	took     prometheus.Observer
+	latency  prometheus.Observer
 	failures prometheus.Counter
 }
 
-// New returns the metrics of a program of this version, all of them at zero.
+// New returns a Metrics with all series at zero. version is exported in idemproxy_build_info.
 func New(version string) *Metrics {
 	registry := prometheus.NewRegistry()
 	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
-	m.operations = newClosed(func(op string) operation {
+	m.operations = newLabelSet(func(op string) operation {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
 	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge"})
@@ -48,11 +48,11 @@ func New(version string) *Metrics {
 	}
 	buffered := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "idemproxy_buffered_bytes",
-		Help: "Bytes of request and response bodies held in memory by guarded requests now.",
+		Help: "Bytes of request and response bodies currently buffered for guarded requests.",
 	}, func() float64 { return float64(m.buffered.Load()) })
 	maxBuffered := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "idemproxy_max_buffered_bytes",
-		Help: "The most that idemproxy_buffered_bytes may be.",
+		Help: "Effective limit on idemproxy_buffered_bytes.",
 	}, func() float64 { return float64(m.maxBuffered.Load()) })
 	notReady := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "idemproxy_not_ready",
@@ -60,7 +60,7 @@ func New(version string) *Metrics {
 	}, func() float64 { return float64(m.notReady.Load()) })
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name:        "idemproxy_build_info",
-		Help:        "Always 1; its labels tell the version of idemproxy and of the Go it was built with.",
+		Help:        "Always 1, labeled with the idemproxy version and the Go version it was built with.",
 		ConstLabels: prometheus.Labels{"version": version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
@@ -75,8 +75,8 @@ func New(version string) *Metrics {
 	return m
 }
 
-// Handler serves the metrics in Prometheus's text format, or as OpenMetrics to whoever
-// asks for it.
+// Handler serves the metrics in the Prometheus text format, or as OpenMetrics if the scraper
+// requests it.
 func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{
 		EnableOpenMetrics: true,
@@ -84,10 +84,9 @@ func (m *Metrics) Handler() http.Handler {
 	})
 }
 
-// Route returns the metrics of the rule of this name, always the same for one name. The
-// name must come from the configuration, never from a request: each name makes its
-// series for as long as the process lives. Ask once, when the routes are built: it takes
-// a lock.
+// Route returns the metrics of the named rule, creating them on first use. Their series are never
+// removed, so name must come from the configuration and never from a request. Route takes a lock;
+// call it when building routes, not per request.
 func (m *Metrics) Route(name string) *Route {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -99,23 +98,24 @@ func (m *Metrics) Route(name string) *Route {
 	return r
 }
 
-// StoreOperation counts one operation of the store (OpClaim and so on), the time it took, and whether it failed.
-func (m *Metrics) StoreOperation(op string, took time.Duration, failed bool) {
+// StoreOperation records the latency and result of a store operation. op is one of the Op
+// constants.
+func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) {
 	o := m.operations.get(op)
-	o.took.Observe(took.Seconds())
+	o.latency.Observe(latency.Seconds())
 	if failed {
 		o.failures.Inc()
 	}
 }
 
-// Buffered adds to the bytes of bodies that are held in memory: delta is negative when
-// they are let go.
+// Buffered adds delta to the number of buffered body bytes. delta is negative when a buffer is
+// released.
 func (m *Metrics) Buffered(delta int64) { m.buffered.Add(delta) }
 
-// MaxBuffered sets the most bytes of bodies that may be held in memory.
+// MaxBuffered sets the gauge for the limit on buffered body bytes.
 func (m *Metrics) MaxBuffered(bytes int64) { m.maxBuffered.Store(bytes) }
 
-// Ready says whether the replica is ready.
+// Ready records whether the instance is ready.
 func (m *Metrics) Ready(ready bool) {
 	if ready {
 		m.notReady.Store(0)
@@ -133,20 +133,19 @@ func (m *Metrics) StoreAvailable(available bool) {
 	}
 }
 
-// RecordSize observes the size in bytes of a record that was handed to the store.
+// RecordSize records the size in bytes of a record written to the store.
 func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(bytes)) }
 
 // Evicted counts keys that the store's server has evicted.
 func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)) }
 
-// LogDropped counts lines of the log that were not written.
+// LogDropped counts dropped log lines.
 func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(lines)) }
 
 // UnmatchedKey counts a request that has a key and matches no rule.
 func (m *Metrics) UnmatchedKey() { m.families.unmatchedKeys.Inc() }
 
-// ConfigReload counts an attempt to load the configuration again, by its result
-// (ReloadOK, ReloadRejected, ReloadUnchanged).
+// ConfigReload counts a configuration reload. result is one of the Reload constants.
 func (m *Metrics) ConfigReload(result string) {
 	m.reloads.get(result).Inc()
 }
@@ -154,7 +153,7 @@ func (m *Metrics) ConfigReload(result string) {
 // FileReloadFailed counts a failed reload of a certificate, key or token file.
 func (m *Metrics) FileReloadFailed() { m.families.fileFailures.Inc() }
 
-// JWKSFetch counts an attempt to fetch the keys of clients' tokens.
+// JWKSFetch counts an attempt to fetch the keys that verify client tokens.
 func (m *Metrics) JWKSFetch(ok bool) {
 	result := "failure"
 	if ok {
@@ -163,8 +162,8 @@ func (m *Metrics) JWKSFetch(ok bool) {
 	m.families.jwksFetches.WithLabelValues(result).Inc()
 }
 
-// OperatorAction counts keys that an operator resolved or purged, on whichever replica or
-// command line that was.
+// OperatorAction counts keys that an operator resolved or purged, through any instance or the
+// command line.
 func (m *Metrics) OperatorAction(action string, keys int) {
 	m.actions.get(action).Add(float64(max(keys, 0)))
 }

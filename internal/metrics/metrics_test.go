@@ -12,17 +12,17 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// TestStart: all series stand at zero from the start. TestPageOfMetrics knows which there are.
-func TestStart(t *testing.T) {
+// TestSeriesStartAtZero checks the initial values. TestMetricsReference checks which series exist.
+func TestSeriesStartAtZero(t *testing.T) {
 	m := metrics.New("1.2.3")
 	m.Route("payments")
-	if got := counted(t, m); len(got) != 0 {
-		t.Errorf("not zero at the start: %v", got)
+	if got := nonzeroSeries(t, m); len(got) != 0 {
+		t.Errorf("got nonzero series %v, want none", got)
 	}
 	got := scrape(t, m)
 	for labels, value := range got["idemproxy_build_info"] {
 		if !strings.HasPrefix(labels, "goversion=go") || !strings.HasSuffix(labels, ",version=1.2.3") || value != 1 {
-			t.Errorf("build_info{%s} = %v", labels, value)
+			t.Errorf("build_info{%s} = %v, want 1 with goversion and version labels", labels, value)
 		}
 	}
 	for _, name := range []string{"go_goroutines", "process_resident_memory_bytes", "idemproxy_build_info"} {
@@ -36,7 +36,7 @@ func TestEvents(t *testing.T) {
 	const ms = time.Millisecond
 	for name, test := range map[string]struct {
 		event func(*metrics.Metrics, *metrics.Route)
-		want  map[string]float64 // of a histogram: how many were observed
+		want  map[string]float64 // for a histogram, the sample count
 	}{
 		"executed": {
 			func(_ *metrics.Metrics, r *metrics.Route) { r.Executed(ms, ms) },
@@ -103,7 +103,7 @@ func TestEvents(t *testing.T) {
 				"idemproxy_unrecorded{route=payments}":         1,
 			},
 		},
-		"replay auth, keys of tokens": {
+		"replay auth and JWKS fetches": {
 			func(m *metrics.Metrics, r *metrics.Route) {
 				r.ReplayAuth(metrics.ReplayDenied)
 				m.JWKSFetch(true)
@@ -111,8 +111,8 @@ func TestEvents(t *testing.T) {
 			},
 			map[string]float64{
 				"idemproxy_replay_auths_total{result=denied,route=payments}": 1,
-				"idemproxy_jwks_fetches_total{result=success}":                1,
-				"idemproxy_jwks_fetches_total{result=failure}":                1,
+				"idemproxy_jwks_fetches_total{result=success}":               1,
+				"idemproxy_jwks_fetches_total{result=failure}":               1,
 			},
 		},
 		"in flight": {
@@ -141,7 +141,7 @@ func TestEvents(t *testing.T) {
 				r.StatusQuery(metrics.StateRejected)
 			},
 			map[string]float64{
-				"idemproxy_status_requests_total{route=payments,state=free}":    1,
+				"idemproxy_status_requests_total{route=payments,state=free}":     1,
 				"idemproxy_status_requests_total{route=payments,state=rejected}": 1,
 			},
 		},
@@ -171,7 +171,7 @@ func TestEvents(t *testing.T) {
 				m.ConfigReload(metrics.ReloadRejected)
 			},
 			map[string]float64{
-				"idemproxy_config_reloads_total{result=ok}":      1,
+				"idemproxy_config_reloads_total{result=ok}":       1,
 				"idemproxy_config_reloads_total{result=rejected}": 2,
 			},
 		},
@@ -179,7 +179,7 @@ func TestEvents(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := metrics.New("test")
 			test.event(m, m.Route("payments"))
-			if got := counted(t, m); !maps.Equal(got, test.want) {
+			if got := nonzeroSeries(t, m); !maps.Equal(got, test.want) {
 				t.Errorf("got %v\nwant %v", got, test.want)
 			}
 		})
@@ -197,7 +197,7 @@ func TestRejectedCountsByCode(t *testing.T) {
 			"idemproxy_overhead_seconds{outcome=rejected,route=payments}": 1,
 			series: 1,
 		}
-		if got := counted(t, m); !maps.Equal(got, want) {
+		if got := nonzeroSeries(t, m); !maps.Equal(got, want) {
 			t.Errorf("%s: got %v\nwant %v", code, got, want)
 		}
 	}
@@ -209,8 +209,8 @@ func TestRejectedCountsByCode(t *testing.T) {
 	}
 }
 
-// Whatever is passed by mistake, the number of series stays known.
-func TestForeignLabelValuesAreCountedAsOther(t *testing.T) {
+// Cardinality must stay bounded even if a caller passes an arbitrary label value.
+func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
 	m := metrics.New("test")
 	r := m.Route("payments")
 	for _, foreign := range []string{"key-4711", "", "a\xff\n\"}", strings.Repeat("x", 10000)} {
@@ -218,7 +218,7 @@ func TestForeignLabelValuesAreCountedAsOther(t *testing.T) {
 		r.UnknownOutcome(foreign)
 		m.StoreOperation(foreign, time.Millisecond, true)
 	}
-	got := counted(t, m)
+	got := nonzeroSeries(t, m)
 	want := map[string]float64{
 		"idemproxy_requests_total{outcome=rejected,route=payments}":    4,
 		"idemproxy_overhead_seconds{outcome=rejected,route=payments}":  4,
@@ -232,7 +232,7 @@ func TestForeignLabelValuesAreCountedAsOther(t *testing.T) {
 	}
 }
 
-func TestRouteIsOneForAName(t *testing.T) {
+func TestRouteIsCachedByName(t *testing.T) {
 	m := metrics.New("test")
 	var same sync.Map
 	var group sync.WaitGroup
@@ -247,20 +247,20 @@ func TestRouteIsOneForAName(t *testing.T) {
 	n := 0
 	same.Range(func(_, _ any) bool { n++; return true })
 	if n != 1 {
-		t.Errorf("%d routes for one name", n)
+		t.Errorf("got %d Routes for one name, want 1", n)
 	}
 	if m.Route("orders") == m.Route("payments") {
-		t.Error("one route for two names")
+		t.Error("two different names share a Route")
 	}
 	if got := scrape(t, m)["idemproxy_requests_total"]["outcome=passed_through,route=payments"]; got != 16 {
-		t.Errorf("passed through: %v, want 16", got)
+		t.Errorf("passed_through = %v, want 16", got)
 	}
 }
 
 func TestLint(t *testing.T) {
 	m := metrics.New("test")
 	m.Route("payments")
-	problems, err := promlint.New(strings.NewReader(page(t, m, ""))).Lint()
+	problems, err := promlint.New(strings.NewReader(fetchMetrics(t, m, ""))).Lint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -271,10 +271,10 @@ func TestLint(t *testing.T) {
 	}
 }
 
-func TestHandlerSpeaksOpenMetrics(t *testing.T) {
+func TestHandlerServesOpenMetrics(t *testing.T) {
 	m := metrics.New("test")
-	if text := page(t, m, "application/openmetrics-text;version=1.0.0"); !strings.HasSuffix(text, "# EOF\n") {
-		t.Error("not OpenMetrics")
+	if text := fetchMetrics(t, m, "application/openmetrics-text;version=1.0.0"); !strings.HasSuffix(text, "# EOF\n") {
+		t.Error("response does not end with the OpenMetrics EOF marker")
 	}
 }
 
@@ -291,6 +291,6 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 		r.RequestFinished()
 	})
 	if allocs != 0 {
-		t.Errorf("%v allocations a request", allocs)
+		t.Errorf("got %v allocations per request, want 0", allocs)
 	}
 }

@@ -7,10 +7,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Route counts the requests of one rule. Each request is reported by exactly one of
-// Executed, Replayed, PassedThrough, Rejected, Released and Failed; the other methods
-// add to that. All children are resolved when the Route is made, so that a request
-// needs no label lookup. Make one with Metrics.Route.
+// Route holds the metrics of one rule. Report each request with exactly one of Executed, Replayed,
+// PassedThrough, Rejected, Released and Failed; the other methods record additional detail. Series
+// are resolved in advance to avoid label lookups per request.
+//
+// Obtain a Route from Metrics.Route. It is safe for concurrent use.
 type Route struct {
 	executed      outcome
 	replayed      outcome
@@ -28,11 +29,11 @@ type Route struct {
 	unrecorded  prometheus.Gauge
 	upstream    prometheus.Observer
 
-	conflicts, rejects, causes, auths, waits, asks closed[prometheus.Counter]
-	would                                          func() closed[prometheus.Counter]
+	conflicts, rejects, causes, auths, waits, statusQueries labelSet[prometheus.Counter]
+	would                                                   func() labelSet[prometheus.Counter]
 }
 
-// outcome has the metrics of one outcome of a guarded request.
+// outcome holds the metrics of one outcome of a guarded request.
 type outcome struct {
 	requests prometheus.Counter
 	overhead prometheus.Observer
@@ -45,8 +46,8 @@ func (o outcome) observe(overhead time.Duration) {
 
 func newRoute(name string, f families) *Route {
 	route := []string{name}
-	outcomeOf := func(word string) outcome {
-		return outcome{f.requests.WithLabelValues(name, word), f.overhead.WithLabelValues(name, word)}
+	outcomeOf := func(labelValue string) outcome {
+		return outcome{f.requests.WithLabelValues(name, labelValue), f.overhead.WithLabelValues(name, labelValue)}
 	}
 	conflicts, rejects := Reasons()
 	return &Route{
@@ -58,34 +59,33 @@ func newRoute(name string, f families) *Route {
 		stuckKeys: f.stuckKeys.WithLabelValues(name), unrecorded: f.unrecorded.WithLabelValues(name),
 		inFlight: f.inFlight.WithLabelValues(name), waiting: f.waiting.WithLabelValues(name), upstream: f.upstream.WithLabelValues(name),
 
-		conflicts: counters(f.conflicts, route, conflicts),
-		rejects:   counters(f.rejects, route, rejects),
-		causes:    counters(f.unknownOutcomes, route, Causes()),
-		auths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
-		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
-		asks:      counters(f.asks, route, []string{"free", "in-progress", "unknown", "completed", StateRejected}),
-		would:     sync.OnceValue(func() closed[prometheus.Counter] { return counters(f.would, route, forecasts()) }),
+		conflicts:     counters(f.conflicts, route, conflicts),
+		rejects:       counters(f.rejects, route, rejects),
+		causes:        counters(f.unknownOutcomes, route, Causes()),
+		auths:         counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
+		waits:         counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
+		statusQueries: counters(f.statusQueries, route, []string{"free", "in-progress", "unknown", "completed", StateRejected}),
+		would:         sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
 	}
 }
 
-// StatusQuery counts a question of a client what is known of a key, by the state that it was
-// told, or StateRejected.
-func (r *Route) StatusQuery(state string) { r.asks.get(state).Inc() }
+// StatusQuery counts a client's key status query. state is the state returned, or StateRejected.
+func (r *Route) StatusQuery(state string) { r.statusQueries.get(state).Inc() }
 
-// RequestStarted counts a request in that is being served; Ended must follow.
+// RequestStarted increments the in-flight gauge. It must be paired with RequestFinished.
 func (r *Route) RequestStarted() { r.inFlight.Inc() }
 
-// RequestFinished counts a request out that Began counted in.
+// RequestFinished decrements the in-flight gauge.
 func (r *Route) RequestFinished() { r.inFlight.Dec() }
 
-// Executed counts a guarded request that the upstream responded to in upstream, and whose
-// response was kept; overhead is the time it spent in the proxy besides.
+// Executed counts a guarded request whose response was recorded. upstream is the upstream's
+// latency, and overhead is the latency added by the proxy.
 func (r *Route) Executed(overhead, upstream time.Duration) {
 	r.executed.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
 }
 
-// Replayed counts a guarded request that got a record, in overhead.
+// Replayed counts a guarded request that was served from a record.
 func (r *Route) Replayed(overhead time.Duration) {
 	r.replayed.observe(overhead)
 	r.replays.Inc()
@@ -94,8 +94,8 @@ func (r *Route) Replayed(overhead time.Duration) {
 // PassedThrough counts a request that was forwarded unguarded.
 func (r *Route) PassedThrough() { r.passedThrough.Inc() }
 
-// Rejected counts a request that the proxy refused without reaching the upstream, in
-// overhead. The reason is the code of the response (contract §4); see Reasons.
+// Rejected counts a request that the proxy rejected without forwarding it. reason is the error code
+// of the response; see Reasons.
 func (r *Route) Rejected(reason string, overhead time.Duration) {
 	r.rejected.observe(overhead)
 	if conflict, ok := r.conflicts.known[reason]; ok {
@@ -105,52 +105,50 @@ func (r *Route) Rejected(reason string, overhead time.Duration) {
 	r.rejects.get(reason).Inc()
 }
 
-// Released counts a guarded request that the upstream responded to in upstream with a
-// status of release_statuses, so that its key is free again.
+// Released counts a guarded request whose response, such as one with a status in release_statuses,
+// freed its key.
 func (r *Route) Released(overhead, upstream time.Duration) {
 	r.released.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
 }
 
-// Failed counts a guarded request that got no response from the upstream, because it
-// could not be reached, or failed, or took too long; or only one of unknown_statuses.
+// Failed counts a guarded request for which the upstream was unreachable, failed, timed out, or
+// returned a status in unknown_statuses.
 func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
 
-// policy.UnknownOutcome counts a guarded request that may have been executed, while nobody
-// will see a record of it; the cause is one of the constants of this package.
+// UnknownOutcome counts a guarded request that may have been executed but has no recorded response.
+// cause is one of the Cause constants.
 func (r *Route) UnknownOutcome(cause string) { r.causes.get(cause).Inc() }
 
-// LostLease counts an execution whose claim was no longer its own when it renewed or
-// completed it.
+// LostLease counts an execution that no longer held its claim when it tried to renew or complete
+// it.
 func (r *Route) LostLease() { r.lostLeases.Inc() }
 
-// StuckKey counts a key that may be refused until its TTL ends although nothing was executed.
+// StuckKey counts a key that may be rejected until it expires although nothing was executed.
 func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 
-// Unrecorded adds to the ends of requests that the store has not taken yet.
+// Unrecorded adds delta to the number of results waiting to be written to the store.
 func (r *Route) Unrecorded(delta int) { r.unrecorded.Add(float64(delta)) }
 
-// policy.ReplayAuth counts a question whether a client may have a replay; the result is one of
-// the constants of this package.
+// ReplayAuth counts a replay authorization check. result is one of the Replay constants.
 func (r *Route) ReplayAuth(result string) { r.auths.get(result).Inc() }
 
-// WaitStarted counts a request in that waits for the response of another with the same key;
-// WaitFinished must follow.
+// WaitStarted increments the gauge of requests waiting for another request with the same key. It
+// must be paired with WaitFinished.
 func (r *Route) WaitStarted() { r.waiting.Inc() }
 
-// WaitFinished counts a request out that WaitStarted counted in.
+// WaitFinished decrements the gauge of waiting requests.
 func (r *Route) WaitFinished() { r.waiting.Dec() }
 
-// Waited counts a wait for another request's response by its result, one of the constants of
-// this package.
+// Waited counts a finished wait. result is one of the Wait constants.
 func (r *Route) Waited(result string) { r.waits.get(result).Inc() }
 
-// ClientGone counts a client that hung up before its response was delivered.
+// ClientGone counts a client that disconnected before its response was delivered.
 func (r *Route) ClientGone() { r.clientsGone.Inc() }
 
-// EnableObserveMode makes the series of Would, for a rule in mode observe.
+// EnableObserveMode creates the idemproxy_would_total series for a rule in observe mode.
 func (r *Route) EnableObserveMode() { r.would() }
 
-// Observed counts what enforce would have done with a request of a rule in mode observe: an outcome,
-// or the reason of a rejection.
+// Observed counts a request in observe mode by the outcome or rejection reason it would have had in
+// enforce mode.
 func (r *Route) Observed(outcome string) { r.would().get(outcome).Inc() }

@@ -13,8 +13,8 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// counted returns the series of this program that are not zero, as name{labels}.
-func counted(t *testing.T, m *metrics.Metrics) map[string]float64 {
+// nonzeroSeries returns idemproxy's nonzero series, keyed by name{labels}.
+func nonzeroSeries(t *testing.T, m *metrics.Metrics) map[string]float64 {
 	t.Helper()
 	got := make(map[string]float64)
 	for name, series := range scrape(t, m) {
@@ -30,12 +30,12 @@ func counted(t *testing.T, m *metrics.Metrics) map[string]float64 {
 	return got
 }
 
-// scrape reads the page as Prometheus does: name, labels, value (of a histogram: how
-// many were observed).
+// scrape parses the metrics endpoint and returns values by metric name and labels. The value of a
+// histogram is its sample count.
 func scrape(t *testing.T, m *metrics.Metrics) map[string]map[string]float64 {
 	t.Helper()
 	parser := expfmt.NewTextParser(model.UTF8Validation)
-	parsed, err := parser.TextToMetricFamilies(strings.NewReader(page(t, m, "")))
+	parsed, err := parser.TextToMetricFamilies(strings.NewReader(fetchMetrics(t, m, "")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func value(m *dto.Metric) float64 {
 	}
 }
 
-func page(t *testing.T, m *metrics.Metrics, accept string) string {
+func fetchMetrics(t *testing.T, m *metrics.Metrics, accept string) string {
 	t.Helper()
 	request := httptest.NewRequest("GET", "/metrics", nil)
 	if accept != "" {

@@ -7,14 +7,14 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Totals are the counters as they stand, for people who look.
+// Totals is a snapshot of the counters, for the control API.
 type Totals struct {
-	Routes        map[string]Counts // by the name of the rule; "" is for requests that no rule matches
-	Store         map[string]Timing // by the operation
+	Routes        map[string]Counts // by rule name; "" holds requests that match no rule
+	Store         map[string]Timing // by store operation
 	UnmatchedKeys int64
 }
 
-// Counts are the counters of one rule, by the words of their labels.
+// Counts holds the counters of one rule. The maps are keyed by label value.
 type Counts struct {
 	InFlight        int64            `json:"in_flight"`
 	Waiting         int64            `json:"waiting"`
@@ -22,12 +22,12 @@ type Counts struct {
 	Conflicts       map[string]int64 `json:"conflicts"`
 	Rejects         map[string]int64 `json:"rejects"`
 	UnknownOutcomes map[string]int64 `json:"unknown_outcomes"`
-	Would           map[string]int64 `json:"would,omitempty"` // only of a rule that observes
-	Overhead        Timing           `json:"overhead"`        // time in the proxy, its store included
-	Upstream        Timing           `json:"upstream"`        // time in the service
+	Would           map[string]int64 `json:"would,omitempty"` // only in observe mode
+	Overhead        Timing           `json:"overhead"`        // latency added by the proxy and its store
+	Upstream        Timing           `json:"upstream"`        // upstream latency
 }
 
-// A Timing is a number of events, and the time that they took together.
+// A Timing is a number of events and their total duration.
 type Timing struct {
 	Count   uint64  `json:"count"`
 	Seconds float64 `json:"seconds"`
@@ -37,46 +37,46 @@ func (t Timing) plus(h *dto.Histogram) Timing {
 	return Timing{t.Count + h.GetSampleCount(), t.Seconds + h.GetSampleSum()}
 }
 
-// Totals returns the counters. It takes a millisecond or so.
+// Totals returns a snapshot of the counters. It takes about a millisecond.
 func (m *Metrics) Totals() (Totals, error) {
 	f := m.families
-	some := prometheus.NewRegistry()
-	some.MustRegister(f.requests, f.conflicts, f.rejects, f.unknownOutcomes, f.would, f.inFlight, f.waiting, f.overhead, f.upstream, f.storeDuration, f.unmatchedKeys)
-	families, err := some.Gather()
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(f.requests, f.conflicts, f.rejects, f.unknownOutcomes, f.would, f.inFlight, f.waiting, f.overhead, f.upstream, f.storeDuration, f.unmatchedKeys)
+	families, err := registry.Gather()
 	if err != nil {
 		return Totals{}, fmt.Errorf("gather counters: %w", err)
 	}
-	all := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}}
+	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}}
 	for _, family := range families {
 		for _, metric := range family.GetMetric() {
-			route, word := "", ""
+			route, labelValue := "", ""
 			for _, label := range metric.GetLabel() {
 				if label.GetName() == "route" {
 					route = label.GetValue()
 				} else {
-					word = label.GetValue()
+					labelValue = label.GetValue()
 				}
 			}
 			switch name := family.GetName(); name {
 			case "idemproxy_store_duration_seconds":
-				all.Store[word] = Timing{}.plus(metric.GetHistogram())
+				totals.Store[labelValue] = Timing{}.plus(metric.GetHistogram())
 			case "idemproxy_unmatched_keys_total":
-				all.UnmatchedKeys = int64(metric.GetCounter().GetValue())
+				totals.UnmatchedKeys = int64(metric.GetCounter().GetValue())
 			default:
-				all.Routes[route] = all.Routes[route].with(name, word, metric)
+				totals.Routes[route] = totals.Routes[route].with(name, labelValue, metric)
 			}
 		}
 	}
-	return all, nil
+	return totals, nil
 }
 
-func (c Counts) with(family, word string, metric *dto.Metric) Counts {
+func (c Counts) with(family, labelValue string, metric *dto.Metric) Counts {
 	value := int64(metric.GetCounter().GetValue() + metric.GetGauge().GetValue())
-	count := func(of *map[string]int64) {
-		if *of == nil {
-			*of = map[string]int64{}
+	count := func(counts *map[string]int64) {
+		if *counts == nil {
+			*counts = map[string]int64{}
 		}
-		(*of)[word] = value
+		(*counts)[labelValue] = value
 	}
 	switch family {
 	case "idemproxy_in_flight":

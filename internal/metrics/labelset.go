@@ -1,0 +1,34 @@
+package metrics
+
+import "github.com/prometheus/client_golang/prometheus"
+
+// A labelSet holds a family's metrics for a fixed set of values of its last label. They are created
+// up front, so that rate() sees an initial zero and updates need no Prometheus label lookup.
+type labelSet[T any] struct {
+	known  map[string]T
+	create func(value string) T
+}
+
+func newLabelSet[T any](create func(value string) T, values ...string) labelSet[T] {
+	s := labelSet[T]{make(map[string]T, len(values)), create}
+	for _, v := range values {
+		s.known[v] = create(v)
+	}
+	return s
+}
+
+// get returns the metric for value, or the metric for "other" if value is not in the set.
+func (s labelSet[T]) get(value string) T {
+	if m, ok := s.known[value]; ok {
+		return m
+	}
+	return s.create(other)
+}
+
+// counters returns a labelSet of counters. labels holds the values of the leading labels, and
+// values the allowed values of the last one.
+func counters(family *prometheus.CounterVec, labels, values []string) labelSet[prometheus.Counter] {
+	return newLabelSet(func(value string) prometheus.Counter {
+		return family.WithLabelValues(append(labels[:len(labels):len(labels)], value)...)
+	}, values...)
+}
