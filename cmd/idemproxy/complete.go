@@ -71,7 +71,7 @@ func routeNames(cmd *cobra.Command, _ []string, _ string) (names []string, _ cob
 	s := settings{file: cmd.Flag("config").Value.String()}
 	cfg, err := s.load()
 	if wrong, ok := errors.AsType[*config.Error](err); ok {
-		cfg = wrong.Understood
+		cfg = wrong.Partial
 	}
 	if cfg != nil && s.path() != "" {
 		for _, r := range cfg.Routes {

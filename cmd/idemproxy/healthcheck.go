@@ -69,7 +69,7 @@ func probeURL(file string, ready bool) (string, error) {
 				return "", fmt.Errorf("the configuration is wrong, so that the admin port is not known; validate it, or give --url: %s", f)
 			}
 		}
-		cfg = wrong.Understood
+		cfg = wrong.Partial
 	} else if err != nil {
 		return "", err
 	}

@@ -11,12 +11,12 @@ func TestChanges(t *testing.T) {
 		after string
 		want  []string
 	}{
-		"nothing":                   {before, nil},
-		"a default that is written": {before + "limits: {max_concurrent: 1024}\n", nil},
-		"values":                    {"store: {key_prefix: b}\nlog: {level: debug}\nroutes: [{name: a, path: /a}, {name: b, path: /b, ttl: 2h, require_tenant: false, tenant_header: X}]\n", []string{"store.key_prefix", "log.level", "routes[1].ttl", "routes[1].tenant_header", "routes[1].require_tenant"}},
-		"a route less":              {"store: {key_prefix: a}\nroutes: [{name: a, path: /a}]\n", []string{"routes"}},
-		"defaults, where taken":     {before + "defaults: {ttl: 3h}\n", []string{"routes[0].ttl"}},
-		"lists":                     {before + "server: {trusted_proxies: []}\n", []string{"server.trusted_proxies"}},
+		"no change":         {before, nil},
+		"explicit default":  {before + "limits: {max_concurrent: 1024}\n", nil},
+		"values":            {"store: {key_prefix: b}\nlog: {level: debug}\nroutes: [{name: a, path: /a}, {name: b, path: /b, ttl: 2h, require_tenant: false, tenant_header: X}]\n", []string{"store.key_prefix", "log.level", "routes[1].ttl", "routes[1].tenant_header", "routes[1].require_tenant"}},
+		"route removed":     {"store: {key_prefix: a}\nroutes: [{name: a, path: /a}]\n", []string{"routes"}},
+		"inherited default": {before + "defaults: {ttl: 3h}\n", []string{"routes[0].ttl"}},
+		"lists":             {before + "server: {trusted_proxies: []}\n", []string{"server.trusted_proxies"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := load(t, before).Changes(load(t, tc.after))
@@ -35,7 +35,7 @@ func TestReloadable(t *testing.T) {
 		"log.format": false, "log": false, "store.type": false, "server.listen": false, "limitsx": false, "upstream.url": false,
 	} {
 		if Reloadable(path) != want {
-			t.Errorf("%s: %v", path, !want)
+			t.Errorf("Reloadable(%q) = %v, want %v", path, !want, want)
 		}
 	}
 }

@@ -20,52 +20,54 @@ import (
 	"idemproxy/internal/store"
 )
 
-// A Config is everything that idemproxy can be told. Each section belongs to the package
+// A Config is the complete configuration of idemproxy. Each section is defined by the package that
 // it configures.
 type Config struct {
-	// Server is where requests arrive.
+	// Server configures the listener for client requests.
 	Server proxy.ServerConfig `yaml:"server"`
-	// Admin is for probes and metrics; nothing on it changes anything.
+	// Admin configures the read-only listener for health probes and metrics.
 	Admin health.Config `yaml:"admin"`
-	// Control is for operators: keys, status, drain, reload and log level; off unless it is
-	// given an address.
+	// Control configures the operator API for keys, status, draining, reloading and the log level.
+	// It is disabled unless listen is set.
 	Control control.Config `yaml:"control"`
 	// Upstream is the service behind the proxy.
 	Upstream upstream.Config `yaml:"upstream"`
-	// Limits are for guarded requests; past either they get 503 overloaded, and nothing is
-	// claimed.
+	// Limits apply to guarded requests. A request that exceeds either limit gets 503 overloaded,
+	// and its key is not claimed.
 	Limits limits.Config `yaml:"limits"`
-	// Store holds claims and records. Only the section of the type that is chosen may be set.
+	// Store holds claims and records. Only the subsection of the selected type may be set.
 	Store store.Config `yaml:"store"`
-	// Log is what is written to standard error.
+	// Log configures the log, which is written to standard error.
 	Log LogConfig `yaml:"log"`
-	// Tracing exports spans over OTLP.
+	// Tracing exports OpenTelemetry spans over OTLP.
 	Tracing tracing.Config `yaml:"tracing"`
-	// Defaults is what every route starts from; name, methods, host, path, query, headers and
-	// release_redirects are no part of it. It is checked in the routes. What a route sets replaces
-	// other spellings of the same here, as identity does identity_header.
+	// Defaults are the settings that every route inherits. Any route setting is allowed except
+	// name, methods, host, path, query, headers and release_redirects. Values are validated in the
+	// routes that inherit them. A route's own setting also overrides inherited settings that
+	// conflict with it; for example, identity overrides identity_header.
 	Defaults policy.Rule `yaml:"defaults"`
-	// Routes are the rules; what one doesn't say is taken from defaults. The most specific
-	// path wins; what none matches passes through unguarded.
+	// Routes match requests and define their idempotency policy. Omitted settings are inherited
+	// from defaults. The most specific path wins, and requests that match no route pass through
+	// unguarded.
 	Routes []policy.Rule `yaml:"routes"`
 
 	origins map[string]Origin
 }
 
-// LogConfig says what is logged, to standard error.
+// LogConfig configures the log, which is written to standard error.
 type LogConfig struct {
-	// Level is the least severe level that is logged.
+	// Level is the minimum severity to log.
 	Level Level `yaml:"level"`
-	// Format is how a line looks.
+	// Format is the encoding of log lines.
 	Format Format `yaml:"format"`
-	// Access logs one line a request, at level info.
+	// Access enables the access log: one line per request that matches a route, at level info.
 	Access bool `yaml:"access"`
 }
 
-// A Level is how severe a log line is.
+// A Level is the severity of a log line.
 type Level string
 
-// The levels, from the least severe.
+// Log levels, in order of increasing severity.
 const (
 	LevelDebug Level = "debug"
 	LevelInfo  Level = "info"
@@ -73,16 +75,16 @@ const (
 	LevelError Level = "error"
 )
 
-// A Format is how log lines look.
+// A Format is the encoding of log lines.
 type Format string
 
-// The formats of a log line.
+// Log formats.
 const (
-	FormatJSON    Format = "json"    // one JSON object
-	FormatConsole Format = "console" // for people
+	FormatJSON    Format = "json"    // one JSON object per line
+	FormatConsole Format = "console" // human-readable text
 )
 
-// Default is the configuration of an empty file.
+// Default returns the configuration with every setting at its default.
 func Default() Config {
 	return Config{
 		Server:   proxy.DefaultServerConfig(),
@@ -96,143 +98,143 @@ func Default() Config {
 	}
 }
 
-// Origin is where a setting was given, as file:line:column, "environment NAME" or
-// "flag --name"; for what a route took from defaults it is the place there. It is
-// "default" for what nobody set.
+// Origin returns the source of the setting at path: "file:line:column", "environment NAME", "flag
+// --name", or "default" if it was not set. For an inherited route setting, it returns the source of
+// the value in defaults.
 func (c *Config) Origin(path string) string {
-	if at, ok := c.origins[c.given(path)]; ok {
+	if at, ok := c.origins[c.sourcePath(path)]; ok {
 		return at.String()
 	}
 	return "default"
 }
 
-// given is the path where a setting was given: that in defaults if the route took it from
-// there.
-func (c *Config) given(path string) string {
-	_, field, ofRoute := strings.Cut(path, "].")
+// sourcePath returns the path at which a setting was written: its path under defaults if a route
+// inherited it, otherwise path itself.
+func (c *Config) sourcePath(path string) string {
+	_, field, inRoute := strings.Cut(path, "].")
 	_, own := c.origins[path]
-	if _, shared := c.origins["defaults."+field]; shared && ofRoute && !own && strings.HasPrefix(path, "routes[") {
+	if _, shared := c.origins["defaults."+field]; shared && inRoute && !own && strings.HasPrefix(path, "routes[") {
 		return "defaults." + field
 	}
 	return path
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all validation errors in c.
 func (c *Config) Validate() setting.Errors {
-	var f setting.Errors
-	f.Nest("server", c.Server.Validate())
-	f.Nest("admin", c.Admin.Validate())
-	f.Nest("control", c.Control.Validate())
-	f.Nest("upstream", c.Upstream.Validate())
-	f.Nest("limits", c.Limits.Validate())
-	f.Nest("store", c.Store.Validate())
-	f.Nest("log", c.Log.Validate())
-	f.Nest("tracing", c.Tracing.Validate())
+	var errs setting.Errors
+	errs.Nest("server", c.Server.Validate())
+	errs.Nest("admin", c.Admin.Validate())
+	errs.Nest("control", c.Control.Validate())
+	errs.Nest("upstream", c.Upstream.Validate())
+	errs.Nest("limits", c.Limits.Validate())
+	errs.Nest("store", c.Store.Validate())
+	errs.Nest("log", c.Log.Validate())
+	errs.Nest("tracing", c.Tracing.Validate())
 	for i := range c.Routes {
 		rule := fmt.Sprintf("routes[%d]", i)
-		f.Nest(rule, c.Routes[i].Validate())
-		c.checkStatuses(&f, rule, &c.Routes[i])
+		errs.Nest(rule, c.Routes[i].Validate())
+		c.checkStatuses(&errs, rule, &c.Routes[i])
 	}
 	for _, conflict := range router.Validate(c.Routes) {
 		methods := strings.TrimSuffix(conflict.Path, "path") + "methods"
-		known := slices.ContainsFunc(f, func(other setting.Error) bool { return other.Path == conflict.Path || within(methods, other.Path) })
-		f.Require(known, conflict.Path, "%s", conflict.Message)
+		known := slices.ContainsFunc(errs, func(other setting.Error) bool { return other.Path == conflict.Path || within(methods, other.Path) })
+		errs.Require(known, conflict.Path, "%s", conflict.Message)
 	}
-	c.checkNames(&f)
-	c.checkBodies(&f)
-	c.checkAddresses(&f)
-	return f
+	c.checkNames(&errs)
+	c.checkBodies(&errs)
+	c.checkAddresses(&errs)
+	return errs
 }
 
-// Validate returns what is wrong with the log section.
+// Validate returns all validation errors in the log section.
 func (c LogConfig) Validate() setting.Errors {
-	var f setting.Errors
-	f.Require(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn or error")
-	f.Require(c.Format == FormatJSON || c.Format == FormatConsole, "format", "must be json or console")
-	return f
+	var errs setting.Errors
+	errs.Require(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn or error")
+	errs.Require(c.Format == FormatJSON || c.Format == FormatConsole, "format", "must be json or console")
+	return errs
 }
 
-// ownKeys are the fields of a route that defaults can't set.
-func ownKeys() []string {
+// routeOnlyKeys returns the route settings that are not allowed in defaults.
+func routeOnlyKeys() []string {
 	return []string{"name", "methods", "host", "path", "query", "headers", "release_redirects"}
 }
 
 // checkNames checks that no two routes share a name.
-func (c *Config) checkNames(f *setting.Errors) {
+func (c *Config) checkNames(errs *setting.Errors) {
 	first := map[string]int{}
 	for i, r := range c.Routes {
 		j, taken := first[r.Name]
 		if !taken {
 			first[r.Name] = i
 		}
-		f.Require(!taken || r.Name == "", fmt.Sprintf("routes[%d].name", i), "is the name of routes[%d] too; names tell routes apart in metrics and logs", j)
+		errs.Require(!taken || r.Name == "", fmt.Sprintf("routes[%d].name", i), "is already used by routes[%d]; names must be unique because they identify routes in metrics and logs", j)
 	}
 }
 
-// checkStatuses checks that no status is in both lists of a rule. What nobody wrote into
-// unknown_statuses, or only into that of defaults, doesn't count beside a route's own release_statuses.
-func (c *Config) checkStatuses(f *setting.Errors, rule string, r *policy.Rule) {
+// checkStatuses checks that no status is in both release_statuses and unknown_statuses. Overlap is
+// allowed if unknown_statuses has its built-in default, or if it is inherited and the route sets
+// its own release_statuses.
+func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule) {
 	path := rule + ".unknown_statuses"
-	if _, own := c.origins[rule+".release_statuses"]; own && c.given(path) != path {
+	if _, own := c.origins[rule+".release_statuses"]; own && c.sourcePath(path) != path {
 		return
 	}
 	for status := 200; status < 600; status++ {
 		unknown := slices.ContainsFunc(r.UnknownStatuses, func(s policy.StatusSet) bool { return s.Has(status) })
 		if unknown && r.Releases(status) && c.Origin(path) != "default" {
-			f.Add(path, "has %d, and release_statuses has it too; take it out of one of them", status)
+			errs.Add(path, "contains %d, which is also in release_statuses; remove it from one of the lists", status)
 			return
 		}
 	}
 }
 
-// checkBodies checks that the largest body that a route takes fits into memory: there
-// would be no room for it however often a client came back.
-func (c *Config) checkBodies(f *setting.Errors) {
+// checkBodies checks that the largest request body each route accepts fits in the buffer limit.
+// Otherwise such a request would be rejected on every retry.
+func (c *Config) checkBodies(errs *setting.Errors) {
 	for i, r := range c.Routes {
 		if r.Mode == policy.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrMemoryShare() {
-			f.Add("limits.max_buffered_bytes", "must be more than max_request_body of every route, and routes[%d].max_request_body (%d bytes) is not less: such a body would be refused as overloaded for ever; raise the one or lower the other", i, int64(r.MaxRequestBody))
+			errs.Add("limits.max_buffered_bytes", "must be greater than routes[%d].max_request_body (%d bytes), or a body of that size would always be rejected as overloaded; raise this limit or lower max_request_body", i, int64(r.MaxRequestBody))
 			return
 		}
 	}
 }
 
-// checkAddresses checks that the proxy doesn't forward to itself, and that its listeners
-// differ.
-func (c *Config) checkAddresses(f *setting.Errors) {
+// checkAddresses checks that the proxy does not forward to itself and that its listen addresses do
+// not conflict.
+func (c *Config) checkAddresses(errs *setting.Errors) {
 	if u, err := url.Parse(c.Upstream.URL); err == nil && u.Scheme != "unix" {
 		port := cmp.Or(u.Port(), map[string]string{"http": "80", "h2c": "80", "https": "443"}[u.Scheme])
 		ours := []string{c.Server.Listen, c.Admin.Listen, c.Control.Listen}
 		own := slices.ContainsFunc(ours, func(listen string) bool { return reaches(u.Hostname(), port, listen) })
-		f.Require(!own, "upstream.url", "leads to this proxy itself, to server.listen, admin.listen or control.listen; it must lead to the service behind it")
+		errs.Require(!own, "upstream.url", "points to this proxy (server.listen, admin.listen or control.listen); set it to the address of the service behind the proxy")
 	}
-	const taken = "needs the same port as %s; give each its own"
-	f.Require(!overlap(c.Admin.Listen, c.Server.Listen), "admin.listen", taken, "server.listen")
+	const taken = "uses the same port as %s; choose a different port"
+	errs.Require(!overlap(c.Admin.Listen, c.Server.Listen), "admin.listen", taken, "server.listen")
 	withServer := overlap(c.Control.Listen, c.Server.Listen)
-	f.Require(!withServer, "control.listen", taken, "server.listen")
-	f.Require(withServer || !overlap(c.Control.Listen, c.Admin.Listen), "control.listen", taken, "admin.listen")
+	errs.Require(!withServer, "control.listen", taken, "server.listen")
+	errs.Require(withServer || !overlap(c.Control.Listen, c.Admin.Listen), "control.listen", taken, "admin.listen")
 }
 
-// overlap reports whether only one of two addresses can be listened on.
+// overlap reports whether two listen addresses conflict.
 func overlap(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(strings.Replace(a, "localhost:", "127.0.0.1:", 1))
 	hostB, portB, errB := net.SplitHostPort(strings.Replace(b, "localhost:", "127.0.0.1:", 1))
 	samePort := errA == nil && errB == nil && portA == portB && portA != "0"
-	return samePort && (hostA == hostB || everywhere(hostA) || everywhere(hostB))
+	return samePort && (hostA == hostB || isWildcardHost(hostA) || isWildcardHost(hostB))
 }
 
-// everywhere reports whether a listener on host takes every address of the machine.
-func everywhere(host string) bool {
+// isWildcardHost reports whether a listener on host binds to all interfaces.
+func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// reaches reports whether connecting to host:port on this machine surely ends at the
-// listen address.
+// reaches reports whether a local connection to host:port is certain to reach the listen address.
 func reaches(host, port, listen string) bool {
 	listenHost, listenPort, err := net.SplitHostPort(listen)
 	if err != nil || listenPort != port || port == "0" {
 		return false
 	}
 	loopback := func(h string) bool { ip := net.ParseIP(h); return h == "localhost" || ip != nil && ip.IsLoopback() }
-	return strings.EqualFold(host, listenHost) || loopback(host) && (everywhere(listenHost) || listenHost == "localhost")
+	return strings.EqualFold(host, listenHost) || loopback(host) && (isWildcardHost(listenHost) || listenHost == "localhost")
 }

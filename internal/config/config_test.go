@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestFixtures loads every testdata/*.good.yaml and *.bad.yaml: what a good one means and
-// what a bad one gets told stands beside it in .want. Lines "# env: A=b" set variables.
+// TestFixtures loads every testdata/*.good.yaml and *.bad.yaml and compares the effective
+// configuration, or the errors, with the matching .want file. A line "# env: A=b" in a fixture sets
+// an environment variable.
 func TestFixtures(t *testing.T) {
 	t.Chdir("testdata")
 	files, err := filepath.Glob("*.yaml")
@@ -22,9 +23,9 @@ func TestFixtures(t *testing.T) {
 			setFixtureEnv(t, file)
 			cfg, err := Load(Sources{File: file})
 			var got bytes.Buffer
-			switch bad := (*Error)(nil); {
-			case errors.As(err, &bad):
-				got.WriteString(bad.Error() + "\n")
+			switch loadErr := (*Error)(nil); {
+			case errors.As(err, &loadErr):
+				got.WriteString(loadErr.Error() + "\n")
 			case err != nil:
 				t.Fatal(err)
 			default:
@@ -33,11 +34,11 @@ func TestFixtures(t *testing.T) {
 				}
 			}
 			if isBad := strings.HasSuffix(file, ".bad.yaml"); isBad != (err != nil) {
-				t.Errorf("wrong verdict:\n%s", got.String())
+				t.Errorf("got failure %v, want %v; output:\n%s", err != nil, isBad, got.String())
 			}
 			golden(t, file+".want", got.Bytes())
 			if strings.Contains(got.String(), "hunter2") || strings.Contains(got.String(), "word@") {
-				t.Error("a secret was printed")
+				t.Error("output contains a secret")
 			}
 		})
 	}
@@ -59,7 +60,7 @@ func setFixtureEnv(t *testing.T, file string) {
 
 func golden(t *testing.T, file string, got []byte) {
 	t.Helper()
-	if os.Getenv("UPDATE_GOLDEN") != "" { // read the difference before it is committed
+	if os.Getenv("UPDATE_GOLDEN") != "" { // review the diff before committing
 		if err := os.WriteFile(file, got, 0o644); err != nil {
 			t.Fatal(err)
 		}

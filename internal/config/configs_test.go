@@ -12,22 +12,23 @@ import (
 
 const reference = "../../configs/idemproxy.yaml"
 
-// TestShippedConfigurationsAreRight validates everything in configs.
-func TestShippedConfigurationsAreRight(t *testing.T) {
+// TestSampleConfigsAreValid checks that every file in configs loads without errors or warnings.
+func TestSampleConfigsAreValid(t *testing.T) {
 	files, err := filepath.Glob("../../configs/*.yaml")
 	if err != nil || len(files) < 2 {
-		t.Fatalf("files %v, error %v", files, err)
+		t.Fatalf("Glob = %v, %v; want at least two files", files, err)
 	}
 	for _, file := range files {
 		if cfg, err := Load(Sources{File: file}); err != nil {
 			t.Error(err)
 		} else if warnings := cfg.Warnings(nil); len(warnings) > 0 {
-			t.Errorf("%s: %v", file, warnings)
+			t.Errorf("%s: got warnings %v, want none", file, warnings)
 		}
 	}
 }
 
-// TestReferenceEqualsDefaults proves that the annotated reference tells the truth.
+// TestReferenceEqualsDefaults checks that the values in the annotated reference file are the real
+// defaults.
 func TestReferenceEqualsDefaults(t *testing.T) {
 	got, err := Load(Sources{File: reference})
 	if err != nil {
@@ -43,9 +44,9 @@ func TestReferenceEqualsDefaults(t *testing.T) {
 	}
 }
 
-// TestReferenceNamesEverySetting finds settings that the reference leaves out. What
-// can't be written with its default must stand in a comment.
-func TestReferenceNamesEverySetting(t *testing.T) {
+// TestReferenceListsEverySetting checks that the reference file is complete. A setting whose
+// default cannot be written explicitly must appear commented out.
+func TestReferenceListsEverySetting(t *testing.T) {
 	text, err := os.ReadFile(reference)
 	if err != nil {
 		t.Fatal(err)
@@ -54,16 +55,16 @@ func TestReferenceNamesEverySetting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	leaves(reflect.ValueOf(cfg).Elem(), "", func(path string, field reflect.Value) {
+	walkLeaves(reflect.ValueOf(cfg).Elem(), "", func(path string, field reflect.Value) {
 		name := path[strings.LastIndex(path, ".")+1:]
 		switch {
 		case strings.HasPrefix(path, "defaults."):
 		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout": // 0.1.0 rejects these two
 			if !strings.Contains(string(text), "  # "+name+": ") {
-				t.Errorf("%s is in no comment", path)
+				t.Errorf("reference has no commented-out example of %s", path)
 			}
 		case cfg.Origin(path) == "default":
-			t.Errorf("%s is missing", path)
+			t.Errorf("reference does not set %s", path)
 		}
 	})
 }

@@ -1,14 +1,15 @@
-// Package config turns a YAML file, the environment and the command line's flags into
-// one checked Config, and says everything that is wrong with them at once, each fault
-// with its place.
+// Package config loads a validated Config from a YAML file, environment variables and command-line
+// flags. It reports all errors together, each with its position.
 //
-// Precedence: flag, then environment, then file, then default. Every package owns its
-// section, its defaults and its checks; this one only reads and aggregates. It opens
-// no connection, reads no file but the one it is given, and changes nothing.
+// Flags take precedence over the environment, the environment over the file, and the file over
+// defaults. Each package defines its own section, defaults and validation; this package decodes and
+// combines them. Loading has no side effects, opens no connections, and reads no file other than
+// the configuration file.
 //
-// A file is one YAML document in UTF-8. Anchors, aliases and merge keys work; tags and further
-// documents are refused, and so are unknown settings and settings given twice. A section
-// without a value keeps its defaults; a setting without one is a fault, since nobody can tell
-// what was meant. Variables of the environment that name no setting are ignored, because
-// orchestrators inject their own.
+// The file is a single UTF-8 YAML document. Anchors, aliases and merge keys are supported. Tags,
+// additional documents, unknown settings and duplicate settings are errors. An empty section keeps
+// its defaults, but a setting without a value is an error because its intent is ambiguous.
+//
+// An IDEMPROXY_ environment variable that matches no setting is also an error, unless the file
+// references it, Kubernetes injected it for a Service, or it is IDEMPROXY_VERSION.
 package config

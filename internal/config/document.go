@@ -12,12 +12,12 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// A node is a YAML value with its place; aliases and merge keys are resolved.
+// A node is a YAML value and its position, with aliases and merge keys resolved.
 type node struct {
 	kind   kind
 	origin Origin
-	text   string // of a scalar, as it was written, without quotes
-	bool   bool   // a scalar that is a plain true or false
+	text   string // a scalar's source text, without quotes
+	bool   bool   // whether the scalar is an unquoted true or false
 	pairs  []pair
 	items  []*node
 }
@@ -28,18 +28,18 @@ type pair struct {
 	value  *node
 }
 
-// kind is what a node is; its text completes "must be …, not …".
+// A kind is the type of a node. Its value is used in error messages of the form "must be …, not …".
 type kind string
 
 const (
 	scalar   kind = "a single value"
-	null     kind = "nothing"
+	null     kind = "null"
 	mapping  kind = "a section of settings"
 	sequence kind = "a list"
-	broken   kind = "" // a fault was noted already
+	invalid  kind = "" // an error has already been reported
 )
 
-// get finds a key.
+// get returns the mapping entry with the given key.
 func (n *node) get(key string) (pair, bool) {
 	for _, p := range n.pairs {
 		if p.key == key {
@@ -49,49 +49,50 @@ func (n *node) get(key string) (pair, bool) {
 	return pair{}, false
 }
 
-// document parses a file into its tree. A nil node is an empty document.
-func document(file string, data []byte) (*node, []Diagnostic) {
+// parseDocument parses data into a tree of nodes. The root is nil if the document is empty or
+// cannot be parsed.
+func parseDocument(file string, data []byte) (*node, []Diagnostic) {
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
 	if i := bytes.IndexFunc(data, func(r rune) bool { return r == utf8.RuneError || r == 0 }); i >= 0 {
 		line := bytes.LastIndexByte(data[:i], '\n') + 1
 		at := Origin{file, 1 + bytes.Count(data[:i], []byte("\n")), 1 + utf8.RuneCount(data[line:i])}
-		return nil, []Diagnostic{{Origin: at, Message: "not text in UTF-8; save the file as UTF-8"}}
+		return nil, []Diagnostic{{Origin: at, Message: "invalid UTF-8 text; save the file as UTF-8"}}
 	}
-	docs, fault := parse(file, data)
-	if fault != nil {
-		return nil, []Diagnostic{*fault}
+	docs, diag := parse(file, data)
+	if diag != nil {
+		return nil, []Diagnostic{*diag}
 	}
-	t := tree{file: file, anchors: map[string]*node{}}
+	t := treeBuilder{file: file, anchors: map[string]*node{}}
 	if len(docs) == 0 {
 		return nil, nil
 	}
 	root := t.node(docs[0])
 	if len(docs) > 1 {
-		t.fault(t.origin(docs[1]), "a second document begins here; a configuration is one document")
+		t.errorf(t.origin(docs[1]), "a second YAML document starts here; the file must contain only one")
 	}
-	return root, t.faults
+	return root, t.diags
 }
 
-// parse returns the bodies of the documents that have one.
-func parse(file string, data []byte) (docs []ast.Node, fault *Diagnostic) {
+// parse returns the bodies of the non-empty YAML documents in data.
+func parse(file string, data []byte) (docs []ast.Node, diag *Diagnostic) {
 	defer func() {
-		if recover() != nil { // the parser's own bug on some malformed input
-			docs, fault = nil, &Diagnostic{Origin: Origin{file, 1, 1}, Message: "not YAML"}
+		if recover() != nil { // the parser panics on some malformed input
+			docs, diag = nil, &Diagnostic{Origin: Origin{file, 1, 1}, Message: "invalid YAML"}
 		}
 	}()
 	f, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
-		fault = &Diagnostic{Origin: Origin{file, 1, 1}, Message: "not YAML: " + firstLine(err.Error())}
+		diag = &Diagnostic{Origin: Origin{file, 1, 1}, Message: "invalid YAML: " + firstLine(err.Error())}
 		var syntax *yaml.SyntaxError
 		if errors.As(err, &syntax) && syntax.Token != nil {
 			at := syntax.Token.Position
-			fault.Origin = Origin{file, max(1, at.Line), max(1, at.Column)}
-			fault.Message = "not YAML: " + firstLine(syntax.Message)
+			diag.Origin = Origin{file, max(1, at.Line), max(1, at.Column)}
+			diag.Message = "invalid YAML: " + firstLine(syntax.Message)
 		}
-		if strings.Contains(fault.Message, "'\t'") {
-			fault.Message = "not YAML: a tab; indent with spaces"
+		if strings.Contains(diag.Message, "'\t'") {
+			diag.Message = "invalid YAML: found a tab; indent with spaces"
 		}
-		return nil, fault
+		return nil, diag
 	}
 	for _, doc := range f.Docs {
 		if _, directive := doc.Body.(*ast.DirectiveNode); doc.Body != nil && !directive {
@@ -106,19 +107,20 @@ func firstLine(s string) string {
 	return line
 }
 
-// A tree is built from the parser's one.
-type tree struct {
+// A treeBuilder converts the parser's AST into nodes.
+type treeBuilder struct {
 	file    string
 	anchors map[string]*node
-	faults  []Diagnostic
+	diags   []Diagnostic
 }
 
-func (t *tree) fault(at Origin, format string, args ...any) {
-	t.faults = append(t.faults, Diagnostic{Origin: at, Message: fmt.Sprintf(format, args...)})
+func (t *treeBuilder) errorf(at Origin, format string, args ...any) {
+	t.diags = append(t.diags, Diagnostic{Origin: at, Message: fmt.Sprintf(format, args...)})
 }
 
-// origin is where a node begins; the parser places a block mapping at its first colon.
-func (t *tree) origin(n ast.Node) Origin {
+// origin returns the position at which n starts. For a block mapping that is its first key, whereas
+// the parser reports its first colon.
+func (t *treeBuilder) origin(n ast.Node) Origin {
 	switch m := n.(type) {
 	case *ast.MappingNode:
 		if !m.IsFlowStyle && len(m.Values) > 0 {
@@ -134,8 +136,9 @@ func (t *tree) origin(n ast.Node) Origin {
 	return Origin{t.file, at.Line, at.Column}
 }
 
-// node converts a value. What can't be converted is a fault and broken.
-func (t *tree) node(n ast.Node) *node {
+// node converts an AST value. If it is unsupported, node records an error and returns a node of
+// kind invalid.
+func (t *treeBuilder) node(n ast.Node) *node {
 	out := &node{kind: null, origin: t.origin(n)}
 	switch n := n.(type) {
 	case *ast.NullNode:
@@ -155,8 +158,8 @@ func (t *tree) node(n ast.Node) *node {
 		if known, ok := t.anchors[n.Value.String()]; ok {
 			return known
 		}
-		out.kind = broken
-		t.fault(out.origin, "no anchor of this name stands before its alias")
+		out.kind = invalid
+		t.errorf(out.origin, "alias refers to an undefined anchor; define the anchor before using it")
 	case *ast.StringNode:
 		out.kind, out.text = scalar, n.Value
 	case *ast.LiteralNode:
@@ -166,15 +169,15 @@ func (t *tree) node(n ast.Node) *node {
 	case *ast.IntegerNode, *ast.FloatNode, *ast.InfinityNode, *ast.NanNode:
 		out.kind, out.text = scalar, n.GetToken().Value
 	default:
-		out.kind = broken
-		t.fault(out.origin, "tags and other special YAML are not supported here; write the value alone")
+		out.kind = invalid
+		t.errorf(out.origin, "YAML tags and other special syntax are not supported; use a plain value")
 	}
 	return out
 }
 
-// pairs converts the content of a mapping; what was merged in comes last, and only
-// where the mapping itself says nothing.
-func (t *tree) pairs(values []*ast.MappingValueNode) []pair {
+// pairs converts the entries of a mapping. Merged entries come last and never override the
+// mapping's own keys.
+func (t *treeBuilder) pairs(values []*ast.MappingValueNode) []pair {
 	own := &node{}
 	var merged []pair
 	for _, v := range values {
@@ -185,12 +188,12 @@ func (t *tree) pairs(values []*ast.MappingValueNode) []pair {
 		}
 		key := t.node(v.Key)
 		if key.kind != scalar {
-			t.fault(at, "not a key; a key is a plain word")
+			t.errorf(at, "invalid key; keys must be plain strings")
 			continue
 		}
 		value := t.node(v.Value)
-		if first, again := own.get(key.text); again {
-			t.fault(at, "%q is given twice, first on line %d; leave one of the two", key.text, first.origin.Line)
+		if first, duplicate := own.get(key.text); duplicate {
+			t.errorf(at, "duplicate key %q, first defined on line %d; remove one of them", key.text, first.origin.Line)
 			continue
 		}
 		own.pairs = append(own.pairs, pair{key.text, at, value})
@@ -203,8 +206,8 @@ func (t *tree) pairs(values []*ast.MappingValueNode) []pair {
 	return own.pairs
 }
 
-// merge lists what a merge key brings; the first of several mappings wins.
-func (t *tree) merge(from *node) (all []pair) {
+// merge returns the entries that a merge key (<<) contributes. Earlier mappings take precedence.
+func (t *treeBuilder) merge(from *node) (all []pair) {
 	switch from.kind {
 	case mapping:
 		return from.pairs
@@ -213,8 +216,8 @@ func (t *tree) merge(from *node) (all []pair) {
 			all = append(all, t.merge(item)...)
 		}
 	case scalar, null:
-		t.fault(from.origin, "<< merges a mapping, such as *name, or a list of them")
-	case broken:
+		t.errorf(from.origin, "the value of << must be a mapping, such as *name, or a list of mappings")
+	case invalid:
 	}
 	return all
 }

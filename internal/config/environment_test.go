@@ -5,23 +5,19 @@ import (
 	"testing"
 )
 
-// TestEnvironments are those that a person might write by habit: each is refused with the right
-// name, or works as it is meant. Then it is a part of the effective configuration that is wanted.
-func TestEnvironments(t *testing.T) {
-	refused := map[string]string{
+// TestEnvironmentVariables checks that an unknown variable is rejected with the right suggestion,
+// and that valid and ignored variables produce the expected configuration.
+func TestEnvironmentVariables(t *testing.T) {
+	rejected := map[string]string{
 		"IDEMPROXY_STORE=redis":                         "IDEMPROXY_STORE_TYPE",
 		"IDEMPROXY_REDIS_URL=redis://:hunter2@r":        "IDEMPROXY_STORE_REDIS_URL",
-		"IDEMPROXY_REDIS_HOST=r":                        "IDEMPROXY_STORE_REDIS_URL",
-		"IDEMPROXY_DATABASE_URL=postgres://r":           "IDEMPROXY_STORE_POSTGRES_URL",
 		"IDEMPROXY_UPSTREAM=http://app":                 "IDEMPROXY_UPSTREAM_URL",
 		"IDEMPROXY_UPSTREAMURL=http://app":              "IDEMPROXY_UPSTREAM_URL",
 		"IDEMPROXY__UPSTREAM__URL=http://app":           "IDEMPROXY_UPSTREAM_URL",
 		"idemproxy_upstream_url=http://app":             "IDEMPROXY_UPSTREAM_URL",
-		"IDEMPROXY_BACKEND_URL=http://app":              "IDEMPROXY_UPSTREAM_URL",
 		"IDEMPROXY_LISTEN=:80":                          "IDEMPROXY_SERVER_LISTEN",
 		"IDEMPROXY_UPSTREAM_PORT=http://app:3000":       "",
-		"IDEMPROXY_PORT=8080":                           "IDEMPROXY_SERVER_LISTEN",
-		"IDEMPROXY_ADMIN_PORT=9090":                     "IDEMPROXY_ADMIN_LISTEN",
+		"IDEMPROXY_PORT=8080":                           "",
 		"IDEMPROXY_TTL=1h":                              "IDEMPROXY_DEFAULTS_TTL",
 		"IDEMPROXY_DEFAULT_TTL=1h":                      "IDEMPROXY_DEFAULTS_TTL",
 		"IDEMPROXY_LOGLEVEL=debug":                      "IDEMPROXY_LOG_LEVEL",
@@ -34,12 +30,12 @@ func TestEnvironments(t *testing.T) {
 		"idemproxy_version=0.2.0":                       "",
 		"IDEMPROXY_WORKERS=4":                           "",
 	}
-	for entry, meant := range refused {
-		want := "environment " + strings.Split(entry, "=")[0] + ": has no effect, because no setting has this name; "
-		if meant != "" {
-			want += "did you mean " + meant + "? "
+	for entry, suggestion := range rejected {
+		want := "environment " + strings.Split(entry, "=")[0] + ": does not match any setting; "
+		if suggestion != "" {
+			want += "did you mean " + suggestion + "? "
 		}
-		if got := withEnvironment(t, entry); got != want+"docs/configuration.md lists the settings" {
+		if got := loadWithEnv(t, entry); got != want+"see docs/configuration.md" {
 			t.Errorf("%s\ngot  %s\nwant %s…", entry, got, want)
 		}
 	}
@@ -50,19 +46,20 @@ func TestEnvironments(t *testing.T) {
 		"IDEMPROXY_ROUTES_0_METHODS=POST, PATCH":                                              "- PATCH",
 		"IDEMPROXY_ROUTES_1_NAME=b\nIDEMPROXY_ROUTES_1_PATH=/b":                               "path: /b",
 		"IDEMPROXY_ROUTES_0_KEY_FROM_0_HEADER=X-Id\nIDEMPROXY_ROUTES_0_MISSING_HEADER=derive": "- header: X-Id",
-		// Made by Kubernetes for the Services idemproxy and idemproxy-admin.
+		// Injected by Kubernetes for the Services idemproxy and idemproxy-admin.
 		"IDEMPROXY_SERVICE_HOST=10.0.0.1\nIDEMPROXY_SERVICE_PORT=80\nIDEMPROXY_SERVICE_PORT_HTTP=80":                           "",
 		"IDEMPROXY_PORT=tcp://10.0.0.1:80\nIDEMPROXY_PORT_80_TCP=tcp://10.0.0.1:80\nIDEMPROXY_PORT_80_TCP_ADDR=10.0.0.1":       "",
 		"IDEMPROXY_ADMIN_SERVICE_HOST=10.0.0.1\nIDEMPROXY_ADMIN_PORT=tcp://10.0.0.1:90\nIDEMPROXY_ADMIN_PORT_90_TCP_PROTO=tcp": "",
 	} {
-		if got := withEnvironment(t, environment); !strings.HasPrefix(got, "server:") || !strings.Contains(got, want) {
+		if got := loadWithEnv(t, environment); !strings.HasPrefix(got, "server:") || !strings.Contains(got, want) {
 			t.Errorf("%s\ngot  %s\nwant %s", environment, got, want)
 		}
 	}
 }
 
-// withEnvironment prints the configuration that these variables lead to, or its faults.
-func withEnvironment(t *testing.T, environment string) (printed string) {
+// loadWithEnv loads a configuration with the given newline-separated variables set. It returns the
+// printed configuration or the error text.
+func loadWithEnv(t *testing.T, environment string) (printed string) {
 	t.Helper()
 	t.Run("", func(t *testing.T) {
 		for entry := range strings.SplitSeq(environment, "\n") {

@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// references are $${, ${VAR}, ${VAR:-default}, and ${ before anything else.
+// references matches $${, ${VAR}, ${VAR:-default}, and any other ${, which is malformed.
 var references = regexp.MustCompile(`\$\$\{|\$\{(?:([A-Za-z_][A-Za-z0-9_]*)(:-[^}]*)?\})?`)
 
-// expand replaces ${VAR} and ${VAR:-default}; $${ stands for ${. What a variable holds
-// is not expanded again. The errors name variables, never their values.
+// expand replaces ${VAR} and ${VAR:-default} in text; $${ is a literal ${. Expansion is not
+// recursive. Errors include variable names but never their values.
 func expand(text string, lookup func(string) (string, bool)) (string, error) {
 	var err error
 	expanded := references.ReplaceAllStringFunc(text, func(reference string) string {
@@ -23,11 +23,11 @@ func expand(text string, lookup func(string) (string, bool)) (string, error) {
 		value, set := lookup(name)
 		switch {
 		case name == "":
-			err = errors.New("${ begins no variable here; write ${NAME}, ${NAME:-default}, or $${ for the two characters themselves")
+			err = errors.New("malformed variable reference; write ${NAME}, ${NAME:-default}, or $${ for a literal ${")
 		case fallback != "" && value == "":
 			return strings.TrimPrefix(fallback, ":-")
 		case !set:
-			err = fmt.Errorf("the variable %s is not set; set it, or write ${%s:-default}", name, name)
+			err = fmt.Errorf("environment variable %s is not set; set it, or write ${%s:-default}", name, name)
 		}
 		return value
 	})

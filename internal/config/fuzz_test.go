@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// FuzzLoad: every fault of a file has a place in it, and says what is wrong in one line.
+// FuzzLoad checks that every error has a position within the file and a single-line message.
 func FuzzLoad(f *testing.F) {
 	files, _ := filepath.Glob("testdata/*.yaml")
 	for _, file := range files {
@@ -30,15 +30,15 @@ func FuzzLoad(f *testing.F) {
 		if err == nil {
 			return
 		}
-		bad, ok := errors.AsType[*Error](err)
-		if !ok || len(bad.Diagnostics) == 0 {
-			t.Fatalf("an error without faults: %v", err)
+		loadErr, ok := errors.AsType[*Error](err)
+		if !ok || len(loadErr.Diagnostics) == 0 {
+			t.Fatalf("got %v, want an *Error with diagnostics", err)
 		}
 		lines := strings.Count(text, "\n") + strings.Count(text, "\r") + 1
-		for _, fault := range bad.Diagnostics {
-			at := fault.Origin
-			if at.Source == "" || at.Line < 1 || at.Column < 1 || at.Line > lines+1 || fault.Message == "" || strings.ContainsAny(fault.Message, "\n\r") {
-				t.Errorf("a fault without a place or a line of text: %+v", fault)
+		for _, diag := range loadErr.Diagnostics {
+			at := diag.Origin
+			if at.Source == "" || at.Line < 1 || at.Column < 1 || at.Line > lines+1 || diag.Message == "" || strings.ContainsAny(diag.Message, "\n\r") {
+				t.Errorf("got %+v, want a valid position and a single-line message", diag)
 			}
 		}
 	})

@@ -15,18 +15,19 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Sources are where a configuration comes from, besides the environment.
+// Sources specifies the inputs of Load, other than the process environment.
 type Sources struct {
-	// File is read if it is named; it is also its name in faults.
+	// File is the path of the configuration file, if any. It also appears in diagnostics.
 	File string
-	// Text is read instead where no File is named.
+	// Text is the YAML to load if File is empty.
 	Text string
-	// Flags maps the path of a setting to the flag that overrides it, if it was given.
+	// Flags maps setting paths to the flags that override them. Flags that were not set on the
+	// command line are ignored.
 	Flags map[string]*pflag.Flag
 }
 
-// maxFile bounds a file: a wrong one must not take a running proxy's memory and time.
-const maxFile = 4 << 20
+// maxFileSize keeps a reload of the wrong file from consuming a running proxy's memory and CPU.
+const maxFileSize = 4 << 20
 
 func readFile(name string) ([]byte, error) {
 	f, err := os.Open(name)
@@ -34,14 +35,14 @@ func readFile(name string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err == nil && len(data) > maxFile {
-		err = fmt.Errorf("it is larger than %v, and no configuration", setting.Size(maxFile))
+	data, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
+	if err == nil && len(data) > maxFileSize {
+		err = fmt.Errorf("file is larger than %v; check that the path is correct", setting.Size(maxFileSize))
 	}
 	return data, err
 }
 
-// Load reads a configuration and checks it. Its error is an *Error.
+// Load reads and validates a configuration. A non-nil error has type *Error.
 func Load(from Sources) (*Config, error) {
 	name, data := "built-in configuration", []byte(from.Text)
 	if from.File != "" {
@@ -51,13 +52,13 @@ func Load(from Sources) (*Config, error) {
 		}
 		name = from.File
 	}
-	root, faults := document(name, data)
+	root, diags := parseDocument(name, data)
 	isEmpty := root == nil || root.kind == null
 	switch {
-	case root == nil && len(faults) > 0:
-		return nil, &Error{Diagnostics: sorted(faults)} // nothing was understood: what else is wrong can't be said
-	case isEmpty && len(faults) == 0 && from.File != "":
-		return nil, &Error{Diagnostics: []Diagnostic{{Origin{name, 1, 1}, "", "is empty, as a file that was cut off is; a configuration that guards nothing says `routes: []`"}}}
+	case root == nil && len(diags) > 0:
+		return nil, &Error{Diagnostics: sortDiagnostics(diags)} // parsing failed, so there is nothing to validate
+	case isEmpty && len(diags) == 0 && from.File != "":
+		return nil, &Error{Diagnostics: []Diagnostic{{Origin{name, 1, 1}, "", "file is empty and may have been truncated; to run without routes, write `routes: []`"}}}
 	}
 	cfg := Default()
 	d := &decoder{
@@ -65,21 +66,21 @@ func Load(from Sources) (*Config, error) {
 		origins:  map[string]Origin{"": {name, 1, 1}},
 		expanded: map[string]bool{},
 		failed:   map[string]bool{},
-		faults:   faults,
+		diags:    diags,
 	}
 	cfg.origins = d.origins
-	d.all(root, &cfg, from.Flags)
+	d.decodeAll(root, &cfg, from.Flags)
 	d.checkEnvironment(cfg, os.Environ())
-	d.check(&cfg)
-	if len(d.faults) > 0 {
-		return nil, &Error{Diagnostics: sorted(d.faults), Understood: &cfg}
+	d.validate(&cfg)
+	if len(d.diags) > 0 {
+		return nil, &Error{Diagnostics: sortDiagnostics(d.diags), Partial: &cfg}
 	}
 	return &cfg, nil
 }
 
-// all reads every source over cfg. Defaults are complete before the first route starts
-// from them.
-func (d *decoder) all(root *node, cfg *Config, flags map[string]*pflag.Flag) {
+// decodeAll applies the file, the environment and the flags to cfg. It decodes defaults first,
+// because routes start as copies of them.
+func (d *decoder) decodeAll(root *node, cfg *Config, flags map[string]*pflag.Flag) {
 	defaults := reflect.ValueOf(&cfg.Defaults).Elem()
 	if root != nil {
 		if p, ok := root.get("defaults"); ok {
@@ -98,13 +99,13 @@ func (d *decoder) all(root *node, cfg *Config, flags map[string]*pflag.Flag) {
 		if route.TTL > 0 && cfg.Origin(prefix+"lease") == "default" {
 			route.Lease = min(route.Lease, route.TTL/2)
 		}
-		d.exclude(route, prefix)
+		d.clearExcluded(route, prefix)
 	}
 }
 
-// exclude takes from a route what it has from defaults and its own settings exclude.
-func (d *decoder) exclude(route *policy.Rule, prefix string) {
-	leaves(reflect.ValueOf(route).Elem(), "", func(by string, _ reflect.Value) {
+// clearExcluded resets the inherited settings of a route that conflict with its own settings.
+func (d *decoder) clearExcluded(route *policy.Rule, prefix string) {
+	walkLeaves(reflect.ValueOf(route).Elem(), "", func(by string, _ reflect.Value) {
 		at, own := d.origins[prefix+by]
 		if !own {
 			return
@@ -119,7 +120,7 @@ func (d *decoder) exclude(route *policy.Rule, prefix string) {
 	})
 }
 
-// fieldAt is the field of a setting, such as fingerprint.body.
+// fieldAt returns the field of rule for a setting path, such as fingerprint.body.
 func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 	v := reflect.ValueOf(rule).Elem()
 	for name := range strings.SplitSeq(setting, ".") {
@@ -128,38 +129,39 @@ func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 	return v
 }
 
-// check adds what the packages find wrong, each at its setting or the nearest place
-// around it. What routes took from defaults is said there, once.
-func (d *decoder) check(cfg *Config) {
-	said := map[setting.Error]bool{}
-	wrong := slices.Collect(maps.Keys(d.failed))
-	for _, f := range cfg.Validate() {
-		at := setting.Error{Path: cfg.given(f.Path), Message: f.Message}
-		if said[at] || d.unread(f.Path) || follows(f, wrong) {
+// validate records the errors from cfg.Validate with their positions. An error in an inherited
+// setting is reported once, in defaults.
+func (d *decoder) validate(cfg *Config) {
+	reported := map[setting.Error]bool{}
+	invalidPaths := slices.Collect(maps.Keys(d.failed))
+	for _, e := range cfg.Validate() {
+		at := setting.Error{Path: cfg.sourcePath(e.Path), Message: e.Message}
+		if reported[at] || d.failedToDecode(e.Path) || isFollowOn(e, invalidPaths) {
 			continue
 		}
-		said[at] = true
-		wrong = append(wrong, f.Path)
-		if at.Path != f.Path {
-			route, _, _ := strings.Cut(f.Path, ".")
-			f.Message += " (in " + route + ")"
+		reported[at] = true
+		invalidPaths = append(invalidPaths, e.Path)
+		if at.Path != e.Path {
+			route, _, _ := strings.Cut(e.Path, ".")
+			e.Message += " (in " + route + ")"
 		}
-		d.faults = append(d.faults, Diagnostic{placeOf(d.origins, at.Path), at.Path, f.Message})
+		d.diags = append(d.diags, Diagnostic{nearestOrigin(d.origins, at.Path), at.Path, e.Message})
 	}
 }
 
-// follows reports whether a fault speaks of another setting of its section that is wrong: once that is
-// right, the fault may be gone.
-func follows(f setting.Error, wrong []string) bool {
-	return slices.ContainsFunc(wrong, func(path string) bool {
-		around := parent(path)
-		name := strings.TrimPrefix(path[len(around):], ".")
-		return path != f.Path && (around == f.Path || around == parent(f.Path)) && strings.Contains(f.Message, " "+name)
+// isFollowOn reports whether an error's message mentions an invalid sibling or child setting. Such
+// an error is suppressed, because fixing the other setting may resolve it.
+func isFollowOn(e setting.Error, invalidPaths []string) bool {
+	return slices.ContainsFunc(invalidPaths, func(path string) bool {
+		section := parent(path)
+		name := strings.TrimPrefix(path[len(section):], ".")
+		return path != e.Path && (section == e.Path || section == parent(e.Path)) && strings.Contains(e.Message, " "+name)
 	})
 }
 
-// placeOf is where a setting was given, or something in it, or the nearest around it.
-func placeOf(origins map[string]Origin, path string) Origin {
+// nearestOrigin returns the position of path. If path was not set, it falls back to a descendant,
+// and then to the enclosing section.
+func nearestOrigin(origins map[string]Origin, path string) Origin {
 	if at, set := origins[path]; set {
 		return at
 	}
@@ -171,14 +173,15 @@ func placeOf(origins map[string]Origin, path string) Origin {
 	if path == "" {
 		return Origin{}
 	}
-	return placeOf(origins, parent(path))
+	return nearestOrigin(origins, parent(path))
 }
 
-// unread reports whether a setting, or one around it, could not be read, which was said already.
-func (d *decoder) unread(path string) bool {
+// failedToDecode reports whether an error has already been recorded for decoding path or a section
+// that contains it.
+func (d *decoder) failedToDecode(path string) bool {
 	for at := path; at != ""; at = parent(at) {
-		_, field, ofRoute := strings.Cut(at, "].")
-		if d.failed[at] || ofRoute && d.failed["defaults."+field] {
+		_, field, inRoute := strings.Cut(at, "].")
+		if d.failed[at] || inRoute && d.failed["defaults."+field] {
 			return true
 		}
 		if _, own := d.origins[at]; own {

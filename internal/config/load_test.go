@@ -25,12 +25,12 @@ func load(t *testing.T, text string) *Config {
 	return cfg
 }
 
-// loadFaults loads what is wrong and returns the faults, one a line.
-func loadFaults(t *testing.T, text string) string {
+// loadErrors loads an invalid configuration and returns its errors, one per line.
+func loadErrors(t *testing.T, text string) string {
 	t.Helper()
 	_, err := Load(Sources{Text: text})
-	if bad := (*Error)(nil); !errors.As(err, &bad) {
-		t.Fatalf("error %v, want an *Error", err)
+	if loadErr := (*Error)(nil); !errors.As(err, &loadErr) {
+		t.Fatalf("got error %v, want an *Error", err)
 	}
 	return err.Error()
 }
@@ -67,7 +67,7 @@ func TestPrecedenceIsFlagEnvironmentFileDefault(t *testing.T) {
 	}
 }
 
-func TestFaultOfAFlag(t *testing.T) {
+func TestErrorNamesFlag(t *testing.T) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.String("upstream", "", "")
 	if err := flags.Parse([]string{"--upstream", "nowhere"}); err != nil {
@@ -75,19 +75,19 @@ func TestFaultOfAFlag(t *testing.T) {
 	}
 	_, err := Load(Sources{Flags: map[string]*pflag.Flag{"upstream.url": flags.Lookup("upstream")}})
 	if err == nil || !strings.HasPrefix(err.Error(), "flag --upstream: upstream.url: must begin with") {
-		t.Errorf("error %v", err)
+		t.Errorf("got error %v, want one attributed to flag --upstream", err)
 	}
 }
 
-// A file that got mixed up is refused before it is understood, which would take long.
-func TestAFileTooLargeIsNotRead(t *testing.T) {
+// An oversized file is rejected before parsing, which would be slow.
+func TestOversizedFileIsRejected(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "large.yaml")
 	if err := os.WriteFile(file, bytes.Repeat([]byte("a"), 4<<20+1), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	_, err := Load(Sources{File: file})
 	if err == nil || !strings.Contains(err.Error(), "larger than 4MiB") {
-		t.Errorf("Load: %v", err)
+		t.Errorf("got error %v, want the file size limit", err)
 	}
 }
 
@@ -99,35 +99,35 @@ func TestEmptyIsDefault(t *testing.T) {
 			t.Errorf("%q: got %+v, want %+v", text, *got, want)
 		}
 		if len(got.Warnings(nil)) != 1 {
-			t.Errorf("%q: no warning that nothing is guarded", text)
+			t.Errorf("%q: want exactly one warning, about missing routes", text)
 		}
 	}
 }
 
-// TestAnEmptyFileIsRefused: it may be one that is being written.
-func TestAnEmptyFileIsRefused(t *testing.T) {
+// An empty file is rejected because it may be in the middle of being written.
+func TestEmptyFileIsRejected(t *testing.T) {
 	for _, text := range []string{"", "# nothing\n", "---\n", "null"} {
 		file := filepath.Join(t.TempDir(), "empty.yaml")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := Load(Sources{File: file})
-		if err == nil || !strings.HasPrefix(err.Error(), file+":1:1: is empty") {
-			t.Errorf("%q: %v", text, err)
+		if err == nil || !strings.HasPrefix(err.Error(), file+":1:1: file is empty") {
+			t.Errorf("%q: got error %v, want an empty-file error", text, err)
 		}
 	}
 }
 
-// TestWindowsFile reads what editors on Windows write: a byte order mark, CR LF.
+// TestWindowsFile loads a file with a byte order mark and CRLF line endings.
 func TestWindowsFile(t *testing.T) {
 	cfg := load(t, "\ufeffserver:\r\n  listen: \":8081\"\r\n  drain_delay: 3s\r\n")
 	if cfg.Server.Listen != ":8081" || cfg.Origin("server.drain_delay") != "built-in configuration:3:16" {
-		t.Errorf("%q, %s", cfg.Server.Listen, cfg.Origin("server.drain_delay"))
+		t.Errorf("got listen %q and drain_delay at %s, want :8081 and position 3:16", cfg.Server.Listen, cfg.Origin("server.drain_delay"))
 	}
 }
 
-// TestHabits are files that are right although somebody might doubt it.
-func TestHabitsOfValues(t *testing.T) {
+// TestValidEdgeCases loads unusual but valid configurations and checks their effective values.
+func TestValidEdgeCases(t *testing.T) {
 	for text, want := range map[string]string{
 		"routes: [{name: a, path: /a, ttl: 2s}]":                             "lease: 1s",
 		"defaults: {ttl: 40s}\nroutes: [{name: a, path: /a}]":                "lease: 20s",
@@ -144,13 +144,13 @@ func TestHabitsOfValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(printed.String(), want) {
-			t.Errorf("%s\nis\n%s\nwant %s", text, printed.String(), want)
+			t.Errorf("%s\ngot\n%s\nwant %s", text, printed.String(), want)
 		}
 	}
 }
 
-// TestOneFaultIsOneError, although it has consequences.
-func TestOneFaultIsOneError(t *testing.T) {
+// TestFollowOnErrorsAreSuppressed checks that a single mistake produces a single error.
+func TestFollowOnErrorsAreSuppressed(t *testing.T) {
 	for text, path := range map[string]string{
 		"routes: [{naem: a, path: /a}]":                                                   "routes[0].naem",
 		"routes: [{name: a, path: /a, ttl: 0s}]":                                          "routes[0].ttl",
@@ -164,14 +164,14 @@ func TestOneFaultIsOneError(t *testing.T) {
 		"admin: {listen: 'localhost:9091'}\ncontrol: {listen: '127.0.0.1:9091'}":          "control.listen",
 		"server: {listen: ':1'}\nadmin: {listen: ''}\ncontrol: {listen: '[::1]:1'}":       "control.listen",
 	} {
-		if got := loadFaults(t, text); strings.Contains(got, "\n") || !strings.Contains(got, ": "+path+": ") {
-			t.Errorf("%s\ngot  %s\nwant %s alone", text, got, path)
+		if got := loadErrors(t, text); strings.Contains(got, "\n") || !strings.Contains(got, ": "+path+": ") {
+			t.Errorf("%s\ngot  %s\nwant a single error at %s", text, got, path)
 		}
 	}
 }
 
-func TestConflictingRoutesAreFoundAtTheirPlace(t *testing.T) {
-	got := loadFaults(t, "routes:\n- {name: a, path: /a}\n- {name: b, path: '/a'}\n- {name: c, path: '/{x'}\n")
+func TestRouteConflictPositions(t *testing.T) {
+	got := loadErrors(t, "routes:\n- {name: a, path: /a}\n- {name: b, path: '/a'}\n- {name: c, path: '/{x'}\n")
 	for i, want := range []string{"built-in configuration:3:19: routes[1].path: ", "built-in configuration:4:19: routes[2].path: "} {
 		if lines := strings.Split(got, "\n"); len(lines) != 2 || !strings.HasPrefix(lines[i], want) {
 			t.Errorf("got\n%s\nwant line %d to begin with %s", got, i+1, want)
@@ -198,14 +198,14 @@ func TestUpstreamIsNotTheProxyItself(t *testing.T) {
 	} {
 		cfg := Default()
 		cfg.Server.Listen, cfg.Upstream.URL = tc.listen, tc.url
-		if faults := cfg.Validate(); (len(faults) > 0) != tc.own {
-			t.Errorf("listen %s, upstream %s: %v", tc.listen, tc.url, faults)
+		if errs := cfg.Validate(); (len(errs) > 0) != tc.own {
+			t.Errorf("listen %s, upstream %s: got errors %v, want rejection: %v", tc.listen, tc.url, errs, tc.own)
 		}
 	}
 }
 
-// TestPrintedIsTheSame prints configurations and reads them again.
-func TestPrintedIsTheSame(t *testing.T) {
+// TestPrintRoundTrip checks that a printed configuration loads back to the same values.
+func TestPrintRoundTrip(t *testing.T) {
 	for _, text := range []string{"", "defaults: {ttl: 90m, tenant_header: T, require_tenant: false}\nroutes: [{name: 'yes', path: '/x/{$}', version: '1.0', header_name: [A, B]}]\n"} {
 		want := load(t, text)
 		var printed strings.Builder
@@ -215,7 +215,7 @@ func TestPrintedIsTheSame(t *testing.T) {
 		got := load(t, printed.String())
 		got.origins, want.origins = nil, nil
 		if !reflect.DeepEqual(got, want) {
-			t.Errorf("printed\n%s\nis not %+v", printed.String(), want)
+			t.Errorf("printed configuration\n%s\ndoes not load back to %+v", printed.String(), want)
 		}
 	}
 }
@@ -235,9 +235,9 @@ func TestEverySettingHasItsOwnVariable(t *testing.T) {
 	cfg := Default()
 	cfg.Routes = make([]policy.Rule, 12)
 	seen := map[string]string{}
-	leaves(reflect.ValueOf(&cfg).Elem(), "", func(path string, _ reflect.Value) {
+	walkLeaves(reflect.ValueOf(&cfg).Elem(), "", func(path string, _ reflect.Value) {
 		if other, taken := seen[envName(path)]; taken {
-			t.Errorf("%s and %s are both %s", path, other, envName(path))
+			t.Errorf("%s and %s share the variable %s", path, other, envName(path))
 		}
 		seen[envName(path)] = path
 	})
@@ -247,7 +247,7 @@ func TestEverySettingHasItsOwnVariable(t *testing.T) {
 		}
 	}
 	if path, ok := seen["IDEMPROXY_DEFAULTS_NAME"]; ok {
-		t.Errorf("defaults have no name: %s", path)
+		t.Errorf("route-only setting %s has a variable", path)
 	}
 }
 
@@ -298,8 +298,9 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-// TestOwnSettingsExcludeDefaults: what a route sets is no fault beside what it would have from defaults.
-func TestOwnSettingsExcludeDefaults(t *testing.T) {
+// TestRouteSettingsOverrideConflictingDefaults checks that a route's own setting clears a
+// conflicting inherited one instead of causing an error.
+func TestRouteSettingsOverrideConflictingDefaults(t *testing.T) {
 	token := "identity: {jwt: {claim: sub, issuer: i, jwks_url: 'http://id/keys'}}"
 	for _, tc := range []struct{ defaults, route, setting string }{
 		{"identity_header: X-A", "identity: {headers: [X-B]}", "identity_header"},
@@ -318,7 +319,7 @@ func TestOwnSettingsExcludeDefaults(t *testing.T) {
 		cfg := load(t, "defaults: {"+tc.defaults+"}\nroutes: [{name: a, path: /a, "+tc.route+"}]")
 		for _, s := range cfg.RouteSettings(0) {
 			if s.Path == tc.setting && (!reflect.ValueOf(s.Value).IsZero() && reflect.ValueOf(s.Value).Len() > 0 || !strings.HasPrefix(s.From, "built-in configuration:2:")) {
-				t.Errorf("%s beside %s: %+v", tc.defaults, tc.route, s)
+				t.Errorf("defaults {%s}, route {%s}: got %+v, want it cleared by the route", tc.defaults, tc.route, s)
 			}
 		}
 	}

@@ -14,13 +14,13 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// override writes environment and flags over everything at and below a value. A viper
-// decides between the two. It is given each key explicitly and sees no file, since it folds
-// case, splits keys at dots and guesses types.
+// override applies environment variables and flags to every setting at or under path. Viper only
+// decides precedence between the two. It never sees the file, because it folds case, splits keys at
+// dots and guesses types.
 func (d *decoder) override(value reflect.Value, path string, flags map[string]*pflag.Flag) {
 	extend(value, path, d.rule, func(item reflect.Value, path string) bool {
 		named := ""
-		leaves(item, path, func(path string, _ reflect.Value) {
+		walkLeaves(item, path, func(path string, _ reflect.Value) {
 			if _, set := os.LookupEnv(envName(path)); set && named == "" {
 				named = envName(path)
 			}
@@ -32,11 +32,11 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	})
 	v := viper.NewWithOptions(viper.KeyDelimiter("\n"))
 	v.AllowEmptyEnv(true)
-	leaves(value, path, func(path string, field reflect.Value) {
+	walkLeaves(value, path, func(path string, field reflect.Value) {
 		origin := Origin{Source: "environment " + envName(path)}
-		_ = v.BindEnv(path, envName(path)) // fails without a key only
+		_ = v.BindEnv(path, envName(path)) // fails only without a key
 		if flag := flags[path]; flag != nil {
-			_ = v.BindPFlag(path, flag) // fails without a flag only
+			_ = v.BindPFlag(path, flag) // fails only with a nil flag
 			if flag.Changed {
 				origin = Origin{Source: "flag --" + flag.Name}
 			}
@@ -50,8 +50,8 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	})
 }
 
-// extend appends elements to every list of sections at and below a value, as long as one more is
-// wanted. What it changes is shared with no other value.
+// extend appends elements to every list of sections at or under path for as long as wanted returns
+// true. It copies each list first, since routes may share one with defaults.
 func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(item reflect.Value, path string) bool) {
 	switch t := value.Type(); {
 	case isSections(t):
@@ -62,7 +62,7 @@ func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(ite
 				extend(value.Index(i), at, rule, wanted)
 				continue
 			}
-			item := element(t.Elem(), rule)
+			item := newElement(t.Elem(), rule)
 			extend(item, at, rule, wanted)
 			if !wanted(item, at) {
 				return
@@ -78,8 +78,9 @@ func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(ite
 	}
 }
 
-// element is what an element of a list is before anything is set.
-func element(t reflect.Type, rule *policy.Rule) reflect.Value {
+// newElement returns the initial value of a list element: a copy of rule for a route, otherwise the
+// zero value.
+func newElement(t reflect.Type, rule *policy.Rule) reflect.Value {
 	item := reflect.New(t).Elem()
 	if route, ok := item.Addr().Interface().(*policy.Rule); ok {
 		*route = *rule
@@ -87,8 +88,8 @@ func element(t reflect.Type, rule *policy.Rule) reflect.Value {
 	return item
 }
 
-// textNode is what environment and flags say, as a file would have it. Lists have commas
-// (a,b), and so have tables (a=b,c=d). No ${VAR} is expanded.
+// textNode converts the value of an environment variable or flag to a node. Lists (a,b) and maps
+// (a=b,c=d) are comma-separated. ${VAR} is not expanded.
 func textNode(t reflect.Type, text string, origin Origin) *node {
 	value := func(text string) *node {
 		return &node{kind: scalar, origin: origin, text: strings.ReplaceAll(text, "${", "$${")}
@@ -115,18 +116,18 @@ func textNode(t reflect.Type, text string, origin Origin) *node {
 	return n
 }
 
-// leaves visits every setting at and below a value: what has a single value or is a
-// list of such.
-func leaves(value reflect.Value, path string, visit func(string, reflect.Value)) {
+// walkLeaves calls visit for every setting at or under path that is a scalar, a list of scalars or
+// a map.
+func walkLeaves(value reflect.Value, path string, visit func(string, reflect.Value)) {
 	switch {
 	case isSections(value.Type()):
 		for i := range value.Len() {
-			leaves(value.Index(i), fmt.Sprintf("%s[%d]", path, i), visit)
+			walkLeaves(value.Index(i), fmt.Sprintf("%s[%d]", path, i), visit)
 		}
 	case value.Kind() == reflect.Struct && !isScalar(value.Type()):
 		for i, name := range fieldNames(value.Type()) {
 			if name != "" && !misplaced(path, name) {
-				leaves(value.Field(i), join(path, name), visit)
+				walkLeaves(value.Field(i), join(path, name), visit)
 			}
 		}
 	default:
@@ -134,7 +135,7 @@ func leaves(value reflect.Value, path string, visit func(string, reflect.Value))
 	}
 }
 
-// misplaced reports whether a key stands in defaults and belongs to a single route.
+// misplaced reports whether name is a route-only setting that appears in defaults.
 func misplaced(path, name string) bool {
-	return path == "defaults" && slices.Contains(ownKeys(), name)
+	return path == "defaults" && slices.Contains(routeOnlyKeys(), name)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// Print writes the effective configuration as YAML: every setting with the value it
-// has, secrets hidden. Without secrets in it, what was printed can be loaded again.
+// Print writes the effective configuration to w as YAML, with secrets redacted. The output can be
+// loaded again if it contains no secrets.
 func (c *Config) Print(w io.Writer) error {
 	text, err := yaml.MarshalWithOptions(printable(reflect.ValueOf(*c), ""), yaml.IndentSequence(true))
 	if err != nil {
@@ -23,7 +23,7 @@ func (c *Config) Print(w io.Writer) error {
 	return err
 }
 
-// printable turns a value into what a YAML encoder writes as the file would have it.
+// printable converts v to a value that encodes to YAML in the configuration file's syntax.
 func printable(v reflect.Value, path string) any {
 	t := v.Type()
 	if m, ok := v.Interface().(encoding.TextMarshaler); ok && t.Kind() != reflect.Pointer {
@@ -35,7 +35,7 @@ func printable(v reflect.Value, path string) any {
 	}
 	switch {
 	case t == reflect.TypeFor[time.Duration]():
-		return short(time.Duration(v.Int()))
+		return formatDuration(time.Duration(v.Int()))
 	case t.Kind() == reflect.Pointer:
 		return printable(v.Elem(), path)
 	case t.Kind() == reflect.Slice:
@@ -62,7 +62,7 @@ func printable(v reflect.Value, path string) any {
 	}
 }
 
-// printableSection leaves out what is not set at all.
+// printableSection converts a struct, omitting optional settings that are unset.
 func printableSection(v reflect.Value, path string) yaml.MapSlice {
 	var section yaml.MapSlice
 	for i, name := range fieldNames(v.Type()) {
@@ -74,8 +74,8 @@ func printableSection(v reflect.Value, path string) yaml.MapSlice {
 	return section
 }
 
-// short is a duration without its zero parts: 24h, not 24h0m0s.
-func short(d time.Duration) string {
+// formatDuration formats d without trailing zero units: 24h instead of 24h0m0s.
+func formatDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
 		s = strings.TrimSuffix(s, "0s")

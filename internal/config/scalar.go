@@ -13,8 +13,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// setScalar reads text into a field by the field's type. Its errors don't repeat the
-// text: it may be a secret.
+// setScalar parses text into field according to the field's type. Errors never include text, which
+// may be a secret.
 func setScalar(field reflect.Value, text string) error {
 	if field.Kind() == reflect.Pointer {
 		inner := reflect.New(field.Type().Elem())
@@ -50,7 +50,7 @@ func setScalar(field reflect.Value, text string) error {
 		}
 		field.SetFloat(f)
 	default:
-		return fmt.Errorf("a %s can't be configured", field.Type())
+		return fmt.Errorf("unsupported setting type %s", field.Type())
 	}
 	return nil
 }
@@ -64,10 +64,10 @@ func setDuration(field reflect.Value, text string) error {
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
 		return errors.New("a duration needs a unit, such as 30s, 15m or 24h")
 	}
-	return errors.New("not a duration; the units are d, h, m, s and ms, such as 7d, 1m30s or 500ms")
+	return errors.New("invalid duration; use the units d, h, m, s or ms, as in 7d, 1m30s or 500ms")
 }
 
-// parseDuration is time.ParseDuration, with days.
+// parseDuration is like time.ParseDuration, but also accepts a leading number of days, as in 1d12h.
 func parseDuration(text string) (time.Duration, error) {
 	before, rest, found := strings.Cut(text, "d")
 	days, err := strconv.ParseUint(before, 10, 16)
@@ -78,7 +78,7 @@ func parseDuration(text string) (time.Duration, error) {
 	return time.Duration(days)*24*time.Hour + d, err
 }
 
-// isScalar reports whether a type is written as one value.
+// isScalar reports whether values of type t are written as a YAML scalar.
 func isScalar(t reflect.Type) bool {
 	if t.Kind() == reflect.Pointer {
 		return isScalar(t.Elem())
@@ -87,10 +87,10 @@ func isScalar(t reflect.Type) bool {
 	return text || t.Kind() != reflect.Struct && t.Kind() != reflect.Slice && t.Kind() != reflect.Map
 }
 
-// isSections reports whether a type is a list of sections, as routes are.
+// isSections reports whether t is a list of sections, such as routes.
 func isSections(t reflect.Type) bool {
 	return t.Kind() == reflect.Slice && !isScalar(t) && !isScalar(t.Elem())
 }
 
-// isNames reports whether a list may also be written as its only element.
+// isNames reports whether t is a list that may be abbreviated to a single scalar.
 func isNames(t reflect.Type) bool { return t == reflect.TypeFor[policy.Names]() }

@@ -30,13 +30,13 @@ import (
 )
 
 const (
-	anyVariable = `\$\{`                                   // any value may be, or hold, ${VAR}
-	aDuration   = `^([0-9]+(\.[0-9]+)?(d|h|m|s|ms))+$|^0$` // of Go, and days
-	aSize       = `^[0-9]+ ?(B|KiB|MiB|GiB)?$`
+	variablePattern = `\$\{`                                   // any value may contain ${VAR}
+	durationPattern = `^([0-9]+(\.[0-9]+)?(d|h|m|s|ms))+$|^0$` // Go's syntax, plus days
+	sizePattern     = `^[0-9]+ ?(B|KiB|MiB|GiB)?$`
 )
 
-// TestSchema keeps the schema and the configuration reference what the Go types, their
-// comments and their defaults make of them. UPDATE_GOLDEN=1 writes both anew.
+// TestSchema checks that the schema and the configuration reference are up to date with the Go
+// types, their comments and their defaults. UPDATE_GOLDEN=1 regenerates both.
 func TestSchema(t *testing.T) {
 	s := newSchema(t)
 	text, err := json.MarshalIndent(s, "", " ")
@@ -47,17 +47,17 @@ func TestSchema(t *testing.T) {
 	golden(t, "../../docs/configuration.md", settingsPage(s))
 }
 
-// TestSchemaAgreesWithTheLoader: what the schema accepts is what loads, for the shipped
-// configurations and every fixture that is wrong in a way a schema can know.
-func TestSchemaAgreesWithTheLoader(t *testing.T) {
+// TestSchemaAgreesWithLoader checks that the schema accepts the sample configurations and valid
+// fixtures, and that both the schema and the loader reject structural errors.
+func TestSchemaAgreesWithLoader(t *testing.T) {
 	compiled := compile(t)
 	shipped, _ := filepath.Glob("../../configs/*.yaml")
 	good, _ := filepath.Glob("testdata/*.good.yaml")
 	good = slices.DeleteFunc(good, func(file string) bool {
-		return filepath.Base(file) == "sections.good.yaml" // sections with nothing in them: the schema knows no null
+		return filepath.Base(file) == "sections.good.yaml" // has empty sections, and the schema does not allow null
 	})
 	for _, file := range slices.Concat(shipped, good) {
-		if err := compiled.Validate(parsed(t, file)); err != nil {
+		if err := compiled.Validate(parseYAMLFile(t, file)); err != nil {
 			t.Errorf("%s: %v", file, err)
 		}
 	}
@@ -71,7 +71,7 @@ func TestSchemaAgreesWithTheLoader(t *testing.T) {
 		if err := yaml.Unmarshal([]byte(text), &value); err != nil {
 			t.Fatal(err)
 		}
-		if compiled.Validate(plain(t, value)) == nil {
+		if compiled.Validate(toJSONValue(t, value)) == nil {
 			t.Errorf("the schema accepts %s", text)
 		}
 		if _, err := Load(Sources{Text: text}); err == nil {
@@ -80,8 +80,8 @@ func TestSchemaAgreesWithTheLoader(t *testing.T) {
 	}
 }
 
-// TestShippedConfigurationsNameTheSchema, so that editors help.
-func TestShippedConfigurationsNameTheSchema(t *testing.T) {
+// TestSampleConfigsReferenceSchema checks for the modeline that enables completion in editors.
+func TestSampleConfigsReferenceSchema(t *testing.T) {
 	files, _ := filepath.Glob("../../configs/*.yaml")
 	for _, file := range files {
 		text, err := os.ReadFile(file)
@@ -90,7 +90,7 @@ func TestShippedConfigurationsNameTheSchema(t *testing.T) {
 		}
 		name, ok := strings.CutPrefix(strings.SplitN(string(text), "\n", 2)[0], "# yaml-language-server: $schema=")
 		if !ok || filepath.Join(filepath.Dir(file), name) != filepath.Clean("../../internal/config/schema.json") {
-			t.Errorf("%s: its first line names no schema: %q", file, name)
+			t.Errorf("%s: got %q on the first line, want a reference to schema.json", file, name)
 		}
 	}
 }
@@ -112,8 +112,8 @@ func compile(t *testing.T) *checker.Schema {
 	return compiled
 }
 
-// parsed is a YAML file as a schema sees it.
-func parsed(t *testing.T, file string) any {
+// parseYAMLFile returns the contents of a YAML file as JSON values, for schema validation.
+func parseYAMLFile(t *testing.T, file string) any {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -126,11 +126,11 @@ func parsed(t *testing.T, file string) any {
 	if value == nil {
 		value = map[string]any{}
 	}
-	return plain(t, value)
+	return toJSONValue(t, value)
 }
 
-// plain is a value in the types of JSON.
-func plain(t *testing.T, value any) any {
+// toJSONValue converts value to JSON types by encoding and decoding it.
+func toJSONValue(t *testing.T, value any) any {
 	t.Helper()
 	text, err := json.Marshal(value)
 	if err != nil {
@@ -146,39 +146,39 @@ func plain(t *testing.T, value any) any {
 func newSchema(t *testing.T) *jsonschema.Schema {
 	t.Helper()
 	r := &jsonschema.Reflector{FieldNameTag: "yaml", RequiredFromJSONSchemaTags: true, DoNotReference: true, Anonymous: true}
-	words := map[string][]any{}
-	for _, room := range []string{"config", "dedup/policy", "proxy", "proxy/health", "store"} {
-		if err := r.AddGoComments("idemproxy/internal/config", "../"+room, jsonschema.WithFullComment()); err != nil {
+	enums := map[string][]any{}
+	for _, pkg := range []string{"config", "dedup/policy", "proxy", "proxy/health", "store"} {
+		if err := r.AddGoComments("idemproxy/internal/config", "../"+pkg, jsonschema.WithFullComment()); err != nil {
 			t.Fatal(err)
 		}
-		constants(t, room, words)
+		collectEnums(t, pkg, enums)
 	}
 	r.LookupComment = func(t reflect.Type, name string) string {
 		if name == "" {
-			return "" // the type's own is found without help
+			return "" // the reflector falls back to the type's own comment
 		}
 		comment := r.CommentMap[t.PkgPath()+"."+t.Name()+"."+name]
-		if field, ok := t.FieldByName(name); ok { // people know it by its key
+		if field, ok := t.FieldByName(name); ok { // replace the Go field name with the YAML key
 			if rest, named := strings.CutPrefix(comment, name+" "); named {
 				return field.Tag.Get("yaml") + " " + rest
 			}
 		}
 		return comment
 	}
-	r.Mapper = func(t reflect.Type) *jsonschema.Schema { return scalarSchema(t, words) }
+	r.Mapper = func(t reflect.Type) *jsonschema.Schema { return scalarSchema(t, enums) }
 	s := r.Reflect(Config{})
-	s.Title, s.Description = "Configuration of idemproxy", "See `idemproxy validate`, which also checks what a schema can't."
+	s.Title, s.Description = "idemproxy configuration", "Run `idemproxy validate` for the checks that a schema cannot express."
 	s.ID = ""
-	s.PatternProperties = map[string]*jsonschema.Schema{"^x-": {Description: "For YAML anchors; not read."}}
+	s.PatternProperties = map[string]*jsonschema.Schema{"^x-": {Description: "Ignored. Use it to define YAML anchors."}}
 	routes, _ := s.Properties.Get("routes")
 	routes.Items.Required = []string{"name", "path"}
 	defaults, _ := s.Properties.Get("defaults")
-	for _, own := range ownKeys() {
+	for _, own := range routeOnlyKeys() {
 		defaults.Properties.Delete(own)
 	}
 	store, _ := s.Properties.Get("store")
 	kind, _ := store.Properties.Get("type")
-	kind.Type, kind.AnyOf = "", []*jsonschema.Schema{{Enum: []any{"memory", "file", "redis", "postgres"}}, {Type: "string", Pattern: anyVariable}}
+	kind.Type, kind.AnyOf = "", []*jsonschema.Schema{{Enum: []any{"memory", "file", "redis", "postgres"}}, {Type: "string", Pattern: variablePattern}}
 	for _, rule := range []*jsonschema.Schema{routes.Items, defaults} {
 		sources, _ := rule.Properties.Get("key_from")
 		sources.Items.Type, sources.Items.AnyOf = "", []*jsonschema.Schema{{Type: "object"}, {Const: "pass"}}
@@ -187,16 +187,17 @@ func newSchema(t *testing.T) *jsonschema.Schema {
 	return s
 }
 
-// scalarSchema is the schema of what is written as one value; nil for anything else. It is
-// never shared: descriptions and defaults are each setting's own.
-func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
-	text := &jsonschema.Schema{Type: "string", Pattern: anyVariable}
+// scalarSchema returns the schema for a scalar or other specially decoded type, or nil for any
+// other type. Each call returns a new value, because every setting gets its own description and
+// default.
+func scalarSchema(t reflect.Type, enums map[string][]any) *jsonschema.Schema {
+	text := &jsonschema.Schema{Type: "string", Pattern: variablePattern}
 	either := func(s ...*jsonschema.Schema) *jsonschema.Schema { return &jsonschema.Schema{AnyOf: append(s, text)} }
 	switch {
 	case t == reflect.TypeFor[time.Duration]():
-		return either(&jsonschema.Schema{Type: "string", Pattern: aDuration})
+		return either(&jsonschema.Schema{Type: "string", Pattern: durationPattern})
 	case t == reflect.TypeFor[setting.Size]():
-		return either(&jsonschema.Schema{Type: "integer", Minimum: "0"}, &jsonschema.Schema{Type: "string", Pattern: aSize})
+		return either(&jsonschema.Schema{Type: "integer", Minimum: "0"}, &jsonschema.Schema{Type: "string", Pattern: sizePattern})
 	case t == reflect.TypeFor[policy.StatusSet]():
 		return either(&jsonschema.Schema{Type: "integer", Minimum: "200", Maximum: "599"}, &jsonschema.Schema{Type: "string", Pattern: "^[2-5]([0-9][0-9]|xx)$"})
 	case t == reflect.TypeFor[policy.Names]():
@@ -216,11 +217,11 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 	case t.Kind() == reflect.Float64:
 		return either(&jsonschema.Schema{Type: "number"})
 	case t == reflect.TypeFor[health.StoreRequirement]():
-		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Type: "boolean"})
+		return either(&jsonschema.Schema{Enum: enums[t.String()]}, &jsonschema.Schema{Type: "boolean"})
 	case t == reflect.TypeFor[policy.Mode]():
-		return either(&jsonschema.Schema{Enum: words[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 reads off so
-	case t.Kind() == reflect.String && words[t.String()] != nil:
-		return either(&jsonschema.Schema{Enum: words[t.String()]})
+		return either(&jsonschema.Schema{Enum: enums[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 parses off as false
+	case t.Kind() == reflect.String && enums[t.String()] != nil:
+		return either(&jsonschema.Schema{Enum: enums[t.String()]})
 	case t.Kind() == reflect.String:
 		return &jsonschema.Schema{Type: "string"}
 	default:
@@ -228,15 +229,15 @@ func scalarSchema(t reflect.Type, words map[string][]any) *jsonschema.Schema {
 	}
 }
 
-// constants collects the words of a package's string types, such as dedup.Mode.
-func constants(t *testing.T, room string, words map[string][]any) {
+// collectEnums adds the constants of a package's string types, such as policy.Mode, to enums.
+func collectEnums(t *testing.T, pkg string, enums map[string][]any) {
 	t.Helper()
 	test := func(f fs.FileInfo) bool { return !strings.HasSuffix(f.Name(), "_test.go") }
-	packages, err := parser.ParseDir(token.NewFileSet(), "../"+room, test, 0)
+	packages, err := parser.ParseDir(token.NewFileSet(), "../"+pkg, test, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range packages[path.Base(room)].Files {
+	for _, file := range packages[path.Base(pkg)].Files {
 		ast.Inspect(file, func(n ast.Node) bool {
 			spec, ok := n.(*ast.ValueSpec)
 			if !ok || len(spec.Values) != 1 {
@@ -246,15 +247,15 @@ func constants(t *testing.T, room string, words map[string][]any) {
 			literal, isText := spec.Values[0].(*ast.BasicLit)
 			if named && isText && literal.Kind == token.STRING && kind.Name != "Reason" {
 				word, _ := strconv.Unquote(literal.Value)
-				name := path.Base(room) + "." + kind.Name
-				words[name] = append(words[name], word)
+				name := path.Base(pkg) + "." + kind.Name
+				enums[name] = append(enums[name], word)
 			}
 			return true
 		})
 	}
 }
 
-// withDefaults notes at each setting what it is when nobody sets it.
+// withDefaults annotates each setting in s with its default value from v.
 func withDefaults(s *jsonschema.Schema, v reflect.Value) {
 	for i, name := range fieldNames(v.Type()) {
 		field := v.Field(i)
@@ -278,41 +279,41 @@ func withDefaults(s *jsonschema.Schema, v reflect.Value) {
 
 const settingsIntroduction = `# Configuration
 
-<!-- Made from the Go types and their comments: UPDATE_GOLDEN=1 go test ./internal/config -run Schema -->
+<!-- Generated from the Go types and their comments: UPDATE_GOLDEN=1 go test ./internal/config -run Schema -->
 
-Every setting of the file that "idemproxy serve --config FILE" reads. What is left out has its default. [configs/idemproxy.yaml](../configs/idemproxy.yaml)
-has all of them to copy from. "idemproxy validate FILE" checks a file, and "idemproxy schema config" prints a schema for editors.
+This page lists every setting of the file read by "idemproxy serve --config FILE". Omitted settings use their defaults. [configs/idemproxy.yaml](../configs/idemproxy.yaml)
+is an annotated example with all settings. "idemproxy validate FILE" checks a file, and "idemproxy schema config" prints a JSON Schema for editors.
 
-Durations need a unit (500ms, 10s, 24h, 7d). Sizes are bytes, or have a unit (64KiB, 1MiB). [running.md](running.md#configuration) says how to set them by variables.
+Durations need a unit (500ms, 10s, 24h, 7d). Sizes are in bytes unless they have a unit (64KiB, 1MiB). [running.md](running.md#configuration) explains how to override settings with environment variables.
 `
 
-// settingsPage is the configuration reference for people.
+// settingsPage renders the configuration reference, docs/configuration.md.
 func settingsPage(s *jsonschema.Schema) []byte {
 	var b bytes.Buffer
 	b.WriteString(settingsIntroduction)
 	for p := s.Properties.Oldest(); p != nil; p = p.Next() {
 		if p.Key == "defaults" {
-			fmt.Fprintf(&b, "\n## defaults\n\n%s\n", withoutName(p.Key, sentence(p.Value.Description)))
+			fmt.Fprintf(&b, "\n## defaults\n\n%s\n", withoutName(p.Key, oneLine(p.Value.Description)))
 			continue
 		}
 		section, under := p.Value, p.Key
 		if section.Items != nil {
 			section, under = section.Items, p.Key+"[]"
 		}
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| setting | default | meaning |\n| --- | --- | --- |\n", under, withoutName(p.Key, sentence(p.Value.Description)))
-		rows(&b, section, "")
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| setting | default | description |\n| --- | --- | --- |\n", under, withoutName(p.Key, oneLine(p.Value.Description)))
+		writeRows(&b, section, "")
 	}
 	return b.Bytes()
 }
 
-func rows(b *bytes.Buffer, s *jsonschema.Schema, path string) {
+func writeRows(b *bytes.Buffer, s *jsonschema.Schema, path string) {
 	for p := s.Properties.Oldest(); p != nil; p = p.Next() {
 		at, value := join(path, p.Key), ""
 		if p.Value.Default != nil {
 			text, _ := json.Marshal(p.Value.Default)
 			value = "`" + string(text) + "`"
 		}
-		meaning := withoutName(p.Key, sentence(p.Value.Description))
+		meaning := withoutName(p.Key, oneLine(p.Value.Description))
 		for _, one := range p.Value.AnyOf {
 			if len(one.Enum) > 0 {
 				meaning += " One of `" + strings.Trim(strings.ReplaceAll(fmt.Sprint(one.Enum), " ", "`, `"), "[]") + "`."
@@ -321,14 +322,15 @@ func rows(b *bytes.Buffer, s *jsonschema.Schema, path string) {
 		fmt.Fprintf(b, "| `%s` | %s | %s |\n", at, value, strings.ReplaceAll(strings.TrimSpace(meaning), "|", `\|`))
 		switch {
 		case p.Value.Properties != nil && p.Value.Properties.Len() > 0:
-			rows(b, p.Value, at)
+			writeRows(b, p.Value, at)
 		case p.Value.Items != nil && p.Value.Items.Properties != nil && p.Value.Items.Properties.Len() > 0:
-			rows(b, p.Value.Items, at+"[]")
+			writeRows(b, p.Value.Items, at+"[]")
 		}
 	}
 }
 
-// withoutName takes a setting's name off its description, beside which it stands.
+// withoutName strips the leading setting name from a description, since the reference already shows
+// the name next to it.
 func withoutName(name, description string) string {
 	rest, named := strings.CutPrefix(description, name+" ")
 	if !named || rest == "" {
@@ -338,10 +340,10 @@ func withoutName(name, description string) string {
 		rest = strings.TrimPrefix(rest, verb)
 	}
 	if first, _, _ := strings.Cut(rest, " "); strings.Contains(strings.TrimSuffix(first, ":"), ":") {
-		return rest // an address
+		return rest // do not capitalize an address
 	}
 	return strings.ToUpper(rest[:1]) + rest[1:]
 }
 
-// sentence is a comment on one line.
-func sentence(comment string) string { return strings.Join(strings.Fields(comment), " ") }
+// oneLine joins the lines of a comment.
+func oneLine(comment string) string { return strings.Join(strings.Fields(comment), " ") }

@@ -8,21 +8,22 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// A Setting is one effective value, for people.
+// A Setting is an effective configuration value, prepared for display.
 type Setting struct {
-	// Path names it below the section it was asked of, such as fingerprint.body.
+	// Path is relative to the route, such as fingerprint.body.
 	Path string `json:"path"`
-	// Value is what a file would have; secrets are hidden.
+	// Value uses the configuration file's syntax, with secrets redacted.
 	Value any `json:"value"`
-	// From is where it was set; see Config.Origin.
+	// From is the source of the value; see Config.Origin.
 	From string `json:"from"`
 }
 
-// RouteSettings are the effective settings of a route, in the order of the reference.
+// RouteSettings returns the effective settings of the route at the given index, in declaration
+// order.
 func (c *Config) RouteSettings(route int) []Setting {
 	section := fmt.Sprintf("routes[%d]", route)
 	var all []Setting
-	leaves(reflect.ValueOf(c).Elem().FieldByName("Routes").Index(route), section, func(path string, field reflect.Value) {
+	walkLeaves(reflect.ValueOf(c).Elem().FieldByName("Routes").Index(route), section, func(path string, field reflect.Value) {
 		if field.Kind() == reflect.Pointer && field.IsNil() {
 			return
 		}

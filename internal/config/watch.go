@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// Watch sends whenever a file has other contents than before, or is there no more, until
-// ctx ends. It reads the file each second: no notice of a file system covers renames, the
-// symlinks of Kubernetes and network drives alike. A file that is still being written is not
-// reported.
+// Watch returns a channel that receives a value whenever the file changes or disappears, until ctx
+// is canceled. It polls once a second, because no file system notification API covers renames,
+// Kubernetes symlink swaps and network mounts alike. A change is reported only after two identical
+// reads, to skip files that are still being written.
 func Watch(ctx context.Context, file string) <-chan struct{} {
 	changed := make(chan struct{}, 1)
 	contents := func() string {
 		data, err := readFile(file)
-		return fmt.Sprint(err, string(data)) // a file that is gone is not an empty one
+		return fmt.Sprint(err, string(data)) // include err to distinguish a missing file from an empty one
 	}
 	reported := contents()
 	go func() {
@@ -31,7 +31,7 @@ func Watch(ctx context.Context, file string) <-chan struct{} {
 				reported = now
 				select {
 				case changed <- struct{}{}:
-				default: // the last change was not taken up yet
+				default: // a notification is already pending
 				}
 			}
 			last = now

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestWatch: every way to change a file is noticed once, and nothing else.
+// TestWatch checks that each kind of file change produces exactly one notification.
 func TestWatch(t *testing.T) {
 	dir := t.TempDir()
 	file, mounted := filepath.Join(dir, "c.yaml"), filepath.Join(dir, "..data")
@@ -30,27 +30,27 @@ func TestWatch(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		changed := Watch(ctx, file)
-		time.Sleep(time.Second / 2) // so that changes come between two readings, and none is missed by chance
+		time.Sleep(time.Second / 2) // offset the changes from the polls, so that they never race
 		for _, step := range []struct {
 			name   string
 			change func()
 			want   int
 		}{
-			{"nothing", func() {}, 0},
-			{"the same again", func() { put(file, "one") }, 0},
+			{"no change", func() {}, 0},
+			{"same contents rewritten", func() { put(file, "one") }, 0},
 			{"written", func() { put(file, "two") }, 1},
 			{"still being written", func() { put(file, ""); time.Sleep(time.Second); put(file, "two") }, 0},
 			{"renamed", func() { must(os.Rename(file+".3", file)) }, 1},
 			{"emptied", func() { put(file, "") }, 1},
 			{"removed", func() { must(os.Remove(file)) }, 1},
-			{"a ConfigMap", func() { must(os.Symlink(file+".2", mounted)); must(os.Symlink(mounted, file)) }, 1},
-			{"the ConfigMap's next", func() { put(file+".4", "four"); must(os.Remove(mounted)); must(os.Symlink(file+".4", mounted)) }, 1},
+			{"ConfigMap mounted", func() { must(os.Symlink(file+".2", mounted)); must(os.Symlink(mounted, file)) }, 1},
+			{"ConfigMap updated", func() { put(file+".4", "four"); must(os.Remove(mounted)); must(os.Symlink(file+".4", mounted)) }, 1},
 		} {
 			step.change()
 			time.Sleep(3 * time.Second)
 			synctest.Wait()
 			if len(changed) != step.want {
-				t.Errorf("%s: %d notices, want %d", step.name, len(changed), step.want)
+				t.Errorf("%s: got %d notifications, want %d", step.name, len(changed), step.want)
 			}
 			for len(changed) > 0 {
 				<-changed

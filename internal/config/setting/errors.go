@@ -1,4 +1,5 @@
-// Package setting provides the types that configuration sections share: validation errors, sizes and secrets.
+// Package setting provides the types and helpers that configuration sections share: validation
+// errors, sizes, secrets and TLS files.
 package setting
 
 import (
@@ -9,43 +10,43 @@ import (
 	"strings"
 )
 
-// A Error is one thing that is wrong with a configuration. Each package checks its own
-// part with a pure Validate method; internal/config adds file, line and column.
+// An Error is a validation error in one setting. Each package checks its own section in a
+// side-effect-free Validate method, and package config adds the file, line and column.
 type Error struct {
-	// Path leads to the field from where the checking package stands, in the
-	// configuration's names: "lease", "redis.url", "routes[2].path".
+	// Path is the YAML path of the setting, relative to the validated section: "lease",
+	// "redis.url", "routes[2].path".
 	Path string
-	// Message says what is wrong and what would be right, without the value of a secret.
+	// Message describes the problem and how to fix it. It must not contain secrets.
 	Message string
 }
 
-// Errors collects what is wrong.
+// Errors is a list of validation errors. The zero value is ready to use.
 type Errors []Error
 
-// Add adds a fault at path.
-func (f *Errors) Add(path, format string, args ...any) {
-	*f = append(*f, Error{path, fmt.Sprintf(format, args...)})
+// Add appends an error at path.
+func (errs *Errors) Add(path, format string, args ...any) {
+	*errs = append(*errs, Error{path, fmt.Sprintf(format, args...)})
 }
 
-// Require adds a fault at path unless ok.
-func (f *Errors) Require(ok bool, path, format string, args ...any) {
+// Require appends an error at path if ok is false.
+func (errs *Errors) Require(ok bool, path, format string, args ...any) {
 	if !ok {
-		f.Add(path, format, args...)
+		errs.Add(path, format, args...)
 	}
 }
 
-// Nest adds the faults of a section that stands at path.
-func (f *Errors) Nest(path string, section []Error) {
+// Nest appends the errors of a subsection, prefixing their paths with path.
+func (errs *Errors) Nest(path string, section []Error) {
 	for _, s := range section {
-		*f = append(*f, Error{path + "." + s.Path, s.Message})
+		*errs = append(*errs, Error{path + "." + s.Path, s.Message})
 	}
 }
 
-// Err is all faults in one line, or nil.
-func (f Errors) Err() error {
+// Err returns the list as a single-line error, or nil if it is empty.
+func (errs Errors) Err() error {
 	var lines []string
-	for _, fault := range f {
-		lines = append(lines, fault.Path+": "+fault.Message)
+	for _, e := range errs {
+		lines = append(lines, e.Path+": "+e.Message)
 	}
 	if len(lines) == 0 {
 		return nil
@@ -55,12 +56,12 @@ func (f Errors) Err() error {
 
 // RequireListenAddress adds an error at path unless address is a host:port to listen on. It returns the host,
 // and whether the address is valid. The error suggests example.
-func (f *Errors) RequireListenAddress(path, address, example string) (host string, ok bool) {
+func (errs *Errors) RequireListenAddress(path, address, example string) (host string, ok bool) {
 	host, port, err := net.SplitHostPort(address)
 	if err == nil {
 		_, err = net.DefaultResolver.LookupPort(context.Background(), "tcp", port)
 	}
 	ok = err == nil && port != "" && host != "*"
-	f.Require(ok, path, "must be an address, such as %s", example)
+	errs.Require(ok, path, "must be an address, such as %s", example)
 	return host, ok
 }

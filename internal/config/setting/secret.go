@@ -7,24 +7,23 @@ import (
 	"strings"
 )
 
-// A Secret is a string of the configuration that is never printed: whatever formats,
-// logs or marshals it gets [hidden], or nothing if it is empty. Reveal gives it away.
+// A Secret is a string that is redacted when formatted, logged or marshaled: it prints as [hidden]
+// unless it is empty. Use Reveal to get its value.
 type Secret string
 
-// hiddenSecret stands for a Secret that is not empty.
+// hiddenSecret is printed in place of a non-empty Secret.
 const hiddenSecret = "[hidden]"
 
-// Reveal returns the secret itself, for the one who has to present it.
+// Reveal returns the unredacted value.
 func (s Secret) Reveal() string { return string(s) }
 
-// ReadSecret reads a file that holds one secret, without the byte order mark and the line ends that
-// editors leave.
+// ReadSecret reads a secret from a file, stripping a byte order mark and trailing newlines.
 func ReadSecret(path string) (Secret, error) {
 	b, err := os.ReadFile(path)
 	return Secret(strings.TrimRight(strings.TrimPrefix(string(b), "\ufeff"), "\r\n")), err
 }
 
-// String is [hidden], or empty if the Secret is.
+// String returns "[hidden]", or "" if s is empty.
 func (s Secret) String() string {
 	if s == "" {
 		return ""
@@ -32,10 +31,11 @@ func (s Secret) String() string {
 	return hiddenSecret
 }
 
-// GoString is String in quotes, for %#v.
+// GoString returns the redacted value in quotes, for %#v.
 func (s Secret) GoString() string { return fmt.Sprintf("%q", s.String()) }
 
-// Format prints String for every verb, %x and %d included, and GoString for %#v.
+// Format implements fmt.Formatter so that every verb, including %x and %d, prints the redacted
+// value.
 func (s Secret) Format(f fmt.State, verb rune) {
 	switch {
 	case verb == 'q' || verb == 'v' && f.Flag('#'):
@@ -45,11 +45,11 @@ func (s Secret) Format(f fmt.State, verb rune) {
 	}
 }
 
-// MarshalText is String, for encoders. It never fails.
+// MarshalText returns the redacted value. It never fails.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// MarshalJSON is String as a JSON string. It never fails.
+// MarshalJSON returns the redacted value as a JSON string. It never fails.
 func (s Secret) MarshalJSON() ([]byte, error) { return []byte(s.GoString()), nil }
 
-// MarshalYAML is String. It never fails.
+// MarshalYAML returns the redacted value. It never fails.
 func (s Secret) MarshalYAML() (any, error) { return s.String(), nil }

@@ -24,10 +24,10 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 	}
 	for _, p := range printed {
 		if strings.Contains(p, "hunter2") || strings.Contains(p, fmt.Sprintf("%x", "hunter2")) || !strings.Contains(p, "[hidden]") {
-			t.Errorf("printed %q", p)
+			t.Errorf("got %q, want the secret redacted", p)
 		}
 	}
 	if c.URL.Reveal() != "redis://u:hunter2@h" || fmt.Sprint(c.Empty) != "" {
-		t.Errorf("revealed %q, and an empty one is %q", c.URL.Reveal(), c.Empty)
+		t.Errorf("Reveal() = %q and an empty secret prints as %q; want the original URL and an empty string", c.URL.Reveal(), c.Empty)
 	}
 }

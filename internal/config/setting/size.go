@@ -19,15 +19,14 @@ const (
 	GiB Size = 1 << 30
 )
 
-// sizeUnits is ordered from the longest suffix to the shortest, so that "KiB" is not
-// taken for "B".
+// sizeUnits lists longer suffixes first, so that "KiB" is not matched as "B".
 var sizeUnits = []struct {
 	suffix string
 	bytes  Size
 }{{"KiB", KiB}, {"MiB", MiB}, {"GiB", GiB}, {"B", 1}}
 
-// ParseSize reads a Size. It refuses negative numbers, fractions, unknown units and
-// what does not fit 63 bits.
+// ParseSize parses a Size. It rejects negative numbers, fractions, unknown units and values that
+// overflow int64.
 func ParseSize(s string) (Size, error) {
 	digits, unit := s, Size(1)
 	for _, u := range sizeUnits {
@@ -38,13 +37,13 @@ func ParseSize(s string) (Size, error) {
 	}
 	n, err := strconv.ParseUint(digits, 10, 63)
 	if err != nil || Size(n) > math.MaxInt64/unit {
-		return 0, fmt.Errorf("not a size: use whole bytes or a unit, such as 65536, 64KiB, 1MiB or 2GiB")
+		return 0, fmt.Errorf("invalid size; use a whole number with an optional unit, such as 65536, 64KiB, 1MiB or 2GiB")
 	}
 	return Size(n) * unit, nil
 }
 
-// OrMemoryShare returns a size, or instead of 0 a third of GOMEMLIMIT, at most 256 MiB. That is a quarter
-// of the container's memory, as main sets it.
+// OrMemoryShare returns s if it is positive. Otherwise it returns a third of the Go memory limit,
+// capped at 256 MiB. With the limit that main sets, that is a quarter of the container's memory.
 func (s Size) OrMemoryShare() Size {
 	if s > 0 {
 		return s
@@ -52,7 +51,7 @@ func (s Size) OrMemoryShare() Size {
 	return min(Size(debug.SetMemoryLimit(-1))/3, 256*MiB)
 }
 
-// UnmarshalText is ParseSize for decoders.
+// UnmarshalText implements encoding.TextUnmarshaler using ParseSize.
 func (s *Size) UnmarshalText(text []byte) error {
 	n, err := ParseSize(string(text))
 	if err == nil {
@@ -61,10 +60,10 @@ func (s *Size) UnmarshalText(text []byte) error {
 	return err
 }
 
-// MarshalText writes a Size with the largest unit that divides it.
+// MarshalText implements encoding.TextMarshaler using String.
 func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// String is the Size with the largest unit that divides it, such as 64KiB.
+// String formats s in the largest unit that divides it evenly, such as 64KiB.
 func (s Size) String() string {
 	switch {
 	case s == 0:

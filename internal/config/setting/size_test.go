@@ -11,7 +11,7 @@ func TestSize(t *testing.T) {
 	for _, tc := range []struct {
 		text   string
 		want   setting.Size
-		prints string // "" where it prints as it was written
+		prints string // expected String result; "" means the same as text
 	}{
 		{"0", 0, ""},
 		{"1", 1, ""},
@@ -45,7 +45,7 @@ func TestSize(t *testing.T) {
 		text, err := got.MarshalText()
 		var again setting.Size
 		if err != nil || again.UnmarshalText(text) != nil || again != got {
-			t.Errorf("%q is marshalled to %q (%v), which is %d", tc.text, text, err, again)
+			t.Errorf("%q marshals to %q (%v) and unmarshals to %d, want %d", tc.text, text, err, again, got)
 		}
 	}
 	for _, text := range []string{
@@ -54,9 +54,9 @@ func TestSize(t *testing.T) {
 	} {
 		size := setting.Size(42)
 		if err := size.UnmarshalText([]byte(text)); err == nil || size != 42 {
-			t.Errorf("%q is a size: %d", text, size)
+			t.Errorf("UnmarshalText(%q) left size %d, want an error and no change", text, size)
 		} else if !strings.Contains(err.Error(), "64KiB") {
-			t.Errorf("the error of %q shows no size that is right: %v", text, err)
+			t.Errorf("UnmarshalText(%q) = %v, want an error with a valid example", text, err)
 		}
 	}
 }

@@ -1,2 +1,2 @@
-# Nothing here: every default, and no route.
+# No settings: all defaults, and no routes.
 routes: []

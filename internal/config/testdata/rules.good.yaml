@@ -1,5 +1,5 @@
 defaults:
-  missing_header: derive # each route says where from
+  missing_header: derive # each route sets its own key_from
   errors: {codes: {key_reuse: OVERRIDDEN}}
 routes:
   - name: adyen

@@ -1,4 +1,4 @@
-# Sections of which every key is commented out keep their defaults.
+# A section whose keys are all commented out keeps its defaults.
 server:
   # listen: ":8080"
 store:

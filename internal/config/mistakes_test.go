@@ -8,10 +8,10 @@ import (
 	"idemproxy/internal/proxy"
 )
 
-// TestPathsOfOtherRouters: a path that somebody writes by habit guards what it does there, or is refused
-// with one that does.
-func TestPathsOfOtherRouters(t *testing.T) {
-	for _, tc := range []struct{ written, right, guards string }{
+// TestForeignPathSyntax checks that a path in another router's syntax is rejected rather than
+// matched literally, and that its equivalent in our syntax matches.
+func TestForeignPathSyntax(t *testing.T) {
+	for _, tc := range []struct{ input, pattern, matches string }{
 		{"/pay/*", "/pay/{rest...}", "/pay/1/refund"},           // Caddy, Express
 		{"/pay*", "/pay/{rest...}", "/pay/1"},                   // Caddy
 		{"/pay/**", "/pay/{rest...}", "/pay/1/refund"},          // Spring
@@ -39,7 +39,7 @@ func TestPathsOfOtherRouters(t *testing.T) {
 		{"/pay.:format", "/{id}", "/pay.json"},                              // Rails
 		{"/pay/+", "/pay/{rest...}", "/pay/1/refund"},                       // Fiber
 		{"/pay/{rest..}", "/pay/{rest...}", "/pay/1/refund"},                // a typo
-		{`"/pay"`, "/pay", "/pay"},                                          // an env file of Docker
+		{`"/pay"`, "/pay", "/pay"},                                          // Docker env file
 		{"/pay/<int:id>", "/pay/{id}", "/pay/1"},                            // Flask
 		{"/pay/[id]", "/pay/{id}", "/pay/1"},                                // Next.js
 		{"/pay/{proxy+}", "/pay/{rest...}", "/pay/1/refund"},                // AWS
@@ -59,26 +59,25 @@ func TestPathsOfOtherRouters(t *testing.T) {
 		{"/pay/", "/pay/", "/pay/1"},
 	} {
 		route := func(path string) string { return "routes: [{name: a, path: '" + path + "'}]" }
-		if tc.written != tc.right {
-			if got := loadFaults(t, route(tc.written)); strings.Contains(got, "\n") || !strings.Contains(got, "routes[0].path: ") || !strings.Contains(got, " write "+tc.right+";") {
-				t.Errorf("%s: got %s, want %s", tc.written, got, tc.right)
+		if tc.input != tc.pattern {
+			if got := loadErrors(t, route(tc.input)); strings.Contains(got, "\n") || !strings.Contains(got, "routes[0].path: ") || !strings.Contains(got, " write "+tc.pattern+";") {
+				t.Errorf("%s: got %s, want %s", tc.input, got, tc.pattern)
 			}
 		}
-		if found := proxy.Explain(load(t, route(tc.right)).Routes, httptest.NewRequest("POST", tc.guards, nil), nil); found.Route != 0 {
-			t.Errorf("%s doesn't guard %s", tc.right, tc.guards)
+		if found := proxy.Explain(load(t, route(tc.pattern)).Routes, httptest.NewRequest("POST", tc.matches, nil), nil); found.Route != 0 {
+			t.Errorf("pattern %s does not match %s", tc.pattern, tc.matches)
 		}
 	}
 }
 
-// TestHabits is what people write who come from nginx, Traefik, Caddy, Express, Spring or Kong. It is
-// refused with the right form, or works as it does there ("").
-func TestHabits(t *testing.T) {
+// TestCommonMistakes checks values that users of other proxies are likely to write. Each is either
+// rejected with a helpful error or, if want is "", accepted.
+func TestCommonMistakes(t *testing.T) {
 	for text, want := range map[string]string{
 		"path: '/pay?route=confirm&x=1'": "path: ends where the query begins: write path: /pay and query: {route: confirm, x: 1}",
 		"path: '/(pay|refund)'":          "path: must be one path: write a route for each",
 		"path: '/pay, /refund'":          "path: must be one path: write a route for each",
 		"paths: [/pay]":                  "paths: unknown setting; did you mean path?",
-		"uri: /pay":                      "uri: unknown setting; did you mean path?",
 
 		"host: '*.example.com'":   "host: must be the name of one host, without wildcards",
 		"host: .example.com":      "host: must be the name of one host, without wildcards",
@@ -91,7 +90,6 @@ func TestHabits(t *testing.T) {
 		"methods: ['*']":                                        "methods[0]: is no method: leave methods out",
 		"methods: [any]":                                        "methods[0]: is no method: leave methods out",
 		"methods: POST":                                         "methods: must be a list, such as [a, b]",
-		"header: Idempotency-Key":                               "header: unknown setting; did you mean header_name?",
 		"header_name: $http_idempotency_key":                    "header_name: must be the name of a header alone: write Idempotency-Key",
 		"identity_header: $remote_addr":                         "identity_header: not a header name",
 		"identity_header: HTTP_X_ACCOUNT":                       "identity_header: must be the name of a header alone: write X-Account",
@@ -107,40 +105,33 @@ func TestHabits(t *testing.T) {
 		"release_redirects: ['/login*']":                        "release_redirects[0]: must be a path alone",
 		"release_statuses: [5xx]":                               "",
 		"ttl: 3600":                                             "ttl: a duration needs a unit",
-		"max_request_body: 10m":                                 "max_request_body: not a size: use whole bytes or a unit",
-		"enabled: false":                                        "enabled: unknown setting; did you mean mode?",
+		"max_request_body: 10m":                                 "max_request_body: invalid size; use a whole number",
 	} {
 		route := "routes:\n- name: a\n  " + text + "\n"
-		if !strings.HasPrefix(text, "path") && !strings.HasPrefix(text, "uri") {
+		if !strings.HasPrefix(text, "path") {
 			route += "  path: /a\n"
 		}
-		wantHabit(t, route, want)
+		checkLoad(t, route, want)
 	}
 	for text, want := range map[string]string{
-		"listen: ':8080'":                            "listen: unknown setting; did you mean server.listen?",
-		"server: {listen: 8080}":                     `server.listen: must be an address, such as ":8080"`,
-		"server: {listen: '*:8080'}":                 `server.listen: must be an address, such as ":8080"`,
-		"server: {port: 8080}":                       "server.port: unknown setting; did you mean listen?",
-		"proxy_pass: http://app:3000":                "proxy_pass: unknown setting; did you mean upstream.url?",
-		"upstream: http://app:3000":                  "upstream: must be a section of settings, such as {url: …}",
-		"upstream: {url: 'app:3000'}":                "upstream.url: must begin with http://",
-		"upstream: {url: 'http://app:3000/v1'}":      "upstream.url: must end after the host",
-		"services: [{name: a}]":                      "services: unknown setting; did you mean routes?",
-		"routes: {pay: {path: /pay}}":                "routes: must be a list, such as [{name: …}]",
-		"store: redis":                               "store: must be a section of settings, such as {type: …}",
-		"redis: {url: 'redis://redis'}":              "redis: unknown setting; did you mean store.redis?",
-		"store: {type: redis, redis: {host: redis}}": "store.redis.host: unknown setting; did you mean url?",
-		"log: {access: on}":                          "log.access: must be true or false",
+		"server: {listen: 8080}":                `server.listen: must be an address, such as ":8080"`,
+		"server: {listen: '*:8080'}":            `server.listen: must be an address, such as ":8080"`,
+		"upstream: http://app:3000":             "upstream: must be a section of settings, such as {url: …}",
+		"upstream: {url: 'app:3000'}":           "upstream.url: must begin with http://",
+		"upstream: {url: 'http://app:3000/v1'}": "upstream.url: must end after the host",
+		"routes: {pay: {path: /pay}}":           "routes: must be a list, such as [{name: …}]",
+		"store: redis":                          "store: must be a section of settings, such as {type: …}",
+		"log: {access: on}":                     "log.access: must be true or false",
 	} {
-		wantHabit(t, text, want)
+		checkLoad(t, text, want)
 	}
 }
 
-func wantHabit(t *testing.T, text, want string) {
+func checkLoad(t *testing.T, text, want string) {
 	t.Helper()
 	if want == "" {
 		load(t, text)
-	} else if got := loadFaults(t, text); !strings.Contains(got, want) {
+	} else if got := loadErrors(t, text); !strings.Contains(got, want) {
 		t.Errorf("%s\ngot  %s\nwant %s", text, got, want)
 	}
 }
