@@ -1,8 +1,8 @@
-# Releases: archives, packages, checksums and lists of what is inside. `make check-release` checks this
-# file, `make release-snapshot` makes everything in dist/release, from any commit, and publishes nothing.
+# Builds release archives, packages, checksums and SBOMs. `make check-release` validates this file.
+# `make release-snapshot` builds everything into dist/release from any commit, without publishing.
 version: 2
 project_name: idemproxy
-dist: dist/release # beside what `make dist` writes there
+dist: dist/release # separate from the output of `make dist`
 
 before:
   hooks:
@@ -12,13 +12,13 @@ builds:
   - id: idemproxy
     main: ./cmd/idemproxy
     binary: idemproxy
-    # The Makefile's BUILD; a test compares them. Windows is left out: nothing is tested there.
+    # Must match BUILD in the Makefile; a test compares them. Windows is unsupported.
     env: [CGO_ENABLED=0]
     flags: [-buildvcs=false, -trimpath, -tags, grpcnotrace]
     ldflags: ["-s -w -X main.version=v{{ .Version }}"]
     goos: [linux, darwin]
     goarch: [amd64, arm64]
-    mod_timestamp: "{{ .CommitTimestamp }}" # the commit's time, not that of the build
+    mod_timestamp: "{{ .CommitTimestamp }}" # use the commit time for reproducible builds
 
 archives:
   - id: idemproxy
@@ -41,7 +41,7 @@ checksum:
   name_template: SHA256SUMS
   algorithm: sha256
 
-# CycloneDX, read out of each binary: what is really in it.
+# CycloneDX SBOMs, generated from each binary's build information.
 sboms:
   - id: idemproxy
     artifacts: binary
@@ -57,8 +57,8 @@ nfpms:
     maintainer: The idemproxy authors <idemproxy@localhost>
     description: |-
       Reverse proxy that makes an HTTP service safe to retry
-      A client names each operation with a header; the proxy lets the service execute
-      it once and gives a retry the same response.
+      Clients identify each operation with an idempotency key. The proxy forwards
+      the operation once and replays the response to retries.
     license: Apache-2.0
     section: net
     bindir: /usr/bin
@@ -71,7 +71,7 @@ nfpms:
       - src: deploy/systemd/idemproxy.service
         dst: /usr/lib/systemd/system/idemproxy.service
         file_info: {mode: 0o644}
-      # What its owner changed stays when the package is upgraded.
+      # Upgrades preserve local changes to this file.
       - src: deploy/systemd/idemproxy.yaml
         dst: /etc/idemproxy/idemproxy.yaml
         type: config|noreplace
@@ -101,10 +101,10 @@ nfpms:
         file_info: {mode: 0o644}
 
 snapshot:
-  # In a repository without a remote, goreleaser knows no commit: make says it.
+  # goreleaser can't determine the commit in a repository without a remote, so make passes it.
   version_template: '{{ incpatch .Version }}-snapshot.{{ envOrDefault "COMMIT" .ShortCommit }}'
 
-# Where releases are published is for whoever publishes them to say.
+# No publishing destination is configured.
 release: {disable: true}
 
 changelog: {disable: true} # CHANGELOG.md is written by hand

@@ -1,23 +1,23 @@
-# The image: one static binary, as a user without rights, with nothing else to run.
+# Builds an image that contains one static binary and runs it as an unprivileged user.
 #
 #   make image                     # or: docker build -t idemproxy:local .
 #   docker run -p 8080:8080 -e IDEMPROXY_UPSTREAM_URL=http://host:3000 idemproxy:local
 #
-# Needs BuildKit, which Docker has had on since 23; before, set DOCKER_BUILDKIT=1. For another
-# kind of machine: docker build --platform linux/arm64 (Go cross-compiles, nothing is emulated).
+# Requires BuildKit, the default since Docker 23; on older versions, set DOCKER_BUILDKIT=1. For another
+# architecture, use docker build --platform linux/arm64 (Go cross-compiles, so nothing is emulated).
 
 FROM --platform=$BUILDPLATFORM golang:1.27.3-bookworm AS build
-# Everything below happens in here, so that a test can run the same lines without Docker.
+# All build steps run in this directory, so that a test can run them without Docker.
 WORKDIR /src
-# The image's own Go, which is the Makefile's; nothing is fetched in its place.
+# Use the base image's Go, which matches the Makefile's. Never download a toolchain.
 ENV GOTOOLCHAIN=local
 # For builds behind a mirror: --build-arg GOPROXY=…
 ARG GOPROXY
 ARG GOSUMDB
 COPY go.mod go.sum ./
 RUN go mod download
-# The image's folders, which anybody may read whatever the umask of the checkout was, and
-# the one that the file store writes.
+# Prepare the image's directories, world-readable regardless of the checkout's umask, and the file
+# store's state directory.
 COPY deploy/image deploy/image
 RUN mkdir -p out/state out/root/var/lib && cp -R deploy/image/. out/root && chmod -R u=rwX,go=rX out
 COPY cmd cmd
@@ -25,10 +25,10 @@ COPY internal internal
 ARG TARGETOS
 ARG TARGETARCH
 ARG VERSION=dev
-# The Makefile's BUILD (a test compares them), and nothing that depends on a git folder.
+# The flags must match BUILD in the Makefile (a test compares them). The build must not need .git.
 RUN CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH go build -buildvcs=false -trimpath -tags grpcnotrace -ldflags "-s -w -X main.version=$VERSION" -o out/idemproxy ./cmd/idemproxy
 
-# What is in the program, and under which licences.
+# List the linked modules and their licenses.
 COPY scripts/notices.sh scripts/
 RUN mkdir out/licenses && scripts/notices.sh >out/licenses/THIRD-PARTY-NOTICES
 
@@ -40,7 +40,7 @@ LABEL org.opencontainers.image.title="idemproxy" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="$VERSION" \
       org.opencontainers.image.revision="$REVISION"
-# The user's name, and a configuration that asks for IDEMPROXY_UPSTREAM_URL only.
+# Add the user's passwd entry and a default configuration that only needs IDEMPROXY_UPSTREAM_URL.
 COPY --from=build /src/out/root /
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build --chown=65532:65532 /src/out/state /var/lib/idemproxy

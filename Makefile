@@ -134,7 +134,7 @@ docker-e2e: ## build the image and run the Compose files on a real Docker engine
 	scripts/docker-e2e.sh
 
 chart-sync: ## regenerate the chart's README, schema and copied files
-	cd test/deploy && UPDATE_GOLDEN=1 go test -count=1 -run 'TestCopies|TestSchemaHolds|TestReadme' ./chart
+	cd test/deploy && UPDATE_GOLDEN=1 go test -count=1 -run 'TestCopies|TestSchemaEmbeds|TestReadme' ./chart
 
 kube-e2e: ## test the chart on a temporary single-node Kubernetes cluster (needs root)
 	scripts/kube-e2e.sh

@@ -1,9 +1,9 @@
-# Prometheus with our alerts and Grafana with our dashboard, beside compose.yaml or compose.postgres.yaml:
+# Adds Prometheus with the alerts and Grafana with the dashboard to compose.yaml or compose.postgres.yaml:
 #
 #   docker compose -f deploy/docker/compose.yaml -f deploy/docker/compose.observability.yaml up
 #
-#   http://127.0.0.1:3001/d/idemproxy   the dashboard, to look at without a password
-#   http://127.0.0.1:9092/alerts        the alerts; send them on by `alerting` in prometheus.yml
+#   http://127.0.0.1:3001/d/idemproxy   the dashboard (read-only, no login)
+#   http://127.0.0.1:9092/alerts        the alerts; to route them, configure `alerting` in prometheus.yml
 
 x-confined: &confined
   read_only: true
@@ -45,7 +45,7 @@ services:
     image: grafana/grafana:12.1.0
     user: "472"
     environment:
-      GF_AUTH_ANONYMOUS_ENABLED: "true" # to look, not to change; nobody can log in
+      GF_AUTH_ANONYMOUS_ENABLED: "true" # read-only access; login is disabled
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
       GF_ANALYTICS_REPORTING_ENABLED: "false"

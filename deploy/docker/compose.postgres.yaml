@@ -1,9 +1,9 @@
-# Two idemproxies in front of a service, on one PostgreSQL:
+# Two idemproxy instances in front of an upstream, sharing one PostgreSQL database:
 #
 #   docker compose -f deploy/docker/compose.postgres.yaml up
 #
-# compose.yaml explains what is the same there. First of all put passwords of your own into secrets/:
-# whoever has this repository knows these.
+# See compose.yaml for comments on the common parts. Replace the passwords in secrets/ first:
+# the ones in this repository are public.
 name: idemproxy-postgres
 
 x-confined: &confined
@@ -62,32 +62,32 @@ services:
   proxy-1: {<<: *proxy, hostname: proxy-1}
   proxy-2: {<<: *proxy, hostname: proxy-2}
 
-  # Holds claims and responses. fsync and synchronous_commit are on by default: what it acknowledged is on
-  # the disk. The proxies make their table themselves.
+  # Stores claims and responses. fsync and synchronous_commit are on by default, so acknowledged
+  # writes are durable. The proxies create their own table.
   postgres:
     <<: *confined
     image: postgres:15-alpine
-    user: postgres # its image would start as root and change
+    user: postgres # the image would otherwise start as root and drop privileges
     environment:
       POSTGRES_USER: idemproxy
       POSTGRES_DB: idemproxy
-      POSTGRES_PASSWORD_FILE: /run/secrets/postgres-password # the same as in postgres-url
+      POSTGRES_PASSWORD_FILE: /run/secrets/postgres-password # must match postgres-url
     secrets: [postgres-password]
     volumes: ["postgres:/var/lib/postgresql/data"]
     tmpfs: [/tmp, /var/run/postgresql]
     shm_size: 128m
     networks: [store]
     healthcheck:
-      # By TCP: while the database is made, the server listens on its socket only.
+      # Check over TCP: during initialization, the server listens only on its Unix socket.
       test: [CMD, pg_isready, --quiet, --host=127.0.0.1, --username=idemproxy]
       interval: 5s
       timeout: 3s
       retries: 3
       start_period: 60s
-    stop_signal: SIGINT # ends sessions, writes everything, ends
+    stop_signal: SIGINT # fast shutdown: closes sessions, flushes and exits
     stop_grace_period: 60s
 
-  # Stands for your service: a payments API that charges for every POST it sees.
+  # A stand-in for your upstream: a payments API that charges for every POST it receives.
   legacy:
     <<: *confined
     image: idemproxy:local

@@ -1,4 +1,4 @@
-# Two idemproxies in front of a service, on one Redis:
+# Two idemproxy instances in front of an upstream, sharing one Redis:
 #
 #   docker compose -f deploy/docker/compose.yaml up
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
@@ -7,11 +7,11 @@
 #                              |
 #                            redis
 #
-# To make it yours: put your service in the place of `legacy`, and your routes into idemproxy.yaml.
-# docs/deploying.md tells how to restart the parts without losing a request.
+# To adapt it, replace `legacy` with your service and put your routes in idemproxy.yaml.
+# docs/deploying.md explains how to restart each container without losing a request.
 name: idemproxy
 
-# What every container gets: no way to change its own files, no rights, logs that don't grow for ever.
+# Settings for every container: a read-only file system, no privileges, and log rotation.
 x-confined: &confined
   read_only: true
   cap_drop: [ALL]
@@ -31,7 +31,7 @@ x-proxy: &proxy
     IDEMPROXY_UPSTREAM_URL: http://legacy:3000
     IDEMPROXY_STORE_TYPE: redis
     IDEMPROXY_STORE_REDIS_URL: redis://redis:6379/0
-    IDEMPROXY_STORE_REDIS_REQUIRE_NOEVICTION: "true" # an evicted claim can be a double execution
+    IDEMPROXY_STORE_REDIS_REQUIRE_NOEVICTION: "true" # evicting a claim can cause a duplicate execution
   volumes: ["./idemproxy.yaml:/etc/idemproxy/idemproxy.yaml:ro"]
   networks: [edge, service, store]
   depends_on:
@@ -46,7 +46,7 @@ x-proxy: &proxy
   stop_grace_period: 45s # at least drain_delay + shutdown_grace of idemproxy.yaml
 
 services:
-  # The only part that clients reach.
+  # The load balancer. It is the only container that clients can reach.
   entry:
     <<: *confined
     image: haproxy:2.6-alpine
@@ -63,50 +63,50 @@ services:
       timeout: 3s
       retries: 3
       start_period: 10s
-    stop_signal: SIGUSR1 # ends when the last request has ended, hard-stop-after in haproxy.cfg at the latest
+    stop_signal: SIGUSR1 # graceful stop: waits for requests, up to hard-stop-after in haproxy.cfg
     stop_grace_period: 50s
 
-  # hostname: what logs and `idemproxy keys` call it.
+  # The hostname identifies the instance in logs and in `idemproxy keys`.
   proxy-1: {<<: *proxy, hostname: proxy-1}
   proxy-2: {<<: *proxy, hostname: proxy-2}
 
-  # Holds claims and responses. What it acknowledged it must keep, whatever happens to it.
+  # Stores claims and responses. Acknowledged writes must survive a crash.
   redis:
     <<: *confined
     image: redis:7-alpine
-    user: redis # its image would start as root and change
+    user: redis # the image would otherwise start as root and drop privileges
     command:
       - redis-server
-      # Full, it refuses new claims instead of throwing away old ones.
+      # When memory is full, reject new claims instead of evicting old ones.
       - --maxmemory
       - 256mb
       - --maxmemory-policy
       - noeviction
-      # On the disk before it is acknowledged. With everysec, the default, a crash can lose the last two
-      # seconds: what was executed then is executed again by a retry. Each write waits for the disk, and
-      # those that wait at the same time share a sync (docs/stores.md has figures).
+      # Sync each write to disk before acknowledging it. With the default, everysec, a crash can lose the
+      # last two seconds of writes, and retries of those requests would execute again. Concurrent writes
+      # share one fsync; see docs/stores.md for measurements.
       - --appendonly
       - "yes"
       - --appendfsync
       - always
-      - --save # the log is enough
+      - --save # no snapshots: the append-only file is enough
       - ""
       - --dir
       - /data
-      # Without a password: only the proxies are on its network.
+      # No password is set, because only the proxies share this network.
       - --protected-mode
       - "no"
     volumes: ["redis:/data"]
     networks: [store]
     healthcheck:
-      test: [CMD, redis-cli, -e, ping] # -e: fails too while it loads its log
+      test: [CMD, redis-cli, -e, ping] # -e: also fail while Redis is loading its data
       interval: 5s
       timeout: 3s
       retries: 3
       start_period: 30s
     stop_grace_period: 30s
 
-  # Stands for your service: a payments API that charges for every POST it sees.
+  # A stand-in for your upstream: a payments API that charges for every POST it receives.
   legacy:
     <<: *confined
     image: idemproxy:local
@@ -123,7 +123,7 @@ services:
 
 networks:
   edge: {}
-  service: {internal: true} # nobody gets to the service but through the proxies
+  service: {internal: true} # the upstream is reachable only through the proxies
   store: {internal: true}
 
 volumes:

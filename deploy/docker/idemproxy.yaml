@@ -1,28 +1,29 @@
-# What the proxies guard. Where the service and the store are, the compose file says (environment).
-# docs/configuration.md has every setting.
+# Configuration for the proxies. The compose file sets the upstream and the store through
+# environment variables. See docs/configuration.md for all settings.
 
 server:
-  # After SIGTERM a proxy says that it is not ready, and goes on serving for so long. The entry must have
-  # noticed by then: haproxy.cfg asks every second and believes the second "no", 2.5 s at the most.
+  # After SIGTERM, a proxy reports that it is not ready and keeps serving for this long. The load
+  # balancer must notice in that time: haproxy.cfg checks every second and needs two failures, which
+  # takes at most 2.5s.
   drain_delay: 5s
-  # Then running requests end and are recorded: longer than response_timeout.
+  # Time for in-flight requests to complete and be recorded. Must exceed response_timeout.
   shutdown_grace: 35s
 
 upstream:
   response_timeout: 30s
 
 store:
-  key_prefix: "payments:"  # a name of your service: two services with the same one take each other's keys
+  key_prefix: "payments:"  # unique per upstream: upstreams with the same prefix share their keys
 
-# Who calls: the same key of two accounts is then two operations. Your gateway must set the header.
+# Scope keys by client, so that two accounts can use the same key. Your gateway must set the header.
 # defaults:
 #   identity_header: X-Account
 
 routes:
-  - name: payments         # wants a key
+  - name: payments         # requires a key
     methods: [POST]
     path: /payments
 
-  - name: others           # a key is welcome, and not required
+  - name: others           # the key is optional
     path: /{rest...}
     missing_header: pass-through

@@ -1,4 +1,4 @@
-# Reads both proxies, each by its own name: behind the entry it would get one or the other.
+# Scrape each proxy directly. Through the load balancer, scrapes would alternate between them.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

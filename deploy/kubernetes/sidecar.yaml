@@ -3,9 +3,9 @@
 #   kubectl create secret generic shop-idemproxy --from-literal=redis-url=redis://redis:6379/0
 #   kubectl apply --filename sidecar.yaml
 #
-# Put your application where `shop` is: it listens on loopback, and the Service leads to the proxy.
-# On older clusters move the proxy from initContainers to containers and leave out restartPolicy;
-# a Job would then not complete. Before 1.30 preStop has no sleep: exec the application's own instead.
+# Replace `shop` with your application. It listens on loopback, and the Service targets the proxy.
+# On older clusters, move the proxy from initContainers to containers and omit restartPolicy; note that
+# a Job then never completes. Before 1.30, preStop doesn't support sleep, so use exec instead.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -15,7 +15,7 @@ data:
     upstream: {url: http://127.0.0.1:3000}
     store:
       type: redis
-      key_prefix: "shop:" # another service on the same Redis needs another one
+      key_prefix: "shop:" # must be unique per upstream on a shared Redis
       redis:
         url_file: /etc/idemproxy/secrets/redis-url
         require_noeviction: true
@@ -48,7 +48,7 @@ spec:
       labels: {app: shop}
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60 # the application's time to end, then server.shutdown_grace
+      terminationGracePeriodSeconds: 60 # the application's shutdown time plus server.shutdown_grace
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -58,7 +58,7 @@ spec:
         - name: idemproxy
           image: idemproxy:0.1.0
           restartPolicy: Always
-          lifecycle: # SIGTERM comes when the application has ended; clients are to leave before
+          lifecycle: # SIGTERM only arrives after the application exits, so start draining earlier
             preStop:
               exec: {command: [/idemproxy, drain]}
           args: [serve, --config=/etc/idemproxy/config/idemproxy.yaml]
@@ -94,7 +94,7 @@ spec:
           args: [demo, --api=127.0.0.1:3000]
           lifecycle:
             preStop:
-              sleep: {seconds: 5} # requests still come while the Service forgets the pod
+              sleep: {seconds: 5} # requests arrive until the Service drops the pod
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

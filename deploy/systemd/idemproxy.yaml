@@ -1,11 +1,11 @@
-# What idemproxy.service does. All settings, with their defaults: /usr/share/doc/idemproxy/configs/idemproxy.yaml.
-# After a change: systemctl reload idemproxy (routes, limits, log level), or restart (everything).
+# Configuration for idemproxy.service. /usr/share/doc/idemproxy/configs/idemproxy.yaml lists all settings and defaults.
+# Apply changes with `systemctl reload idemproxy` (routes, limits, log level) or `systemctl restart idemproxy` (all).
 upstream:
   url: http://127.0.0.1:3000 # your service
 store:
-  type: file # in /var/lib/idemproxy, which outlives restarts
+  type: file # stored in /var/lib/idemproxy, so keys survive restarts
 routes:
-  # Every POST, PUT, PATCH and DELETE that carries an Idempotency-Key; all else passes through.
+  # Guard every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.
   - name: default
     path: /
     missing_header: pass-through

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Before the package is removed: "remove" is Debian's word for it, 0 is RPM's. Not for an upgrade.
+# Stops the service on removal, but not on upgrade. Debian passes "remove", and RPM passes 0.
 set -e
 case "$1" in
 remove | 0)

@@ -1,5 +1,5 @@
-// Package deploy holds no code, only the tests of what people deploy: each directory
-// below it tests one thing in the repository's deploy/, or the Dockerfile (process is what
-// they share, kube the program of make kube-e2e). They run the built binary and real tools,
-// and import nothing of the program.
+// Package deploy contains only the tests of the deployment artifacts. Each subdirectory tests one
+// part of the repository's deploy directory, or the Dockerfile. The exceptions are process, which
+// has shared helpers, and kube, the command behind `make kube-e2e`. The tests run the built binary
+// and real tools, and import none of the proxy's packages.
 package deploy

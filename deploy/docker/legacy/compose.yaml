@@ -1,16 +1,16 @@
-# An old PHP shop behind idemproxy: however often a customer clicks on "Buy", it is one payment.
+# A legacy PHP shop behind idemproxy. Repeated clicks on "Buy" result in one payment.
 #
 #   docker compose -f deploy/docker/legacy/compose.yaml up      # https://127.0.0.1:8443
 #
 #   browsers --> nginx --> idemproxy --> shop
 #
-# docs/legacy.md says how to put your shop in its place.
+# docs/legacy.md explains how to substitute your own application.
 name: idemproxy-legacy
 
 services:
   nginx:
     image: nginx:1.28
-    # A certificate that no browser knows: mount yours.
+    # Generates a self-signed certificate. Mount your own instead.
     command:
       - sh
       - -c
@@ -27,7 +27,7 @@ services:
     volumes:
       - ./idemproxy.yaml:/etc/idemproxy/idemproxy.yaml:ro
       - keys:/var/lib/idemproxy
-    depends_on: [shop] # which is stopped last
+    depends_on: [shop] # so that the shop stops last
     stop_grace_period: 160s # at least shutdown_grace of idemproxy.yaml
     restart: unless-stopped
 

@@ -1,33 +1,33 @@
-# What is guarded in the shop: the page that orders. docs/legacy.md says how to make it yours.
+# Guards the shop's checkout page. docs/legacy.md explains how to adapt this file.
 
 server:
-  shutdown_grace: 155s          # longer than response_timeout: orders end and are recorded
+  shutdown_grace: 155s          # must exceed response_timeout, so that orders complete and are recorded
 
 upstream:
   url: http://shop:80
-  keep_alive: false             # old servers lose requests on kept connections, or wait for them
-  response_timeout: 150s        # longer than PHP's max_execution_time and than the bank may take
+  keep_alive: false             # legacy servers may drop requests on keep-alive connections, or block on them
+  response_timeout: 150s        # must exceed PHP's max_execution_time and the payment provider's latency
 
 store:
-  type: file                    # a restart forgets nothing
+  type: file                    # keys survive a restart
 
 defaults:
   missing_header: derive
-  # A browser shows the response to the last click. Let it wait for the first one's.
+  # A browser shows the response to the last click, so a duplicate must wait for the first response.
   in_flight: wait
   wait_timeout: 50s             # shorter than nginx's proxy_read_timeout
   replay_header: ""
-  max_request_body: 16MiB       # as post_max_size
+  max_request_body: 16MiB       # matches post_max_size
   fingerprint:
-    # The cookie with the session: two customers with the same order are no double click. Name
-    # yours, and no other: those of analytics change between two clicks.
+    # The session cookie distinguishes identical orders from different customers. List only your
+    # session cookie: analytics cookies change between clicks.
     cookies: [PHPSESSID]
-    # Where the pointer was on an image button. On a map it is what the request is about.
+    # Ignore the click coordinates of image buttons. Remove this for image maps, where they matter.
     ignore: [x, y, "*.x", "*.y"]
 
 routes:
-  # The same form, sent again by the same session within 15 seconds of the response, is a second
-  # click. After that it is a second order. The shop takes both /?route=… and /index.php?route=….
+  # If the same session resubmits the same form within 15 seconds of the response, it is a double
+  # click. After that, it is a new order. The shop accepts both /?route=… and /index.php?route=….
   - name: checkout
     methods: [POST]
     path: /

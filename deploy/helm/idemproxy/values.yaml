@@ -1,113 +1,120 @@
-# -- For `condition: idemproxy.enabled` at the dependency of your chart: false leaves this one out
+# -- Set to false to disable this chart as a dependency. Requires `condition: idemproxy.enabled` in
+# the parent chart
 enabled: true
-# -- How it runs: `standalone` is a Deployment (or StatefulSet) and Services in front of an application's Service; `sidecar` makes
-# only what is around the sidecar (ConfigMap, monitor, rules, dashboard), for an application's own chart that includes the
-# template `idemproxy.sidecar`
+# -- `standalone` creates a Deployment (or StatefulSet) and Services in front of the application's
+# Service. `sidecar` creates only the supporting objects (ConfigMap, monitor, rules, dashboard),
+# for an application chart that includes the `idemproxy.sidecar` template
 mode: standalone
-# -- Name of the objects instead of the chart's
+# -- Overrides the chart name in object names
 nameOverride: ""
-# -- Whole name of the objects instead of release and chart
+# -- Overrides the full name of objects
 fullnameOverride: ""
-# -- Labels of all objects
+# -- Labels added to all objects
 commonLabels: {}
-# -- Set by Helm for all charts of a release; nothing here reads it
+# -- Helm's global values. This chart doesn't use them
 global: {}
 
 image:
-  # -- Registry, which goes before the repository
+  # -- Registry, prepended to the repository
   registry: ""
-  # -- Image: your own, for there is no public one yet
+  # -- Image repository. There is no public image yet, so use your own
   repository: idemproxy
-  # -- Tag; empty: the chart's appVersion
+  # -- Image tag. Defaults to the chart's appVersion
   tag: ""
-  # -- Digest such as sha256:…, which goes before the tag
+  # -- Image digest, such as sha256:…. Takes precedence over the tag
   digest: ""
-  # -- When the image is pulled
+  # -- Image pull policy
   pullPolicy: IfNotPresent
-# -- Secrets with the registry's credentials, as `[{name: …}]`
+# -- Secrets with registry credentials, as `[{name: …}]`
 imagePullSecrets: []
 
-# -- The program's configuration, as docs/configuration.md has it. Durations are text with a unit. Where it is silent the chart sets
-# `server.drain_delay` (5s; 0s as a native sidecar), and for Redis and PostgreSQL `store.key_prefix` (`idem:NAMESPACE:RELEASE:`) and
-# `url_file` (the file of `existingSecret`)
+# -- Proxy configuration; see docs/configuration.md. Durations are strings with a unit. The chart provides defaults for
+# `server.drain_delay` (5s, or 0s for a native sidecar) and, with Redis and PostgreSQL, for `store.key_prefix` (`idem:NAMESPACE:RELEASE:`) and
+# `url_file` (read from `existingSecret`)
 # @default -- see values.yaml
 config:
   upstream:
-    # -- The application's Service; as a sidecar the application's port, such as http://127.0.0.1:3000
+    # -- URL of the application's Service, or in sidecar mode its local port, such as
+    # http://127.0.0.1:3000
     url: ""
   store:
-    # -- `redis` or `postgres`, which replicas share; `memory` and `file` are for one replica
+    # -- Store type. Replicas can share `redis` and `postgres`; `memory` and `file` support only one
+    # replica
     type: redis
-  # -- Which requests are guarded, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`
+  # -- Routes to guard, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`
   routes: []
-# -- ConfigMap of your own with the file `idemproxy.yaml` instead of `config`. The type of the store, ports and the time to
-# drain are still taken from `config`: say there what your file says
+# -- Existing ConfigMap with an `idemproxy.yaml` to use instead of `config`. The chart still reads
+# the store type, ports and drain time from `config`, so keep them consistent with your file
 existingConfigMap: ""
-# -- What a change of `config` does: `restart` rolls the pods; `reload` does so only where the program needs it, and lets it read routes,
-# defaults, limits and log level by itself, about a minute later
-# (`existingConfigMap` is not seen to change)
+# -- How changes to `config` are applied. `restart` rolls the pods. `reload` rolls them only when
+# required, and lets the proxy reload routes, defaults, limits and the log level about a minute
+# later. Changes to `existingConfigMap` never roll the pods
 onConfigChange: restart
-# -- Secret whose keys are files below /etc/idemproxy/secrets: `redis-url` or `postgres-url` for the store, and whatever
-# `config` names there (`store.encryption.keys[].key_file`, `password_file`, `control.token_file`)
+# -- Existing Secret, mounted at /etc/idemproxy/secrets. It holds `redis-url` or `postgres-url` for
+# the store, and any other files that `config` refers to (`store.encryption.keys[].key_file`,
+# `password_file`, `control.token_file`)
 existingSecret: ""
 
-# -- Replicas. More than one needs a store that they share
+# -- Number of replicas. More than one requires a shared store
 replicaCount: 2
-# -- Replicas that follow the load
+# -- Horizontal pod autoscaling
 autoscaling:
-  # -- Make a HorizontalPodAutoscaler
+  # -- Create a HorizontalPodAutoscaler
   enabled: false
-  # -- Fewest replicas
+  # -- Minimum number of replicas
   minReplicas: 2
-  # -- Most replicas
+  # -- Maximum number of replicas
   maxReplicas: 10
-  # -- Load to aim at, in percent of `resources.requests.cpu`
+  # -- Target CPU utilization, as a percentage of `resources.requests.cpu`
   targetCPUUtilizationPercentage: 70
-  # -- Further metrics of autoscaling/v2
+  # -- Additional metrics (autoscaling/v2)
   metrics: []
-  # -- How fast it follows (autoscaling/v2)
+  # -- Scaling behavior (autoscaling/v2)
   behavior: {}
-# -- Seconds from a pod's deletion to its end by force; empty: `server.drain_delay` + `server.shutdown_grace` + 5. Less is refused
+# -- Seconds before a terminating pod is killed. Must be at least `server.drain_delay` +
+# `server.shutdown_grace`, and defaults to that sum plus 5
 terminationGracePeriodSeconds: ""
 
 service:
-  # -- Type of the Service for clients
+  # -- Type of the client-facing Service
   type: ClusterIP
-  # -- Its port
+  # -- Service port
   port: 80
-  # -- Its annotations
+  # -- Service annotations
   annotations: {}
 
 ingress:
-  # -- Make an Ingress that leads to the Service for clients
+  # -- Create an Ingress for the client-facing Service
   enabled: false
-  # -- Its class; empty: the cluster's default
+  # -- Ingress class. Defaults to the cluster's default class
   className: ""
-  # -- Its annotations
+  # -- Ingress annotations
   annotations: {}
-  # -- Its hosts, as `[{host: shop.example.com, paths: [{path: /, pathType: Prefix}]}]`; without `paths` it is these
+  # -- Ingress hosts, as `[{host: shop.example.com, paths: [{path: /, pathType: Prefix}]}]`. `paths`
+  # defaults to the value shown
   hosts: []
-  # -- Its certificates, as `[{secretName: …, hosts: […]}]`
+  # -- Ingress TLS certificates, as `[{secretName: …, hosts: […]}]`
   tls: []
 httpRoute:
-  # -- Make an HTTPRoute of the Gateway API that leads to the Service for clients
+  # -- Create a Gateway API HTTPRoute for the client-facing Service
   enabled: false
-  # -- Its annotations
+  # -- HTTPRoute annotations
   annotations: {}
-  # -- The Gateways it belongs to, as `[{name: …, namespace: …, sectionName: …}]`
+  # -- Gateways to attach to, as `[{name: …, namespace: …, sectionName: …}]`
   parentRefs: []
-  # -- Its hosts; empty: those of the Gateway
+  # -- Hostnames to match. Defaults to the Gateway's hostnames
   hostnames: []
-  # -- Its rules; one without `backendRefs` leads to the Service
+  # -- HTTPRoute rules. A rule without `backendRefs` routes to the Service
   rules:
     - matches: [{path: {type: PathPrefix, value: /}}]
 
 sidecar:
-  # -- An init container with `restartPolicy: Always` (Kubernetes 1.29 and later): it is ready before the application starts, ends after it,
-  # and lets Jobs complete. false: an ordinary container, for older clusters
+  # -- Run as a native sidecar: an init container with `restartPolicy: Always` (Kubernetes 1.29 and
+  # later) that is ready before the application starts, stops after it, and lets Jobs complete. Set
+  # to false to use a regular container on older clusters
   native: true
 
-# -- What a container may use. The program reads its limit of memory, and buffers less in a small container
+# -- Container resources. The proxy detects its memory limit and buffers less in a small container
 resources:
   requests: {cpu: 100m, memory: 128Mi}
   limits: {memory: 1Gi}
@@ -129,91 +136,95 @@ securityContext:
   seccompProfile: {type: RuntimeDefault}
 
 serviceAccount:
-  # -- Make one; it has no rights
+  # -- Create a ServiceAccount, which has no permissions
   create: true
-  # -- Its name; empty: that of the release
+  # -- ServiceAccount name. Defaults to the release's full name
   name: ""
-  # -- Its annotations
+  # -- ServiceAccount annotations
   annotations: {}
-# -- Labels of the pods
+# -- Pod labels
 podLabels: {}
-# -- Annotations of the pods
+# -- Pod annotations
 podAnnotations: {}
-# -- Nodes to run on
+# -- Node selector
 nodeSelector: {}
-# -- Taints to bear
+# -- Pod tolerations
 tolerations: []
-# -- Affinity of the pods
+# -- Pod affinity
 affinity: {}
-# -- How replicas are spread; a constraint without `labelSelector` gets that of the release
+# -- Topology spread constraints. `labelSelector` defaults to the release's selector
 topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: kubernetes.io/hostname
     whenUnsatisfiable: ScheduleAnyway
-# -- Priority of the pods
+# -- Pod priority class
 priorityClassName: ""
-# -- Further environment variables, as a container has them
+# -- Additional environment variables, in the format of a container's `env`
 extraEnv: []
-# -- Further volumes of the pods
+# -- Additional pod volumes
 extraVolumes: []
-# -- Further mounts of the container
+# -- Additional volume mounts
 extraVolumeMounts: []
 
-# -- Merged over the pods' spec, for all that has no value here. As a sidecar: only `containers` with the one called `idemproxy`, and `volumes`
+# -- Merged over the pod spec, for fields without a chart value. Sidecar mode supports only
+# `volumes` and the `containers` entry named `idemproxy`
 podSpec: {}
 # -- Merged over the spec of the Deployment (or StatefulSet), such as `{revisionHistoryLimit: 3}`
 deploymentSpec: {}
-# -- Merged over the spec of the Service for clients, such as `{externalTrafficPolicy: Local}`
+# -- Merged over the spec of the client-facing Service, such as `{externalTrafficPolicy: Local}`
 serviceSpec: {}
 # -- Merged over the spec of the ServiceMonitor (or PodMonitor)
 serviceMonitorSpec: {}
-# -- Further objects, as maps or text; templates in them are filled in
+# -- Additional objects, as maps or strings. They are rendered as templates
 extraObjects: []
 
-# -- Disk of the store `file`, mounted at /var/lib/idemproxy
+# -- Volume for the `file` store, mounted at /var/lib/idemproxy
 persistence:
-  # -- A claim of your own; empty: a StatefulSet with a claim made for it, or, as a sidecar, an emptyDir, which ends with its pod
+  # -- Existing PersistentVolumeClaim. If empty, the chart creates a StatefulSet with its own claim,
+  # or in sidecar mode an emptyDir, which is deleted with the pod
   existingClaim: ""
   # -- Size of the claim
   size: 1Gi
-  # -- Its storage class; empty: the cluster's default
+  # -- Storage class. Defaults to the cluster's default class
   storageClassName: ""
 
 podDisruptionBudget:
-  # -- Keep a drain of nodes from ending all replicas at once
+  # -- Create a PodDisruptionBudget, so that node drains don't evict all replicas at the same time
   enabled: false
-  # -- How many may be away at a time
+  # -- Maximum number of unavailable pods
   maxUnavailable: 1
 
 networkPolicy:
-  # -- Let in only requests, and metrics from where they are read
+  # -- Create a NetworkPolicy that admits only client requests and metrics scrapes
   enabled: false
-  # -- Who may send requests (NetworkPolicyPeers); empty: everybody
+  # -- Peers that may send requests (NetworkPolicyPeers). Empty allows all
   from: []
-  # -- Who may read metrics (NetworkPolicyPeers); empty: every pod of the namespace
+  # -- Peers that may scrape metrics (NetworkPolicyPeers). Empty allows all pods in the namespace
   metricsFrom: []
-  # -- What pods may connect to (NetworkPolicyEgressRules): DNS, the application, the store; empty: everything
+  # -- Egress rules (NetworkPolicyEgressRules), which must allow DNS, the upstream and the store.
+  # Empty allows all
   egress: []
 
 metrics:
   monitor:
-    # -- Make a ServiceMonitor (standalone) or PodMonitor (sidecar) of the Prometheus operator
+    # -- Create a Prometheus Operator ServiceMonitor (standalone) or PodMonitor (sidecar)
     enabled: false
-    # -- Labels by which Prometheus selects it
+    # -- Labels that Prometheus uses to select the monitor
     labels: {}
-    # -- Time between two scrapes
+    # -- Scrape interval
     interval: 30s
-    # -- As a sidecar: labels of the application's pods
+    # -- Labels of the application's pods. Required in sidecar mode
     podSelector: {}
   rules:
-    # -- Make a PrometheusRule with the alerts of deploy/prometheus/rules.yaml
+    # -- Create a PrometheusRule with the alerts from deploy/prometheus/rules.yaml
     enabled: false
-    # -- Labels by which Prometheus selects it
+    # -- Labels that Prometheus uses to select the rule
     labels: {}
-    # -- Where your people read docs/operations.md, such as https://wiki.example.com/idemproxy/operations: alerts link there
+    # -- URL of your copy of docs/operations.md, such as https://wiki.example.com/idemproxy/operations.
+    # Alerts link to it
     runbookURL: ""
   dashboard:
-    # -- Make a ConfigMap with the dashboard of deploy/grafana/idemproxy.json
+    # -- Create a ConfigMap with the dashboard from deploy/grafana/idemproxy.json
     enabled: false
-    # -- Labels by which Grafana's sidecar finds it
+    # -- Labels that Grafana's sidecar uses to discover the dashboard
     labels: {grafana_dashboard: "1"}

@@ -1,6 +1,6 @@
-// Package chart tests deploy/helm and deploy/kubernetes: the chart is rendered by helm for
-// every way to run it, and each manifest is checked as a cluster would, the configuration
-// in it by the program itself. Nothing here needs a cluster; `make kube-e2e` has one.
+// Package chart tests deploy/helm and deploy/kubernetes. It renders the chart with helm in every
+// supported setup, validates each manifest as a cluster would, and validates the embedded
+// configuration with the idemproxy binary. These tests need no cluster; `make kube-e2e` uses one.
 package chart
 
 import (
@@ -17,7 +17,7 @@ import (
 
 const root = "../../.."
 
-// helmBinary is a tool of this module, which is built once and kept.
+// helmBinary is built from this module's tool dependency and cached between runs.
 const helmBinary = root + "/.cache/test/helm"
 
 var program string
@@ -45,7 +45,7 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// helm runs helm.
+// helm runs helm and returns its standard output.
 func helm(args ...string) (string, error) {
 	var errs strings.Builder
 	cmd := exec.Command(helmBinary, args...)
@@ -59,14 +59,14 @@ func helm(args ...string) (string, error) {
 
 const chartDir = root + "/deploy/helm/idemproxy"
 
-// needed are the values without which nothing can be rendered; the other files of testdata
-// go over it, one for each way to run the chart. make kube-e2e reads them too.
-const needed = "testdata/needed.yml"
+// baseValues holds the chart's required values. Each other file in testdata is applied on top of it
+// and describes one setup. `make kube-e2e` uses the same files.
+const baseValues = "testdata/needed.yml"
 
-// render is what helm makes of values.
+// render renders the chart with the given values file and decodes the manifests.
 func render(t *testing.T, values string) []object {
 	t.Helper()
-	text, err := helm("template", "release", chartDir, "--namespace", "somewhere", "-f", needed, "-f", values)
+	text, err := helm("template", "release", chartDir, "--namespace", "somewhere", "-f", baseValues, "-f", values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func render(t *testing.T, values string) []object {
 
 func file(t *testing.T, content string) string {
 	t.Helper()
-	f, err := os.CreateTemp("", "idemproxy-values-*.yaml") //nolint:usetesting // helm splits names at commas, which a test's folder may have
+	f, err := os.CreateTemp("", "idemproxy-values-*.yaml") //nolint:usetesting // helm splits file names at commas, which t.TempDir may contain
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,15 +89,15 @@ func file(t *testing.T, content string) string {
 	return f.Name()
 }
 
-func TestEveryWay(t *testing.T) {
-	ways, err := filepath.Glob("testdata/*.yaml")
-	if err != nil || len(ways) < 10 {
-		t.Fatal(ways, err)
+func TestValuesFiles(t *testing.T) {
+	files, err := filepath.Glob("testdata/*.yaml")
+	if err != nil || len(files) < 10 {
+		t.Fatal(files, err)
 	}
-	for _, values := range ways {
+	for _, values := range files {
 		t.Run(filepath.Base(values), func(t *testing.T) {
 			t.Parallel()
-			if out, err := helm("lint", "--strict", chartDir, "-f", needed, "-f", values); err != nil {
+			if out, err := helm("lint", "--strict", chartDir, "-f", baseValues, "-f", values); err != nil {
 				t.Errorf("%v\n%s", err, out)
 			}
 			checkAll(t, render(t, values))
@@ -105,7 +105,7 @@ func TestEveryWay(t *testing.T) {
 	}
 }
 
-// TestShop: the application's chart of the examples, with the sidecar in it.
+// TestShop renders the example application chart, which includes the sidecar.
 func TestShop(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS(root+"/deploy/helm")); err != nil {
@@ -116,11 +116,11 @@ func TestShop(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, values := range map[string]string{
-		"native, with a job":                      `job: {args: [version]}`,
-		"an ordinary container, for old clusters": `idemproxy: {sidecar: {native: false}, onConfigChange: reload}`,
-		"on a file":   `idemproxy: {config: {store: {type: file}}}`,
-		"with more":   `idemproxy: {podSpec: {volumes: [{name: tmp, emptyDir: {}}], containers: [{name: idemproxy, volumeMounts: [{name: tmp, mountPath: /tmp}]}]}}`,
-		"in Postgres": `idemproxy: {config: {store: {type: postgres}}}`,
+		"native sidecar and job": `job: {args: [version]}`,
+		"regular container":      `idemproxy: {sidecar: {native: false}, onConfigChange: reload}`,
+		"file store":             `idemproxy: {config: {store: {type: file}}}`,
+		"extra volume":           `idemproxy: {podSpec: {volumes: [{name: tmp, emptyDir: {}}], containers: [{name: idemproxy, volumeMounts: [{name: tmp, mountPath: /tmp}]}]}}`,
+		"postgres store":         `idemproxy: {config: {store: {type: postgres}}}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -138,7 +138,7 @@ func TestShop(t *testing.T) {
 						containers = pod.Spec.InitContainers
 					}
 					if len(containers) == 0 || containers[0].Name != "idemproxy" || (containers[0].RestartPolicy != nil) != native || native && *containers[0].RestartPolicy != "Always" {
-						t.Errorf("%s: no sidecar where it should be", o)
+						t.Errorf("%s: the sidecar is missing or has the wrong restart policy", o)
 					} else if l := containers[0].Lifecycle; native != (l != nil && slices.Equal(l.PreStop.Exec.Command, []string{"/idemproxy", "drain"})) {
 						t.Errorf("%s: preStop %v", o, l)
 					}
@@ -147,7 +147,7 @@ func TestShop(t *testing.T) {
 		})
 	}
 	if _, err := helm("template", "shop", shop, "-f", file(t, `idemproxy: {mode: standalone, config: {store: {type: redis}}}`)); err == nil || !strings.Contains(err.Error(), "set mode: sidecar") {
-		t.Errorf("a sidecar of a stand-alone one: %v", err)
+		t.Errorf("sidecar template in standalone mode: got %v, want an error about the mode", err)
 	}
 }
 
@@ -165,44 +165,45 @@ func TestPlainManifests(t *testing.T) {
 	}
 }
 
-// TestRefused: what would execute an operation twice, end pods too early, or is misspelt.
-func TestRefused(t *testing.T) {
+// TestInvalidValuesAreRejected covers values that would execute an operation twice, kill pods too
+// early, or are misspelled.
+func TestInvalidValuesAreRejected(t *testing.T) {
 	for values, want := range map[string]string{
-		`config: {store: {type: memory}}`: `replicaCount: the store "memory" is one replica's own`,
-		`config: {store: {type: file}}`:   `replicaCount: the store "file" is one replica's own`,
-		`{replicaCount: 1, autoscaling: {enabled: true}, config: {store: {type: memory}}}`: `replicaCount: the store "memory" is one replica's own`,
-		`terminationGracePeriodSeconds: 34`:                                                `terminationGracePeriodSeconds: 34 is less than server.drain_delay and server.shutdown_grace together (35 s)`,
-		`{terminationGracePeriodSeconds: 60, config: {server: {drain_delay: 1m}}}`:         `together (90 s)`,
-		`config: {upstream: {url: ""}}`:                                                    `config.upstream.url: name the application`,
-		`{mode: sidecar, metrics: {monitor: {enabled: true}}}`:                             `metrics.monitor.podSelector: name labels`,
-		`config: {admin: {listen: ""}}`:                                                    `config.admin.listen: an address with a port in figures`,
-		`config: {server: {listen: "${LISTEN}"}}`:                                          `config.server.listen: an address with a port in figures`,
-		`config: {admin: {listen: "127.0.0.1:9090"}}`:                                      `config.admin.listen: nobody outside the pod`,
-		`config: {server: {listen: "localhost:8080"}}`:                                     `config.server.listen: nobody outside the pod`,
-		`config: {server: {drain_delay: "${DELAY:-5s}"}}`:                                  `terminationGracePeriodSeconds: say it`,
+		`config: {store: {type: memory}}`: `replicaCount: the "memory" store is local to one replica`,
+		`config: {store: {type: file}}`:   `replicaCount: the "file" store is local to one replica`,
+		`{replicaCount: 1, autoscaling: {enabled: true}, config: {store: {type: memory}}}`: `replicaCount: the "memory" store is local to one replica`,
+		`terminationGracePeriodSeconds: 34`:                                                `terminationGracePeriodSeconds: 34 is less than server.drain_delay plus server.shutdown_grace (35 s)`,
+		`{terminationGracePeriodSeconds: 60, config: {server: {drain_delay: 1m}}}`:         `server.shutdown_grace (90 s)`,
+		`config: {upstream: {url: ""}}`:                                                    `config.upstream.url: required`,
+		`{mode: sidecar, metrics: {monitor: {enabled: true}}}`:                             `metrics.monitor.podSelector: required in sidecar mode`,
+		`config: {admin: {listen: ""}}`:                                                    `config.admin.listen: must be an address with a numeric port`,
+		`config: {server: {listen: "${LISTEN}"}}`:                                          `config.server.listen: must be an address with a numeric port`,
+		`config: {admin: {listen: "127.0.0.1:9090"}}`:                                      `config.admin.listen: probes and Services can't reach a loopback address`,
+		`config: {server: {listen: "localhost:8080"}}`:                                     `config.server.listen: probes and Services can't reach a loopback address`,
+		`config: {server: {drain_delay: "${DELAY:-5s}"}}`:                                  `terminationGracePeriodSeconds: required when`,
 		`config: {server: {drain_delay: 5}}`:                                               `/config/server/drain_delay`,
-		`config: {store: {type: "${STORE}"}}`:                                              `config.store.type: no variable here`,
-		`extraEnv: [{name: IDEMPROXY_STORE_TYPE, value: memory}]`:                          `env: not IDEMPROXY_STORE_TYPE`,
+		`config: {store: {type: "${STORE}"}}`:                                              `config.store.type: can't be a variable`,
+		`extraEnv: [{name: IDEMPROXY_STORE_TYPE, value: memory}]`:                          `env: can't set IDEMPROXY_STORE_TYPE`,
 		`podSpec: {containers: [{name: idemproxy, args: ["--listen=:9000"]}]}`:             `args: set config.server.listen`,
-		`enabled: false`:              `enabled: false takes effect by`,
-		`podSpec: {containers: null}`: `podSpec.containers: a list`,
+		`enabled: false`:              `enabled: false only works with`,
+		`podSpec: {containers: null}`: `podSpec.containers: must be a list`,
 		`podSpec: {containers: [{name: idemproxy, ports: null}]}`:                                               `need the port idem-admin`,
 		`podSpec: {containers: [{name: idemproxy, ports: [{name: idem-http, containerPort: 1}]}]}`:              `need the port idem-http`,
-		`podSpec: {containers: [{name: idemproxy, volumeMounts: null}]}`:                                        `can't do without its args and volumeMounts`,
+		`podSpec: {containers: [{name: idemproxy, volumeMounts: null}]}`:                                        `can't remove args or volumeMounts`,
 		`podSpec: {terminationGracePeriodSeconds: 1}`:                                                           `podSpec.terminationGracePeriodSeconds: set terminationGracePeriodSeconds`,
 		`deploymentSpec: {replicas: 3}`:                                                                         `deploymentSpec.replicas: set replicaCount`,
-		`{replicaCount: 1, deploymentSpec: {strategy: {type: RollingUpdate}}, config: {store: {type: memory}}}`: `deploymentSpec.strategy: with the store memory`,
-		`serviceMonitorSpec: {jobLabel: a}`:                                                                     `serviceMonitorSpec: set metrics.monitor.enabled`,
-		`{mode: sidecar, ingress: {enabled: true}}`:                                                             `a sidecar has none`,
-		`{mode: sidecar, podSpec: {hostNetwork: true}}`:                                                         `podSpec: of a sidecar only`,
-		`{mode: sidecar, podSpec: {containers: [{name: other}]}}`:                                               `podSpec: of a sidecar only`,
-		`ingress: {enabled: true}`:                                                                              `ingress.hosts: name a host`,
-		`httpRoute: {enabled: true}`:                                                                            `httpRoute.parentRefs: name a Gateway`,
+		`{replicaCount: 1, deploymentSpec: {strategy: {type: RollingUpdate}}, config: {store: {type: memory}}}`: `deploymentSpec.strategy: can't be set with the memory or file store`,
+		`serviceMonitorSpec: {jobLabel: a}`:                                                                     `serviceMonitorSpec: has no effect unless metrics.monitor.enabled`,
+		`{mode: sidecar, ingress: {enabled: true}}`:                                                             `not supported in sidecar mode`,
+		`{mode: sidecar, podSpec: {hostNetwork: true}}`:                                                         `podSpec: sidecar mode supports only`,
+		`{mode: sidecar, podSpec: {containers: [{name: other}]}}`:                                               `podSpec: sidecar mode supports only`,
+		`ingress: {enabled: true}`:                                                                              `ingress.hosts: must list a host`,
+		`httpRoute: {enabled: true}`:                                                                            `httpRoute.parentRefs: must list a Gateway`,
 		`ingress: {enabled: true, hosts: [{hots: a}]}`:                                                          `additional properties 'hots' not allowed`,
-		`{autoscaling: {enabled: true}, resources: {requests: {cpu: null}}}`:                                    `resources.requests.cpu: autoscaling measures`,
+		`{autoscaling: {enabled: true}, resources: {requests: {cpu: null}}}`:                                    `resources.requests.cpu: required for autoscaling`,
 		`resources: null`: `missing property 'resources'`,
-		`commonLabels: {app.kubernetes.io/name: mine}`:     `commonLabels: not app.kubernetes.io/name`,
-		`existingSecret: ""`:                               `existingSecret: name a Secret with the store's URL as redis-url`,
+		`commonLabels: {app.kubernetes.io/name: mine}`:     `commonLabels: can't set app.kubernetes.io/name`,
+		`existingSecret: ""`:                               `existingSecret: set it to a Secret with the store's URL as redis-url`,
 		`service: {port: null}`:                            `missing property 'port'`,
 		`nameOverride: my.app`:                             `/nameOverride`,
 		`replcas: 3`:                                       `additional properties 'replcas' not allowed`,
@@ -216,26 +217,26 @@ func TestRefused(t *testing.T) {
 	} {
 		t.Run(values, func(t *testing.T) {
 			t.Parallel()
-			_, err := helm("template", "release", chartDir, "-f", needed, "-f", file(t, values))
+			_, err := helm("template", "release", chartDir, "-f", baseValues, "-f", file(t, values))
 			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("%v\nwant %s", err, want)
+				t.Errorf("got %v\nwant %s", err, want)
 			}
 		})
 	}
 }
 
-// TestOldCluster: one that doesn't know native sidecars would wait for the proxy's end.
-func TestOldCluster(t *testing.T) {
-	for native, want := range map[string]string{"true": "sidecar.native: this cluster is older", "false": ""} {
-		_, err := helm("template", "release", chartDir, "-f", needed, "--kube-version", "1.28.9", "--set", "mode=sidecar,sidecar.native="+native)
+// A cluster without native sidecar support would wait forever for the init container to exit.
+func TestNativeSidecarOnOldCluster(t *testing.T) {
+	for native, want := range map[string]string{"true": "sidecar.native: native sidecars require Kubernetes 1.29", "false": ""} {
+		_, err := helm("template", "release", chartDir, "-f", baseValues, "--kube-version", "1.28.9", "--set", "mode=sidecar,sidecar.native="+native)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("native %s: %v", native, err)
 		}
 	}
 }
 
-// TestGrace: pods have as long to end as the program may take.
-func TestGrace(t *testing.T) {
+// TestGracePeriod checks that the grace period covers the proxy's maximum shutdown time.
+func TestGracePeriod(t *testing.T) {
 	for values, want := range map[string]int64{
 		`{}`: 5 + 30 + 5,
 		`config: {server: {drain_delay: 1m30s, shutdown_grace: 1500ms}}`:                        90 + 2 + 5,
@@ -246,13 +247,13 @@ func TestGrace(t *testing.T) {
 	} {
 		for _, o := range render(t, file(t, values)) {
 			if pod := o.pod(); o.Kind == "Deployment" && *pod.Spec.TerminationGracePeriodSeconds != want {
-				t.Errorf("%s: %d s, want %d", values, *pod.Spec.TerminationGracePeriodSeconds, want)
+				t.Errorf("%s: got %d s, want %d", values, *pod.Spec.TerminationGracePeriodSeconds, want)
 			}
 		}
 	}
 }
 
-// TestConfigChange: a change of the configuration restarts the pods, unless it is reloaded.
+// TestConfigChange checks that a configuration change restarts the pods unless it can be reloaded.
 func TestConfigChange(t *testing.T) {
 	checksum := func(values string) string {
 		for _, o := range render(t, file(t, values)) {
@@ -265,7 +266,7 @@ func TestConfigChange(t *testing.T) {
 	}
 	before, after := checksum(`{}`), checksum(`config: {log: {level: debug}}`)
 	if before == "" || before == after || before != checksum(`{podLabels: {a: b}}`) {
-		t.Errorf("checksums %q, %q", before, after)
+		t.Errorf("got checksums %q and %q, want them to change with the configuration only", before, after)
 	}
 	reloads := checksum(`onConfigChange: reload`)
 	for values, restart := range map[string]bool{
@@ -274,7 +275,7 @@ func TestConfigChange(t *testing.T) {
 		`{onConfigChange: reload, config: {server: {drain_delay: 9s}}}`:                                                                                    true,
 	} {
 		if got := checksum(values); got == "" || (got != reloads) != restart {
-			t.Errorf("%s: %q, at first %q", values, got, reloads)
+			t.Errorf("%s: got checksum %q, baseline %q", values, got, reloads)
 		}
 	}
 }

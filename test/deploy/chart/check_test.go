@@ -25,7 +25,7 @@ func checkAll(t *testing.T, found []object) {
 	names := map[string]bool{}
 	for _, o := range found {
 		if names[o.String()] || len(validation.IsDNS1123Label(o.Name)) > 0 || len(o.Name) > 63 {
-			t.Errorf("%s: a name that is taken or not allowed", o)
+			t.Errorf("%s: duplicate or invalid name", o)
 		}
 		names[o.String()] = true
 		checkSchema(t, o)
@@ -42,11 +42,11 @@ func checkAll(t *testing.T, found []object) {
 		}
 	}
 	checkSelectors(t, found)
-	checkNamed(t, found)
+	checkReferences(t, found)
 }
 
-// checkPod: the restricted profile, by its own evaluator and field by field, and what the
-// proxy needs to run.
+// checkPod checks the restricted Pod Security Standard, both with its official evaluator and field
+// by field, and then checks the proxy's container.
 func checkPod(t *testing.T, o object, pod *core.PodTemplateSpec) {
 	t.Helper()
 	evaluator, err := podpolicy.NewEvaluator(podpolicy.DefaultChecks(), nil)
@@ -60,7 +60,7 @@ func checkPod(t *testing.T, o object, pod *core.PodTemplateSpec) {
 		}
 	}
 	if a := pod.Spec.AutomountServiceAccountToken; a == nil || *a {
-		t.Errorf("%s: it has a token of the cluster", o)
+		t.Errorf("%s: mounts a service account token", o)
 	}
 	if s := pod.Spec.SecurityContext; s == nil || s.RunAsNonRoot == nil || !*s.RunAsNonRoot || s.SeccompProfile == nil || s.SeccompProfile.Type != core.SeccompProfileTypeRuntimeDefault {
 		t.Errorf("%s: pod's security context %v", o, s)
@@ -77,7 +77,8 @@ func checkPod(t *testing.T, o object, pod *core.PodTemplateSpec) {
 	}
 }
 
-// checkProxy: probes on the port that serves them, mounts that have a volume, and time to end.
+// checkProxy checks the proxy container's ports, probes, variables, mounts, grace period and
+// resources.
 func checkProxy(t *testing.T, o object, pod *core.PodTemplateSpec, c core.Container) {
 	t.Helper()
 	ports := map[string]int32{}
@@ -95,12 +96,12 @@ func checkProxy(t *testing.T, o object, pod *core.PodTemplateSpec, c core.Contai
 	variables := map[string]bool{}
 	for _, v := range c.Env {
 		if variables[v.Name] {
-			t.Errorf("%s: variable %s twice", o, v.Name)
+			t.Errorf("%s: duplicate variable %s", o, v.Name)
 		}
 		variables[v.Name] = true
 	}
 	if d, ok := o.typed.(*apps.Deployment); ok && d.Spec.Strategy.Type == apps.RecreateDeploymentStrategyType && d.Spec.Strategy.RollingUpdate != nil {
-		t.Errorf("%s: Recreate, and how to roll", o)
+		t.Errorf("%s: the Recreate strategy has rollingUpdate settings", o)
 	}
 	volumes := map[string]bool{}
 	for _, v := range pod.Spec.Volumes {
@@ -124,7 +125,7 @@ func checkProxy(t *testing.T, o object, pod *core.PodTemplateSpec, c core.Contai
 	}
 }
 
-// checkConfig: the program accepts its file.
+// checkConfig checks that idemproxy accepts the configuration.
 func checkConfig(t *testing.T, text string) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "idemproxy.yaml")
@@ -136,7 +137,8 @@ func checkConfig(t *testing.T, text string) {
 	}
 }
 
-// checkSelectors: each selector finds pods of the release, and none those of a test.
+// checkSelectors checks that each selector matches a pod of the release and never the helm test
+// pod.
 func checkSelectors(t *testing.T, found []object) {
 	t.Helper()
 	selects := func(o object, selector map[string]string, port string) {
@@ -146,7 +148,7 @@ func checkSelectors(t *testing.T, found []object) {
 				continue
 			}
 			if other.Annotations["helm.sh/hook"] != "" {
-				t.Errorf("%s selects the test", o)
+				t.Errorf("%s selects the helm test pod", o)
 			}
 			for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
 				if port == "" || slices.ContainsFunc(c.Ports, func(p core.ContainerPort) bool { return p.Name == port }) {
@@ -178,8 +180,8 @@ func checkSelectors(t *testing.T, found []object) {
 	}
 }
 
-// checkNamed: what an object names, another one is.
-func checkNamed(t *testing.T, found []object) {
+// checkReferences checks that every object referred to by name exists.
+func checkReferences(t *testing.T, found []object) {
 	t.Helper()
 	has := func(kind, name string) bool {
 		return slices.ContainsFunc(found, func(o object) bool { return o.Kind == kind && o.Name == name })
@@ -188,11 +190,11 @@ func checkNamed(t *testing.T, found []object) {
 		switch x := o.typed.(type) {
 		case *autoscaling.HorizontalPodAutoscaler:
 			if !has(x.Spec.ScaleTargetRef.Kind, x.Spec.ScaleTargetRef.Name) {
-				t.Errorf("%s scales nothing", o)
+				t.Errorf("%s: the scale target does not exist", o)
 			}
 		case *apps.StatefulSet:
-			if len(x.Name) > 52 { // its pods' label controller-revision-hash has eleven characters more
-				t.Errorf("%s: too long a name", o)
+			if len(x.Name) > 52 { // the pods' controller-revision-hash label adds 11 characters
+				t.Errorf("%s: name is longer than 52 characters", o)
 			}
 			if !has("Service", x.Spec.ServiceName) {
 				t.Errorf("%s has no Service", o)
@@ -200,7 +202,7 @@ func checkNamed(t *testing.T, found []object) {
 		case *monitoring.ServiceMonitor:
 			for _, other := range found {
 				if s, ok := other.typed.(*core.Service); ok && labels.SelectorFromSet(x.Spec.Selector.MatchLabels).Matches(labels.Set(s.Labels)) != (s.Spec.Ports[0].Name == x.Spec.Endpoints[0].Port) {
-					t.Errorf("%s and %s don't fit", o, other)
+					t.Errorf("%s: selector and port are inconsistent with %s", o, other)
 				}
 			}
 		}

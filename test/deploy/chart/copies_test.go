@@ -13,7 +13,7 @@ import (
 	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 )
 
-// update rewrites what is made of something else: make chart-sync.
+// update makes the tests rewrite generated files. `make chart-sync` sets it.
 var update = os.Getenv("UPDATE_GOLDEN") != ""
 
 func read(t *testing.T, name string) []byte {
@@ -25,8 +25,8 @@ func read(t *testing.T, name string) []byte {
 	return content
 }
 
-// same holds a file against what it should be.
-func same(t *testing.T, name string, want []byte) {
+// checkGolden compares a file with want, after rewriting the file if update is set.
+func checkGolden(t *testing.T, name string, want []byte) {
 	t.Helper()
 	if update {
 		if err := os.WriteFile(name, want, 0o644); err != nil {
@@ -34,18 +34,20 @@ func same(t *testing.T, name string, want []byte) {
 		}
 	}
 	if !bytes.Equal(read(t, name), want) {
-		t.Errorf("%s is not up to date: make chart-sync", name)
+		t.Errorf("%s is out of date; run make chart-sync", name)
 	}
 }
 
-// TestCopies: a chart can't reach outside of its folder.
+// TestCopies checks the files that are copied into the chart, which can't read outside its
+// directory.
 func TestCopies(t *testing.T) {
-	same(t, chartDir+"/files/rules.yaml", read(t, root+"/deploy/prometheus/rules.yaml"))
-	same(t, chartDir+"/files/dashboard.json", read(t, root+"/deploy/grafana/idemproxy.json"))
+	checkGolden(t, chartDir+"/files/rules.yaml", read(t, root+"/deploy/prometheus/rules.yaml"))
+	checkGolden(t, chartDir+"/files/dashboard.json", read(t, root+"/deploy/grafana/idemproxy.json"))
 }
 
-// TestSchemaHoldsTheProgramsOwn: a fault in `config` is found at the installation.
-func TestSchemaHoldsTheProgramsOwn(t *testing.T) {
+// The chart's schema embeds the configuration schema, so that helm reports errors in `config` at
+// installation.
+func TestSchemaEmbedsConfigSchema(t *testing.T) {
 	out, err := exec.Command(program, "schema", "config").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -71,10 +73,10 @@ func TestSchemaHoldsTheProgramsOwn(t *testing.T) {
 	if err := encoder.Encode(values); err != nil {
 		t.Fatal(err)
 	}
-	same(t, chartDir+"/values.schema.json", text.Bytes())
+	checkGolden(t, chartDir+"/values.schema.json", text.Bytes())
 }
 
-// TestReadme: it is what helm-docs makes of the values' comments.
+// TestReadme checks that the README matches the output of helm-docs.
 func TestReadme(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(filepath.Join(dir, "idemproxy"), os.DirFS(chartDir)); err != nil {
@@ -83,17 +85,16 @@ func TestReadme(t *testing.T) {
 	if out, err := exec.Command("go", "tool", "helm-docs", "--chart-search-root", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	same(t, chartDir+"/README.md", read(t, filepath.Join(dir, "idemproxy/README.md")))
+	checkGolden(t, chartDir+"/README.md", read(t, filepath.Join(dir, "idemproxy/README.md")))
 }
 
-// TestEveryValueIsDescribed, and the schema knows it.
 func TestEveryValueIsDescribed(t *testing.T) {
 	if bytes.Contains(read(t, chartDir+"/README.md"), []byte("|  |")) {
 		t.Error("a value has no description in values.yaml")
 	}
 }
 
-// TestRunbooks: each alert links to the page that metrics.rules.runbookURL names.
+// TestRunbooks checks that each alert links to metrics.rules.runbookURL.
 func TestRunbooks(t *testing.T) {
 	alerts := 0
 	for _, o := range render(t, "testdata/every-option.yaml") {

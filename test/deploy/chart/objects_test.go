@@ -16,7 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// An object is one manifest, decoded.
+// An object is a decoded manifest.
 type object struct {
 	meta.TypeMeta
 	meta.ObjectMeta
@@ -45,7 +45,7 @@ var types = map[string]func() any{
 	"monitoring.coreos.com/v1 PrometheusRule": func() any { return new(monitoring.PrometheusRule) },
 }
 
-// objects decodes manifests strictly: an unknown field, or one given twice, is a fault.
+// objects decodes manifests strictly: an unknown or duplicate field is an error.
 func objects(t *testing.T, text string) []object {
 	t.Helper()
 	var found []object
@@ -62,7 +62,7 @@ func objects(t *testing.T, text string) []object {
 		}
 		empty, known := types[head.APIVersion+" "+head.Kind]
 		if !known {
-			t.Fatalf("%s %s: no known type", head.APIVersion, head.Kind)
+			t.Fatalf("%s %s: unknown type", head.APIVersion, head.Kind)
 		}
 		o := object{head.TypeMeta, head.ObjectMeta, empty(), []byte(doc)}
 		if err := yaml.UnmarshalStrict([]byte(doc), o.typed); err != nil {
@@ -76,7 +76,7 @@ func objects(t *testing.T, text string) []object {
 	return found
 }
 
-// pod is the pod that an object has or makes, or nil.
+// pod returns the object's pod template, or nil if it has none.
 func (o object) pod() *core.PodTemplateSpec {
 	switch w := o.typed.(type) {
 	case *apps.Deployment:
@@ -92,7 +92,7 @@ func (o object) pod() *core.PodTemplateSpec {
 	}
 }
 
-// config is the program's configuration in an object, or empty.
+// config returns the idemproxy configuration in a ConfigMap, or "" for other objects.
 func (o object) config() string {
 	if c, ok := o.typed.(*core.ConfigMap); ok {
 		return c.Data["idemproxy.yaml"]

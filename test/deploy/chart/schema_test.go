@@ -13,19 +13,19 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// kubernetes is the release whose published schema manifests are held against.
+// kubernetes is the release whose OpenAPI schema the manifests are validated against.
 const kubernetes = "k8s.io/kubernetes@v1.37.2"
 
-// A schemas has the schema of each kind.
+// schemas holds the schema of each Kubernetes kind.
 type schemas struct {
 	compiler *jsonschema.Compiler
-	kinds    map[string]string // "apps/v1 Deployment" to its definition
+	kinds    map[string]string // maps a kind such as "apps/v1 Deployment" to its definition's name
 	mu       sync.Mutex
 }
 
 var published = sync.OnceValues(readSchemas)
 
-// readSchemas reads the API's description that comes with the sources of Kubernetes.
+// readSchemas reads the OpenAPI specification from the Kubernetes module.
 func readSchemas() (*schemas, error) {
 	out, err := exec.Command("go", "mod", "download", "-json", kubernetes).Output()
 	if err != nil {
@@ -58,19 +58,19 @@ func readSchemas() (*schemas, error) {
 			found.kinds[version+" "+kind["kind"].(string)] = name
 		}
 	}
-	// Swagger has no word for these two.
+	// Swagger 2.0 can't express these two union types.
 	definitions["io.k8s.apimachinery.pkg.util.intstr.IntOrString"] = map[string]any{"type": []any{"string", "integer"}}
 	definitions["io.k8s.apimachinery.pkg.api.resource.Quantity"] = map[string]any{"type": []any{"string", "number"}}
 	found.compiler.DefaultDraft(jsonschema.Draft4)
 	return found, found.compiler.AddResource("swagger.json", map[string]any{"definitions": definitions})
 }
 
-// checkSchema: the object is what the API describes. Those of extensions are not in it.
+// checkSchema validates o against the Kubernetes schema. It skips custom resources.
 func checkSchema(t *testing.T, o object) {
 	t.Helper()
 	s, err := published()
 	if err != nil {
-		t.Fatalf("read the API's description: %v", err)
+		t.Fatalf("read the OpenAPI specification: %v", err)
 	}
 	name := s.kinds[o.APIVersion+" "+o.Kind]
 	if name == "" {
@@ -98,8 +98,8 @@ func checkSchema(t *testing.T, o object) {
 	}
 }
 
-// TestSchemaFindsFaults: the check is no formality.
-func TestSchemaFindsFaults(t *testing.T) {
+// TestSchemaRejectsInvalidManifests guards against a schema check that accepts everything.
+func TestSchemaRejectsInvalidManifests(t *testing.T) {
 	s, err := published()
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestSchemaFindsFaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for text, wrong := range map[string]bool{
+	for text, wantErr := range map[string]bool{
 		`{"apiVersion":"v1","kind":"Service","spec":{"ports":[{"port":80}]}}`:   false,
 		`{"apiVersion":"v1","kind":"Service","spec":{"ports":[{"port":"80"}]}}`: true,
 		`{"apiVersion":"v1","kind":"Service","spec":{"prots":[{"port":80}]}}`:   true,
@@ -117,7 +117,7 @@ func TestSchemaFindsFaults(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := schema.Validate(value); (err != nil) != wrong {
+		if err := schema.Validate(value); (err != nil) != wantErr {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

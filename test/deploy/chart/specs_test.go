@@ -10,7 +10,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// merged is what of testdata/other-charts.yaml must be in the objects, beside what is ours.
+// merged lists, by object, the fields expected after merging testdata/other-charts.yaml over the
+// chart's defaults.
 var merged = map[string]string{
 	"Deployment release-idemproxy": `
 spec:
@@ -64,7 +65,7 @@ spec:
 	"ConfigMap release-text":           `{}`,
 }
 
-// TestSpecs: the user's specs are in the objects, and ours too.
+// TestSpecs checks that the objects have both the user's fields and the chart's.
 func TestSpecs(t *testing.T) {
 	found := render(t, "testdata/other-charts.yaml")
 	for name, text := range merged {
@@ -80,19 +81,20 @@ func TestSpecs(t *testing.T) {
 		if err := yaml.Unmarshal([]byte(text), &want); err != nil {
 			t.Fatal(err)
 		}
-		if path := lacks(got, want); path != "" {
+		if path := firstMismatch(got, want); path != "" {
 			t.Errorf("%s lacks %s\n%s", name, path, found[i].text)
 		}
 	}
 }
 
-// lacks is the path of what is wanted and not there. Lists must have the same length and order.
-func lacks(got, want any) string {
+// firstMismatch returns the path of a value in want that is missing or different in got, or "" if
+// there is none. Lists must have the same length and order.
+func firstMismatch(got, want any) string {
 	switch want := want.(type) {
 	case map[string]any:
 		has, _ := got.(map[string]any)
 		for key, value := range want {
-			if path := lacks(has[key], value); path != "" {
+			if path := firstMismatch(has[key], value); path != "" {
 				return "." + key + path
 			}
 		}
@@ -101,22 +103,23 @@ func lacks(got, want any) string {
 		has, _ := got.([]any)
 		for i, value := range want {
 			if len(has) != len(want) {
-				return " (another length)"
+				return " (wrong length)"
 			}
-			if path := lacks(has[i], value); path != "" {
+			if path := firstMismatch(has[i], value); path != "" {
 				return "[]" + path
 			}
 		}
 		return ""
 	default:
 		if got != want {
-			return " (another value)"
+			return " (wrong value)"
 		}
 		return ""
 	}
 }
 
-// TestUmbrella: a chart that has two of ours, for two services. One store may serve both.
+// TestUmbrella checks that two aliases of the chart in one release get different key prefixes, so
+// that they can share a store.
 func TestUmbrella(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(filepath.Join(dir, "idemproxy"), os.DirFS(chartDir)); err != nil {
@@ -155,12 +158,12 @@ orders: *values
 		found := objects(t, text)
 		checkAll(t, found)
 		if got := prefixes(t, found); !slices.Equal(got, want) {
-			t.Errorf("%s: prefixes %v, want %v", values, got, want)
+			t.Errorf("%s: got prefixes %v, want %v", values, got, want)
 		}
 	}
 }
 
-// prefixes are those of the store's keys in the configurations of a release.
+// prefixes returns the sorted key prefixes of a release's configurations.
 func prefixes(t *testing.T, found []object) []string {
 	t.Helper()
 	var all []string
@@ -181,7 +184,8 @@ func prefixes(t *testing.T, found []object) []string {
 	return all
 }
 
-// TestKeyPrefix: releases don't take each other's keys unless they are told to share them, and the notes say so.
+// TestKeyPrefix checks that each release gets its own key prefix by default, and that the notes
+// explain it.
 func TestKeyPrefix(t *testing.T) {
 	for values, want := range map[string]string{
 		`{}`:                                     "idem:somewhere:blue:",
@@ -189,32 +193,32 @@ func TestKeyPrefix(t *testing.T) {
 		`config: {store: {key_prefix: "shop:"}}`: "shop:",
 	} {
 		name := file(t, values)
-		text, err := helm("template", "blue", chartDir, "--namespace", "somewhere", "-f", needed, "-f", name)
+		text, err := helm("template", "blue", chartDir, "--namespace", "somewhere", "-f", baseValues, "-f", name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := prefixes(t, objects(t, text)); !slices.Equal(got, []string{want}) {
-			t.Errorf("%s: prefix %v, want %s", values, got, want)
+			t.Errorf("%s: got prefix %v, want %s", values, got, want)
 		}
-		notes, err := helm("install", "blue", chartDir, "--dry-run=client", "--namespace", "somewhere", "-f", needed, "-f", name)
+		notes, err := helm("install", "blue", chartDir, "--dry-run=client", "--namespace", "somewhere", "-f", baseValues, "-f", name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, notes, _ = strings.Cut(notes, "NOTES:")
 		if !strings.Contains(notes, "under "+want+" (config.store.key_prefix)") || !strings.Contains(notes, "need the same prefix") {
-			t.Errorf("%s: the notes don't say what the prefix means:\n%s", values, notes)
+			t.Errorf("%s: the notes don't explain the prefix:\n%s", values, notes)
 		}
 	}
 }
 
-// TestNotesNameTheClient: the request that the notes show has the header that the rule asks for.
-func TestNotesNameTheClient(t *testing.T) {
+// The example request in the notes must include the configured identity header.
+func TestNotesIncludeIdentityHeader(t *testing.T) {
 	for values, want := range map[string]string{
 		`config: {routes: [{name: a, path: /a, identity_header: X-Account}]}`: "-H 'X-Account: me' -d",
 		`config: {defaults: {identity_header: X-Client}}`:                     "-H 'X-Client: me' -d",
 		`config: {routes: []}`: "-H 'Idempotency-Key: try-1' -d",
 	} {
-		notes, err := helm("install", "blue", chartDir, "--dry-run=client", "-f", needed, "-f", file(t, values))
+		notes, err := helm("install", "blue", chartDir, "--dry-run=client", "-f", baseValues, "-f", file(t, values))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,9 +16,9 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-const folder = "../../../deploy/docker/"
+const dockerDir = "../../../deploy/docker/"
 
-// The projects that the documents name, by the files after each -f.
+// projects lists the compose files (-f) of each documented project.
 var projects = map[string][]string{
 	"redis":             {"compose.yaml"},
 	"postgres":          {"compose.postgres.yaml"},
@@ -26,13 +26,13 @@ var projects = map[string][]string{
 	"postgres observed": {"compose.postgres.yaml", "compose.observability.yaml"},
 }
 
-// load reads a project as docker compose does. Nothing comes from the environment, so
-// that a variable without a default would be seen.
+// load reads a project as docker compose does. It ignores the environment, so that a variable
+// without a default is noticed.
 func load(t *testing.T, files []string) *types.Project {
 	t.Helper()
 	var paths []string
 	for _, f := range files {
-		paths = append(paths, folder+f)
+		paths = append(paths, dockerDir+f)
 	}
 	options, err := cli.NewProjectOptions(paths)
 	if err != nil {
@@ -59,9 +59,9 @@ func eachService(t *testing.T, test func(t *testing.T, p *types.Project, s types
 	})
 }
 
-// Every file there is belongs to a project that is tested, and is named in the document.
-func TestEveryFileIsKnown(t *testing.T) {
-	found, err := filepath.Glob(folder + "compose*.yaml")
+// Every compose file must belong to a tested project and be mentioned in docs/deploying.md.
+func TestEveryFileIsTestedAndDocumented(t *testing.T) {
+	found, err := filepath.Glob(dockerDir + "compose*.yaml")
 	if err != nil || len(found) == 0 {
 		t.Fatal(found, err)
 	}
@@ -79,7 +79,7 @@ func TestEveryFileIsKnown(t *testing.T) {
 	}
 }
 
-func TestWhatTheProjectsHave(t *testing.T) {
+func TestProjectServices(t *testing.T) {
 	want := map[string][]string{
 		"redis":             {"entry", "legacy", "proxy-1", "proxy-2", "redis"},
 		"postgres":          {"entry", "legacy", "postgres", "proxy-1", "proxy-2"},
@@ -89,18 +89,18 @@ func TestWhatTheProjectsHave(t *testing.T) {
 	for name, files := range projects {
 		p := load(t, files)
 		if got := slices.Sorted(maps.Keys(p.Services)); !slices.Equal(got, want[name]) {
-			t.Errorf("%s has %q, want %q", name, got, want[name])
+			t.Errorf("%s: got services %q, want %q", name, got, want[name])
 		}
 		if p.Name == "docker" {
-			t.Errorf("%s has no name of its own: its volumes would be those of any folder called docker", name)
+			t.Errorf("%s has no project name, so its volumes would collide with those of any directory named docker", name)
 		}
 	}
 }
 
-func TestNobodyHasMoreRightsThanNeeded(t *testing.T) {
+func TestLeastPrivilege(t *testing.T) {
 	eachService(t, func(t *testing.T, _ *types.Project, s types.ServiceConfig) {
 		if !s.ReadOnly || s.Privileged {
-			t.Error("its root can be written, or it is privileged")
+			t.Error("the container is privileged or has a writable root file system")
 		}
 		if !slices.Equal(s.CapDrop, []string{"ALL"}) || len(s.CapAdd) > 0 {
 			t.Errorf("capabilities: drops %q, adds %q", s.CapDrop, s.CapAdd)
@@ -112,48 +112,48 @@ func TestNobodyHasMoreRightsThanNeeded(t *testing.T) {
 			t.Errorf("restart: %q", s.Restart)
 		}
 		if s.Pid != "" || s.Ipc != "" || s.NetworkMode != "" || s.UserNSMode != "" || len(s.Devices) > 0 || s.UseAPISocket {
-			t.Error("it has a part of its host")
+			t.Error("the container shares a namespace, device or socket with the host")
 		}
-		// Our own image has its user in itself, which the tests of the Dockerfile check.
+		// The idemproxy image sets its own user, which the Dockerfile's tests check.
 		if own := s.Image == "idemproxy:local"; own != (s.User == "") || s.User == "root" || s.User == "0" {
 			t.Errorf("%s runs as %q", s.Image, s.User)
 		}
 		if s.Logging == nil || s.Logging.Options["max-size"] == "" || s.Logging.Options["max-file"] == "" {
-			t.Error("its log grows for ever")
+			t.Error("log rotation is not configured")
 		}
 		for _, v := range s.Volumes {
 			if v.Type == types.VolumeTypeBind && !v.ReadOnly {
-				t.Errorf("it could change %s", v.Source)
+				t.Errorf("bind mount %s is writable", v.Source)
 			}
 		}
 	})
 }
 
-// Whoever can be asked is asked, by his own means, and nobody starts before those he needs.
+// Every service has a health check and starts only after its dependencies are healthy.
 func TestHealthAndOrder(t *testing.T) {
-	needs := map[string][]string{
+	deps := map[string][]string{
 		"entry": {"proxy-1", "proxy-2"}, "prometheus": {"proxy-1", "proxy-2"}, "grafana": {"prometheus"},
 		"proxy-1": {"legacy", "STORE"}, "proxy-2": {"legacy", "STORE"},
 	}
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		h := s.HealthCheck
 		if h == nil || h.Disable || len(h.Test) < 2 || h.Test[0] != "CMD" || h.Interval == nil || h.Timeout == nil || h.Retries == nil || h.StartPeriod == nil {
-			t.Fatalf("health check without a shell, with all its times: %+v", h)
+			t.Fatalf("got health check %+v, want a CMD check with all timings set", h)
 		}
 		if s.Image == "idemproxy:local" && (h.Test[1] != "/idemproxy" || h.Test[2] != "healthcheck") {
-			t.Errorf("our image has only one program: %q", h.Test)
+			t.Errorf("got health check %q, want /idemproxy healthcheck", h.Test)
 		}
 		if strings.HasPrefix(s.Name, "proxy-") && !slices.Contains(h.Test, "--ready") {
-			t.Errorf("a proxy is up when it is ready: %q", h.Test)
+			t.Errorf("got health check %q, want --ready", h.Test)
 		}
 		var got []string
 		for name, d := range s.DependsOn {
 			got = append(got, name)
 			if d.Condition != types.ServiceConditionHealthy || !d.Required {
-				t.Errorf("it needs %s to be %s", name, d.Condition)
+				t.Errorf("depends on %s with condition %s, want a required service_healthy", name, d.Condition)
 			}
 		}
-		want := slices.Clone(needs[s.Name])
+		want := slices.Clone(deps[s.Name])
 		for i, name := range want {
 			if name == "STORE" {
 				want[i] = store(p)
@@ -161,7 +161,7 @@ func TestHealthAndOrder(t *testing.T) {
 		}
 		slices.Sort(got)
 		if !slices.Equal(got, want) {
-			t.Errorf("it waits for %q, want %q", got, want)
+			t.Errorf("got dependencies %q, want %q", got, want)
 		}
 	})
 }
@@ -173,8 +173,9 @@ func store(p *types.Project) string {
 	return "redis"
 }
 
-// Clients get to the entry, and from there to nobody but the proxies.
-func TestWhoReachesWhom(t *testing.T) {
+// Clients can reach only the load balancer, which can reach the proxies but not the upstream or
+// store.
+func TestNetworkIsolation(t *testing.T) {
 	ports := map[string]uint32{"entry": 8080, "prometheus": 9090, "grafana": 3000}
 	networks := map[string][]string{
 		"entry": {"edge"}, "prometheus": {"edge"}, "grafana": {"edge"},
@@ -186,7 +187,7 @@ func TestWhoReachesWhom(t *testing.T) {
 			t.Errorf("ports: %+v", s.Ports)
 		}
 		if got := slices.Sorted(maps.Keys(s.Networks)); !slices.Equal(got, networks[s.Name]) {
-			t.Errorf("networks %q, want %q", got, networks[s.Name])
+			t.Errorf("got networks %q, want %q", got, networks[s.Name])
 		}
 		for name := range s.Networks {
 			if p.Networks[name].Internal != (name != "edge") {
@@ -196,9 +197,9 @@ func TestWhoReachesWhom(t *testing.T) {
 	})
 }
 
-// What a container writes is in a volume that keeps it, or gone with it on purpose.
-func TestWhatIsKept(t *testing.T) {
-	kept := map[string]string{"redis": "/data", "postgres": "/var/lib/postgresql/data", "prometheus": "/prometheus", "grafana": "/var/lib/grafana"}
+// Stateful services keep their data in named volumes, and the others have none.
+func TestPersistentVolumes(t *testing.T) {
+	want := map[string]string{"redis": "/data", "postgres": "/var/lib/postgresql/data", "prometheus": "/prometheus", "grafana": "/var/lib/grafana"}
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		var targets []string
 		for _, v := range s.Volumes {
@@ -209,43 +210,42 @@ func TestWhatIsKept(t *testing.T) {
 				}
 			}
 		}
-		if got := strings.Join(targets, " "); got != kept[s.Name] {
-			t.Errorf("keeps %q, want %q", got, kept[s.Name])
+		if got := strings.Join(targets, " "); got != want[s.Name] {
+			t.Errorf("got volumes %q, want %q", got, want[s.Name])
 		}
 	})
 }
 
-// A bind mount of a file that isn't there makes Docker make a folder of its name.
-func TestWhatIsMountedIsThere(t *testing.T) {
+// If the source of a bind mount is missing, Docker creates a directory in its place.
+func TestMountedFilesExist(t *testing.T) {
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		for _, v := range s.Volumes {
 			if v.Type == types.VolumeTypeBind {
-				readable(t, v.Source)
+				checkReadable(t, v.Source)
 			}
 		}
 		for _, secret := range s.Secrets {
-			readable(t, p.Secrets[secret.Source].File)
+			checkReadable(t, p.Secrets[secret.Source].File)
 		}
 		if s.Build != nil {
 			if info, err := os.Stat(filepath.Join(s.Build.Context, "go.mod")); err != nil || info.IsDir() || s.Build.Dockerfile != "Dockerfile" {
-				t.Errorf("it is built from %s: %v", s.Build.Context, err)
+				t.Errorf("build context %s is not the repository root: %v", s.Build.Context, err)
 			}
 		}
 	})
 }
 
-// readable fails unless this is a file that the users within the containers can read.
-func readable(t *testing.T, path string) {
+// checkReadable checks that path is a non-empty file that any container user can read.
+func checkReadable(t *testing.T, path string) {
 	t.Helper()
 	info, err := os.Stat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
-		t.Errorf("no file, or an empty one: %s: %v", path, err)
+		t.Errorf("%s is missing or empty: %v", path, err)
 	} else if info.Mode().Perm()&0o444 != 0o444 {
-		t.Errorf("%s is not readable for all: %v", path, info.Mode())
+		t.Errorf("%s is not world-readable: %v", path, info.Mode())
 	}
 }
 
-// An image without a version is another one tomorrow.
 func TestImagesHaveVersions(t *testing.T) {
 	version := regexp.MustCompile(`^[a-z/]+:(v?\d[\w.-]*|local)$`)
 	eachService(t, func(t *testing.T, _ *types.Project, s types.ServiceConfig) {
@@ -255,7 +255,7 @@ func TestImagesHaveVersions(t *testing.T) {
 	})
 }
 
-func TestTheServersKeepWhatTheyAcknowledge(t *testing.T) {
+func TestStoresAreDurable(t *testing.T) {
 	redis := strings.Join(load(t, projects["redis"]).Services["redis"].Command, " ")
 	for _, want := range []string{"--maxmemory-policy noeviction", "--appendonly yes", "--appendfsync always", "--dir /data"} {
 		if !strings.Contains(redis, want) {
@@ -264,7 +264,7 @@ func TestTheServersKeepWhatTheyAcknowledge(t *testing.T) {
 	}
 	postgres := load(t, projects["postgres"]).Services["postgres"]
 	if text := strings.Join(postgres.Command, " "); strings.Contains(text, "fsync") || strings.Contains(text, "synchronous_commit") {
-		t.Errorf("PostgreSQL's defaults are right: %s", text)
+		t.Errorf("the command overrides PostgreSQL's durability defaults: %s", text)
 	}
 	var given []string
 	for name, value := range postgres.Environment {
@@ -275,22 +275,21 @@ func TestTheServersKeepWhatTheyAcknowledge(t *testing.T) {
 	if !slices.Equal(given, []string{"POSTGRES_PASSWORD_FILE=/run/secrets/postgres-password"}) {
 		t.Errorf("the password comes from %q", given)
 	}
-	password := strings.TrimSpace(read(t, folder+"secrets/postgres-password"))
-	if url := read(t, folder+"secrets/postgres-url"); !strings.Contains(url, ":"+password+"@postgres:5432/idemproxy") {
-		t.Error("postgres-url and postgres-password are of two minds")
+	password := strings.TrimSpace(read(t, dockerDir+"secrets/postgres-password"))
+	if url := read(t, dockerDir+"secrets/postgres-url"); !strings.Contains(url, ":"+password+"@postgres:5432/idemproxy") {
+		t.Error("postgres-url and postgres-password have different passwords")
 	}
 }
 
-// Both proxies are the same, but for their names.
-func TestTheProxiesAreAlike(t *testing.T) {
+func TestProxiesDifferOnlyInName(t *testing.T) {
 	eachProject(t, func(t *testing.T, p *types.Project) {
 		one, two := p.Services["proxy-1"], p.Services["proxy-2"]
 		if one.Hostname != "proxy-1" || two.Hostname != "proxy-2" {
-			t.Errorf("logs call them %q and %q", one.Hostname, two.Hostname)
+			t.Errorf("got hostnames %q and %q, want proxy-1 and proxy-2", one.Hostname, two.Hostname)
 		}
 		one.Name, two.Name, one.Hostname, two.Hostname = "", "", "", ""
 		if !reflect.DeepEqual(one, two) {
-			t.Errorf("they differ:\n%+v\n%+v", one, two)
+			t.Errorf("the proxies differ:\n%+v\n%+v", one, two)
 		}
 	})
 }

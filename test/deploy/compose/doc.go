@@ -1,5 +1,5 @@
-// Package compose tests the compose files of deploy/docker without an engine: each is
-// read as docker compose reads it, strictly, its containers' rights are compared field by
-// field, and what it mounts is checked by the program that will read it. What the files do
-// is shown by test/integration, with real processes, and by scripts/docker-e2e.sh on a real engine.
+// Package compose tests the files in deploy/docker without a Docker engine. It loads each compose
+// file strictly, as docker compose does, checks the containers' privileges field by field, and
+// validates each mounted file with the program that reads it. Runtime behavior is covered by
+// test/integration, with real processes, and by scripts/docker-e2e.sh, with a real engine.
 package compose

@@ -11,18 +11,19 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-// test/legacy tests what the old shop's files do. Its other containers have the rights that such containers have.
-func TestTheOldShop(t *testing.T) {
+// TestLegacyShop checks the legacy shop's mounts and timeouts; test/legacy covers its behavior. Its
+// containers deliberately run with their images' default privileges.
+func TestLegacyShop(t *testing.T) {
 	p := load(t, []string{"legacy/compose.yaml"})
 	for _, s := range p.Services {
 		for _, v := range s.Volumes {
 			if _, err := os.Stat(v.Source); v.Type == types.VolumeTypeBind && (err != nil || !v.ReadOnly) {
-				t.Errorf("%s has %+v: %v", s.Name, v, err)
+				t.Errorf("%s: bind mount %+v is missing or writable: %v", s.Name, v, err)
 			}
 		}
 	}
 	proxy := p.Services["idemproxy"]
-	file := inside(p, proxy, "/etc/idemproxy/idemproxy.yaml")
+	file := hostPath(p, proxy, "/etc/idemproxy/idemproxy.yaml")
 	if out := run(t, exec.Command(binary, "validate", file)); !strings.Contains(out, ": ok (1 route)") {
 		t.Error(out)
 	}

@@ -18,7 +18,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// The files that the containers read, checked by those that read them.
+// These tests validate each mounted file with the program that reads it.
 
 func run(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
@@ -46,8 +46,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// inside is where a file of a container comes from.
-func inside(p *types.Project, s types.ServiceConfig, target string) string {
+// hostPath returns the host file that is mounted at target, or "" if there is none.
+func hostPath(p *types.Project, s types.ServiceConfig, target string) string {
 	for _, v := range s.Volumes {
 		if v.Target == target {
 			return v.Source
@@ -61,16 +61,16 @@ func inside(p *types.Project, s types.ServiceConfig, target string) string {
 	return ""
 }
 
-// configured runs the program with a proxy's file and environment, with files of this
-// machine in the place of the container's.
-func configured(t *testing.T, p *types.Project, s types.ServiceConfig, args ...string) string {
+// runProxy runs idemproxy with the service's environment, replacing container paths with host
+// paths.
+func runProxy(t *testing.T, p *types.Project, s types.ServiceConfig, args ...string) string {
 	t.Helper()
 	cmd := exec.Command(binary, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	for name, value := range s.Environment {
 		text := *value
 		if strings.HasPrefix(text, "/") {
-			if text = inside(p, s, text); text == "" {
+			if text = hostPath(p, s, text); text == "" {
 				t.Fatalf("%s=%s: nothing is mounted there", name, *value)
 			}
 		}
@@ -87,16 +87,16 @@ func eachProxy(t *testing.T, test func(t *testing.T, p *types.Project, s types.S
 	})
 }
 
-func TestTheProxiesConfigurationIsValid(t *testing.T) {
+func TestProxyConfigIsValid(t *testing.T) {
 	eachProxy(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		if !slices.Equal(s.Command, []string{"serve"}) {
 			t.Errorf("command: %q", s.Command)
 		}
-		out := configured(t, p, s, "validate")
+		out := runProxy(t, p, s, "validate")
 		if !strings.Contains(out, ": ok (2 routes)") {
 			t.Error(out)
 		}
-		out = configured(t, p, s, "explain", "POST", "/payments", "-H", "Idempotency-Key: order-1")
+		out = runProxy(t, p, s, "explain", "POST", "/payments", "-H", "Idempotency-Key: order-1")
 		if !strings.Contains(out, "payments") || strings.Contains(out, "change-me") {
 			t.Error(out)
 		}
@@ -109,8 +109,9 @@ func TestTheProxiesConfigurationIsValid(t *testing.T) {
 	})
 }
 
-// Nobody is killed who still has something to end, and the entry knows in time.
-func TestTimesFitTogether(t *testing.T) {
+// No container may be killed with requests in flight, and the load balancer must notice a draining
+// proxy in time.
+func TestTimeoutsAreConsistent(t *testing.T) {
 	var config struct {
 		Server struct {
 			DrainDelay    string `json:"drain_delay"`
@@ -122,16 +123,16 @@ func TestTimesFitTogether(t *testing.T) {
 		Store  any `json:"store"`
 		Routes any `json:"routes"`
 	}
-	if err := yaml.UnmarshalStrict([]byte(read(t, folder+"idemproxy.yaml")), &config); err != nil {
+	if err := yaml.UnmarshalStrict([]byte(read(t, dockerDir+"idemproxy.yaml")), &config); err != nil {
 		t.Fatal(err)
 	}
 	drain, grace := duration(t, config.Server.DrainDelay), duration(t, config.Server.ShutdownGrace)
 	response := duration(t, config.Upstream.ResponseTimeout)
 	if grace <= response {
-		t.Errorf("shutdown_grace %v, requests may take %v", grace, response)
+		t.Errorf("shutdown_grace %v does not exceed response_timeout %v", grace, response)
 	}
 
-	haproxy := read(t, folder+"haproxy.cfg")
+	haproxy := read(t, dockerDir+"haproxy.cfg")
 	entry := func(setting string) time.Duration {
 		m := regexp.MustCompile(`(?m)^\s+` + setting + `\s+(\d+m?s)\b`).FindStringSubmatch(haproxy)
 		if m == nil {
@@ -141,52 +142,54 @@ func TestTimesFitTogether(t *testing.T) {
 	}
 	checks := regexp.MustCompile(`inter (\d+m?s) fastinter (\d+m?s) fall (\d+)`).FindStringSubmatch(haproxy)
 	if len(checks) != 4 || checks[3] != "2" {
-		t.Fatalf("how often the entry asks: %q", checks)
+		t.Fatalf("got health check settings %q, want inter, fastinter and fall 2", checks)
 	}
-	// The first "no" comes an interval after it could have, the second a short one later; each may take its time.
+	// In the worst case, the first check fails after inter and the second after fastinter, and each
+	// takes the full check timeout.
 	noticed := duration(t, checks[1]) + duration(t, checks[2]) + 2*entry("timeout check")
 	if drain <= noticed {
-		t.Errorf("a proxy serves for %v after it was asked to stop, the entry may take %v to notice", drain, noticed)
+		t.Errorf("drain_delay is %v, but HAProxy may need %v to notice", drain, noticed)
 	}
-	// A guarded request: body_timeout (30s by default), then response_timeout.
+	// A guarded request can take body_timeout (30s by default) plus response_timeout.
 	if timeout := entry("timeout server"); timeout < response+30*time.Second {
-		t.Errorf("the entry waits %v for a request that may take %v", timeout, response+30*time.Second)
+		t.Errorf("HAProxy's timeout server is %v, but a request may take %v", timeout, response+30*time.Second)
 	}
 
 	eachService(t, func(t *testing.T, _ *types.Project, s types.ServiceConfig) {
 		if s.StopGracePeriod == nil {
-			t.Fatal("Docker kills it 10 s after it was asked to stop")
+			t.Fatal("stop_grace_period is not set, so Docker kills the container after 10s")
 		}
 		stop := time.Duration(*s.StopGracePeriod)
 		switch {
 		case strings.HasPrefix(s.Name, "proxy-") && stop < drain+grace:
-			t.Errorf("killed after %v, needs up to %v", stop, drain+grace)
+			t.Errorf("got stop_grace_period %v, want at least %v", stop, drain+grace)
 		case s.Name == "entry" && (s.StopSignal != "SIGUSR1" || stop <= entry("hard-stop-after") || entry("hard-stop-after") <= response):
-			t.Errorf("%s, killed after %v, hard stop after %v, a request takes up to %v", s.StopSignal, stop, entry("hard-stop-after"), response)
+			t.Errorf("inconsistent shutdown settings: stop_signal %s, stop_grace_period %v, hard-stop-after %v, response_timeout %v", s.StopSignal, stop, entry("hard-stop-after"), response)
 		case s.Name == "postgres" && s.StopSignal != "SIGINT":
-			t.Error("on SIGTERM PostgreSQL waits for the proxies to leave")
+			t.Error("want stop_signal SIGINT: on SIGTERM, PostgreSQL waits for the proxies to disconnect")
 		}
 	})
 }
 
-func TestHAProxyReadsItsConfiguration(t *testing.T) {
+func TestHAProxyConfigIsValid(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
-	// Names that nobody knows here would be warnings.
-	text := regexp.MustCompile(`proxy-\d:8080`).ReplaceAllString(read(t, folder+"haproxy.cfg"), "127.0.0.1:8080")
+	// Replace the container names, which don't resolve here and would cause warnings.
+	text := regexp.MustCompile(`proxy-\d:8080`).ReplaceAllString(read(t, dockerDir+"haproxy.cfg"), "127.0.0.1:8080")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run(t, exec.Command(testenv.RequireProgram(t, "haproxy"), "-c", "-dW", "-f", file)) // -dW: a warning is a failure
+	run(t, exec.Command(testenv.RequireProgram(t, "haproxy"), "-c", "-dW", "-f", file)) // -dW treats warnings as errors
 	eachProject(t, func(t *testing.T, p *types.Project) {
 		entry := p.Services["entry"]
-		if inside(p, entry, "/usr/local/etc/haproxy/haproxy.cfg") == "" || len(entry.Command) > 0 {
-			t.Errorf("the image's own command reads its default file: %+v", entry.Volumes)
+		if hostPath(p, entry, "/usr/local/etc/haproxy/haproxy.cfg") == "" || len(entry.Command) > 0 {
+			t.Errorf("got volumes %+v, want the default command and haproxy.cfg at its default path", entry.Volumes)
 		}
 	})
 }
 
-// laid lays out the files of a container below a folder, as they are mounted.
-func laid(t *testing.T, s types.ServiceConfig) string {
+// copyMounts copies a service's bind mounts to their target paths under a temporary directory, and
+// returns that directory.
+func copyMounts(t *testing.T, s types.ServiceConfig) string {
 	t.Helper()
 	root := t.TempDir()
 	for _, v := range s.Volumes {
@@ -204,9 +207,9 @@ func laid(t *testing.T, s types.ServiceConfig) string {
 	return root
 }
 
-func TestPrometheusReadsItsConfiguration(t *testing.T) {
+func TestPrometheusConfigIsValid(t *testing.T) {
 	s := load(t, projects["redis observed"]).Services["prometheus"]
-	root := laid(t, s)
+	root := copyMounts(t, s)
 	if !slices.Contains(s.Command, "--config.file=/etc/prometheus/prometheus.yml") {
 		t.Errorf("command: %q", s.Command)
 	}
@@ -220,19 +223,20 @@ func TestPrometheusReadsItsConfiguration(t *testing.T) {
 			StaticConfigs []struct{ Targets []string } `json:"static_configs"`
 		} `json:"scrape_configs"`
 	}
-	if err := yaml.Unmarshal([]byte(read(t, folder+"prometheus.yml")), &config); err != nil {
+	if err := yaml.Unmarshal([]byte(read(t, dockerDir+"prometheus.yml")), &config); err != nil {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(config.ScrapeConfigs); got != "[{idemproxy [{[proxy-1:9090 proxy-2:9090]}]}]" {
-		t.Errorf("it reads %s", got)
+		t.Errorf("got scrape configs %s, want both proxies", got)
 	}
 }
 
-// Grafana says nothing of fields that it doesn't know: these are all that its documents name.
+// Grafana silently ignores unknown fields, so the files are decoded strictly into documented
+// fields.
 func TestGrafanaIsProvisioned(t *testing.T) {
 	p := load(t, projects["redis observed"])
 	s := p.Services["grafana"]
-	root := laid(t, s)
+	root := copyMounts(t, s)
 	var sources struct {
 		APIVersion  int `json:"apiVersion"`
 		Datasources []struct {
@@ -269,6 +273,6 @@ func TestGrafanaIsProvisioned(t *testing.T) {
 	var dashboard struct{ UID, Title string }
 	file := filepath.Join(root, dashboards.Providers[0].Options.Path, "idemproxy.json")
 	if err := yaml.Unmarshal([]byte(read(t, file)), &dashboard); err != nil || dashboard.UID != "idemproxy" {
-		t.Errorf("the dashboard that the file names: %+v, %v", dashboard, err)
+		t.Errorf("got dashboard %+v, %v, want UID idemproxy", dashboard, err)
 	}
 }

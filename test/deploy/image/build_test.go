@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// workdir is the only folder in which the Dockerfile builds.
+	// workdir is the directory in which the Dockerfile runs all build steps.
 	workdir = "/src"
-	// largest is what is promised: 26 MB, in bytes on the disk.
-	largest = 26_000_000
+	// maxImageSize is the documented limit on the uncompressed image size, in bytes.
+	maxImageSize = 26_000_000
 )
 
-// buildContext lists the files that .dockerignore lets through.
+// buildContext lists the files that .dockerignore doesn't exclude.
 func buildContext(t testing.TB) (files []string) {
 	t.Helper()
 	patterns, err := ignorefile.ReadAll(strings.NewReader(read(t, ".dockerignore")))
@@ -39,7 +39,7 @@ func buildContext(t testing.TB) (files []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wanted := func(dir string) bool { // whether an exception may lie below it
+	wanted := func(dir string) bool { // reports whether a "!" pattern may match under dir
 		return slices.ContainsFunc(patterns, func(p string) bool { return strings.HasPrefix(p, "!"+dir+"/") })
 	}
 	err = filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
@@ -66,21 +66,21 @@ func buildContext(t testing.TB) (files []string) {
 	return files
 }
 
-// A builder carries out the Dockerfile's lines in a folder that stands for /src.
+// A builder executes the Dockerfile's instructions in a directory that stands in for /src.
 type builder struct {
 	t   testing.TB
 	src string
 	env []string
-	// image becomes the image's content.
+	// image is the directory that receives the image's file system.
 	image string
 }
 
-// build builds the image's content in a folder.
+// build builds the image's file system under dir.
 func build(t testing.TB, dir string) *builder {
 	t.Helper()
 	b := &builder{t: t, src: filepath.Join(dir, "src"), image: filepath.Join(dir, "image")}
-	for _, folder := range []string{b.src, b.image} {
-		if err := os.MkdirAll(folder, 0o755); err != nil {
+	for _, d := range []string{b.src, b.image} {
+		if err := os.MkdirAll(d, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -90,7 +90,7 @@ func build(t testing.TB, dir string) *builder {
 		switch c := c.(type) {
 		case *instructions.WorkdirCommand:
 			if i != 0 || c.Path != workdir {
-				t.Fatalf("%v: everything must be built in %s, from the first line on", c, workdir)
+				t.Fatalf("%v: want WORKDIR %s as the first instruction only", c, workdir)
 			}
 		case *instructions.EnvCommand:
 			for _, e := range c.Env {
@@ -103,7 +103,7 @@ func build(t testing.TB, dir string) *builder {
 		case *instructions.RunCommand:
 			b.run(strings.Join(c.CmdLine, " "))
 		default:
-			t.Fatalf("these tests can't carry out %v", c)
+			t.Fatalf("the test builder doesn't support %v", c)
 		}
 	}
 	for _, c := range commands[*instructions.CopyCommand](image) {
@@ -112,7 +112,7 @@ func build(t testing.TB, dir string) *builder {
 	return b
 }
 
-// goroot is where the Go is that the build's base image has.
+// goroot returns the GOROOT of the Go version in the stage's base image.
 func goroot(t testing.TB, stage instructions.Stage) string {
 	t.Helper()
 	_, tag, _ := strings.Cut(stage.BaseName, ":")
@@ -126,7 +126,8 @@ func goroot(t testing.TB, stage instructions.Stage) string {
 	return strings.TrimSpace(string(out))
 }
 
-// argument gives an ARG the value it has in these tests, in BuildKit, or by default.
+// argument sets each ARG to its value from buildArgs, from BuildKit's predefined arguments, or to
+// its default.
 func (b *builder) argument(c *instructions.ArgCommand) {
 	for _, arg := range c.Args {
 		value, given := buildArgs[arg.Key]
@@ -154,29 +155,30 @@ func (b *builder) run(line string) {
 	}
 }
 
-// copy carries out a COPY into a folder that stands for / or, in a build, for /src.
-func (b *builder) copy(c *instructions.CopyCommand, to, stands string) {
+// copy executes a COPY into the directory to, which stands in for the container path base.
+func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
 	b.t.Helper()
 	if c.Parents || len(c.ExcludePatterns) > 0 || len(c.SourceContents) > 0 {
-		b.t.Fatalf("these tests can't carry out %v", c)
+		b.t.Fatalf("the test builder doesn't support %v", c)
 	}
 	dest := c.DestPath
 	if !path.IsAbs(dest) {
-		dest = path.Join(stands, dest) + strings.Repeat("/", strings.Count(dest[len(dest)-1:], "/"))
+		dest = path.Join(base, dest) + strings.Repeat("/", strings.Count(dest[len(dest)-1:], "/"))
 	}
-	dest = strings.TrimPrefix(dest, strings.TrimSuffix(stands, "/"))
+	dest = strings.TrimPrefix(dest, strings.TrimSuffix(base, "/"))
 	for _, source := range c.SourcePaths {
 		for name, file := range b.sources(c.From, source) {
 			target := path.Join(dest, name)
-			if name == "." && strings.HasSuffix(dest, "/") { // a file into a folder
+			if name == "." && strings.HasSuffix(dest, "/") { // copying a file into a directory
 				target = path.Join(dest, path.Base(source))
 			}
-			b.place(c, file, filepath.Join(to, target))
+			b.copyEntry(c, file, filepath.Join(to, target))
 		}
 	}
 }
 
-// sources are the files that a COPY takes, by their names below the source, "." itself.
+// sources returns the host paths of the files that a COPY reads, keyed by their paths relative to
+// source. If source is a file, its key is ".".
 func (b *builder) sources(from, source string) map[string]string {
 	b.t.Helper()
 	found := map[string]string{}
@@ -184,27 +186,27 @@ func (b *builder) sources(from, source string) map[string]string {
 	case from == "":
 		source = path.Clean(source)
 		for _, name := range buildContext(b.t) {
-			if below, ok := strings.CutPrefix(name, source+"/"); ok {
-				found[below] = filepath.Join(root, name)
+			if rel, ok := strings.CutPrefix(name, source+"/"); ok {
+				found[rel] = filepath.Join(root, name)
 			} else if name == source {
 				found["."] = filepath.Join(root, name)
 			}
 		}
 	case strings.HasPrefix(source, workdir+"/"):
-		b.below(filepath.Join(b.src, strings.TrimPrefix(source, workdir)), found)
+		b.collect(filepath.Join(b.src, strings.TrimPrefix(source, workdir)), found)
 	case source == "/etc/ssl/certs/ca-certificates.crt":
-		found["."] = source // this machine's: Debian's as in the base image
+		found["."] = source // the host's bundle stands in for the base image's
 	default:
-		b.t.Fatalf("COPY --from=%s %s: these tests know only %s of the stage that builds", from, source, workdir)
+		b.t.Fatalf("COPY --from=%s %s: the test builder only supports sources under %s", from, source, workdir)
 	}
 	if len(found) == 0 {
-		b.t.Fatalf("COPY %s: there is nothing", source)
+		b.t.Fatalf("COPY %s: no such files", source)
 	}
 	return found
 }
 
-// below adds a file, or all files and empty folders in a folder.
-func (b *builder) below(source string, found map[string]string) {
+// collect adds source to found if it is a file, or else all files and empty directories under it.
+func (b *builder) collect(source string, found map[string]string) {
 	b.t.Helper()
 	err := filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -215,8 +217,8 @@ func (b *builder) below(source string, found map[string]string) {
 				return err
 			}
 		}
-		below, err := filepath.Rel(source, name)
-		found[below] = name
+		rel, err := filepath.Rel(source, name)
+		found[rel] = name
 		return err
 	})
 	if err != nil {
@@ -224,8 +226,8 @@ func (b *builder) below(source string, found map[string]string) {
 	}
 }
 
-// place copies a file, or makes an empty folder, with the owner and mode of the COPY.
-func (b *builder) place(c *instructions.CopyCommand, from, to string) {
+// copyEntry copies a file or creates an empty directory, applying the COPY's owner and mode.
+func (b *builder) copyEntry(c *instructions.CopyCommand, from, to string) {
 	b.t.Helper()
 	check := func(err error) {
 		b.t.Helper()
@@ -246,7 +248,7 @@ func (b *builder) place(c *instructions.CopyCommand, from, to string) {
 		entries, err := os.ReadDir(from)
 		check(err)
 		if len(entries) > 0 {
-			b.t.Fatalf("%s holds something", from)
+			b.t.Fatalf("directory %s is not empty", from)
 		}
 		check(os.MkdirAll(to, mode))
 	} else {
@@ -261,7 +263,7 @@ func (b *builder) place(c *instructions.CopyCommand, from, to string) {
 		owner, err = strconv.Atoi(uid)
 		check(err)
 		if uid != gid {
-			b.t.Fatalf("these tests can't carry out --chown=%s", c.Chown)
+			b.t.Fatalf("the test builder doesn't support --chown=%s", c.Chown)
 		}
 	}
 	if os.Getuid() == 0 {
@@ -269,11 +271,11 @@ func (b *builder) place(c *instructions.CopyCommand, from, to string) {
 	}
 }
 
-// shared is what content builds once for all tests.
+// shared caches the result of sharedImage.
 var shared *builder
 
-// content is the image's content; who calls it changes nothing in it.
-func content(t testing.TB) *builder {
+// sharedImage builds the image once for all tests. Callers must not modify it.
+func sharedImage(t testing.TB) *builder {
 	t.Helper()
 	if shared == nil {
 		shared = build(t, filepath.Join(scratch, "shared"))
@@ -282,7 +284,7 @@ func content(t testing.TB) *builder {
 }
 
 func TestContent(t *testing.T) {
-	b := content(t)
+	b := sharedImage(t)
 	var size int64
 	var files []string
 	err := filepath.WalkDir(b.image, func(name string, entry fs.DirEntry, err error) error {
@@ -297,14 +299,14 @@ func TestContent(t *testing.T) {
 			size += info.Size()
 			files = append(files, name)
 		} else if !entry.IsDir() {
-			t.Errorf("%s is neither a file nor a folder", name)
+			t.Errorf("%s is neither a regular file nor a directory", name)
 		}
 		owner := uint32(0)
 		if name == "/var/lib/idemproxy" {
 			owner = 65532
 		}
 		if have := info.Sys().(*syscall.Stat_t); os.Getuid() == 0 && (have.Uid != owner || have.Gid != owner) {
-			t.Errorf("%s belongs to %d:%d, want %d", name, have.Uid, have.Gid, owner)
+			t.Errorf("%s: got owner %d:%d, want %d", name, have.Uid, have.Gid, owner)
 		}
 		if special := info.Mode() & (fs.ModeSetuid | fs.ModeSetgid | 0o022); special != 0 {
 			t.Errorf("%s has mode %v", name, info.Mode())
@@ -316,14 +318,14 @@ func TestContent(t *testing.T) {
 	}
 	want := []string{"/etc/group", "/etc/idemproxy/idemproxy.yaml", "/etc/passwd", "/etc/ssl/certs/ca-certificates.crt", "/idemproxy", "/licenses/LICENSE", "/licenses/THIRD-PARTY-NOTICES"}
 	if !slices.Equal(files, want) {
-		t.Errorf("it holds %q, want %q", files, want)
+		t.Errorf("got files %q, want %q", files, want)
 	}
-	if size >= largest {
-		t.Errorf("%d bytes, want less than %d", size, largest)
+	if size >= maxImageSize {
+		t.Errorf("got %d bytes, want less than %d", size, maxImageSize)
 	}
-	t.Logf("%d bytes, %d less than the limit", size, largest-size)
+	t.Logf("%d bytes, %d less than the limit", size, maxImageSize-size)
 	if info, err := os.Stat(b.image + "/var/lib/idemproxy"); err != nil || !info.IsDir() {
-		t.Errorf("no place for the file store: %v", err)
+		t.Errorf("the file store's directory is missing: %v", err)
 	}
 	binary, err := elf.Open(filepath.Join(b.image, "idemproxy"))
 	if err != nil {
@@ -331,12 +333,12 @@ func TestContent(t *testing.T) {
 	}
 	defer binary.Close()
 	if libraries, _ := binary.ImportedLibraries(); len(libraries) > 0 || slices.ContainsFunc(binary.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }) {
-		t.Errorf("not static: %q", libraries)
+		t.Errorf("the binary is dynamically linked: %q", libraries)
 	}
 }
 
-// TestReproducible builds it a second time, elsewhere, under another umask and another
-// time zone, without what the first left in Go's cache of linked programs.
+// TestReproducible checks that a second build, in another directory and with another time zone and
+// hostname, produces the same binary.
 func TestReproducible(t *testing.T) {
 	sum := func(b *builder) string {
 		data, err := os.ReadFile(filepath.Join(b.image, "idemproxy"))
@@ -346,11 +348,11 @@ func TestReproducible(t *testing.T) {
 		digest := sha256.Sum256(data)
 		return hex.EncodeToString(digest[:])
 	}
-	first := sum(content(t))
+	first := sum(sharedImage(t))
 	t.Setenv("TZ", "Pacific/Kiritimati")
 	t.Setenv("HOSTNAME", "elsewhere")
 	if second := sum(build(t, t.TempDir())); second != first {
-		t.Errorf("two builds give %s and %s", first, second)
+		t.Errorf("the builds have different digests: %s and %s", first, second)
 	}
 	t.Log("sha256", first)
 }

@@ -12,37 +12,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// confineVariable holds a confinement, in JSON, for this program started once more.
+// confineVariable passes a JSON-encoded confinement to the re-executed test binary.
 const confineVariable = "TEST_CONFINE"
 
-// A confinement is what a container runtime is asked for. Its process is in namespaces of
-// its own already, as root; it ends as the program in the image.
+// A confinement describes a container. The process that applies it starts as root in new
+// namespaces, and finally executes the image's program.
 type confinement struct {
-	// Root is the image's content, which becomes a file system that can't be written.
+	// Root is the image's file system, which is mounted read-only.
 	Root string
-	// State is mounted at /var/lib/idemproxy, to be written; empty for none.
+	// State, if set, is mounted read-write at /var/lib/idemproxy.
 	State string
-	// Config is mounted over the configuration in the image; empty for none.
+	// Config, if set, is mounted over the image's configuration file.
 	Config string
-	// Network is the process whose network is shared; 0 for what this process has.
+	// Network is the PID whose network namespace to join, or 0 to keep the current one.
 	Network int
-	// Loopback brings up the loopback device of a new network.
+	// Loopback creates a network namespace and brings up its loopback device.
 	Loopback bool
-	// User is the user and the group.
+	// User is the UID and GID.
 	User int
 	Args []string
 	Env  []string
 }
 
-// confineIfAsked does not come back where this process is to become a container.
-func confineIfAsked() {
-	asked := os.Getenv(confineVariable)
-	if asked == "" {
+// maybeConfine turns this process into a container if confineVariable is set. In that case, it
+// never returns.
+func maybeConfine() {
+	encoded := os.Getenv(confineVariable)
+	if encoded == "" {
 		return
 	}
-	runtime.LockOSThread() // namespaces, capabilities and exec are a thread's
+	runtime.LockOSThread() // namespaces and capabilities are per thread
 	var c confinement
-	err := json.Unmarshal([]byte(asked), &c)
+	err := json.Unmarshal([]byte(encoded), &c)
 	if err == nil {
 		err = c.enter()
 	}
@@ -60,8 +61,8 @@ func (c confinement) enter() error {
 	if err := errors.Join(unix.Chroot(c.Root), unix.Chdir("/")); err != nil {
 		return fmt.Errorf("chroot: %w", err)
 	}
-	if err := c.surrender(); err != nil {
-		return fmt.Errorf("give up rights: %w", err)
+	if err := c.dropPrivileges(); err != nil {
+		return fmt.Errorf("drop privileges: %w", err)
 	}
 	return fmt.Errorf("exec %s: %w", c.Args[0], unix.Exec(c.Args[0], c.Args, c.Env))
 }
@@ -91,8 +92,7 @@ func (c confinement) join() error {
 	return unix.IoctlIfreq(socket, unix.SIOCSIFFLAGS, request)
 }
 
-// mount makes the root what a runtime makes of it with --read-only: nothing of it can be
-// written but what is mounted there.
+// mount sets up the root like docker run --read-only: only the state volume is writable.
 func (c confinement) mount() error {
 	const confined = unix.MS_NOSUID | unix.MS_NODEV
 	bind := func(from, to string, flags uintptr) error {
@@ -104,7 +104,7 @@ func (c confinement) mount() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return err
 	}
-	proc := filepath.Join(c.Root, "proc") // where runtimes, too, make the folder themselves
+	proc := filepath.Join(c.Root, "proc") // container runtimes also create this directory
 	if err := os.MkdirAll(proc, 0o555); err != nil {
 		return err
 	}
@@ -125,11 +125,11 @@ func (c confinement) mount() error {
 	return nil
 }
 
-// surrender becomes the user, without any capability and any way to get one.
-func (c confinement) surrender() error {
+// dropPrivileges switches to the user, drops all capabilities and prevents regaining them.
+func (c confinement) dropPrivileges() error {
 	for capability := uintptr(0); ; capability++ {
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); errors.Is(err, unix.EINVAL) {
-			break // past the last one that this kernel knows
+			break // past the kernel's last capability
 		} else if err != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func (c confinement) surrender() error {
 	return errors.Join(
 		syscall.Setgroups(nil), syscall.Setgid(c.User), syscall.Setuid(c.User),
 		unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0),
-		// Ends with the tests. To change the user has undone what the parent asked for.
+		// Die with the test process. Changing the user cleared the parent's Pdeathsig setting.
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0),
 	)
 }

@@ -2,5 +2,5 @@
 
 package image
 
-// confineIfAsked does nothing: containers are Linux's.
-func confineIfAsked() {}
+// maybeConfine does nothing, because containers require Linux.
+func maybeConfine() {}

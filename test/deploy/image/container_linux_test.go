@@ -17,31 +17,31 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// patience bounds every wait; a busy machine takes seconds for what takes milliseconds.
-const patience = time.Minute
+// waitTimeout limits every wait. It is generous, to tolerate a busy machine.
+const waitTimeout = time.Minute
 
-// needRoot skips, or fails in CI, where containers can't be made.
-func needRoot(t *testing.T) {
+// requireRoot skips the test, or fails it in CI, unless it runs as root.
+func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		testenv.Unavailable(t, "running the image needs root, to give it its own file system")
+		testenv.Unavailable(t, "running the image requires root for mount and chroot")
 	}
 }
 
-// A container is the image's content, running.
+// A container is a running instance of the image.
 type container struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	said  process.Output
-	ended chan struct{}
+	t      *testing.T
+	cmd    *exec.Cmd
+	output process.Output
+	exited chan struct{}
 }
 
-// start starts the image as a runtime does: with its entry point, its command where no
-// arguments are given, its user and its environment. The network is the machine's, unless
-// c says otherwise.
+// start runs the image as a container runtime would, with its entry point, user and environment. If
+// args is empty, it uses the image's command. The container uses the host network unless c
+// specifies another.
 func start(t *testing.T, c confinement, args ...string) *container {
 	t.Helper()
-	needRoot(t)
+	requireRoot(t)
 	config := configuration(t)
 	uid, _, _ := strings.Cut(config.User, ":")
 	var err error
@@ -56,14 +56,14 @@ func start(t *testing.T, c confinement, args ...string) *container {
 	}
 	c.Args = append(c.Args[:len(c.Args):len(c.Args)], args...)
 	c.Env = append(config.Env[:len(config.Env):len(config.Env)], c.Env...)
-	c.Root = content(t).image
-	asked, err := json.Marshal(c)
+	c.Root = sharedImage(t).image
+	encoded, err := json.Marshal(c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	started := &container{t: t, cmd: exec.Command("/proc/self/exe"), ended: make(chan struct{})}
-	started.cmd.Env = []string{confineVariable + "=" + string(asked)}
-	started.cmd.Stdout, started.cmd.Stderr = &started.said, &started.said
+	started := &container{t: t, cmd: exec.Command("/proc/self/exe"), exited: make(chan struct{})}
+	started.cmd.Env = []string{confineVariable + "=" + string(encoded)}
+	started.cmd.Stdout, started.cmd.Stderr = &started.output, &started.output
 	started.cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWIPC, Pdeathsig: syscall.SIGKILL}
 	if c.Loopback {
 		started.cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWNET
@@ -73,57 +73,57 @@ func start(t *testing.T, c confinement, args ...string) *container {
 	}
 	go func() {
 		_ = started.cmd.Wait()
-		close(started.ended)
+		close(started.exited)
 	}()
 	t.Cleanup(func() {
 		_ = started.cmd.Process.Kill()
-		<-started.ended
+		<-started.exited
 		if t.Failed() {
-			t.Logf("%q said:\n%s", args, started.said.String())
+			t.Logf("output of %q:\n%s", args, started.output.String())
 		}
 	})
 	return started
 }
 
-// exit waits for its end and returns its exit code.
-func (c *container) exit() int {
+// wait waits for the container to exit and returns its exit code.
+func (c *container) wait() int {
 	c.t.Helper()
 	select {
-	case <-c.ended:
-	case <-time.After(patience):
-		c.t.Fatal("it does not end")
+	case <-c.exited:
+	case <-time.After(waitTimeout):
+		c.t.Fatal("the container did not exit")
 	}
 	return c.cmd.ProcessState.ExitCode()
 }
 
-// stop ends it as a runtime does.
+// stop sends SIGTERM and expects a clean exit.
 func (c *container) stop() {
 	c.t.Helper()
 	if err := c.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		c.t.Fatal(err)
 	}
-	if code := c.exit(); code != 0 {
+	if code := c.wait(); code != 0 {
 		c.t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
 }
 
-// await waits until something holds of a running container.
-func (c *container) await(what string, holds func() bool) {
+// eventually waits until cond is true, and fails if the container exits first.
+func (c *container) eventually(what string, cond func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if holds() {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if cond() {
 			return
 		}
 		select {
-		case <-c.ended:
-			c.t.Fatalf("it ended (%v) before: %s", c.cmd.ProcessState, what)
+		case <-c.exited:
+			c.t.Fatalf("the container exited (%v) while waiting until %s", c.cmd.ProcessState, what)
 		default:
 		}
 	}
-	c.t.Fatalf("not within %v: %s", patience, what)
+	c.t.Fatalf("timed out after %v waiting until %s", waitTimeout, what)
 }
 
-// status is a line of what the kernel says of its process.
+// status returns a field of the container's /proc/PID/status.
 func (c *container) status(name string) string {
 	c.t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.cmd.Process.Pid))
@@ -139,7 +139,7 @@ func (c *container) status(name string) string {
 	return ""
 }
 
-// responds reports whether a GET gets 200.
+// responds returns a function that reports whether a GET of url returns 200.
 func responds(url string) func() bool {
 	return func() bool {
 		response, err := http.Get(url)
@@ -151,15 +151,15 @@ func responds(url string) func() bool {
 	}
 }
 
-// volume is a new folder that belongs to the image's user.
+// volume returns a new directory owned by the image's user.
 func volume(t *testing.T) string {
 	t.Helper()
-	dir, err := os.MkdirTemp(scratch, "volume-") //nolint:usetesting // other users must get into it
+	dir, err := os.MkdirTemp(scratch, "volume-") //nolint:usetesting // other users need access
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As runtimes give a new volume the owner that the folder has in the image.
-	info, err := os.Stat(content(t).image + "/var/lib/idemproxy")
+	// Like a container runtime, copy the owner and mode of the mount point in the image.
+	info, err := os.Stat(sharedImage(t).image + "/var/lib/idemproxy")
 	if err != nil {
 		t.Fatal(err)
 	}

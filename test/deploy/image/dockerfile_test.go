@@ -1,6 +1,6 @@
-// Package image tests the Dockerfile: what BuildKit and hadolint would find wrong with it,
-// the image's content, which is built by the Dockerfile's own lines without a container
-// engine, and that content run as a container runtime would.
+// Package image tests the Dockerfile without a container engine. It applies BuildKit's and
+// hadolint's checks, builds the image's file system by executing the Dockerfile's instructions, and
+// runs the result as a container runtime would.
 package image
 
 import (
@@ -27,10 +27,10 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// root is the repository's.
+// root is the repository's root directory.
 const root = "../../.."
 
-// buildArgs are given by the tests.
+// buildArgs are the --build-arg values that the tests use.
 var buildArgs = map[string]string{"VERSION": "v1.2.3-test", "REVISION": "0123456789abcdef0123456789abcdef01234567"}
 
 func read(t testing.TB, name string) string {
@@ -42,7 +42,7 @@ func read(t testing.TB, name string) string {
 	return string(text)
 }
 
-// parse gives the Dockerfile's stages: the one that builds, and the image.
+// parse returns the Dockerfile's build stage and final stage.
 func parse(t testing.TB) (build, image instructions.Stage) {
 	t.Helper()
 	file, err := parser.Parse(strings.NewReader(read(t, "Dockerfile")))
@@ -54,12 +54,12 @@ func parse(t testing.TB) (build, image instructions.Stage) {
 		t.Fatal(err)
 	}
 	if len(stages) != 2 || len(arguments) != 0 {
-		t.Fatalf("%d stages and %d arguments before them; these tests know a stage that builds and the image", len(stages), len(arguments))
+		t.Fatalf("got %d stages and %d global arguments, want 2 and 0", len(stages), len(arguments))
 	}
 	return stages[0], stages[1]
 }
 
-// commands are those of one kind.
+// commands returns the stage's instructions of type C.
 func commands[C instructions.Command](stage instructions.Stage) (found []C) {
 	for _, c := range stage.Commands {
 		if c, ok := c.(C); ok {
@@ -69,18 +69,18 @@ func commands[C instructions.Command](stage instructions.Stage) (found []C) {
 	return found
 }
 
-// only is the one command of its kind.
+// only returns the stage's single instruction of type C.
 func only[C instructions.Command](t testing.TB, stage instructions.Stage) C {
 	t.Helper()
 	found := commands[C](stage)
 	if len(found) != 1 {
-		t.Fatalf("%d commands %T in stage %q, want one", len(found), *new(C), stage.Name)
+		t.Fatalf("got %d instructions of type %T in stage %q, want 1", len(found), *new(C), stage.Name)
 	}
 	return found[0]
 }
 
-// anyImage stands for the registry: whatever is asked for is there, and empty. Nothing of
-// the image that we test comes from it.
+// anyImage is a fake registry that resolves every reference to an empty image. The final image
+// inherits nothing from it.
 type anyImage struct{}
 
 func (anyImage) ResolveImageConfig(_ context.Context, ref string, _ sourceresolver.Opt) (string, digest.Digest, []byte, error) {
@@ -100,7 +100,7 @@ func options(dockerfile string) dockerfile2llb.ConvertOpt {
 	}
 }
 
-// configuration is that of the image, as BuildKit makes it.
+// configuration returns the image configuration that BuildKit generates.
 func configuration(t testing.TB) spec.DockerOCIImageConfig {
 	t.Helper()
 	text := read(t, "Dockerfile")
@@ -111,7 +111,7 @@ func configuration(t testing.TB) spec.DockerOCIImageConfig {
 	return result.Image.Config
 }
 
-// lint has BuildKit check a Dockerfile by all its rules, as `docker build --check` does.
+// lint returns the BuildKit rules that a Dockerfile violates, like `docker build --check`.
 func lint(t *testing.T, text string) (rules []string) {
 	t.Helper()
 	found, err := dockerfile2llb.DockerfileLint(t.Context(), []byte(text), options(text))
@@ -131,30 +131,30 @@ func lint(t *testing.T, text string) (rules []string) {
 func TestLint(t *testing.T) {
 	text := read(t, "Dockerfile")
 	if rules := lint(t, text); len(rules) > 0 {
-		t.Errorf("it breaks %q", rules)
+		t.Errorf("the Dockerfile violates %q", rules)
 	}
-	// That it does not pass because nothing is checked:
+	// Verify that the linter detects violations at all.
 	bad := strings.NewReplacer(
 		`ENTRYPOINT ["/idemproxy"]`, "ENTRYPOINT /idemproxy",
 		"ENV IDEMPROXY_CONFIG=", "ENV STORE_PASSWORD=x IDEMPROXY_CONFIG=",
 	).Replace(text)
 	if rules := lint(t, bad); !slices.Contains(rules, "JSONArgsRecommended") || !slices.Contains(rules, "SecretsUsedInArgOrEnv") {
-		t.Errorf("a bad one breaks only %q", rules)
+		t.Errorf("bad Dockerfile: got violations %q, want JSONArgsRecommended and SecretsUsedInArgOrEnv", rules)
 	}
 }
 
-// TestStages asserts what hadolint asserts, and what our own image needs.
+// TestStages checks hadolint's rules and this image's own requirements.
 func TestStages(t *testing.T) {
 	text := read(t, "Dockerfile")
 	if regexp.MustCompile(`(?m)^#\s*syntax=`).MatchString(text) {
-		t.Error("a syntax line: it makes Docker fetch a front end")
+		t.Error("the Dockerfile has a syntax directive, which makes Docker download a frontend")
 	}
 	build, image := parse(t)
 	if image.BaseName != "scratch" {
-		t.Errorf("the image is from %s, want scratch", image.BaseName)
+		t.Errorf("got base image %s, want scratch", image.BaseName)
 	}
 	if build.Platform != "$BUILDPLATFORM" {
-		t.Errorf("the build runs on %q, want $BUILDPLATFORM: else it is emulated", build.Platform)
+		t.Errorf("got build platform %q, want $BUILDPLATFORM to avoid emulation", build.Platform)
 	}
 	name, tag, tagged := strings.Cut(build.BaseName, ":")
 	if !tagged || name != "golang" || !regexp.MustCompile(`^\d+\.\d+\.\d+-`).MatchString(tag) {
@@ -164,12 +164,12 @@ func TestStages(t *testing.T) {
 		for _, c := range stage.Commands {
 			switch c := c.(type) {
 			case *instructions.AddCommand:
-				t.Errorf("ADD fetches and unpacks; COPY says what it does: %v", c)
+				t.Errorf("use COPY instead of ADD, which also downloads and unpacks: %v", c)
 			case *instructions.MaintainerCommand, *instructions.OnbuildCommand, *instructions.ShellCommand, *instructions.VolumeCommand:
 				t.Errorf("unexpected in stage %q: %v", stage.Name, c)
 			case *instructions.RunCommand:
 				if line := strings.Join(c.CmdLine, " "); regexp.MustCompile(`\b(sudo|curl|wget|apt|apt-get|chmod 777)\b`).MatchString(line) {
-					t.Errorf("a build that is not only Go's: %s", line)
+					t.Errorf("RUN uses a forbidden command: %s", line)
 				}
 			case *instructions.WorkdirCommand:
 				if !filepath.IsAbs(c.Path) {
@@ -186,7 +186,7 @@ func TestStages(t *testing.T) {
 func TestConfiguration(t *testing.T) {
 	config := configuration(t)
 	if config.User != "65532:65532" {
-		t.Errorf("user %q, want a number, so that Kubernetes can see that it is not root", config.User)
+		t.Errorf("got user %q, want 65532:65532 (Kubernetes needs a numeric user to verify runAsNonRoot)", config.User)
 	}
 	if !slices.Equal(config.Entrypoint, []string{"/idemproxy"}) || !slices.Equal(config.Cmd, []string{"serve"}) {
 		t.Errorf("entry point %q, command %q", config.Entrypoint, config.Cmd)
@@ -194,7 +194,7 @@ func TestConfiguration(t *testing.T) {
 	if health := config.Healthcheck; health == nil || !slices.Equal(health.Test, []string{"CMD", "/idemproxy", "healthcheck"}) {
 		t.Errorf("health check %+v, want one without a shell", health)
 	} else if health.Timeout <= 2*time.Second || health.Retries < 2 || health.Interval < health.Timeout {
-		t.Errorf("health check %+v: its timeout must be longer than the command's own, and one failure is nothing", health)
+		t.Errorf("got health check %+v, want a timeout between the command's own and the interval, and at least 2 retries", health)
 	}
 	if ports := slices.Sorted(maps.Keys(config.ExposedPorts)); !slices.Equal(ports, []string{"8080/tcp", "9090/tcp"}) {
 		t.Errorf("ports %v", ports)
@@ -209,25 +209,25 @@ func TestConfiguration(t *testing.T) {
 		}
 	}
 	if license := read(t, "LICENSE"); !strings.Contains(license, "Apache License") {
-		t.Error("the label of the licence is not LICENSE's")
+		t.Error("the licenses label doesn't match LICENSE")
 	}
 	for _, name := range append(slices.Collect(maps.Keys(config.Labels)), config.Env...) {
 		if regexp.MustCompile(`(?i)secret|password|token|credential`).MatchString(name) {
-			t.Errorf("what is in an image is no secret: %s", name)
+			t.Errorf("the image must not contain secrets: %s", name)
 		}
 	}
 }
 
-// TestBuildIsTheMakefiles compares toolchain and flags: one program, however it is built.
-func TestBuildIsTheMakefiles(t *testing.T) {
+// TestBuildMatchesMakefile checks that both builds use the same toolchain and flags.
+func TestBuildMatchesMakefile(t *testing.T) {
 	build, _ := parse(t)
 	makefile := read(t, "Makefile")
 	toolchain := regexp.MustCompile(`GOTOOLCHAIN := go(\S+)`).FindStringSubmatch(makefile)
 	if len(toolchain) != 2 || !strings.HasPrefix(build.BaseName, "golang:"+toolchain[1]+"-") {
-		t.Errorf("built from %s, by the Makefile with %q", build.BaseName, toolchain)
+		t.Errorf("base image %s doesn't match the Makefile's toolchain %q", build.BaseName, toolchain)
 	}
 	if env := only[*instructions.EnvCommand](t, build).Env; len(env) != 1 || env[0].String() != "GOTOOLCHAIN=local" {
-		t.Errorf("ENV %v, want GOTOOLCHAIN=local: the image's Go is the one to use", env)
+		t.Errorf("got ENV %v, want GOTOOLCHAIN=local", env)
 	}
 	out, err := exec.Command("make", "-s", "-n", "-C", root, "build", "VERSION=$$VERSION").Output()
 	if err != nil {
@@ -241,11 +241,11 @@ func TestBuildIsTheMakefiles(t *testing.T) {
 		return regexp.MustCompile(` -o \S+`).ReplaceAllString(strings.TrimSpace(line), "")
 	}
 	if got, want := flags(goBuild(t, build)), flags(string(out)); got != want {
-		t.Errorf("the Dockerfile builds by\n%s\nthe Makefile by\n%s", got, want)
+		t.Errorf("build commands differ\nDockerfile: %s\nMakefile:   %s", got, want)
 	}
 }
 
-// goBuild is the line of the Dockerfile that builds.
+// goBuild returns the Dockerfile's go build command.
 func goBuild(t *testing.T, build instructions.Stage) string {
 	t.Helper()
 	for _, run := range commands[*instructions.RunCommand](build) {
@@ -257,8 +257,9 @@ func goBuild(t *testing.T, build instructions.Stage) string {
 	return ""
 }
 
-// TestIgnored wants what could hold secrets, or changes without need, out of the build.
-func TestIgnored(t *testing.T) {
+// TestBuildContext checks that the context excludes files that could contain secrets or needlessly
+// invalidate the cache.
+func TestBuildContext(t *testing.T) {
 	have := buildContext(t)
 	for _, name := range []string{"go.mod", "go.sum", "cmd/idemproxy/main.go", "internal/config/schema.json", "deploy/image/etc/passwd"} {
 		if !slices.Contains(have, name) {

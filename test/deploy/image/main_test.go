@@ -6,11 +6,11 @@ import (
 	"testing"
 )
 
-// scratch is a folder for all tests, which other users may enter.
+// scratch is a directory shared by all tests and accessible to other users.
 var scratch string
 
 func TestMain(m *testing.M) {
-	confineIfAsked()
+	maybeConfine()
 	os.Exit(run(m))
 }
 

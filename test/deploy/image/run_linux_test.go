@@ -14,70 +14,69 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestVersion runs the smallest command there is.
 func TestVersion(t *testing.T) {
 	c := start(t, confinement{}, "version")
-	if code := c.exit(); code != 0 || !strings.Contains(c.said.String(), buildArgs["VERSION"]) {
-		t.Errorf("exit code %d, %q", code, c.said.String())
+	if code := c.wait(); code != 0 || !strings.Contains(c.output.String(), buildArgs["VERSION"]) {
+		t.Errorf("exit code %d, %q", code, c.output.String())
 	}
 }
 
-// TestNothingElse wants no shell and no other program in it.
-func TestNothingElse(t *testing.T) {
+func TestImageHasNoShell(t *testing.T) {
 	for _, program := range []string{"/bin/sh", "/bin/busybox", "/usr/bin/env"} {
-		if c := start(t, confinement{Args: []string{program}}, "-c", "exit 0"); c.exit() != 125 {
-			t.Errorf("%s runs: %s", program, c.said.String())
+		if c := start(t, confinement{Args: []string{program}}, "-c", "exit 0"); c.wait() != 125 {
+			t.Errorf("%s runs: %s", program, c.output.String())
 		}
 	}
 }
 
-// TestReadOnly wants the one thing that writes, the file store, to say so where it can't.
+// TestReadOnly checks that the file store reports a read-only file system when it has no volume.
 func TestReadOnly(t *testing.T) {
 	c := start(t, confinement{Env: []string{"IDEMPROXY_UPSTREAM_URL=http://127.0.0.1:3000", "IDEMPROXY_STORE_TYPE=file"}})
-	if code := c.exit(); code != 1 || !strings.Contains(c.said.String(), "read-only file system") {
-		t.Errorf("a file store without a volume: exit code %d, %q", code, c.said.String())
+	if code := c.wait(); code != 1 || !strings.Contains(c.output.String(), "read-only file system") {
+		t.Errorf("a file store without a volume: exit code %d, %q", code, c.output.String())
 	}
 }
 
-// TestDefaults runs it as `docker run -e IDEMPROXY_UPSTREAM_URL=…` does: ports, file and
-// health check are the image's own, in a network of its own.
+// TestDefaults runs the image like `docker run -e IDEMPROXY_UPSTREAM_URL=…`, with its default
+// ports, configuration and health check, in a separate network namespace.
 func TestDefaults(t *testing.T) {
 	c := start(t, confinement{})
-	if code := c.exit(); code != 2 || !strings.Contains(c.said.String(), "upstream.url") {
-		t.Errorf("without an upstream: exit code %d, %q", code, c.said.String())
+	if code := c.wait(); code != 2 || !strings.Contains(c.output.String(), "upstream.url") {
+		t.Errorf("without an upstream: exit code %d, %q", code, c.output.String())
 	}
 
 	health := configuration(t).Healthcheck.Test[1:]
 	api := start(t, confinement{Loopback: true}, "demo", "--api", "127.0.0.1:3000")
 	inside := func(command ...string) (int, string) {
 		c := start(t, confinement{Network: api.cmd.Process.Pid, Args: command[:1]}, command[1:]...)
-		return c.exit(), c.said.String()
+		return c.wait(), c.output.String()
 	}
 	healthy := func() bool { code, _ := inside(health...); return code == 0 }
-	api.await("the sample responds", func() bool {
+	api.eventually("the sample API responds", func() bool {
 		code, _ := inside("/idemproxy", "healthcheck", "--url", "http://127.0.0.1:3000/payments")
 		return code == 0
 	})
-	if code, said := inside(health...); code != 1 {
-		t.Errorf("healthy before it runs: exit code %d, %q", code, said)
+	if code, output := inside(health...); code != 1 {
+		t.Errorf("health check before startup: got exit code %d, %q, want 1", code, output)
 	}
-	for _, way := range []struct{ env, args []string }{
+	for _, tt := range []struct{ env, args []string }{
 		{env: []string{"IDEMPROXY_UPSTREAM_URL=http://127.0.0.1:3000"}},
 		{args: []string{"serve", "--upstream", "http://127.0.0.1:3000"}},
 	} {
-		proxy := start(t, confinement{Network: api.cmd.Process.Pid, Env: way.env}, way.args...)
-		proxy.await("it is healthy", healthy)
-		if code, said := inside("/idemproxy", "healthcheck", "--url", "http://127.0.0.1:8080/payments"); code != 0 {
-			t.Errorf("%v: the sample is not behind port 8080: %s", way, said)
+		proxy := start(t, confinement{Network: api.cmd.Process.Pid, Env: tt.env}, tt.args...)
+		proxy.eventually("the proxy is healthy", healthy)
+		if code, output := inside("/idemproxy", "healthcheck", "--url", "http://127.0.0.1:8080/payments"); code != 0 {
+			t.Errorf("%v: the sample API is not reachable through port 8080: %s", tt, output)
 		}
-		confined(t, proxy)
+		checkConfined(t, proxy)
 		proxy.stop()
 	}
 	api.stop()
 }
 
-// confined asks the kernel whether the process is what the image's user may be.
-func confined(t *testing.T, c *container) {
+// checkConfined checks in /proc that the container is unprivileged, runs as PID 1 and has a
+// read-only root.
+func checkConfined(t *testing.T, c *container) {
 	t.Helper()
 	for name, want := range map[string]string{
 		"Uid": "65532 65532 65532 65532", "Gid": "65532 65532 65532 65532", "Groups": "",
@@ -92,18 +91,18 @@ func confined(t *testing.T, c *container) {
 		}
 	}
 	if fields := strings.Fields(c.status("NSpid")); fields[len(fields)-1] != "1" {
-		t.Errorf("its pid is %v, want 1: signals are different there", fields)
+		t.Errorf("got PIDs %v, want 1 in the container, where signal handling differs", fields)
 	}
 	mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", c.cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !regexp.MustCompile(`(?m)^\d+ \d+ \S+ \S+ / ro,\S* `).Match(mounts) {
-		t.Errorf("its root can be written:\n%s", mounts)
+		t.Errorf("the root file system is writable:\n%s", mounts)
 	}
 }
 
-// TestStores runs it on every store, with a configuration mounted over the image's.
+// TestStores runs the image with each store, using a mounted configuration file.
 func TestStores(t *testing.T) {
 	stores := map[string]func(t *testing.T) (settings, state string){
 		"memory": func(*testing.T) (string, string) { return "", "" },
@@ -117,7 +116,7 @@ func TestStores(t *testing.T) {
 	}
 	for name, prepare := range stores {
 		t.Run(name, func(t *testing.T) {
-			needRoot(t)
+			requireRoot(t)
 			settings, state := prepare(t)
 			listen, admin, upstream := testenv.FreeAddr(), testenv.FreeAddr(), testenv.FreeAddr()
 			file := filepath.Join(volume(t), "idemproxy.yaml")
@@ -131,24 +130,24 @@ routes: [{name: payments, path: /payments}]
 				t.Fatal(err)
 			}
 			api := start(t, confinement{}, "demo", "--api", upstream)
-			api.await("the sample responds", responds("http://"+upstream+"/payments"))
+			api.eventually("the sample API responds", responds("http://"+upstream+"/payments"))
 			serve := func() *container {
 				c := start(t, confinement{Config: file, State: state})
-				c.await("it is ready", responds("http://"+admin+"/readyz"))
+				c.eventually("the proxy is ready", responds("http://"+admin+"/readyz"))
 				return c
 			}
 			proxy := serve()
-			if health := start(t, confinement{Config: file}, configuration(t).Healthcheck.Test[2:]...); health.exit() != 0 {
-				t.Errorf("not healthy: %s", health.said.String())
+			if health := start(t, confinement{Config: file}, configuration(t).Healthcheck.Test[2:]...); health.wait() != 0 {
+				t.Errorf("not healthy: %s", health.output.String())
 			}
 			first, replayed := pay(t, listen)
 			second, again := pay(t, listen)
 			if replayed || !again || first != second {
 				t.Errorf("first %q (a replay: %v), then %q (a replay: %v)", first, replayed, second, again)
 			}
-			confined(t, proxy)
+			checkConfined(t, proxy)
 			proxy.stop()
-			if name != "memory" { // what was recorded is there after a restart
+			if name != "memory" { // records must survive a restart
 				proxy = serve()
 				if third, again := pay(t, listen); third != first || !again {
 					t.Errorf("after a restart %q (a replay: %v), before %q", third, again, first)
@@ -156,14 +155,14 @@ routes: [{name: payments, path: /payments}]
 				proxy.stop()
 			}
 			if got := charges(t, upstream); got != 1 {
-				t.Errorf("the sample was charged %d times, want once", got)
+				t.Errorf("got %d charges, want 1", got)
 			}
 			api.stop()
 		})
 	}
 }
 
-// pay sends one payment, always the same, and tells whether the response is a replay.
+// pay sends the same payment on every call, and reports whether the response is a replay.
 func pay(t *testing.T, proxy string) (body string, replay bool) {
 	t.Helper()
 	request, err := http.NewRequest(http.MethodPost, "http://"+proxy+"/payments", strings.NewReader(`{"amount": 1999}`))
@@ -183,7 +182,7 @@ func pay(t *testing.T, proxy string) (body string, replay bool) {
 	return string(data), response.Header.Get("X-Idempotent-Replay") == "true"
 }
 
-// charges is what the sample API says of itself.
+// charges returns the number of charges that the sample API has made.
 func charges(t *testing.T, api string) (n int) {
 	t.Helper()
 	response, err := http.Get("http://" + api + "/payments")
@@ -191,9 +190,9 @@ func charges(t *testing.T, api string) (n int) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
-	var said struct{ Charges *int }
-	if err := json.NewDecoder(response.Body).Decode(&said); err != nil || said.Charges == nil {
-		t.Fatalf("the sample says nothing of its charges: %v", err)
+	var output struct{ Charges *int }
+	if err := json.NewDecoder(response.Body).Decode(&output); err != nil || output.Charges == nil {
+		t.Fatalf("the sample API reported no charge count: %v", err)
 	}
-	return *said.Charges
+	return *output.Charges
 }

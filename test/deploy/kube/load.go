@@ -21,30 +21,30 @@ import (
 
 const clients = 30
 
-// A load is keyed traffic to a Service. Each key is sent twice. A connection goes to a pod that
-// the Service has when it is opened, as kube-proxy leads it; every second client keeps its
-// connections, wherever that pod is by then, the others open one for each request. The client
-// repeats nothing by itself.
+// A load sends keyed requests to a Service, each key twice. Like kube-proxy, it routes each new
+// connection to one of the Service's current pods. Half of the clients use keep-alive connections,
+// even to terminating pods, and the others connect for each request. The HTTP client never retries
+// on its own.
 type load struct {
 	service   string
-	executes  string // selector of the pods whose log tells each execution
-	container string // and the container in them
-	deaths    bool   // requests may fail, and are sent again until a response says what is known
+	selector  string // selects the pods that log each execution
+	container string // the container that writes that log
+	kills     bool   // whether pods are killed, so that requests may fail and are retried
 
-	before    int64    // numbers up to this one are earlier loads'
-	executed  sync.Map // the amount of a payment, which is its key's number, to an *atomic.Int64
-	next      atomic.Int64
-	recorded  atomic.Int64 // keys that got 201, twice the same
-	unknown   atomic.Int64 // keys whose outcome is said to be unknown
-	failures  atomic.Int64 // requests that failed
-	mu        sync.Mutex
-	complaint error
+	before   int64    // key numbers up to this one belong to earlier loads
+	executed sync.Map // maps a key number, sent as the payment amount, to an *atomic.Int64
+	next     atomic.Int64
+	recorded atomic.Int64 // keys that got two identical 201 responses
+	unknown  atomic.Int64 // keys with an unknown outcome
+	failures atomic.Int64 // requests that failed
+	mu       sync.Mutex
+	firstErr error
 }
 
-// number tells the keys of all loads apart.
+// number generates key numbers that are unique across loads.
 var number atomic.Int64
 
-// underLoad does something under load and then counts.
+// underLoad calls do while l is running, and then verifies the results.
 func (in *installation) underLoad(ctx context.Context, l *load, do func() error) error {
 	follow, stopFollowing := context.WithCancel(ctx)
 	defer stopFollowing()
@@ -66,12 +66,12 @@ func (in *installation) underLoad(ctx context.Context, l *load, do func() error)
 	time.Sleep(3 * time.Second)
 	stopCalling()
 	done.Wait()
-	time.Sleep(2 * time.Second) // for the last lines of the logs
-	return errors.Join(err, l.verdict())
+	time.Sleep(2 * time.Second) // wait for the last log lines
+	return errors.Join(err, l.verify())
 }
 
-// verdict says what the load came to.
-func (l *load) verdict() error {
+// verify prints the load's totals and returns an error if they violate a guarantee.
+func (l *load) verify() error {
 	executions, twice := 0, 0
 	l.executed.Range(func(_, n any) bool {
 		executions++
@@ -80,46 +80,46 @@ func (l *load) verdict() error {
 		}
 		return true
 	})
-	fmt.Printf("%d keys, each sent twice: %d got 201 both times alike, %d outcome_unknown; %d failed requests; %d executed, %d of them more than once\n",
+	fmt.Printf("%d keys, each sent twice: %d got two identical 201 responses, %d outcome_unknown; %d failed requests; %d executed, %d of them more than once\n",
 		l.next.Load(), l.recorded.Load(), l.unknown.Load(), l.failures.Load(), executions, twice)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.complaint != nil:
-		return l.complaint
+	case l.firstErr != nil:
+		return l.firstErr
 	case twice > 0:
-		return errors.New("EXECUTED TWICE")
-	case !l.deaths && (l.failures.Load() > 0 || l.unknown.Load() > 0):
+		return errors.New("a key was executed more than once")
+	case !l.kills && (l.failures.Load() > 0 || l.unknown.Load() > 0):
 		return errors.New("requests failed")
 	case l.next.Load() == 0 || l.recorded.Load()+l.unknown.Load() != l.next.Load():
 		return errors.New("keys without a response")
 	case int64(executions) < l.recorded.Load() || int64(executions) > l.next.Load():
-		return errors.New("executions and responses don't fit")
+		return errors.New("the numbers of executions and responses don't match")
 	default:
 		return nil
 	}
 }
 
-func (l *load) complain(format string, args ...any) {
+func (l *load) failf(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.complaint == nil {
-		l.complaint = fmt.Errorf(format, args...)
+	if l.firstErr == nil {
+		l.firstErr = fmt.Errorf(format, args...)
 	}
 }
 
-// pay sends one key until it gets a response, and again.
+// pay sends a new key until it gets a final response, and then checks that a retry is replayed.
 func (l *load) pay(ctx context.Context, c *http.Client) {
 	n := number.Add(1)
 	l.next.Add(1)
-	first := l.until(ctx, c, n)
+	first := l.sendUntilFinal(ctx, c, n)
 	if first.code == "outcome_unknown" {
 		l.unknown.Add(1)
 		return
 	}
-	second := l.until(ctx, c, n)
+	second := l.sendUntilFinal(ctx, c, n)
 	if first.status != 201 || second.status != 201 || !bytes.Equal(first.body, second.body) || !second.replayed {
-		l.complain("key %d: %d %s, then %d %s (replayed: %v)", n, first.status, first.body, second.status, second.body, second.replayed)
+		l.failf("key %d: %d %s, then %d %s (replayed: %v)", n, first.status, first.body, second.status, second.body, second.replayed)
 		return
 	}
 	l.recorded.Add(1)
@@ -132,17 +132,17 @@ type response struct {
 	body     []byte
 }
 
-// until sends a payment until a response is final.
-func (l *load) until(ctx context.Context, c *http.Client, n int64) response {
+// sendUntilFinal retries a payment until it gets a final response.
+func (l *load) sendUntilFinal(ctx context.Context, c *http.Client, n int64) response {
 	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		a, err := post(ctx, c, l.service, n, "kube-"+strconv.FormatInt(n, 10))
 		switch {
 		case err != nil:
 			l.failures.Add(1)
-			if !l.deaths {
-				l.complain("key %d: %v", n, err)
+			if !l.kills {
+				l.failf("key %d: %v", n, err)
 			}
-		case a.code == "in_progress" || l.deaths && a.status >= 500:
+		case a.code == "in_progress" || l.kills && a.status >= 500:
 		default:
 			return a
 		}
@@ -150,9 +150,9 @@ func (l *load) until(ctx context.Context, c *http.Client, n int64) response {
 	return response{}
 }
 
-// client is one whose connections go to the Service's pods.
-func (l *load) client(in *installation, leaves bool) *http.Client {
-	return &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: leaves, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+// client returns an HTTP client that connects to a random ready pod of the Service.
+func (l *load) client(in *installation, noKeepAlive bool) *http.Client {
+	return &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: noKeepAlive, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		pods := in.cluster.pods(in.namespace, l.service)
 		if len(pods) == 0 {
 			return nil, errors.New("the Service has no pods")
@@ -161,14 +161,14 @@ func (l *load) client(in *installation, leaves bool) *http.Client {
 	}}}
 }
 
-var once = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+var singleUseClient = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 
 func post(ctx context.Context, c *http.Client, host string, amount int64, key string) (response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+host+"/payments?slow=20ms", bytes.NewReader(fmt.Appendf(nil, `{"amount": %d}`, amount)))
 	if err != nil {
 		return response{}, err
 	}
-	req.GetBody = nil // or Go's client would repeat a request whose connection ends
+	req.GetBody = nil // otherwise net/http retries when the connection closes
 	if key != "" {
 		req.Header.Set("Idempotency-Key", key)
 	}
@@ -179,12 +179,12 @@ func post(ctx context.Context, c *http.Client, host string, amount int64, key st
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
 	var problem struct{ Code string }
-	_ = json.Unmarshal(body, &problem) // a response of the service has none
+	_ = json.Unmarshal(body, &problem) // upstream responses have no code
 	return response{res.StatusCode, problem.Code, res.Header.Get("X-Idempotent-Replay") == "true", body}, err
 }
 
 func postWithoutKey(ctx context.Context, pod string) int {
-	a, err := post(ctx, once, pod, 0, "")
+	a, err := post(ctx, singleUseClient, pod, 0, "")
 	if err != nil {
 		return 0
 	}
@@ -193,11 +193,11 @@ func postWithoutKey(ctx context.Context, pod string) int {
 
 var charge = regexp.MustCompile(`charge no\. \d+, \w+, amount (\d+)`)
 
-// count follows the logs of all pods that execute, also of those that come later.
+// count follows the logs of all upstream pods, including pods that start later.
 func (l *load) count(ctx context.Context, in *installation) {
 	followed := map[string]bool{}
 	for ctx.Err() == nil {
-		pods, _ := in.pods(ctx, l.executes)
+		pods, _ := in.pods(ctx, l.selector)
 		for _, pod := range pods {
 			if !followed[pod] {
 				followed[pod] = true
@@ -215,7 +215,7 @@ func (l *load) follow(ctx context.Context, in *installation, pod string) {
 		err = cmd.Start()
 	}
 	if err != nil {
-		l.complain("follow the log of %s: %w", pod, err)
+		l.failf("follow the log of %s: %w", pod, err)
 		return
 	}
 	for lines := bufio.NewScanner(out); lines.Scan(); {
@@ -228,5 +228,5 @@ func (l *load) follow(ctx context.Context, in *installation, pod string) {
 			n.(*atomic.Int64).Add(1)
 		}
 	}
-	_ = cmd.Wait() // it ends with its pod
+	_ = cmd.Wait() // kubectl exits when the pod does
 }

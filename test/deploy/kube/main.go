@@ -1,9 +1,9 @@
-// Command kube runs the chart on a real Kubernetes node, for `make kube-e2e`: both ways to
-// run it, through rolling restarts and the death of pods, counting what was executed. It
-// tells each step and stops at the first that fails.
+// Command kube tests the chart on a real Kubernetes node for `make kube-e2e`. It runs both modes
+// through rolling restarts and pod failures while counting executions. It prints each step and
+// stops at the first failure.
 //
-// It stands where kube-proxy and CoreDNS would: clients read the addresses of a Service
-// from its EndpointSlices, and a name server responds with the same.
+// It also stands in for kube-proxy and CoreDNS: its clients and its DNS server read a Service's
+// addresses from the EndpointSlices.
 package main
 
 import (
@@ -17,10 +17,10 @@ import (
 	"time"
 )
 
-// An installation is a cluster and what the steps have in common.
+// An installation holds the cluster and the state that the steps share.
 type installation struct {
-	helm      string // the binary
-	root      string // of the repository
+	helm      string // path of the helm binary
+	root      string // repository root
 	scratch   string
 	namespace string
 	cluster   cluster
@@ -30,8 +30,8 @@ func main() {
 	var in installation
 	flag.StringVar(&in.helm, "helm", "helm", "the helm binary")
 	flag.StringVar(&in.root, "root", "../..", "root of the repository")
-	flag.StringVar(&in.scratch, "scratch", os.TempDir(), "folder for files")
-	dns := flag.String("dns", "", "address of the name server for pods")
+	flag.StringVar(&in.scratch, "scratch", os.TempDir(), "directory for temporary files")
+	dns := flag.String("dns", "", "listen address of the DNS server for pods")
 	flag.Parse()
 	in.namespace = "shop"
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -44,40 +44,40 @@ func main() {
 	fmt.Println("\nkube-e2e passed")
 }
 
-// run takes the steps.
+// run executes the steps in order.
 func (in *installation) run(ctx context.Context, dns string) error {
-	if err := in.cluster.serveNames(ctx, dns); err != nil {
+	if err := in.cluster.serveDNS(ctx, dns); err != nil {
 		return err
 	}
 	go in.cluster.watch(ctx)
 	for _, step := range []struct {
 		name string
-		take func(context.Context) error
+		run  func(context.Context) error
 	}{
-		{"a namespace with the restricted profile, Redis, and a service to protect", in.prepare},
-		{"every manifest of the chart's tests passes a server's dry run", in.dryRuns},
-		{"stand-alone: two replicas", in.installStandalone},
-		{"stand-alone: helm test", in.helmTest},
-		{"stand-alone: a rolling restart under load", in.standaloneRestart},
-		{"stand-alone: a pod deleted by force, a process killed, under load", in.standaloneDeaths},
-		{"stand-alone: an edited ConfigMap is reloaded", in.reload},
-		{"sidecar: two replicas of an application with it, and a Job", in.installSidecar},
+		{"create a restricted namespace, Redis and an upstream", in.prepare},
+		{"validate all test manifests with a server-side dry run", in.dryRuns},
+		{"standalone: two replicas", in.installStandalone},
+		{"standalone: helm test", in.helmTest},
+		{"standalone: a rolling restart under load", in.standaloneRestart},
+		{"standalone: force-delete a pod and kill a process under load", in.standaloneKills},
+		{"standalone: an edited ConfigMap is reloaded", in.reload},
+		{"sidecar: install an application with two replicas and a Job", in.installSidecar},
 		{"sidecar: the Job completes", in.jobCompletes},
 		{"sidecar: a rolling restart under load", in.sidecarRestart},
 	} {
-		began := time.Now()
+		start := time.Now()
 		fmt.Printf("\n=== %s\n", step.name)
-		if err := step.take(ctx); err != nil {
-			in.tell()
+		if err := step.run(ctx); err != nil {
+			in.printDiagnostics()
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
-		fmt.Printf("--- ok, %.0f s\n", time.Since(began).Seconds())
+		fmt.Printf("--- ok, %.0f s\n", time.Since(start).Seconds())
 	}
 	return nil
 }
 
-// tell prints what may explain a failure.
-func (in *installation) tell() {
+// printDiagnostics prints pods, events and logs to help explain a failure.
+func (in *installation) printDiagnostics() {
 	for _, args := range [][]string{{"get", "pods", "-o", "wide"}, {"get", "events"}, {"logs", "--all-containers", "--tail=20", "--prefix", "-l", "app.kubernetes.io/instance=idem"}} {
 		out, _ := in.kubectl(context.Background(), "", args...)
 		fmt.Println(out)
@@ -88,13 +88,13 @@ func (in *installation) prepare(ctx context.Context) error {
 	if _, err := in.kubectl(ctx, "", "apply", "--server-side", "-f", filepath.Join(in.scratch, "crds")); err != nil {
 		return err
 	}
-	if _, err := in.kubectl(ctx, prepared, "apply", "-f", "-"); err != nil {
+	if _, err := in.kubectl(ctx, prerequisites, "apply", "-f", "-"); err != nil {
 		return err
 	}
 	return in.rolledOut(ctx, "deployment/redis", "deployment/app")
 }
 
-// dryRuns has the API server check what the chart makes of each file of values of its tests.
+// dryRuns renders each of the chart's test values files and has the API server validate the result.
 func (in *installation) dryRuns(ctx context.Context) error {
 	dir := filepath.Join(in.root, "test/deploy/chart/testdata")
 	files, err := filepath.Glob(filepath.Join(dir, "*.yaml"))

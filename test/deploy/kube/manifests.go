@@ -1,8 +1,8 @@
 package main
 
-// prepared is what is there before the proxy: Redis, and the sample API as a service that
-// knows nothing of idempotency. Services are headless, since nothing routes their addresses.
-const prepared = `
+// prerequisites creates Redis and the sample API, an upstream without idempotency support. The
+// Services are headless, because there is no kube-proxy to route cluster IPs.
+const prerequisites = `
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -69,7 +69,7 @@ config:
 podDisruptionBudget: {enabled: true}
 `
 
-// The job asks its sidecar whether it lives: it began after the sidecar was there.
+// The job runs a health check against its sidecar, which proves that the sidecar started first.
 const sidecarValues = `
 image: {repository: localhost/idemproxy, tag: e2e, pullPolicy: Never}
 job: {args: [healthcheck, "--url=http://127.0.0.1:9090/healthz"]}

@@ -14,7 +14,7 @@ import (
 )
 
 func (in *installation) standaloneRestart(ctx context.Context) error {
-	return in.underLoad(ctx, &load{service: "idem-idemproxy", executes: "app=app", container: "app"}, func() error {
+	return in.underLoad(ctx, &load{service: "idem-idemproxy", selector: "app=app", container: "app"}, func() error {
 		if _, err := in.kubectl(ctx, "", "rollout", "restart", "deployment/idem-idemproxy"); err != nil {
 			return err
 		}
@@ -22,8 +22,8 @@ func (in *installation) standaloneRestart(ctx context.Context) error {
 	})
 }
 
-func (in *installation) standaloneDeaths(ctx context.Context) error {
-	return in.underLoad(ctx, &load{service: "idem-idemproxy", executes: "app=app", container: "app", deaths: true}, func() error {
+func (in *installation) standaloneKills(ctx context.Context) error {
+	return in.underLoad(ctx, &load{service: "idem-idemproxy", selector: "app=app", container: "app", kills: true}, func() error {
 		pods, err := in.pods(ctx, "app.kubernetes.io/instance=idem")
 		if err != nil {
 			return err
@@ -42,7 +42,7 @@ func (in *installation) standaloneDeaths(ctx context.Context) error {
 	})
 }
 
-// kill ends the proxy's process in a pod, as the kernel would that is out of memory.
+// kill sends SIGKILL to the proxy in a pod, as the OOM killer would.
 func (in *installation) kill(ctx context.Context, pod string) error {
 	uid, err := in.kubectl(ctx, "", "get", "pod", pod, "-o", "jsonpath={.metadata.uid}")
 	if err != nil {
@@ -71,7 +71,7 @@ func (in *installation) kill(ctx context.Context, pod string) error {
 		}
 		return p.Kill()
 	}
-	return errors.New("the process of " + pod + " is not found")
+	return errors.New("no proxy process found in " + pod)
 }
 
 func environment(dir string) string {
@@ -79,7 +79,8 @@ func environment(dir string) string {
 	return string(content) + "\x00"
 }
 
-// reload: kubelet brings an edited ConfigMap within about a minute, and the program reads it.
+// reload checks that the proxy reloads an edited ConfigMap, which the kubelet syncs within about a
+// minute.
 func (in *installation) reload(ctx context.Context) error {
 	values := standaloneValues + "onConfigChange: reload\n"
 	if err := in.install(ctx, "idem", in.chart(), values); err != nil {
@@ -93,8 +94,8 @@ func (in *installation) reload(ctx context.Context) error {
 	if err := in.install(ctx, "idem", in.chart(), edited); err != nil {
 		return err
 	}
-	began := time.Now()
-	for ; time.Since(began) < 3*time.Minute; time.Sleep(time.Second) {
+	start := time.Now()
+	for ; time.Since(start) < 3*time.Minute; time.Sleep(time.Second) {
 		after, err := in.pods(ctx, "app.kubernetes.io/instance=idem")
 		if err != nil {
 			return err
@@ -109,11 +110,11 @@ func (in *installation) reload(ctx context.Context) error {
 			}
 		}
 		if passing == 2 {
-			fmt.Printf("both replicas have it after %.0f s, without a restart\n", time.Since(began).Seconds())
+			fmt.Printf("both replicas reloaded after %.0f s, without a restart\n", time.Since(start).Seconds())
 			return nil
 		}
 	}
-	return errors.New("the edit was not taken up")
+	return errors.New("the edited configuration was not reloaded")
 }
 
 func (in *installation) installSidecar(ctx context.Context) error {
@@ -145,7 +146,7 @@ func (in *installation) jobCompletes(ctx context.Context) error {
 }
 
 func (in *installation) sidecarRestart(ctx context.Context) error {
-	return in.underLoad(ctx, &load{service: "shop", executes: "app=shop", container: "shop"}, func() error {
+	return in.underLoad(ctx, &load{service: "shop", selector: "app=shop", container: "shop"}, func() error {
 		if _, err := in.kubectl(ctx, "", "rollout", "restart", "deployment/shop"); err != nil {
 			return err
 		}
@@ -153,7 +154,7 @@ func (in *installation) sidecarRestart(ctx context.Context) error {
 	})
 }
 
-// rolledOut waits until what was named is as it should be, old pods gone.
+// rolledOut waits for the rollouts of the named workloads to complete.
 func (in *installation) rolledOut(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		out, err := in.kubectl(ctx, "", "rollout", "status", name, "--timeout=180s")
@@ -166,7 +167,7 @@ func (in *installation) rolledOut(ctx context.Context, names ...string) error {
 	return nil
 }
 
-// pods are the names of the pods that a selector finds and that nobody ends.
+// pods returns the names of the running pods that match selector and are not terminating.
 func (in *installation) pods(ctx context.Context, selector string) ([]string, error) {
 	out, err := in.kubectl(ctx, "", "get", "pods", "-l", selector, "--field-selector=status.phase=Running", "-o", "json")
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package process has what the tests of this module need of processes that they start.
+// Package process provides helpers for tests that start processes.
 package process
 
 import (
@@ -10,7 +10,8 @@ import (
 	"sync"
 )
 
-// An Output is what a process prints, to be read while it does. Its zero value is ready.
+// An Output collects a process's output. It is safe for concurrent use, and its zero value is ready
+// to use.
 type Output struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -23,15 +24,15 @@ func (o *Output) Write(p []byte) (int, error) {
 	return o.text.Write(p)
 }
 
-// String is all of it so far.
+// String returns the output so far.
 func (o *Output) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.text.String()
 }
 
-// Program is idemproxy: the one that TEST_PROGRAM names, or one that is built into dir.
-// The test runs in a folder of this module.
+// Program returns the path of the idemproxy binary. It uses TEST_PROGRAM if set, and otherwise
+// builds the binary in dir. The working directory must be a direct subdirectory of this module.
 func Program(dir string) (string, error) {
 	if program := os.Getenv("TEST_PROGRAM"); program != "" {
 		return program, nil

@@ -13,7 +13,8 @@ import (
 	"idemproxy/test/deploy/process"
 )
 
-// TestNotices compares what scripts/notices.sh names with what the linker wrote into the program.
+// TestNotices compares the modules that scripts/notices.sh lists with the binary's build
+// information.
 func TestNotices(t *testing.T) {
 	program, err := process.Program(t.TempDir())
 	if err != nil {
@@ -40,18 +41,18 @@ func TestNotices(t *testing.T) {
 	slices.Sort(want)
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
-		t.Errorf("the notices name\n%s\nthe program has\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		t.Errorf("the notices list\n%s\nwant the binary's modules\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 
-// TestNoticesRefuse has a program with a module whose licence is not permissive, or missing.
-func TestNoticesRefuse(t *testing.T) {
+// The script must fail if a module's license is missing or not permissive.
+func TestNoticesRejectNonPermissiveLicenses(t *testing.T) {
 	script, err := os.ReadFile(root + "/scripts/notices.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
 	const mit = "Permission is hereby granted, free\nof charge, to any person"
-	for licence, complaint := range map[string]string{
+	for license, want := range map[string]string{
 		mit:                          "",
 		"GNU GENERAL PUBLIC LICENSE": "not known to be permissive",
 		mit + "\nCommons Clause":     "not known to be permissive",
@@ -65,7 +66,7 @@ func TestNoticesRefuse(t *testing.T) {
 			"cmd/idemproxy/main.go": "package main\nimport _ \"example.com/other\"\nfunc main() {}\n",
 			"other/go.mod":          "module example.com/other\n",
 			"other/other.go":        "package other\n",
-			"other/LICENSE":         licence,
+			"other/LICENSE":         license,
 		} {
 			if text == "" {
 				continue
@@ -79,10 +80,10 @@ func TestNoticesRefuse(t *testing.T) {
 			}
 		}
 		cmd := exec.Command(dir + "/scripts/notices.sh")
-		var said strings.Builder
-		cmd.Stderr = &said
-		if err := cmd.Run(); (err == nil) != (complaint == "") || !strings.Contains(said.String(), complaint) {
-			t.Errorf("licence %q: %v, %q, want %q", licence, err, said.String(), complaint)
+		var stderr strings.Builder
+		cmd.Stderr = &stderr
+		if err := cmd.Run(); (err == nil) != (want == "") || !strings.Contains(stderr.String(), want) {
+			t.Errorf("license %q: got %v, %q, want %q", license, err, stderr.String(), want)
 		}
 	}
 }

@@ -14,7 +14,8 @@ import (
 	"idemproxy/test/deploy/process"
 )
 
-// boot makes a copy of this machine, in memory and without its network, and starts systemd in it.
+// boot is a script that starts systemd in an in-memory overlay of the host's file system, without
+// the host's network.
 const boot = `
 set -e
 mount --make-rprivate /
@@ -32,15 +33,15 @@ mount -t tmpfs tmpfs tmp
 mount --rbind /dev dev
 ip link set lo up
 rm -f usr/sbin/policy-rc.d
-pivot_root . mnt # not chroot: who is in one can't have PrivateUsers
+pivot_root . mnt # PrivateUsers does not work in a chroot
 umount -l /mnt
 container=test exec /lib/systemd/systemd --unit=basic.target
 `
 
-// A machine is one that boot made.
+// A machine is a system started by the boot script.
 type machine struct {
 	t   *testing.T
-	pid string // of its systemd
+	pid string // PID of its systemd, as seen from the host
 }
 
 func start(t *testing.T, deb string) machine {
@@ -50,13 +51,13 @@ func start(t *testing.T, deb string) machine {
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET | syscall.CLONE_NEWIPC | syscall.CLONE_NEWUTS | syscall.CLONE_NEWCGROUP,
 		Pdeathsig:  syscall.SIGKILL,
 	}
-	var said process.Output
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output process.Output
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // and with it all that runs there
+		_ = cmd.Process.Kill() // killing PID 1 kills every process in the namespace
 		_ = cmd.Wait()
 	})
 	m := machine{t, strconv.Itoa(cmd.Process.Pid)}
@@ -65,11 +66,11 @@ func start(t *testing.T, deb string) machine {
 			return m
 		}
 	}
-	t.Fatalf("systemd did not start: %s", said.String())
+	t.Fatalf("systemd did not start: %s", output.String())
 	return m
 }
 
-// try runs commands there.
+// try runs shell commands on the machine and returns their output.
 func (m machine) try(commands string) (string, error) {
 	ctx, cancel := context.WithTimeout(m.t.Context(), time.Minute)
 	defer cancel()
@@ -77,7 +78,7 @@ func (m machine) try(commands string) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-// run runs commands that must succeed, and say this.
+// run runs shell commands that must succeed and print each string in want.
 func (m machine) run(commands string, want ...string) string {
 	m.t.Helper()
 	out, err := m.try(commands)
@@ -93,7 +94,7 @@ func (m machine) run(commands string, want ...string) string {
 	return out
 }
 
-// makePackage packs what .goreleaser.yaml packs, without what is only to be read.
+// makePackage builds a .deb like the one in .goreleaser.yaml, without documentation or completions.
 func makePackage(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -127,12 +128,12 @@ func makePackage(t *testing.T) string {
 	return deb
 }
 
-// TestPackage installs, configures, upgrades and removes the package on a machine that systemd runs.
+// TestPackage installs, configures, upgrades and removes the package under a real systemd.
 func TestPackage(t *testing.T) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
-		t.Skip("NOT TESTED: the package under a real systemd. That needs Debian, and root")
+		t.Skip("testing the package under systemd requires Debian and root")
 	}
-	analyze(t, "--version") // systemd is here
+	analyze(t, "--version") // requires systemd to be installed
 	const (
 		install = "dpkg -i /idemproxy.deb"
 		file    = "/etc/idemproxy/idemproxy.yaml"
@@ -143,7 +144,7 @@ func TestPackage(t *testing.T) {
 	m := start(t, makePackage(t))
 	m.run(install)
 	if m.run(pid) != "0" {
-		t.Error("it was started before it was configured")
+		t.Error("installing the package started the service")
 	}
 	m.run("systemctl start idemproxy; "+ready, "ready")
 	m.run(status, "serving")
@@ -155,14 +156,14 @@ func TestPackage(t *testing.T) {
 	m.run(install, file, "nonsense: unknown setting", "run: systemctl restart idemproxy")
 	m.run(ready, "ready")
 	if m.run(pid) != old {
-		t.Error("an upgrade ended the old version, although the new one refuses the configuration")
+		t.Error("the upgrade stopped the old version, although the new one rejects the configuration")
 	}
 
 	m.run("sed -i /nonsense/d " + file)
 	m.run(install)
 	m.run(ready, "ready")
 	if now := m.run(pid); now == old || now == "0" {
-		t.Errorf("after an upgrade the process is %s, before it was %s", now, old)
+		t.Errorf("got PID %s after the upgrade, want a new process (was %s)", now, old)
 	}
 	m.run("dpkg -r idemproxy; ! systemctl is-active idemproxy")
 	m.run("journalctl --no-pager -u idemproxy", `"msg":"stopped"`, "Deactivated successfully")

@@ -1,4 +1,4 @@
-// Package systemd tests deploy/systemd by systemd's own tools, and in a systemd that it starts.
+// Package systemd tests deploy/systemd with systemd's own tools and under a real systemd.
 package systemd
 
 import (
@@ -16,7 +16,7 @@ import (
 
 const root = "../../.."
 
-// exposure is the highest of systemd's figures for "how much can it do", times ten.
+// exposure is the highest acceptable exposure score from systemd-analyze security, times ten.
 const exposure = "11"
 
 func read(t *testing.T, name string) string {
@@ -40,13 +40,13 @@ func analyze(t *testing.T, args ...string) string {
 
 func TestVerify(t *testing.T) {
 	unit := filepath.Join(t.TempDir(), "idemproxy.service")
-	// The program is not installed here, and systemd wants it to be there.
+	// systemd-analyze requires the executable to exist, and idemproxy is not installed.
 	text := strings.ReplaceAll(read(t, "deploy/systemd/idemproxy.service"), "/usr/bin/idemproxy", "/bin/true")
 	if err := os.WriteFile(unit, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if out := analyze(t, "verify", unit); strings.Contains(out, "idemproxy.service:") {
-		t.Errorf("systemd says:\n%s", out)
+		t.Errorf("systemd-analyze verify:\n%s", out)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestSettings(t *testing.T) {
 		}
 	}
 	if strings.Contains(unit, "\nRestartPreventExitStatus=") {
-		t.Error("a crash may not be followed by a restart")
+		t.Error("RestartPreventExitStatus is set, which could prevent a restart after a crash")
 	}
 	if !strings.Contains(read(t, "configs/idemproxy.yaml"), "path: /var/lib/idemproxy/") {
 		t.Error("the file store's default is not in the state directory")
@@ -91,6 +91,6 @@ func TestSettings(t *testing.T) {
 	defaults := read(t, "configs/idemproxy.yaml")
 	needed := duration(defaults, `(?m)^  drain_delay: (\S+)`) + duration(defaults, `(?m)^  shutdown_grace: (\S+)`)
 	if stop := duration(unit, `(?m)^TimeoutStopSec=(\S+)`); stop <= needed {
-		t.Errorf("it is killed after %v, and may need %v to end", stop, needed)
+		t.Errorf("got TimeoutStopSec %v, want more than %v", stop, needed)
 	}
 }

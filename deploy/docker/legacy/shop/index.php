@@ -1,5 +1,5 @@
 <?php
-// An old shop, which knows nothing of double clicks. Every page is index.php?route=…
+// A legacy shop with no protection against double clicks. Every page is index.php?route=…
 require 'payment.php';
 session_start();
 $_SESSION += ['tea' => 0];

@@ -1,5 +1,5 @@
 <?php
-// Every call costs the customer money: here it is a line in a file.
+// Each call charges the customer. This example appends a line to a file instead.
 function pay($customer, $pounds)
 {
     file_put_contents('/tmp/payments', "$customer pays for $pounds\n", FILE_APPEND);

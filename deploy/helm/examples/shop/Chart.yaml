@@ -1,6 +1,6 @@
 apiVersion: v2
 name: shop
-description: An application's own chart that has idemproxy as a sidecar of a Deployment and of a Job
+description: An example application chart that runs idemproxy as a sidecar in a Deployment and a Job
 type: application
 version: 0.1.0
 appVersion: 0.1.0

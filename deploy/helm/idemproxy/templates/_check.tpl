@@ -1,4 +1,4 @@
-{{/* Refuses values that would let an operation be executed twice. */}}
+{{/* Validates the values, and rejects any that would let an operation execute twice. */}}
 {{- define "idemproxy.check" -}}
 {{- include "idemproxy.checkListeners" . -}}
 {{- include "idemproxy.checkKnown" . -}}
@@ -7,52 +7,52 @@
 {{- $store := include "idemproxy.store" . -}}
 {{- if and (eq .Values.mode "standalone") (has $store (list "memory" "file")) -}}
 {{- if or .Values.autoscaling.enabled (gt (int .Values.replicaCount) 1) -}}
-{{- fail (printf "replicaCount: the store %q is one replica's own: several would each execute the same key. Set replicaCount: 1 and autoscaling.enabled: false, or config.store.type: redis or postgres" $store) -}}
+{{- fail (printf "replicaCount: the %q store is local to one replica, so several replicas would each execute the same key. Set replicaCount: 1 and autoscaling.enabled: false, or set config.store.type to redis or postgres" $store) -}}
 {{- end -}}
 {{- end -}}
 {{- if not (or (dig "upstream" "url" "" .Values.config) .Values.existingConfigMap) -}}
-{{- fail "config.upstream.url: name the application to protect, such as http://my-app:3000, or as a sidecar http://127.0.0.1:3000" -}}
+{{- fail "config.upstream.url: required; set it to the application's URL, such as http://my-app:3000, or http://127.0.0.1:3000 in sidecar mode" -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses listeners that probes or the Service would not reach. */}}
+{{/* Rejects listen addresses that probes or the Service can't reach. */}}
 {{- define "idemproxy.checkListeners" -}}
 {{- range $part, $default := dict "server" ":8080" "admin" ":9090" -}}
 {{- $listen := dig $part "listen" $default $.Values.config -}}
 {{- if not (regexMatch ":[0-9]+$" $listen) -}}
-{{- fail (printf "config.%s.listen: an address with a port in figures, such as %s: probes and Services need it, so it can't be empty or a variable" $part $default) -}}
+{{- fail (printf "config.%s.listen: must be an address with a numeric port, such as %s. Probes and Services need the port, so it can't be empty or a variable" $part $default) -}}
 {{- end -}}
 {{- if and (regexMatch "^(127\\.|localhost:|\\[::1\\]:)" $listen) (or (eq $part "admin") (eq $.Values.mode "standalone")) -}}
-{{- fail (printf "config.%s.listen: nobody outside the pod reaches a loopback address, neither probes nor Services; say %s" $part $default) -}}
+{{- fail (printf "config.%s.listen: probes and Services can't reach a loopback address; use %s" $part $default) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses what the chart must know and would not, and a load that nothing measures. */}}
+{{/* Rejects a variable store type, native sidecars on old clusters, overridden selector labels, and autoscaling without a CPU request. */}}
 {{- define "idemproxy.checkKnown" -}}
 {{- if contains "${" (include "idemproxy.store" .) -}}
-{{- fail "config.store.type: no variable here: volumes, Secret and the number of replicas follow from it" -}}
+{{- fail "config.store.type: can't be a variable, because it determines the volumes, the Secret and the replica count" -}}
 {{- end -}}
 {{- if and (include "idemproxy.native" .) (semverCompare "<1.29.0-0" .Capabilities.KubeVersion.Version) -}}
-{{- fail "sidecar.native: this cluster is older than Kubernetes 1.29 and would wait for ever for the init container's end; set false" -}}
+{{- fail "sidecar.native: native sidecars require Kubernetes 1.29 or later, and this cluster would wait forever for the init container to exit; set it to false" -}}
 {{- end -}}
 {{- range $values := list "commonLabels" "podLabels" -}}
 {{- range $label := list "app.kubernetes.io/name" "app.kubernetes.io/instance" -}}
 {{- if hasKey (default (dict) (get $.Values $values)) $label -}}
-{{- fail (printf "%s: not %s, by which the chart's objects find the pods; see nameOverride" $values $label) -}}
+{{- fail (printf "%s: can't set %s, which the chart's selectors use; see nameOverride" $values $label) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- if and .Values.autoscaling.enabled (not (or (dig "requests" "cpu" "" .Values.resources) (dig "limits" "cpu" "" .Values.resources))) -}}
-{{- fail "resources.requests.cpu: autoscaling measures the load against it" -}}
+{{- fail "resources.requests.cpu: required for autoscaling, which measures CPU utilization against it" -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses variables and flags that the chart would not know of, and a store without an address. */}}
+{{/* Rejects container overrides that bypass config, and a store without an address. */}}
 {{- define "idemproxy.checkContainer" -}}
 {{- $containers := (include "idemproxy.podSpec" . | fromYaml).containers -}}
 {{- if not (kindIs "slice" $containers) -}}
-{{- fail "podSpec.containers: a list, to which the chart's own container belongs; to change that, name it idemproxy" -}}
+{{- fail "podSpec.containers: must be a list; to change the chart's container, add an entry named idemproxy" -}}
 {{- end -}}
 {{- $container := first $containers -}}
 {{- range $name, $port := dict "idem-http" (list . "server" ":8080") "idem-admin" (list . "admin" ":9090") -}}
@@ -65,52 +65,52 @@
 {{- end -}}
 {{- end -}}
 {{- if not (and $container.args $container.volumeMounts) -}}
-{{- fail "podSpec.containers: the container idemproxy can't do without its args and volumeMounts" -}}
+{{- fail "podSpec.containers: can't remove args or volumeMounts from the container idemproxy" -}}
 {{- end -}}
 {{- range $container.env -}}
 {{- if has .name (list "IDEMPROXY_STORE_TYPE" "IDEMPROXY_SERVER_LISTEN" "IDEMPROXY_ADMIN_LISTEN" "IDEMPROXY_SERVER_DRAIN_DELAY" "IDEMPROXY_SERVER_SHUTDOWN_GRACE") -}}
-{{- fail (printf "env: not %s: set it in config, from which the chart takes store, ports and the time to drain" .name) -}}
+{{- fail (printf "env: can't set %s; set it in config, where the chart reads the store type, ports and drain time" .name) -}}
 {{- end -}}
 {{- end -}}
 {{- range $container.args -}}
 {{- if regexMatch "^--(admin-)?listen" . -}}
-{{- fail "args: set config.server.listen and config.admin.listen instead of the flags, for the chart takes ports from there" -}}
+{{- fail "args: set config.server.listen and config.admin.listen instead of the flags, because the chart reads the ports from config" -}}
 {{- end -}}
 {{- end -}}
 {{- $type := include "idemproxy.store" . -}}
 {{- $store := dig "store" $type (dict) .Values.config -}}
 {{- $named := or .Values.existingSecret .Values.existingConfigMap $store.url $store.url_file $store.addresses -}}
 {{- if and (has $type (list "redis" "postgres")) (not $named) (not $container.envFrom) (lt (len (default list $container.env)) 2) -}}
-{{- fail (printf "existingSecret: name a Secret with the store's URL as %s-url, or set config.store.%s" $type $type) -}}
+{{- fail (printf "existingSecret: set it to a Secret with the store's URL as %s-url, or set config.store.%s" $type $type) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses what would have no effect, or undo what the chart has checked. */}}
+{{/* Rejects values that would have no effect or would bypass the other checks. */}}
 {{- define "idemproxy.checkEffect" -}}
 {{- if not .Values.enabled -}}
-{{- fail "enabled: false takes effect by `condition: idemproxy.enabled` at the dependency in the Chart.yaml of your chart" -}}
+{{- fail "enabled: false only works with `condition: idemproxy.enabled` on the dependency in your Chart.yaml" -}}
 {{- end -}}
 {{- with .Values -}}
 {{- if hasKey .podSpec "terminationGracePeriodSeconds" -}}
-{{- fail "podSpec.terminationGracePeriodSeconds: set terminationGracePeriodSeconds, which is checked" -}}
+{{- fail "podSpec.terminationGracePeriodSeconds: set terminationGracePeriodSeconds instead, so that the chart can validate it" -}}
 {{- end -}}
 {{- range $field, $value := dict "replicas" "replicaCount" "template" "podSpec" "selector" "nameOverride" -}}
 {{- if hasKey $.Values.deploymentSpec $field -}}
-{{- fail (printf "deploymentSpec.%s: set %s" $field $value) -}}
+{{- fail (printf "deploymentSpec.%s: set %s instead" $field $value) -}}
 {{- end -}}
 {{- end -}}
 {{- if and .deploymentSpec.strategy (has (include "idemproxy.store" $) (list "memory" "file")) -}}
-{{- fail "deploymentSpec.strategy: with the store memory or file it is Recreate, for two pods would not know each other's keys" -}}
+{{- fail "deploymentSpec.strategy: can't be set with the memory or file store, which requires Recreate because two pods wouldn't share keys" -}}
 {{- end -}}
 {{- if and .serviceMonitorSpec (not .metrics.monitor.enabled) -}}
-{{- fail "serviceMonitorSpec: set metrics.monitor.enabled" -}}
+{{- fail "serviceMonitorSpec: has no effect unless metrics.monitor.enabled is true" -}}
 {{- end -}}
 {{- if eq .mode "sidecar" -}}
 {{- if or .deploymentSpec .serviceSpec .ingress.enabled .httpRoute.enabled -}}
-{{- fail "deploymentSpec, serviceSpec, ingress, httpRoute: a sidecar has none; they are the application's" -}}
+{{- fail "deploymentSpec, serviceSpec, ingress, httpRoute: not supported in sidecar mode; define these objects in the application's chart" -}}
 {{- end -}}
 {{- if or (omit .podSpec "containers" "volumes") (gt (len (include "idemproxy.podSpec" $ | fromYaml).containers) 1) -}}
-{{- fail "podSpec: of a sidecar only containers with the one called idemproxy, and volumes; all else is the application's" -}}
+{{- fail "podSpec: sidecar mode supports only volumes and the container named idemproxy; set other fields in the application's chart" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{/* The configuration file: config, and what the chart adds where it is silent. */}}
+{{/* The configuration file: .Values.config with the chart's defaults applied. */}}
 {{- define "idemproxy.config" -}}
 {{- $config := deepCopy .Values.config -}}
 {{- $server := default (dict) $config.server -}}
@@ -23,7 +23,7 @@
 {{- toYaml $config -}}
 {{- end -}}
 
-{{/* What the release's keys begin with in a store that others may use too. Two proxies of one release have different aliases. */}}
+{{/* The default key prefix in a shared store. It includes the chart's alias, which distinguishes two proxies in one release. */}}
 {{- define "idemproxy.keyPrefix" -}}
 {{- printf "idem:%s:%s:" .Release.Namespace .Release.Name -}}
 {{- if ne .Chart.Name "idemproxy" }}{{ .Chart.Name }}:{{ end -}}
@@ -34,7 +34,7 @@
 {{- default (include "idemproxy.fullname" .) .Values.existingConfigMap -}}
 {{- end -}}
 
-{{/* The port of server.listen, or of admin.listen: call it with (list . "admin" ":9090"). */}}
+{{/* The port of server.listen or admin.listen. Call it with (list . "admin" ":9090"). */}}
 {{- define "idemproxy.port" -}}
 {{- $root := index . 0 -}}
 {{- $listen := default (index . 2) (dig (index . 1) "listen" "" $root.Values.config) -}}
@@ -42,8 +42,8 @@
 {{- end -}}
 
 {{/*
-Annotations of a pod that change with what of the configuration needs a restart: all of it, or
-what the program doesn't reload (idemproxy serve --help).
+Pod annotations with a checksum that triggers a restart. The checksum covers the whole configuration or,
+with onConfigChange: reload, only the settings that can't be reloaded (see idemproxy serve --help).
 */}}
 {{- define "idemproxy.annotations" -}}
 {{- if not .Values.existingConfigMap -}}

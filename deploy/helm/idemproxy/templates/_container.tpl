@@ -1,11 +1,11 @@
-{{/* The container of the proxy, for both ways to run it, before podSpec. */}}
+{{/* The proxy's container in both modes, before podSpec is merged. */}}
 {{- define "idemproxy.container" -}}
 name: idemproxy
 image: {{ include "idemproxy.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- if include "idemproxy.native" . }}
 restartPolicy: Always
-lifecycle: # SIGTERM comes when the application has ended; clients are to leave before
+lifecycle: # SIGTERM only arrives after the application exits, so start draining earlier
   preStop:
     exec: {command: [/idemproxy, drain]}
 {{- end }}
@@ -26,7 +26,7 @@ startupProbe:
   httpGet: {path: /startupz, port: idem-admin}
   periodSeconds: 1
   failureThreshold: 60
-livenessProbe: # whatever the store does
+livenessProbe: # independent of the store's health
   httpGet: {path: /livez, port: idem-admin}
   periodSeconds: 10
   failureThreshold: 3
@@ -53,7 +53,7 @@ volumeMounts:
   {{- end }}
 {{- end -}}
 
-{{/* The volumes that the container mounts, but for the StatefulSet's own. */}}
+{{/* The container's volumes, except for the StatefulSet's volume claim. */}}
 {{- define "idemproxy.volumes" -}}
 - name: idemproxy-config
   configMap:

@@ -1,4 +1,4 @@
-{{/* Name of the objects: 52 characters at most, for a StatefulSet's pods have a label with the name and eleven more. */}}
+{{/* The objects' name. It is limited to 52 characters, because a StatefulSet adds 11 to it in a pod label. */}}
 {{- define "idemproxy.fullname" -}}
 {{- $name := default .Chart.Name .Values.nameOverride -}}
 {{- if .Values.fullnameOverride -}}
@@ -15,7 +15,7 @@ app.kubernetes.io/name: {{ default .Chart.Name .Values.nameOverride | trunc 63 |
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
-{{/* Each label once: commonLabels go before the chart's own, and nothing before those of the selectors. */}}
+{{/* Merged labels. Selector labels take precedence over commonLabels, which take precedence over the chart's defaults. */}}
 {{- define "idemproxy.labels" -}}
 {{- $own := dict "app.kubernetes.io/version" (default .Chart.AppVersion .Values.image.tag | trunc 63 | trimSuffix "-") -}}
 {{- $_ := set $own "app.kubernetes.io/managed-by" .Release.Service -}}
@@ -43,12 +43,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if and (eq .Values.mode "sidecar") .Values.sidecar.native }}true{{ end -}}
 {{- end -}}
 
-{{/* The type of the store. */}}
+{{/* The store type. */}}
 {{- define "idemproxy.store" -}}
 {{- dig "store" "type" "memory" .Values.config -}}
 {{- end -}}
 
-{{/* The seconds of a duration of Go's, such as 1m30s, rounded up; 0 for a variable. */}}
+{{/* Converts a Go duration such as 1m30s to seconds, rounded up. A variable yields 0. */}}
 {{- define "idemproxy.seconds" -}}
 {{- $sum := 0.0 -}}
 {{- $units := dict "h" 3600.0 "m" 60.0 "s" 1.0 "ms" 0.001 "us" 0.000001 "ns" 0.000000001 -}}
@@ -59,18 +59,18 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- ceil $sum | int -}}
 {{- end -}}
 
-{{/* How long a pod has to end: as long as the program may take, and a little more. */}}
+{{/* The pod's grace period. It defaults to the proxy's maximum shutdown time plus 5 seconds. */}}
 {{- define "idemproxy.terminationGracePeriodSeconds" -}}
 {{- $server := (include "idemproxy.config" . | fromYaml).server -}}
 {{- $needed := add (include "idemproxy.seconds" $server.drain_delay) (include "idemproxy.seconds" (default "30s" $server.shutdown_grace)) -}}
 {{- $given := .Values.terminationGracePeriodSeconds -}}
 {{- if or (kindIs "invalid" $given) (eq (toString $given) "") -}}
 {{- if contains "${" (printf "%v%v" $server.drain_delay $server.shutdown_grace) -}}
-{{- fail "terminationGracePeriodSeconds: say it: config.server.drain_delay or shutdown_grace is a variable, and the chart doesn't know its value" -}}
+{{- fail "terminationGracePeriodSeconds: required when config.server.drain_delay or shutdown_grace is a variable, because the chart can't compute it" -}}
 {{- end -}}
 {{- add $needed 5 -}}
 {{- else if lt (int $given) (int $needed) -}}
-{{- fail (printf "terminationGracePeriodSeconds: %d is less than server.drain_delay and server.shutdown_grace together (%d s): pods would be killed while they serve, and their requests' outcomes unknown" (int $given) (int $needed)) -}}
+{{- fail (printf "terminationGracePeriodSeconds: %d is less than server.drain_delay plus server.shutdown_grace (%d s). Pods would be killed with requests in flight, leaving their outcomes unknown" (int $given) (int $needed)) -}}
 {{- else -}}
 {{- int $given -}}
 {{- end -}}

@@ -1,6 +1,6 @@
 {{/*
-Merges a user's spec over ours, in place: call it with (list OURS THEIRS). Maps are merged. An entry of a list changes ours of
-the same name, or is added. All else replaces ours; null takes it away.
+Merges a user's spec over the chart's, in place. Call it with (list OURS THEIRS). Maps are merged recursively. A list entry is
+merged into the entry with the same name, or appended. Other values replace the chart's, and null deletes a field.
 */}}
 {{- define "idemproxy.merge" -}}
 {{- $ours := index . 0 -}}
@@ -18,7 +18,7 @@ the same name, or is added. All else replaces ours; null takes it away.
 {{- end -}}
 {{- end -}}
 
-{{/* The merged list, as JSON. */}}
+{{/* Merges two lists and returns the result as JSON. */}}
 {{- define "idemproxy.mergeList" -}}
 {{- $key := index . 0 -}}
 {{- $own := index . 1 -}}
@@ -29,7 +29,7 @@ the same name, or is added. All else replaces ours; null takes it away.
 {{- range $known := ternary $own list (kindIs "map" $entry) -}}
 {{- if and (hasKey $entry $name) (eq (get $known $name) (get $entry $name)) -}}
 {{- $new = false -}}
-{{- if has $key (list "env" "volumes") -}}{{/* one source each: the old one goes */}}
+{{- if has $key (list "env" "volumes") -}}{{/* these can have only one source, so drop the old one */}}
 {{- range keys $known }}{{ $_ := unset $known . }}{{ end -}}
 {{- end -}}
 {{- include "idemproxy.merge" (list $known $entry) -}}

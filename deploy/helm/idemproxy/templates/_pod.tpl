@@ -1,4 +1,4 @@
-{{/* The spec of the pods, with podSpec merged over it. Of a sidecar: its container and its volumes. */}}
+{{/* The pod spec with podSpec merged over it. In sidecar mode, it has only the container and its volumes. */}}
 {{- define "idemproxy.podSpec" -}}
 {{- $pod := dict "containers" (list (include "idemproxy.container" . | fromYaml)) "volumes" (include "idemproxy.volumes" . | fromYamlArray) -}}
 {{- if eq .Values.mode "standalone" -}}
@@ -12,7 +12,7 @@
 {{- toYaml $pod -}}
 {{- end -}}
 
-{{/* What a pod of our own has beside its container and volumes. */}}
+{{/* The pod fields of standalone mode, other than containers and volumes. */}}
 {{- define "idemproxy.standalone" -}}
 serviceAccountName: {{ include "idemproxy.serviceAccountName" . | quote }}
 automountServiceAccountToken: false

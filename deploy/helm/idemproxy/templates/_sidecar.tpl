@@ -1,7 +1,7 @@
 {{/*
-The proxy beside an application, in the application's own chart, which has this one as a dependency with mode: sidecar.
-One in a pod: a second would have the same names of container, ports and volumes, and the cluster refuses it.
-Give each template the dependency's context, .Subcharts.idemproxy (or its alias):
+The sidecar container, for an application chart that depends on this chart with mode: sidecar.
+A pod can have only one, because the names of the container, ports and volumes would collide.
+Pass each template the dependency's context, .Subcharts.idemproxy (or its alias):
 
   metadata:
     {{- with include "idemproxy.sidecar.annotations" .Subcharts.idemproxy }}
@@ -28,7 +28,7 @@ Give each template the dependency's context, .Subcharts.idemproxy (or its alias)
 {{- include "idemproxy.annotations" . -}}
 {{- end -}}
 
-{{/* What the pod needs at least for the proxy; more, if the application takes its time first. */}}
+{{/* The minimum grace period for the proxy. Add the application's own shutdown time to it. */}}
 {{- define "idemproxy.sidecar.terminationGracePeriodSeconds" -}}
 {{- include "idemproxy.terminationGracePeriodSeconds" . -}}
 {{- end -}}

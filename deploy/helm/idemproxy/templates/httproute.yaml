@@ -13,7 +13,7 @@ metadata:
   {{- end }}
 spec:
   parentRefs:
-    {{- required "httpRoute.parentRefs: name a Gateway, such as [{name: public}]" (default "" .Values.httpRoute.parentRefs) | toYaml | nindent 4 }}
+    {{- required "httpRoute.parentRefs: must list a Gateway, such as [{name: public}]" (default "" .Values.httpRoute.parentRefs) | toYaml | nindent 4 }}
   {{- with .Values.httpRoute.hostnames }}
   hostnames:
     {{- toYaml . | nindent 4 }}

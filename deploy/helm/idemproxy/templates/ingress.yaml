@@ -20,7 +20,7 @@ spec:
     {{- toYaml . | nindent 4 }}
   {{- end }}
   rules:
-    {{- range required "ingress.hosts: name a host, such as [{host: shop.example.com}]" (default "" .Values.ingress.hosts) }}
+    {{- range required "ingress.hosts: must list a host, such as [{host: shop.example.com}]" (default "" .Values.ingress.hosts) }}
     - {{ with .host }}host: {{ . | quote }}
       {{ end }}http:
         paths:

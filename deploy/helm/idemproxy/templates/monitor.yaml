@@ -5,7 +5,7 @@
 {{- if not $sidecar -}}
 {{- $labels = merge (dict "app.kubernetes.io/component" "admin") (include "idemproxy.selectorLabels" $ | fromYaml) -}}
 {{- else if not $labels -}}
-{{- fail "metrics.monitor.podSelector: name labels of the application's pods" -}}
+{{- fail "metrics.monitor.podSelector: required in sidecar mode; set it to the labels of the application's pods" -}}
 {{- end -}}
 {{- $endpoint := dict "port" (ternary "idem-admin" "admin" $sidecar) "path" "/metrics" "interval" .interval -}}
 {{- $spec := dict "selector" (dict "matchLabels" $labels) (ternary "podMetricsEndpoints" "endpoints" $sidecar) (list $endpoint) -}}

@@ -16,7 +16,8 @@ spec:
   {{- include "idemproxy.merge" (list $spec (deepCopy .Values.serviceSpec)) }}
   {{- toYaml $spec | nindent 2 }}
 ---
-# Metrics and probes have a Service of their own, so that exposing the other one doesn't expose them.
+# Metrics and probes have a separate Service, so that exposing the client Service doesn't expose
+# them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,7 +28,7 @@ metadata:
     app.kubernetes.io/component: admin
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # a replica without its store is to be seen
+  publishNotReadyAddresses: true # keep scraping pods that can't reach the store
   selector:
     {{- include "idemproxy.selectorLabels" . | nindent 4 }}
   ports:

@@ -5,7 +5,7 @@
 {{- if $stateful -}}
 {{- $spec = dict "serviceName" (printf "%s-admin" (include "idemproxy.fullname" .)) -}}
 {{- else if or (has $store (list "memory" "file")) (eq (dig "strategy" "type" "" .Values.deploymentSpec) "Recreate") -}}
-{{- $spec = dict "strategy" (dict "type" "Recreate") -}}{{/* two pods would not know each other's keys */}}
+{{- $spec = dict "strategy" (dict "type" "Recreate") -}}{{/* two pods wouldn't share keys */}}
 {{- end -}}
 {{- include "idemproxy.merge" (list $spec (deepCopy .Values.deploymentSpec)) -}}
 apiVersion: apps/v1

@@ -1,5 +1,5 @@
-# What the container does until you mount a file of your own over this one: it guards every
-# request that may change something and carries a key, as `idemproxy serve --upstream URL` does.
+# Default configuration; mount your own file over it. Like `idemproxy serve --upstream URL`, it
+# guards every POST, PUT, PATCH and DELETE request that has a key.
 upstream:
   url: "${IDEMPROXY_UPSTREAM_URL:-}" # docker run -e IDEMPROXY_UPSTREAM_URL=http://…
 routes:

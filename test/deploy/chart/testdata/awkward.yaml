@@ -1,4 +1,4 @@
-# What has gone wrong once: names given twice, and the longest of them.
+# Regression cases: duplicate names and names of maximum length.
 nameOverride: a-very-long-name-a-very-long-name-a-very-long-name-a-very-long-name-a-very
 deploymentSpec: {strategy: {type: Recreate}}
 replicaCount: 0

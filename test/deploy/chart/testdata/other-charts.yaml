@@ -1,4 +1,5 @@
-# What the charts of oauth2-proxy, Traefik and linkerd have values for, and ours has not: by way of the specs.
+# Settings that the oauth2-proxy, Traefik and linkerd charts have values for, expressed through the
+# spec overrides.
 image: {registry: registry.example.com}
 podSpec:
   hostAliases: [{ip: 10.0.0.1, hostnames: [redis]}]

@@ -19,7 +19,7 @@ spec:
       {{- end }}
     spec:
       automountServiceAccountToken: false
-      # The application's own time to end, and then the proxy's.
+      # The application's shutdown time plus the proxy's.
       terminationGracePeriodSeconds: {{ add 20 (include "idemproxy.sidecar.terminationGracePeriodSeconds" $proxy) }}
       securityContext:
         runAsNonRoot: true
@@ -41,7 +41,7 @@ spec:
             {{- toYaml .Values.args | nindent 12 }}
           lifecycle:
             preStop:
-              sleep: {seconds: 5} # requests still come while the Service forgets the pod (Kubernetes 1.30; exec before)
+              sleep: {seconds: 5} # requests arrive until the Service drops the pod (before Kubernetes 1.30, use exec)
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -19,7 +19,7 @@ spec:
         runAsUser: 65532
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
-      initContainers: # a native sidecar ends when the job's own container has; an ordinary one would keep the Job from completing
+      initContainers: # a native sidecar exits after the job's container; a regular one would keep the Job from completing
         {{- include "idemproxy.sidecar" $proxy | nindent 8 }}
       containers:
         - name: job

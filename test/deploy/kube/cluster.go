@@ -13,12 +13,12 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// A cluster knows which pods stand behind each Service, as kube-proxy and CoreDNS do.
+// A cluster tracks the pods behind each Service, as kube-proxy and CoreDNS do.
 type cluster struct {
 	services atomic.Pointer[map[string][]string] // NAMESPACE/NAME to host:port
 }
 
-// pods are the addresses of a Service's ready pods.
+// pods returns the addresses of a Service's ready pods.
 func (c *cluster) pods(namespace, service string) []string {
 	if all := c.services.Load(); all != nil {
 		return (*all)[namespace+"/"+service]
@@ -26,7 +26,7 @@ func (c *cluster) pods(namespace, service string) []string {
 	return nil
 }
 
-// watch keeps what is known up to date until ctx ends.
+// watch refreshes the endpoints until ctx is canceled.
 func (c *cluster) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := c.refresh(ctx); err != nil && ctx.Err() == nil {
@@ -70,12 +70,12 @@ func (c *cluster) refresh(ctx context.Context) error {
 	return nil
 }
 
-// serveNames is a name server for pods: SERVICE.NAMESPACE.svc is the addresses of the
-// Service's ready pods. All other names are unknown.
-func (c *cluster) serveNames(ctx context.Context, address string) error {
+// serveDNS starts a DNS server that resolves SERVICE.NAMESPACE.svc to the Service's ready pods, and
+// returns NXDOMAIN for other names.
+func (c *cluster) serveDNS(ctx context.Context, address string) error {
 	conn, err := (&net.ListenConfig{}).ListenPacket(ctx, "udp", address)
 	if err != nil {
-		return fmt.Errorf("listen for pods' questions: %w", err)
+		return fmt.Errorf("listen for DNS queries: %w", err)
 	}
 	context.AfterFunc(ctx, func() { conn.Close() })
 	go func() {
@@ -86,7 +86,7 @@ func (c *cluster) serveNames(ctx context.Context, address string) error {
 				return
 			}
 			if answer, err := c.answer(question[:n]); err == nil {
-				_, _ = conn.WriteTo(answer, from) // it asks again
+				_, _ = conn.WriteTo(answer, from) // the client retries
 			}
 		}
 	}()
@@ -96,7 +96,7 @@ func (c *cluster) serveNames(ctx context.Context, address string) error {
 func (c *cluster) answer(message []byte) ([]byte, error) {
 	var m dnsmessage.Message
 	if err := m.Unpack(message); err != nil || len(m.Questions) != 1 {
-		return nil, fmt.Errorf("not a question: %w", err)
+		return nil, fmt.Errorf("invalid DNS query: %w", err)
 	}
 	q := m.Questions[0]
 	m.Response, m.Authoritative, m.RecursionAvailable = true, true, true
