@@ -17,31 +17,31 @@ import (
 
 const (
 	clients    = 64
-	fullRounds = 12 // for the page
+	fullRounds = 12 // rounds required for published results
 	million    = 1_000_000
 )
 
-// A bench is one run.
+// A bench holds the settings and state of one benchmark run.
 type bench struct {
 	rounds   int
-	time     time.Duration // of one measurement
-	records  int           // of the subject that has many
+	time     time.Duration // duration of one measurement
+	records  int           // number of records to preload into the "full" subject
 	write    bool
 	subjects []*subject
 
-	dir       string // for all files
-	self      string // this program
-	program   string // idemproxy
-	upstream  string // its address
+	dir       string // temporary directory for all files
+	self      string // path of this executable
+	program   string // path of the idemproxy binary
+	upstream  string // address of the upstream
 	processes []*process
-	missing   []string // titles of subjects that this machine can't run
-	busy      float64  // the part of the machine that others used
+	missing   []string // titles of subjects whose programs are not installed
+	busy      float64  // fraction of the CPU used by other processes
 }
 
 // prepare starts the upstream and the subjects, and fills the stores.
 func (b *bench) prepare(ctx context.Context) (err error) {
-	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil { // a disk; /tmp may be memory
-		return fmt.Errorf("make a folder: %w", err)
+	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil { // on disk; /tmp may be a tmpfs
+		return fmt.Errorf("create temporary directory: %w", err)
 	}
 	if err := os.Chmod(b.dir, 0o711); err != nil { // PostgreSQL runs as another user
 		return err
@@ -59,7 +59,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 		err := b.start(ctx, s)
 		switch {
 		case errors.Is(err, exec.ErrNotFound):
-			fmt.Printf("%s is LEFT OUT: %v\n", s.title, err)
+			fmt.Printf("skipping %s: %v\n", s.title, err)
 			b.missing = append(b.missing, s.title)
 			b.subjects = slices.DeleteFunc(b.subjects, func(other *subject) bool { return other == s })
 		case err != nil:
@@ -67,7 +67,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 		}
 	}
 	b.busy = busy()
-	fmt.Printf("Others use %.0f %% of this machine.\n", b.busy*100)
+	fmt.Printf("Background CPU usage: %.0f%%\n", b.busy*100)
 	for _, s := range b.subjects {
 		if s.idle, err = s.proxy.memory("VmRSS"); err != nil {
 			return err
@@ -79,8 +79,8 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	return nil
 }
 
-// measure has the subjects take turns, in random order, after a short one that warms
-// them up and does not count.
+// measure runs each subject once per round, in random order. Round 0 is a short warm-up whose
+// results are discarded.
 func (b *bench) measure(ctx context.Context) error {
 	for round := range b.rounds + 1 {
 		d := b.time
@@ -89,11 +89,11 @@ func (b *bench) measure(ctx context.Context) error {
 		}
 		for _, i := range rand.Perm(len(b.subjects)) {
 			s := b.subjects[i]
-			if err := s.turn(ctx, b.upstream, d, s.path == guarded); err != nil {
+			if err := s.runRound(ctx, b.upstream, d, s.path == guarded); err != nil {
 				return fmt.Errorf("%s: %w", s.name, err)
 			}
 			if round == 0 {
-				s.first, s.retry = figures{}, figures{}
+				s.first, s.retry = samples{}, samples{}
 			}
 		}
 		fmt.Printf("round %d of %d\n", round, b.rounds)
@@ -102,16 +102,16 @@ func (b *bench) measure(ctx context.Context) error {
 }
 
 func (b *bench) startUpstream(ctx context.Context) error {
-	dir, addr, err := b.place("upstream")
+	dir, addr, err := b.allocate("upstream")
 	if err != nil {
 		return err
 	}
 	b.upstream = addr
-	return b.started(start(ctx, dir, addr, nil, listens(addr), b.self, "upstream", addr))
+	return b.track(start(ctx, dir, addr, nil, listens(addr), b.self, "upstream", addr))
 }
 
-// place is a folder and an address for a process.
-func (b *bench) place(name string) (dir, addr string, err error) {
+// allocate returns a new directory and a free address for a process.
+func (b *bench) allocate(name string) (dir, addr string, err error) {
 	dir = filepath.Join(b.dir, name)
 	if err := os.Mkdir(dir, 0o711); err != nil {
 		return "", "", err
@@ -119,15 +119,15 @@ func (b *bench) place(name string) (dir, addr string, err error) {
 	return dir, testenv.FreeAddr(), nil
 }
 
-// started remembers a process, to stop it in the end.
-func (b *bench) started(p *process, err error) error {
+// track registers a successfully started process for cleanup, and returns err.
+func (b *bench) track(p *process, err error) error {
 	if err == nil {
 		b.processes = append(b.processes, p)
 	}
 	return err
 }
 
-// stop ends what was started, the last first, and removes its files.
+// stop stops all processes in reverse order and removes their files.
 func (b *bench) stop() {
 	for _, p := range slices.Backward(b.processes) {
 		p.stop()
@@ -135,7 +135,7 @@ func (b *bench) stop() {
 	_ = os.RemoveAll(b.dir)
 }
 
-// build returns the program, built as `make build` does.
+// build builds idemproxy with the same flags as `make build`, and returns its path.
 func build(ctx context.Context, dir string) (string, error) {
 	program := filepath.Join(dir, "idemproxy")
 	command := exec.CommandContext(ctx, "go", "build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program, "idemproxy/cmd/idemproxy")
@@ -146,8 +146,8 @@ func build(ctx context.Context, dir string) (string, error) {
 	return program, nil
 }
 
-// busy is the part of this machine's processors that others use now, while nothing of ours has
-// anything to do.
+// busy samples the machine's CPU utilization for one second, from 0 to 1. Call it while the
+// subjects are idle, so that it measures only background load.
 func busy() float64 {
 	const second = 100 // USER_HZ
 	before := idle()
@@ -155,9 +155,9 @@ func busy() float64 {
 	return max(0, 1-(idle()-before)/float64(second*runtime.NumCPU()))
 }
 
-// idle is how long the processors did nothing since the machine's start.
+// idle returns the total CPU idle time since boot, in clock ticks.
 func idle() (ticks float64) {
 	text, _ := os.ReadFile("/proc/stat")
-	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks) // 0 counts as busy
+	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks) // on error, the machine counts as busy
 	return ticks
 }

@@ -14,7 +14,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestMain lets the test's program start itself as the upstream, as the benchmark does.
+// TestMain lets the test binary re-execute itself as the upstream or the bare proxy.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
 		main()
@@ -33,7 +33,7 @@ func TestBench(t *testing.T) {
 	if err := b.prepare(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	t.Run("allocations", func(t *testing.T) { allocations(t, b.subjects[1], b.subjects[2]) })
+	t.Run("allocations", func(t *testing.T) { checkAllocations(t, b.subjects[1], b.subjects[2]) })
 	if err := b.measure(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -42,11 +42,11 @@ func TestBench(t *testing.T) {
 	}
 }
 
-// allocations compares how many objects the program makes for a request with a committed file.
-// Times depend on the machine, these numbers don't.
-func allocations(t *testing.T, unguarded, memory *subject) {
+// checkAllocations compares the heap allocations per request with a golden file. Unlike timings,
+// these counts don't depend on the machine.
+func checkAllocations(t *testing.T, unguarded, memory *subject) {
 	const file, tolerance = "testdata/allocations.txt", 2
-	got := []int{objects(t, unguarded, (*client).pay), objects(t, memory, (*client).pay), objects(t, memory, (*client).retry)}
+	got := []int{allocsPerRequest(t, unguarded, (*client).pay), allocsPerRequest(t, memory, (*client).pay), allocsPerRequest(t, memory, (*client).retry)}
 	const format = "not guarded: %d\nfirst request: %d\nretry: %d\n"
 	text := fmt.Sprintf(format, got[0], got[1], got[2])
 	if os.Getenv("UPDATE_GOLDEN") != "" {
@@ -64,35 +64,35 @@ func allocations(t *testing.T, unguarded, memory *subject) {
 	}
 	for i := range got {
 		if got[i] < want[i]-2*tolerance || got[i] > want[i]+tolerance {
-			t.Fatalf("a request now makes so many objects on the heap:\n%sbench/%s says\n%sIf the change is wanted, run UPDATE_GOLDEN=1 go test ./bench",
+			t.Fatalf("heap allocations per request changed; got\n%swant (bench/%s)\n%sIf this is intended, run UPDATE_GOLDEN=1 go test ./bench",
 				text, file, old)
 		}
 	}
 }
 
-// objects is how many the proxy makes for a request.
-func objects(t *testing.T, s *subject, send func(*client) error) int {
+// allocsPerRequest returns the proxy's average number of heap allocations per request.
+func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 	t.Helper()
 	c := s.clients[0]
 	if err := c.connect(s.proxy.addr, time.Now().Add(5*time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	defer c.close()
-	const warmUp, n = 1000, 8000 // the counter is not exact: over 2,000 requests it was off by three for each
+	const warmUp, n = 1000, 8000 // the counter is inexact: with n = 2,000, it was off by three per request
 	before := 0.0
-	for i := range warmUp + n { // the first ones fill the pools
+	for i := range warmUp + n { // the warm-up fills the pools
 		if i == warmUp {
-			before = made(t, s)
+			before = mallocs(t, s)
 		}
 		if err := send(c); err != nil {
-			t.Fatal(s.proxy.failed(err))
+			t.Fatal(s.proxy.withLog(err))
 		}
 	}
-	return int((made(t, s)-before)/n + 0.5)
+	return int((mallocs(t, s)-before)/n + 0.5)
 }
 
-// made is how many objects the proxy has made since its start.
-func made(t *testing.T, s *subject) float64 {
+// mallocs returns the proxy's total number of heap allocations.
+func mallocs(t *testing.T, s *subject) float64 {
 	t.Helper()
 	res, err := http.Get("http://" + s.admin + "/metrics")
 	if err != nil {
@@ -111,21 +111,21 @@ func made(t *testing.T, s *subject) float64 {
 	return n
 }
 
-// TestReadme: its rows are those of the page.
+// TestReadme checks that the README's rows also appear in docs/performance.md.
 func TestReadme(t *testing.T) {
-	short, long := written(t, readme), written(t, page)
+	short, long := generated(t, readme), generated(t, page)
 	if strings.Count(short, "\n| idemproxy") != 5 {
 		t.Errorf("%s should have five rows:\n%s", readme, short)
 	}
 	for line := range strings.Lines(short) {
 		if !strings.Contains(long, line) {
-			t.Errorf("%s says otherwise than %s: run make bench\n%s", readme, page, line)
+			t.Errorf("%s has a row that is not in %s; run make bench\n%s", readme, page, line)
 		}
 	}
 }
 
-// written is what the tool wrote into a file.
-func written(t *testing.T, file string) string {
+// generated returns the text between the markers in file.
+func generated(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile("../" + file)
 	if err != nil {
@@ -134,7 +134,7 @@ func written(t *testing.T, file string) string {
 	_, rest, _ := strings.Cut(string(text), begin)
 	rest, _, found := strings.Cut(rest, end)
 	if !found {
-		t.Fatalf("%s lacks the lines between which the tool writes", file)
+		t.Fatalf("%s has no markers for the benchmark results", file)
 	}
 	return rest
 }

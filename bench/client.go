@@ -11,29 +11,28 @@ import (
 	"time"
 )
 
-// keyLength is the length of every idempotency key, that of a UUID.
+// keyLength is the length of every idempotency key. It matches a UUID.
 const keyLength = 36
 
-// A client sends one request after the other over one connection. It writes prepared
-// bytes and reads no more of a response than it checks, so that the load takes as little
-// of the machine as can be.
+// A client sends sequential requests over one connection. It writes prebuilt bytes and parses only
+// the parts of the response that it checks, to minimize the load generator's CPU usage.
 type client struct {
 	conn   net.Conn
 	reader *bufio.Reader
 
 	request []byte
-	key     []byte // the part of request with the key
-	prefix  string // of its keys, which no other client of any run has
-	next    int    // number of its next key
+	key     []byte // the slice of request that holds the key
+	prefix  string // key prefix, unique across clients and runs
+	next    int    // sequence number of the next key
 
 	status    int
 	replayed  bool
-	body      []byte // of the last response
+	body      []byte // body of the last response
 	recorded  []byte // the body that a retry must get
 	latencies []time.Duration
 }
 
-// newClient prepares a client of path; the prefix of its keys must be its own.
+// newClient returns a client that posts to path. The key prefix must be unique.
 func newClient(path, prefix string) *client {
 	const body = `{"amount":1999,"currency":"eur","customer":"cus_9s6XKzkNRiz8i3","description":"order 4711"}`
 	c := &client{prefix: prefix}
@@ -45,7 +44,7 @@ func newClient(path, prefix string) *client {
 	return c
 }
 
-// connect dials the proxy; everything until close must be over by the deadline.
+// connect dials the proxy. The deadline applies to all I/O on the connection.
 func (c *client) connect(addr string, deadline time.Time) error {
 	conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
@@ -61,7 +60,7 @@ func (c *client) close() {
 	}
 }
 
-// pay sends a request with a key that was never used before: the upstream must execute it.
+// pay sends a request with a new key, which the upstream must execute.
 func (c *client) pay() error {
 	copy(c.key, c.prefix)
 	copy(c.key[len(c.prefix):], fmt.Appendf(nil, "%0*d", keyLength-len(c.prefix), c.next))
@@ -70,13 +69,13 @@ func (c *client) pay() error {
 		return err
 	}
 	if c.replayed || !bytes.HasPrefix(c.body, []byte(`{"id":"pay_`)) {
-		return fmt.Errorf("not a new response of the upstream: replayed is %v, body %q", c.replayed, c.body)
+		return fmt.Errorf("not a new response from the upstream: replayed is %v, body %q", c.replayed, c.body)
 	}
 	c.recorded = append(c.recorded[:0], c.body...)
 	return nil
 }
 
-// retry sends the last request again: the response must be a replay, byte for byte.
+// retry resends the last request and checks that the response is an identical replay.
 func (c *client) retry() error {
 	if err := c.exchange(); err != nil {
 		return err
@@ -101,7 +100,7 @@ func (c *client) exchange() error {
 		return fmt.Errorf("read body: %w", err)
 	}
 	if c.status != 201 {
-		return fmt.Errorf("status %d instead of 201: %s", c.status, c.body)
+		return fmt.Errorf("got status %d, want 201: %s", c.status, c.body)
 	}
 	return nil
 }
@@ -115,7 +114,7 @@ func (c *client) readHead() (length int, err error) {
 	if len(line) < len("HTTP/1.1 201") {
 		return 0, fmt.Errorf("not a status line: %q", line)
 	}
-	c.status, _ = strconv.Atoi(string(line[9:12])) // 0 is wrong, too
+	c.status, _ = strconv.Atoi(string(line[9:12])) // an invalid status yields 0, which exchange rejects
 	c.replayed, length = false, -1
 	for {
 		if line, err = c.reader.ReadSlice('\n'); err != nil {

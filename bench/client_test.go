@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// A benchmark that measures wrong responses is worthless: each fault must end it.
-func TestClientFindsFaults(t *testing.T) {
+// The client must detect every kind of wrong response, or the benchmark's results are meaningless.
+func TestClientDetectsWrongResponses(t *testing.T) {
 	const good = `{"id":"pay_1"}`
 	for name, test := range map[string]struct {
 		first, second http.HandlerFunc
-		want          string // part of the error; empty means none
+		want          string // substring of the error, or empty for success
 	}{
-		"fine":                          {responds(201, good, false), responds(201, good, true), ""},
-		"a status":                      {responds(409, good, false), nil, "status 409"},
-		"replayed instead of executed":  {responds(201, good, true), nil, "replayed is true"},
-		"executed instead of replayed":  {responds(201, good, false), responds(201, good, false), "replayed is false"},
-		"another body":                  {responds(201, good, false), responds(201, `{"id":"pay_2"}`, true), "not a replay"},
-		"a response of somebody else's": {responds(201, "hello", false), nil, "not a new response"},
-		"a cut body": {func(w http.ResponseWriter, _ *http.Request) {
+		"valid":                        {responds(201, good, false), responds(201, good, true), ""},
+		"wrong status":                 {responds(409, good, false), nil, "status 409"},
+		"replayed instead of executed": {responds(201, good, true), nil, "replayed is true"},
+		"executed instead of replayed": {responds(201, good, false), responds(201, good, false), "replayed is false"},
+		"different body":               {responds(201, good, false), responds(201, `{"id":"pay_2"}`, true), "not a replay"},
+		"not from the upstream":        {responds(201, "hello", false), nil, "not a new response"},
+		"truncated body": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Length", "100")
 			w.WriteHeader(201)
 			fmt.Fprint(w, good)

@@ -7,27 +7,27 @@ import (
 	"strings"
 )
 
-// draw is a picture of all requests per second: bars, one below the other.
+// draw renders the subjects' throughput as an SVG bar chart.
 func draw(subjects []*subject) []byte {
 	type bar struct {
 		label, class string
 		rate         float64
 	}
 	var bars []bar
-	most := 0.0
+	maxRate := 0.0
 	for _, s := range subjects {
 		label := strings.ReplaceAll(s.title, "`", "")
 		class := "other"
-		if s.ours() {
+		if s.isIdemproxy() {
 			class = "first"
 		}
 		bars = append(bars, bar{label, class, median(s.first.rate)})
 		if s.path == guarded {
-			bars = append(bars, bar{"its retries", "retry", median(s.retry.rate)})
+			bars = append(bars, bar{"retries", "retry", median(s.retry.rate)})
 		}
 	}
 	for _, b := range bars {
-		most = max(most, b.rate)
+		maxRate = max(maxRate, b.rate)
 	}
 	const line, left, width = 22, 310, 410
 	var out strings.Builder
@@ -43,13 +43,13 @@ func draw(subjects []*subject) []byte {
 	for i, b := range bars {
 		y := (i+1)*line + 8
 		fmt.Fprintf(&out, `<text x="%d" y="%d" text-anchor="end">%s</text><rect class="%s" x="%d" y="%d" width="%.0f" height="16"/><text x="%.0f" y="%d">%s</text>`+"\n",
-			left-8, y+13, b.label, b.class, left, y, b.rate/most*width, left+6+b.rate/most*width, y+13, count(b.rate))
+			left-8, y+13, b.label, b.class, left, y, b.rate/maxRate*width, left+6+b.rate/maxRate*width, y+13, formatCount(b.rate))
 	}
 	return []byte(out.String() + "</svg>\n")
 }
 
-// count writes a number with three digits that count: 21,400.
-func count(f float64) string {
+// formatCount rounds f to three significant digits and adds thousands separators, as in 21,400.
+func formatCount(f float64) string {
 	unit := 1.0
 	for f >= 1000*unit {
 		unit *= 10
@@ -61,30 +61,30 @@ func count(f float64) string {
 	return text
 }
 
-func duration(seconds float64) string {
+func formatDuration(seconds float64) string {
 	if seconds < 0.001 {
 		return fmt.Sprintf("%.0f µs", seconds*1e6)
 	}
 	return fmt.Sprintf("%.1f ms", seconds*1e3)
 }
 
-// p99 is the 99th percentile of all rounds together, in seconds: a pause for the garbage counts,
-// even if it falls into few of them.
-func (f *figures) p99() float64 {
+// p99 returns the 99th percentile latency in seconds. It pools all rounds, so that GC pauses count
+// even if they occur in only a few.
+func (f *samples) p99() float64 {
 	slices.Sort(f.latencies)
 	return f.latencies[len(f.latencies)*99/100].Seconds()
 }
 
-func tails(f, to *figures) float64      { return f.p99() / to.p99() }
-func rates(f, to *figures) float64      { return ratio(f.rate, to.rate) }
-func processors(f, to *figures) float64 { return ratio(f.processor, to.processor) }
+func p99Ratio(f, base *samples) float64        { return f.p99() / base.p99() }
+func throughputRatio(f, base *samples) float64 { return ratio(f.rate, base.rate) }
+func cpuRatio(f, base *samples) float64        { return ratio(f.cpu, base.cpu) }
 
-// ratio is the median of the ratios within each round, so that a machine that is busy for a while
-// favours nobody.
-func ratio(values, to []float64) float64 {
+// ratio returns the median of the per-round ratios, so that temporary background load doesn't favor
+// any subject.
+func ratio(values, base []float64) float64 {
 	var all []float64
 	for i, v := range values {
-		all = append(all, v/to[i])
+		all = append(all, v/base[i])
 	}
 	return median(all)
 }

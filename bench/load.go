@@ -12,19 +12,20 @@ import (
 	"time"
 )
 
-// rampTime is how long a subject runs before it is measured, in each round: its connections to
-// the upstream may have been idle for too long since the last.
+// rampTime is the unmeasured warm-up at the start of each round. It reopens upstream connections
+// that were closed while the subject was idle.
 const rampTime = 300 * time.Millisecond
 
-// figures are what a subject did: a rate and processor time for each round, and each latency.
-type figures struct {
-	rate      []float64 // requests a second
-	processor []float64 // seconds of the proxy, a request
+// samples holds a subject's throughput and CPU time for each round, and the latency of every
+// request.
+type samples struct {
+	rate      []float64 // requests per second
+	cpu       []float64 // the proxy's CPU seconds per request
 	latencies []time.Duration
 }
 
-// turn loads the subject for one round: with new requests and then, if that is wanted, with retries.
-func (s *subject) turn(ctx context.Context, upstream string, d time.Duration, retries bool) error {
+// runRound measures new requests for d and then, if retries is set, retries for d.
+func (s *subject) runRound(ctx context.Context, upstream string, d time.Duration, retries bool) error {
 	defer func() {
 		for _, c := range s.clients {
 			c.close()
@@ -38,7 +39,7 @@ func (s *subject) turn(ctx context.Context, upstream string, d time.Duration, re
 	if err != nil {
 		return err
 	}
-	ramp, err := s.measure(ctx, rampTime, (*client).pay, new(figures))
+	ramp, err := s.measure(ctx, rampTime, (*client).pay, new(samples))
 	if err != nil {
 		return err
 	}
@@ -53,14 +54,15 @@ func (s *subject) turn(ctx context.Context, upstream string, d time.Duration, re
 	}
 	after, err := executions(ctx, upstream)
 	if err == nil && after-before != ramp+n {
-		err = fmt.Errorf("the upstream executed %d requests instead of %d", after-before, ramp+n)
+		err = fmt.Errorf("the upstream executed %d requests, want %d", after-before, ramp+n)
 	}
 	return err
 }
 
-// measure has every client send requests for d, adds what came out, and returns their number.
-func (s *subject) measure(ctx context.Context, d time.Duration, send func(*client) error, f *figures) (int, error) {
-	before, err := s.proxy.processorTime()
+// measure has every client send requests for d, adds the results to f, and returns the number of
+// requests.
+func (s *subject) measure(ctx context.Context, d time.Duration, send func(*client) error, f *samples) (int, error) {
+	before, err := s.proxy.cpuTime()
 	if err != nil {
 		return 0, err
 	}
@@ -82,7 +84,7 @@ func (s *subject) measure(ctx context.Context, d time.Duration, send func(*clien
 	if err != nil {
 		return 0, err
 	}
-	after, err := s.proxy.processorTime()
+	after, err := s.proxy.cpuTime()
 	if err != nil {
 		return 0, err
 	}
@@ -92,11 +94,11 @@ func (s *subject) measure(ctx context.Context, d time.Duration, send func(*clien
 		f.latencies = append(f.latencies, c.latencies...)
 	}
 	f.rate = append(f.rate, float64(n)/took.Seconds())
-	f.processor = append(f.processor, (after-before).Seconds()/float64(n))
+	f.cpu = append(f.cpu, (after-before).Seconds()/float64(n))
 	return n, nil
 }
 
-// each does something with every client at once.
+// each calls do concurrently for every client.
 func (s *subject) each(do func(*client) error) error {
 	errs := make([]error, len(s.clients))
 	var group sync.WaitGroup
@@ -105,12 +107,12 @@ func (s *subject) each(do func(*client) error) error {
 	}
 	group.Wait()
 	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
-		return s.proxy.failed(errs[i]) // one is enough: they are all alike
+		return s.proxy.withLog(errs[i]) // the other errors usually have the same cause
 	}
 	return nil
 }
 
-// executions is how many payments the upstream has made so far.
+// executions returns the number of payments that the upstream has executed.
 func executions(ctx context.Context, upstream string) (int, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+upstream+"/executions", http.NoBody)
 	if err != nil {

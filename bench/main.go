@@ -1,10 +1,10 @@
-// Command bench measures idemproxy beside other reverse proxies in front of the same upstream. With
-// -write it writes docs/performance.md, its plot and the table of README.md; docs/performance.md
-// tells the method.
+// Command bench compares idemproxy with other reverse proxies in front of the same upstream. With
+// -write, it updates docs/performance.md, its chart and the table in README.md. docs/performance.md
+// describes the method.
 //
-// It builds and runs the real program, and knows it only by its command line, its configuration and
-// HTTP. Each round also checks what it measured: statuses, replay headers, bytes, and how often the
-// upstream executed something. A fault ends the run. It needs Linux' /proc for processor time and memory.
+// It builds the real binary and treats it as a black box. Each round also verifies status codes,
+// replay headers, bodies and the number of upstream executions, and any mismatch aborts the run. It
+// requires Linux, because it reads CPU time and memory usage from /proc.
 package main
 
 import (
@@ -31,7 +31,7 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
-	switch { // what this program starts itself as
+	switch { // internal subcommands for child processes
 	case len(args) == 2 && args[0] == "upstream":
 		return serve(args[1], newUpstream())
 	case len(args) == 3 && args[0] == "bare":
@@ -41,7 +41,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if b.write { // or six minutes are for nothing
+	if b.write { // check the markers now, rather than after a six-minute run
 		_, _, err1 := around(page)
 		_, _, err2 := around(readme)
 		if err := errors.Join(err1, err2); err != nil {
@@ -61,11 +61,11 @@ func run(ctx context.Context, args []string) error {
 func parse(args []string) (*bench, error) {
 	b := &bench{}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
-	only := flags.String("only", "", "what to measure beside the bare proxy, such as unguarded,memory (default: everything)")
-	flags.IntVar(&b.rounds, "rounds", fullRounds, "rounds in which they take turns")
-	flags.DurationVar(&b.time, "time", time.Second, "time of one measurement")
-	flags.IntVar(&b.records, "records", million, "how many records the store of \"full\" has")
-	flags.BoolVar(&b.write, "write", false, "write "+page+", its plot and the table of "+readme)
+	only := flags.String("only", "", "subjects to measure in addition to the bare proxy, such as unguarded,memory (default: all)")
+	flags.IntVar(&b.rounds, "rounds", fullRounds, "number of rounds")
+	flags.DurationVar(&b.time, "time", time.Second, "duration of one measurement")
+	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject")
+	flags.BoolVar(&b.write, "write", false, "update "+page+", its chart and the table in "+readme)
 	if err := flags.Parse(args); err != nil {
 		return nil, err
 	}
@@ -75,9 +75,9 @@ func parse(args []string) (*bench, error) {
 	case b.rounds < 1 || b.records < 1:
 		return nil, errors.New("-rounds and -records must be at least 1")
 	case b.time < 100*time.Millisecond || b.time > 20*time.Second:
-		return nil, errors.New("-time must be 100ms to 20s: records live for a minute")
+		return nil, errors.New("-time must be between 100ms and 20s, because records expire after a minute")
 	case b.write && *only != "":
-		return nil, errors.New("-write needs everything: leave out -only")
+		return nil, errors.New("-write requires all subjects; remove -only")
 	}
 	b.subjects = subjects(b.records)
 	if *only == "" {
@@ -86,7 +86,7 @@ func parse(args []string) (*bench, error) {
 	names := []string{"bare"}
 	for name := range strings.SplitSeq(*only, ",") {
 		if !slices.ContainsFunc(b.subjects, func(s *subject) bool { return s.name == name }) {
-			return nil, fmt.Errorf("-only: no %q; bench/subject.go has all names", name)
+			return nil, fmt.Errorf("-only: unknown subject %q; see bench/subject.go for the names", name)
 		}
 		names = append(names, name)
 	}

@@ -16,41 +16,41 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A process is something the benchmark started and will stop.
+// A process is a child process of the benchmark.
 type process struct {
 	name string
-	addr string // where it serves
+	addr string // listen address
 	cmd  *exec.Cmd
-	log  string // file with what it wrote
+	log  string // path of the file that receives its output
 	done chan struct{}
 
-	ready time.Duration // from its start until it served
-	pids  []int         // it and its children
+	ready time.Duration // startup time, until the first successful readiness check
+	pids  []int         // the process and its children
 }
 
-// start runs a command until stop, and waits until it serves. Its output goes to a file.
-func start(ctx context.Context, dir, addr string, as *syscall.Credential, serves func() error, command ...string) (*process, error) {
+// start starts a command and waits until serves returns nil. The output goes to a log file in dir.
+func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serves func() error, command ...string) (*process, error) {
 	p := &process{name: filepath.Base(dir), addr: addr, log: filepath.Join(dir, "log"), done: make(chan struct{})}
 	log, err := os.Create(p.log)
 	if err != nil {
-		return nil, fmt.Errorf("make a log: %w", err)
+		return nil, fmt.Errorf("create log file: %w", err)
 	}
 	defer log.Close()
 	p.cmd = exec.Command(command[0], command[1:]...)
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr, p.cmd.SysProcAttr = dir, log, log, &syscall.SysProcAttr{Credential: as}
-	p.cmd.Env = append(os.Environ(), "HOME="+dir) // Caddy writes there
+	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr, p.cmd.SysProcAttr = dir, log, log, &syscall.SysProcAttr{Credential: cred}
+	p.cmd.Env = append(os.Environ(), "HOME="+dir) // Caddy writes to its home directory
 	began := time.Now()
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", p.name, err)
 	}
 	go func() {
-		_ = p.cmd.Wait() // why it ended is in its log
+		_ = p.cmd.Wait() // the log has the reason for the exit
 		close(p.done)
 	}()
 	for err = serves(); err != nil; err = serves() {
 		select {
 		case <-p.done:
-			return nil, p.failed(errors.New("it ended"))
+			return nil, p.withLog(errors.New("exited during startup"))
 		case <-ctx.Done():
 			p.stop()
 			return nil, ctx.Err()
@@ -58,7 +58,7 @@ func start(ctx context.Context, dir, addr string, as *syscall.Credential, serves
 		}
 		if time.Since(began) > 20*time.Second {
 			p.stop()
-			return nil, p.failed(err)
+			return nil, p.withLog(err)
 		}
 	}
 	p.ready = time.Since(began)
@@ -66,19 +66,19 @@ func start(ctx context.Context, dir, addr string, as *syscall.Credential, serves
 	return p, nil
 }
 
-// listens says whether somebody accepts connections there.
+// listens returns a check that succeeds if addr accepts connections.
 func listens(addr string) func() error {
 	return func() error { return testenv.Dial(addr) }
 }
 
-// failed says that the process failed, with the end of what it wrote.
-func (p *process) failed(err error) error {
-	text, _ := os.ReadFile(p.log) // without its log the error is still one
+// withLog wraps err with the process's name and its last log lines.
+func (p *process) withLog(err error) error {
+	text, _ := os.ReadFile(p.log) // the log is optional
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return fmt.Errorf("%s: %w; its last lines:\n%s", p.name, err, strings.Join(lines[max(0, len(lines)-10):], "\n"))
+	return fmt.Errorf("%s: %w; last log lines:\n%s", p.name, err, strings.Join(lines[max(0, len(lines)-10):], "\n"))
 }
 
-// stop ends the process and waits for it.
+// stop interrupts the process and waits for it to exit, killing it after 10 seconds.
 func (p *process) stop() {
 	_ = p.cmd.Process.Signal(syscall.SIGINT) // PostgreSQL waits for its clients after SIGTERM
 	select {
@@ -89,7 +89,7 @@ func (p *process) stop() {
 	}
 }
 
-// stat is what the kernel says of a process, after its name: state, parent, …
+// stat returns the fields of /proc/PID/stat that follow the command name.
 func stat(pid int) ([]string, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -98,26 +98,27 @@ func stat(pid int) ([]string, error) {
 	return strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:])), nil
 }
 
-// processorTime is what the process has used so far, its threads and children and the kernel
-// for them, to a hundredth of a second.
-func (p *process) processorTime() (time.Duration, error) {
+// cpuTime returns the user and system CPU time of the process and its children, with a resolution
+// of 10ms.
+func (p *process) cpuTime() (time.Duration, error) {
 	var ticks int64
 	for _, pid := range p.pids {
 		fields, err := stat(pid)
 		if err != nil {
-			return 0, fmt.Errorf("processor time of %s: %w", p.name, err)
+			return 0, fmt.Errorf("CPU time of %s: %w", p.name, err)
 		}
 		user, err1 := strconv.ParseInt(fields[11], 10, 64)
 		system, err2 := strconv.ParseInt(fields[12], 10, 64)
 		if err := errors.Join(err1, err2); err != nil {
-			return 0, fmt.Errorf("processor time of %s: %w", p.name, err)
+			return 0, fmt.Errorf("CPU time of %s: %w", p.name, err)
 		}
 		ticks += user + system
 	}
 	return time.Duration(ticks) * 10 * time.Millisecond, nil // USER_HZ is 100 on Linux
 }
 
-// memory is the resident memory of the process and its children in MiB: VmRSS, or VmHWM for the peak.
+// memory returns the resident memory of the process and its children, in MiB. The field is VmRSS
+// for the current value or VmHWM for the peak.
 func (p *process) memory(field string) (mib float64, err error) {
 	for _, pid := range p.pids {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// serve serves until the process is stopped.
+// serve serves HTTP on addr until the process is stopped.
 func serve(addr string, handler http.Handler) error {
 	server := &http.Server{Addr: addr, Handler: handler, ReadHeaderTimeout: 10 * time.Second}
 	return server.ListenAndServe()
 }
 
-// newUpstream is a payments API that answers each POST with a new payment, and on
-// GET /executions tells how many it has made.
+// newUpstream returns a payments API that creates a payment for each POST, and reports the total at
+// GET /executions.
 func newUpstream() http.Handler {
 	var executions atomic.Int64
 	mux := http.NewServeMux()
@@ -40,8 +40,8 @@ func newUpstream() http.Handler {
 	return mux
 }
 
-// newBareProxy is httputil.ReverseProxy at its best: enough idle connections, no
-// compression of its own, a pool of copy buffers.
+// newBareProxy returns the baseline: an httputil.ReverseProxy tuned with enough idle connections,
+// no compression and a buffer pool.
 func newBareProxy(upstream string) http.Handler {
 	target := &url.URL{Scheme: "http", Host: upstream}
 	return &httputil.ReverseProxy{
@@ -60,7 +60,7 @@ func newBareProxy(upstream string) http.Handler {
 	}
 }
 
-// buffers is a pool of buffers to copy bodies with.
+// buffers implements httputil.BufferPool.
 type buffers struct{ pool sync.Pool }
 
 func (b *buffers) Get() []byte {

@@ -14,36 +14,36 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Paths of the requests, equally long. idemproxy has a rule for one of them.
+// Request paths, of equal length. idemproxy has a rule only for guarded.
 const (
 	guarded = "/api/payments"
 	plain   = "/api/invoices"
 )
 
-// A subject is one row of the page: a proxy with a process of its own, so that none profits from
-// another's heap.
+// A subject is a proxy configuration under test, and one row of the results. Each runs in its own
+// process, so that none benefits from another's heap.
 type subject struct {
-	name    string // on the command line
-	title   string // on the page
-	command string // runs it; idemproxy's if empty
-	file    string // its configuration in proxies; idemproxy.yaml if empty
-	path    string // of its requests; plain if empty
-	store   string // of idemproxy; memory if empty
+	name    string // name for the -only flag
+	title   string // label in the results
+	command string // command line; empty for idemproxy
+	file    string // configuration file in proxies; defaults to idemproxy.yaml
+	path    string // request path; defaults to plain
+	store   string // idemproxy's store settings; defaults to memory
 	server  func(ctx context.Context, dir, addr string) (*process, error)
-	live    int // records it has before it is measured
+	preload int // number of records to preload
 
 	proxy   *process
-	admin   string  // where idemproxy has its metrics
-	idle    float64 // MiB before the first round
+	admin   string  // idemproxy's admin address, which serves metrics
+	idle    float64 // resident memory before the first round, in MiB
 	clients []*client
-	first   figures // requests that the upstream executes
-	retry   figures
+	first   samples // requests that the upstream executes
+	retry   samples
 }
 
 //go:embed proxies
 var proxies embed.FS
 
-// subjects are all there are; one of them has so many records before it is measured.
+// subjects returns all subjects. The "full" subject is preloaded with the given number of records.
 func subjects(records int) []*subject {
 	return []*subject{
 		{name: "bare", title: "Go's `httputil.ReverseProxy`", command: "SELF bare LISTEN UPSTREAM"},
@@ -52,7 +52,7 @@ func subjects(records int) []*subject {
 		{name: "caddy", title: "Caddy", command: "caddy run --config DIR/Caddyfile", file: "Caddyfile"},
 		{name: "unguarded", title: "idemproxy, not guarded"},
 		{name: "memory", title: "idemproxy, memory", path: guarded},
-		{name: "full", title: "idemproxy, memory with " + count(float64(records)) + " records", path: guarded, live: records},
+		{name: "full", title: "idemproxy, memory with " + formatCount(float64(records)) + " records", path: guarded, preload: records},
 		{name: "file", title: "idemproxy, file", path: guarded, store: `type: file, file: {path: "DIR/idemproxy.db"}`},
 		{name: "redis", title: "idemproxy, Redis", path: guarded, store: `type: redis, redis: {url: "redis://SERVER"}`, server: startRedis},
 		{
@@ -62,32 +62,31 @@ func subjects(records int) []*subject {
 	}
 }
 
-// ours says whether it is idemproxy.
-func (s *subject) ours() bool { return s.command == "" }
+func (s *subject) isIdemproxy() bool { return s.command == "" }
 
-// start runs the server of its store, if it needs one, and the proxy.
+// start starts the subject's store server, if it has one, and its proxy.
 func (b *bench) start(ctx context.Context, s *subject) error {
 	for i := range clients {
 		s.clients = append(s.clients, newClient(cmp.Or(s.path, plain), fmt.Sprintf("%s-%02d-", rand.Text()[:12], i)))
 	}
 	var server string
 	if s.server != nil {
-		dir, addr, err := b.place(s.name + "-server")
+		dir, addr, err := b.allocate(s.name + "-server")
 		if err != nil {
 			return err
 		}
-		if err := b.started(s.server(ctx, dir, addr)); err != nil {
+		if err := b.track(s.server(ctx, dir, addr)); err != nil {
 			return err
 		}
 		server = addr
 	}
-	dir, listen, err := b.place(s.name)
+	dir, listen, err := b.allocate(s.name)
 	if err != nil {
 		return err
 	}
 	s.admin = testenv.FreeAddr()
-	ttl := "60s" // no real service takes this many new keys for a day
-	if s.live > 0 {
+	ttl := "60s" // short, because no real upstream sustains this rate of new keys for a day
+	if s.preload > 0 {
 		ttl = "1h"
 	}
 	_, port, _ := strings.Cut(listen, ":")
@@ -107,12 +106,12 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	if command[0], err = testenv.FindProgram(command[0]); err != nil {
 		return err
 	}
-	s.proxy, err = start(ctx, dir, listen, nil, func() error { return s.tries(listen) }, command...)
-	return b.started(s.proxy, err)
+	s.proxy, err = start(ctx, dir, listen, nil, func() error { return s.probe(listen) }, command...)
+	return b.track(s.proxy, err)
 }
 
-// tries sends one request: once that succeeds, the proxy serves.
-func (s *subject) tries(addr string) error {
+// probe sends one request to check that the proxy is ready.
+func (s *subject) probe(addr string) error {
 	c := s.clients[0]
 	defer c.close()
 	if err := c.connect(addr, time.Now().Add(10*time.Second)); err != nil {
@@ -121,11 +120,11 @@ func (s *subject) tries(addr string) error {
 	return c.pay()
 }
 
-// fill has the subject record as many responses as it should have before it is measured.
+// fill preloads the subject's store with records.
 func (s *subject) fill(ctx context.Context, upstream string) error {
-	for len(s.first.latencies) < s.live {
-		fmt.Printf("%s: %d of %d records\n", s.name, len(s.first.latencies), s.live)
-		if err := s.turn(ctx, upstream, 5*time.Second, false); err != nil {
+	for len(s.first.latencies) < s.preload {
+		fmt.Printf("%s: %d of %d records\n", s.name, len(s.first.latencies), s.preload)
+		if err := s.runRound(ctx, upstream, 5*time.Second, false); err != nil {
 			return err
 		}
 	}

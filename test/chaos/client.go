@@ -19,36 +19,37 @@ import (
 	"time"
 )
 
-// An attempt is one request of a client, and what the client got. Times are in ns since 1970.
+// An attempt is one client request and its result. Times are in Unix nanoseconds.
 type attempt struct {
-	key        int // numbers the pairs of scope and key
+	key        int // identifies a pair of scope and Idempotency-Key
 	hop        int // position in the redirect chain; 0 for the original request
 	number     int
-	replica    int
-	otherBody  bool // than that of the key's first request
+	instance   int
+	otherBody  bool // the body differs from the key's first request
 	slow       bool // the upstream responds only after the client has disconnected
 	begin, end int64
-	unsent     bool   // the replica refused the connection
-	status     int    // 0: no complete response
-	code       string // of a refusal
+	unsent     bool   // the connection was refused
+	status     int    // 0 if no complete response arrived
+	code       string // error code of a rejection
 	retryAfter time.Duration
 	replay     bool
-	digest     uint64 // of a response of the upstream
-	header     uint64 // digest of all its headers
+	digest     uint64 // digest of an upstream response
+	header     uint64 // digest of the response's headers
 }
 
-// settled reports whether a client need not ask again.
-func (a attempt) settled() bool { return a.delivered() || a.refused() }
+// final reports whether the result is final, so that the client need not retry.
+func (a attempt) final() bool { return a.delivered() || a.rejected() }
 
-// refused reports whether the key is refused until its ttl ends.
-func (a attempt) refused() bool {
+// rejected reports whether the key is rejected until its TTL expires.
+func (a attempt) rejected() bool {
 	return a.code == "outcome_unknown" || a.code == "response_not_stored"
 }
 
 // delivered reports whether the client got the response of an execution.
 func (a attempt) delivered() bool { return a.status == http.StatusCreated || a.redirected() }
 
-// unknown reports whether the client was told that the request was sent, and nothing of its outcome.
+// unknown reports whether the response means that the request was forwarded and its outcome is
+// unknown.
 func (a attempt) unknown() bool {
 	return a.code == "upstream_failed" || a.code == "upstream_timeout" || a.code == "" && a.status == http.StatusServiceUnavailable
 }
@@ -64,47 +65,47 @@ func (a attempt) String() string {
 	}
 }
 
-// clients send requests, and note all attempts.
+// clients sends requests and records every attempt.
 type clients struct {
-	replicas   []*replica
+	instances  []*instance
 	atMostOnce bool // the store never loses a claim
 	http       *http.Client
 	sent       atomic.Int64
 
 	mu       sync.Mutex
-	attempts [][]attempt // of each key
+	attempts [][]attempt // indexed by key
 }
 
-// keyCount is how many keys have been sent.
+// keyCount returns the number of keys used so far.
 func (c *clients) keyCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.attempts)
 }
 
-func newClients(replicas []*replica, atMostOnce bool) *clients {
-	return &clients{replicas: replicas, atMostOnce: atMostOnce, http: &http.Client{
+func newClients(instances []*instance, atMostOnce bool) *clients {
+	return &clients{instances: instances, atMostOnce: atMostOnce, http: &http.Client{
 		Transport: &http.Transport{MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second},
 		// Each hop is a separate attempt.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
 
-// operate sends one operation after the other, each with a key of its own, until the context ends.
-func (c *clients) operate(ctx context.Context, random *rand.Rand) {
+// operate runs operations sequentially, each with a new key, until ctx is canceled.
+func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 	for ctx.Err() == nil {
 		c.mu.Lock()
 		key := len(c.attempts)
 		c.attempts = append(c.attempts, nil)
 		c.mu.Unlock()
-		if random.IntN(10) > 0 {
-			c.retry(ctx, key, random)
+		if rng.IntN(10) > 0 {
+			c.retry(ctx, key, rng)
 			continue
 		}
 		var both sync.WaitGroup // a double click
 		for range 2 {
-			random := rand.New(rand.NewPCG(random.Uint64(), 0))
-			both.Go(func() { c.retry(ctx, key, random) })
+			rng := rand.New(rand.NewPCG(rng.Uint64(), 0))
+			both.Go(func() { c.retry(ctx, key, rng) })
 		}
 		both.Wait()
 	}
@@ -112,20 +113,20 @@ func (c *clients) operate(ctx context.Context, random *rand.Rand) {
 
 // retry behaves like an SDK: it follows redirects and gives up after a few tries. Some clients retry
 // although they have a response, and some then reuse the key for a different request.
-func (c *clients) retry(ctx context.Context, key int, random *rand.Rand) {
+func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
 	send := func(a attempt) attempt {
-		timeout := time.Second + upTo(random, responseTimeout)
-		if random.IntN(20) == 0 {
-			timeout = upTo(random, 20*time.Millisecond)
+		timeout := time.Second + upTo(rng, responseTimeout)
+		if rng.IntN(20) == 0 {
+			timeout = upTo(rng, 20*time.Millisecond)
 		}
-		if a.slow = op.fingerprint && random.IntN(3) == 0; a.slow {
-			timeout = upTo(random, disconnectMargin)
+		if a.slow = op.fingerprint && rng.IntN(3) == 0; a.slow {
+			timeout = upTo(rng, disconnectMargin)
 		}
-		a.replica = random.IntN(len(c.replicas))
+		a.instance = rng.IntN(len(c.instances))
 		return c.send(a, timeout)
 	}
-	for try := range 1 + random.IntN(4) {
+	for try := range 1 + rng.IntN(4) {
 		a := send(first)
 		for a.redirected() && a.hop < op.redirects {
 			if a.status == http.StatusPermanentRedirect && a.hop == first.hop {
@@ -133,19 +134,19 @@ func (c *clients) retry(ctx context.Context, key int, random *rand.Rand) {
 			}
 			a = send(attempt{key: key, hop: a.hop + 1})
 		}
-		if first.otherBody || a.settled() && random.IntN(5) > 0 {
+		if first.otherBody || a.final() && rng.IntN(5) > 0 {
 			return
 		}
-		first.otherBody = c.atMostOnce && !op.fingerprint && a.delivered() && random.IntN(3) == 0
+		first.otherBody = c.atMostOnce && !op.fingerprint && a.delivered() && rng.IntN(3) == 0
 		backoff := 10 * time.Millisecond << (2 * try)
-		if op.fingerprint && random.IntN(4) == 0 {
+		if op.fingerprint && rng.IntN(4) == 0 {
 			backoff = fingerprintWindow // retry around the end of the window
 		}
-		wait(ctx, max(a.retryAfter, backoff/2+upTo(random, backoff)))
+		wait(ctx, max(a.retryAfter, backoff/2+upTo(rng, backoff)))
 	}
 }
 
-// send makes an attempt, and notes what became of it.
+// send makes an attempt, and records and returns its result.
 func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -163,17 +164,17 @@ func (c *clients) send(a attempt, timeout time.Duration) attempt {
 func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 	shared, account := a.key/2, a.key%2
 	op := c.operation(a.key)
-	// A body without GetBody: the transport can't send it a second time.
+	// Hide the reader's type, so that GetBody is nil and the transport can't resend the request.
 	body := struct{ io.Reader }{strings.NewReader(fmt.Sprint(shared, a.otherBody))}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.replicas[a.replica].addr+op.target(a.hop), body)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.instances[a.instance].addr+op.target(a.hop), body)
 	if err != nil {
-		panic(err) // our own address
+		panic(err) // unreachable: the URL is always valid
 	}
 	if !op.fingerprint {
 		req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
 	}
 	req.Header.Set("X-Account", strconv.Itoa(account))
-	req.Header.Set("X-Key", strconv.Itoa(a.key)) // these two are for the upstream's log
+	req.Header.Set("X-Key", strconv.Itoa(a.key)) // X-Key and X-Attempt are for the upstream's log
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
 	req.Header.Set("X-Slow", strconv.FormatBool(a.slow))
 	return req
@@ -193,7 +194,7 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	a.status, a.replay = res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 	if res.Header.Get("Content-Type") == "application/problem+json" {
 		var problem struct{ Code string }
-		_ = json.Unmarshal(body, &problem) // without a code it is no refusal that we know
+		_ = json.Unmarshal(body, &problem) // an empty code counts as an unexpected response
 		a.code = problem.Code
 	} else {
 		a.digest, a.header = digest(res.StatusCode, res.Header.Get("X-Execution"), body), headerDigest(res.Header)
@@ -202,11 +203,11 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	a.retryAfter = time.Duration(ms) * time.Millisecond
 }
 
-// headerDigest is that of all headers that a replay has to repeat.
+// headerDigest returns a digest of the headers that a replay must reproduce.
 func headerDigest(header http.Header) uint64 {
 	h := fnv.New64a()
 	for _, name := range slices.Sorted(maps.Keys(header)) {
-		if name != "X-Idempotent-Replay" && name != "Content-Length" { // a replayed stream has one
+		if name != "X-Idempotent-Replay" && name != "Content-Length" { // a replayed stream gains a Content-Length
 			fmt.Fprintf(h, "%s: %q\n", name, header[name])
 		}
 	}

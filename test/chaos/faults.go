@@ -7,52 +7,53 @@ import (
 	"time"
 )
 
-// A fault breaks something, waits, and repairs it. It is given a replica, which it may ignore.
+// A fault breaks a component, waits, and repairs it. It may ignore the instance that it is given.
 type fault struct {
 	name   string
 	effect effect
-	do     func(ctx context.Context, p *replica, random *rand.Rand) error
+	do     func(ctx context.Context, p *instance, rng *rand.Rand) error
 }
 
-// An effect says how a fault may keep a response from being recorded. The judge excuses that.
+// An effect describes how a fault can prevent a response from being recorded. The checker tolerates
+// the consequences.
 type effect int
 
 const (
-	noEffect       effect = iota
-	cutsOffReplica        // from the store
-	cutsOffAll
-	endsReplica
+	noEffect        effect = iota
+	cutsOffInstance        // one instance can't reach the store
+	cutsOffAll             // no instance can reach the store
+	stopsInstance          // an instance exits
 )
 
-func (r *run) replicaFaults() []fault {
+func (r *run) instanceFaults() []fault {
 	faults := []fault{
-		{"replica paused for longer than its lease", cutsOffReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {
-			p.pause(ctx, lease+upTo(random, lease))
+		{"instance paused beyond the lease", cutsOffInstance, func(ctx context.Context, p *instance, rng *rand.Rand) error {
+			p.pause(ctx, lease+upTo(rng, lease))
 			return nil
 		}},
-		{"replica paused for a moment", cutsOffReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {
-			p.pause(ctx, upTo(random, lease))
+		{"instance paused briefly", cutsOffInstance, func(ctx context.Context, p *instance, rng *rand.Rand) error {
+			p.pause(ctx, upTo(rng, lease))
 			return nil
 		}},
-		{"replica reloaded", noEffect, func(_ context.Context, p *replica, _ *rand.Rand) error {
+		{"instance reloaded", noEffect, func(_ context.Context, p *instance, _ *rand.Rand) error {
 			return p.reload()
 		}},
 	}
 	if r.section == onFile {
-		faults = append(faults, fault{"store full", cutsOffReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {
-			return p.refuseWrites(ctx, upTo(random, lease))
+		faults = append(faults, fault{"store full", cutsOffInstance, func(ctx context.Context, p *instance, rng *rand.Rand) error {
+			return p.failWrites(ctx, upTo(rng, lease))
 		}})
 	}
-	if r.spared {
+	if r.noRestarts {
 		return faults
 	}
 	return append(faults,
-		fault{"replica killed", endsReplica, func(ctx context.Context, p *replica, random *rand.Rand) error {
+		fault{"instance killed", stopsInstance, func(ctx context.Context, p *instance, rng *rand.Rand) error {
 			p.kill()
-			wait(ctx, upTo(random, lease))
+			wait(ctx, upTo(rng, lease))
 			return p.start()
 		}},
-		fault{"replica drained", endsReplica, func(_ context.Context, p *replica, _ *rand.Rand) error {
+		fault{"instance drained", stopsInstance, func(_ context.Context, p *instance, _ *rand.Rand) error {
 			return errors.Join(p.drain(), p.start())
 		}})
 }
@@ -61,97 +62,97 @@ func (r *run) storeFaults() []fault {
 	if r.servers == nil {
 		return nil
 	}
-	anyServer := func(random *rand.Rand) *server { return r.servers[random.IntN(len(r.servers))] }
-	n := network{"store", cutsOffReplica, []int{1, 1, 3, 30}, func(p *replica, _ *rand.Rand) *shim { return p.store }}
+	anyServer := func(rng *rand.Rand) *server { return r.servers[rng.IntN(len(r.servers))] }
+	n := network{"store", cutsOffInstance, []int{1, 1, 3, 30}, func(p *instance, _ *rand.Rand) *shim { return p.store }}
 	if len(r.servers) > 1 {
-		n.effect, n.shim = cutsOffAll, func(_ *replica, random *rand.Rand) *shim { return anyServer(random).shim }
+		n.effect, n.shim = cutsOffAll, func(_ *instance, rng *rand.Rand) *shim { return anyServer(rng).shim }
 	}
 	faults := append(n.faults(),
 		n.fault("requests delivered 25 s late", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{late: 25 * time.Second} }),
-		fault{"store killed", cutsOffAll, func(ctx context.Context, _ *replica, random *rand.Rand) error {
-			s := anyServer(random)
+		fault{"store killed", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
+			s := anyServer(rng)
 			s.kill()
-			wait(ctx, upTo(random, 2*lease))
+			wait(ctx, upTo(rng, 2*lease))
 			return s.start()
 		}},
-		fault{"store paused", cutsOffAll, func(ctx context.Context, _ *replica, random *rand.Rand) error {
-			anyServer(random).pause(ctx, upTo(random, 2*lease))
+		fault{"store paused", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
+			anyServer(rng).pause(ctx, upTo(rng, 2*lease))
 			return nil
 		}},
-		fault{"store full", cutsOffAll, func(ctx context.Context, _ *replica, random *rand.Rand) error {
-			s := anyServer(random)
+		fault{"store full", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
+			s := anyServer(rng)
 			for s.fill == nil {
-				s = anyServer(random)
+				s = anyServer(rng)
 			}
-			return s.fill(ctx, upTo(random, lease))
+			return s.fill(ctx, upTo(rng, lease))
 		}})
 	for i, f := range faults {
-		faults[i].do = func(ctx context.Context, p *replica, random *rand.Rand) error {
-			return errors.Join(f.do(ctx, p, random), r.awaitStore())
+		faults[i].do = func(ctx context.Context, p *instance, rng *rand.Rand) error {
+			return errors.Join(f.do(ctx, p, rng), r.awaitStore())
 		}
 	}
 	return faults
 }
 
 func (r *run) upstreamFaults() []fault {
-	n := network{"upstream", noEffect, []int{10, 100}, func(p *replica, _ *rand.Rand) *shim { return p.upstream }}
+	n := network{"upstream", noEffect, []int{10, 100}, func(p *instance, _ *rand.Rand) *shim { return p.upstream }}
 	return append(n.faults(),
-		fault{"upstream killed", noEffect, func(ctx context.Context, _ *replica, random *rand.Rand) error {
+		fault{"upstream killed", noEffect, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
 			return r.restartUpstream(func() error {
 				r.upstream.kill()
-				wait(ctx, upTo(random, time.Second))
+				wait(ctx, upTo(rng, time.Second))
 				return nil
 			})
 		}},
-		fault{"upstream drained", noEffect, func(context.Context, *replica, *rand.Rand) error {
+		fault{"upstream drained", noEffect, func(context.Context, *instance, *rand.Rand) error {
 			return r.restartUpstream(r.upstream.drain)
 		}})
 }
 
-// restartUpstream ends the upstream and starts it again. Meanwhile it refuses connections.
+// restartUpstream stops the upstream with end and restarts it. Connections are refused in between.
 func (r *run) restartUpstream(end func() error) error {
-	for _, p := range r.replicas {
+	for _, p := range r.instances {
 		p.upstream.Refuse()
 	}
 	err := errors.Join(end(), r.upstream.start())
-	for _, p := range r.replicas {
+	for _, p := range r.instances {
 		err = errors.Join(err, p.upstream.Listen())
 	}
 	return err
 }
 
-// A network is the way to the store, or to the upstream.
+// A network is the link between the instances and either the store or the upstream.
 type network struct {
 	to     string
 	effect effect
-	oneIn  []int // each fault takes one of these for its impairment
-	shim   func(*replica, *rand.Rand) *shim
+	oneIn  []int // candidates for impairment.oneIn; each fault picks one at random
+	shim   func(*instance, *rand.Rand) *shim
 }
 
 func (n network) faults() []fault {
 	return []fault{
-		{n.to + ": connections cut", n.effect, func(_ context.Context, p *replica, random *rand.Rand) error {
-			n.shim(p, random).Cut()
+		{n.to + ": connections cut", n.effect, func(_ context.Context, p *instance, rng *rand.Rand) error {
+			n.shim(p, rng).Cut()
 			return nil
 		}},
-		n.fault("network slow", time.Second, func(random *rand.Rand) impairment {
-			return impairment{delay: upTo(random, 300*time.Millisecond)}
+		n.fault("network slow", time.Second, func(rng *rand.Rand) impairment {
+			return impairment{delay: upTo(rng, 300*time.Millisecond)}
 		}),
 		n.fault("requests lost", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{losesRequests: true} }),
 		n.fault("replies lost", time.Second, func(*rand.Rand) impairment { return impairment{losesReplies: true} }),
-		n.fault("requests delivered late", 500*time.Millisecond, func(random *rand.Rand) impairment {
-			return impairment{late: lease + upTo(random, 2*lease)}
+		n.fault("requests delivered late", 500*time.Millisecond, func(rng *rand.Rand) impairment {
+			return impairment{late: lease + upTo(rng, 2*lease)}
 		}),
 	}
 }
 
-// fault impairs the network for about so long.
+// fault returns a fault that impairs the network for d on average.
 func (n network) fault(name string, d time.Duration, choose func(*rand.Rand) impairment) fault {
-	return fault{n.to + ": " + name, n.effect, func(ctx context.Context, p *replica, random *rand.Rand) error {
-		s, bad := n.shim(p, random), choose(random)
-		bad.oneIn = n.oneIn[random.IntN(len(n.oneIn))]
+	return fault{n.to + ": " + name, n.effect, func(ctx context.Context, p *instance, rng *rand.Rand) error {
+		s, bad := n.shim(p, rng), choose(rng)
+		bad.oneIn = n.oneIn[rng.IntN(len(n.oneIn))]
 		s.impairment.Store(&bad)
-		wait(ctx, d/2+upTo(random, d))
+		wait(ctx, d/2+upTo(rng, d))
 		s.impairment.Store(&impairment{})
 		return nil
 	}}

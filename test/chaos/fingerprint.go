@@ -30,8 +30,8 @@ func (h *history) checkFingerprint() (found [anomalyCount]bool) {
 		return !slices.ContainsFunc(h.executions, func(e execution) bool { return e.digest == a.digest }) ||
 			slices.ContainsFunc(h.attempts, func(b attempt) bool { return b.digest == a.digest && b.header != a.header })
 	})
-	found[stuck] = !h.last().settled()
-	found[refusedWithoutCause] = h.last().code == "outcome_unknown" && !h.mayBeUnknown()
+	found[stuck] = !h.last().final()
+	found[rejectedWithoutCause] = h.last().code == "outcome_unknown" && !h.mayBeUnknown()
 	return found
 }
 
@@ -56,7 +56,7 @@ func (h *history) protectedUntil(e execution) int64 {
 // time the upstream responded to e. That includes a proxy that crashed before then.
 func (h *history) seenToDisconnect(a attempt, e execution) bool {
 	paused := slices.ContainsFunc(h.events, func(ev event) bool {
-		return strings.HasPrefix(ev.name, "replica paused") && ev.replica == a.replica && ev.from <= e.respondedAt() && a.end <= ev.to
+		return strings.HasPrefix(ev.name, "instance paused") && ev.instance == a.instance && ev.from <= e.respondedAt() && a.end <= ev.to
 	})
 	return !paused && max(a.end, e.at)+int64(disconnectMargin) < e.respondedAt()
 }

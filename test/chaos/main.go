@@ -1,9 +1,10 @@
-// Command chaos runs replicas of the real program on real stores, breaks everything around them, and
-// judges afterwards what clients and the upstream saw. It fails if a key was executed twice, a response
-// changed, a key stayed refused, or a response was forgotten. docs/chaos.md tells more.
+// Command chaos runs real idemproxy instances against real stores, injects faults, and then checks
+// what the clients and the upstream observed. It fails if a key was executed twice, a response
+// changed, a key stayed rejected, or a response was lost. See docs/chaos.md for details.
 //
-// A run on a store has three parts. Clients send operations while the nemesis works. Then everything is
-// repaired, and each key is asked for until it is settled. Then the judge reads the history of each key.
+// A run has three phases. First, clients send operations while the nemesis injects faults. Next,
+// all faults are repaired, and each key is retried until it reaches a final state. Finally, the
+// checker verifies each key's history.
 package main
 
 import (
@@ -37,18 +38,18 @@ func main() {
 }
 
 func command(ctx context.Context, args []string) error {
-	if len(args) == 4 && args[0] == "upstream" { // what this program starts itself as
+	if len(args) == 4 && args[0] == "upstream" { // internal subcommand for the upstream process
 		return serveUpstream(ctx, args[1], args[2], args[3])
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "the stores to run on, four at a time; or all. docs/chaos.md lists them")
+	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; four run concurrently (see docs/chaos.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
-	flags.IntVar(&o.keys, "keys", 0, "the fewest keys for each store that keeps the guarantee; extends -time")
-	flags.IntVar(&o.faults, "faults", 0, "the fewest faults for each store that keeps the guarantee; extends -time")
-	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "fixes the order and length of faults, but not which requests they hit; the default is random")
-	write := flags.Bool("write", false, "write the figures to docs/chaos.md and docs/guarantees.md")
-	selftest := flags.Bool("selftest", false, "test the judge, with programs that have faults")
+	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
+	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
+	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "determines the order and duration of faults, but not which requests they hit; random by default")
+	write := flags.Bool("write", false, "write the results to docs/chaos.md and docs/guarantees.md")
+	selftest := flags.Bool("selftest", false, "verify that the checker detects mutants (builds with deliberate bugs)")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -56,7 +57,7 @@ func command(ctx context.Context, args []string) error {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
 	if *selftest && (*write || *names != defaultStores) {
-		return errors.New("-selftest chooses its stores and writes nothing: leave out -store and -write")
+		return errors.New("-selftest can't be combined with -store or -write")
 	}
 	stores, err := storagesNamed(*names)
 	if err != nil {
@@ -67,7 +68,7 @@ func command(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	fmt.Println("The seed is", o.seed)
+	fmt.Println("seed:", o.seed)
 	if *selftest {
 		return o.selftest(ctx, dir)
 	}
@@ -78,7 +79,7 @@ func command(ctx context.Context, args []string) error {
 	return o.runAll(ctx, stores, *write)
 }
 
-// storagesNamed returns those of a list with commas.
+// storagesNamed returns the store configurations named in a comma-separated list.
 func storagesNamed(list string) (named []storage, err error) {
 	all := storages()
 	if list == "all" {
@@ -91,14 +92,14 @@ func storagesNamed(list string) (named []storage, err error) {
 	for name := range strings.SplitSeq(list, ",") {
 		i := slices.Index(names, name)
 		if i < 0 {
-			return nil, fmt.Errorf("-store: no %q; there are %s", name, strings.Join(names, ", "))
+			return nil, fmt.Errorf("-store: unknown store %q; valid names are %s", name, strings.Join(names, ", "))
 		}
 		named = append(named, all[i])
 	}
 	return named, nil
 }
 
-// runAll runs on each store, and reports each verdict when it is there.
+// runAll tests each store, and prints each result as soon as it is available.
 func (o options) runAll(ctx context.Context, stores []storage, write bool) error {
 	commit, err := headCommit()
 	if err != nil && write {
@@ -108,13 +109,13 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	return fourAtATime(stores, func(s storage) error {
 		o := o
 		if o.storage = s; !s.atMostOnce() && o.keys+o.faults > 0 {
-			fmt.Printf("%s gives up the guarantee: it runs for -time, whatever -keys and -faults say\n", s.name)
+			fmt.Printf("%s doesn't guarantee at-most-once execution; ignoring -keys and -faults\n", s.name)
 			o.keys, o.faults = 0, 0
 		}
-		fmt.Printf("%s: runs for at least %v\n", s.name, o.time)
+		fmt.Printf("%s: running for at least %v\n", s.name, o.time)
 		v, err := o.run(ctx)
 		if err != nil && ctx.Err() != nil {
-			return fmt.Errorf("%s was interrupted: nothing was judged", s.name)
+			return fmt.Errorf("%s was interrupted before its histories were checked", s.name)
 		}
 		if err == nil {
 			writing.Lock()
@@ -133,7 +134,8 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	})
 }
 
-// fourAtATime does several runs at once, since most of a run is waiting. One that fails ends no other.
+// fourAtATime calls do for each element, up to four concurrently, because a run mostly waits. A
+// failure doesn't cancel the other calls.
 func fourAtATime[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var runs errgroup.Group

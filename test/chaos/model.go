@@ -7,8 +7,9 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// The model is section 2 of the contract as clients and the upstream see it. A key is free, then taken
-// for good by one request, and then it may be recorded. A claim that is released leaves the key free.
+// A state is a key's state in the model that clients and the upstream can observe. A key starts
+// free, is permanently taken by one request, and may then be recorded. A released claim leaves it
+// free.
 type state string
 
 const (
@@ -17,7 +18,8 @@ const (
 	recorded state = "recorded"
 )
 
-// A step is what happened to a key, or what a client saw of it, at one moment between two times.
+// A step is a state change or a client's observation. It takes effect atomically at some point
+// within an interval.
 type step string
 
 const (
@@ -25,17 +27,17 @@ const (
 	stepRecorded     step = "recorded"
 	stepFoundRecord  step = "found the record"
 	stepNotProcessed step = "not processed"
-	stepRefused      step = "refused"
-	stepUnexpected   step = "a response that the contract does not have"
+	stepRejected     step = "rejected"
+	stepUnexpected   step = "unexpected response"
 )
 
-// transitions has the states in which a step is possible, and the state that follows each.
+// transitions maps each step to the states that allow it, and each of those to the next state.
 var transitions = map[step]map[state]state{
 	stepSent:         {free: taken},
 	stepRecorded:     {taken: recorded},
 	stepFoundRecord:  {recorded: recorded},
 	stepNotProcessed: {free: free},
-	stepRefused:      {free: free, taken: taken}, // free: by a claim that is released later
+	stepRejected:     {free: free, taken: taken}, // a claim that is later released can cause rejections while free
 }
 
 func model() porcupine.Model {
@@ -49,7 +51,7 @@ func model() porcupine.Model {
 	}
 }
 
-// operations are the steps of a key.
+// operations converts a key's history to steps for the linearizability check.
 func (h *history) operations() (all []porcupine.Operation) {
 	for _, a := range h.attempts {
 		add := func(s step, from, to int64) {
@@ -62,17 +64,17 @@ func (h *history) operations() (all []porcupine.Operation) {
 			}
 			executed = true
 			add(stepSent, a.begin, e.at)
-			if h.recordedAtOnce(a) {
+			if h.recordedBeforeDelivery(a) {
 				add(stepRecorded, e.at, a.end)
 			} else if !a.unknown() {
-				add(stepRecorded, e.at, h.last().end+1) // at any time, or after all that clients saw
+				add(stepRecorded, e.at, h.last().end+1) // at any later time, even after the last observation
 			}
 		}
 		switch {
 		case a.status == 0, executed && (a.unknown() || a.delivered() && !a.replay):
 		case executed:
 			add(stepUnexpected, a.begin, a.end)
-		case a.code == "store_unavailable": // it says nothing about the key
+		case a.code == "store_unavailable": // reveals nothing about the key's state
 		default:
 			add(a.step(), a.begin, a.end)
 		}
@@ -80,7 +82,7 @@ func (h *history) operations() (all []porcupine.Operation) {
 	return all
 }
 
-// step is what the response to an attempt that was not executed says about the key.
+// step returns the step implied by the response to an attempt that was not executed.
 func (a attempt) step() step {
 	switch {
 	case a.unknown():
@@ -90,7 +92,7 @@ func (a attempt) step() step {
 	case a.status == http.StatusTooManyRequests, a.code == "upstream_unreachable":
 		return stepNotProcessed
 	case a.code == "in_progress", a.code == "outcome_unknown":
-		return stepRefused
+		return stepRejected
 	default:
 		return stepUnexpected
 	}

@@ -9,25 +9,25 @@ import (
 	"time"
 )
 
-// A nemesis breaks things, and repairs them. It works on the replicas, the store and the upstream at the
-// same time. Each of these has one fault after the other.
+// A nemesis injects and repairs faults. It targets the instances, the store and the upstream
+// concurrently, with one fault at a time for each of the three.
 type nemesis struct {
 	*run
 	mu     sync.Mutex
 	events []event
 }
 
-// An event is a fault that has happened. Times are in ns since 1970.
+// An event records an injected fault. Times are in Unix nanoseconds.
 type event struct {
 	fault
-	replica  int
+	instance int
 	from, to int64
 }
 
-// inject works until the context ends, and everything is repaired.
+// inject injects faults until ctx is canceled, and returns once all are repaired.
 func (n *nemesis) inject(ctx context.Context) {
 	var all sync.WaitGroup
-	for i, faults := range [][]fault{n.replicaFaults(), n.storeFaults(), n.upstreamFaults()} {
+	for i, faults := range [][]fault{n.instanceFaults(), n.storeFaults(), n.upstreamFaults()} {
 		if len(faults) > 0 {
 			all.Go(func() { n.injectEach(ctx, faults, rand.New(rand.NewPCG(n.seed, uint64(1_000_000+i)))) })
 		}
@@ -35,18 +35,19 @@ func (n *nemesis) inject(ctx context.Context) {
 	all.Wait()
 }
 
-// injectEach injects all faults in a random order, again and again. So a short run has most kinds.
-func (n *nemesis) injectEach(ctx context.Context, faults []fault, random *rand.Rand) {
+// injectEach cycles through random permutations of faults, so that even a short run covers most
+// kinds.
+func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand) {
 	for {
-		for _, i := range random.Perm(len(faults)) {
-			if wait(ctx, upTo(random, 2*time.Second)); ctx.Err() != nil {
+		for _, i := range rng.Perm(len(faults)) {
+			if wait(ctx, upTo(rng, 2*time.Second)); ctx.Err() != nil {
 				return
 			}
-			e := event{fault: faults[i], replica: random.IntN(len(n.replicas)), from: time.Now().UnixNano()}
-			if e.effect == endsReplica && len(n.replicas) > 1 {
-				e.replica = 1 + random.IntN(len(n.replicas)-1) // the first one lives, so it has no excuse to forget
+			e := event{fault: faults[i], instance: rng.IntN(len(n.instances)), from: time.Now().UnixNano()}
+			if e.effect == stopsInstance && len(n.instances) > 1 {
+				e.instance = 1 + rng.IntN(len(n.instances)-1) // instance 0 never exits, so it must never lose a response
 			}
-			if err := e.do(ctx, n.replicas[e.replica], random); err != nil {
+			if err := e.do(ctx, n.instances[e.instance], rng); err != nil {
 				n.fail(fmt.Errorf("%s: %w", e.name, err))
 				return
 			}
@@ -58,29 +59,30 @@ func (n *nemesis) injectEach(ctx context.Context, faults []fault, random *rand.R
 	}
 }
 
-// count is how many faults have happened.
+// count returns the number of faults injected so far.
 func (n *nemesis) count() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.events)
 }
 
-func upTo(random *rand.Rand, d time.Duration) time.Duration {
-	return time.Duration(random.Int64N(int64(d)))
+func upTo(rng *rand.Rand, d time.Duration) time.Duration {
+	return time.Duration(rng.Int64N(int64(d)))
 }
 
-// cutOff reports whether a fault may have kept the replica from the store during an attempt.
+// cutOff reports whether a fault may have made the store unreachable for the instance during an
+// attempt.
 func cutOff(events []event, a attempt) bool {
-	const recovery = int64(2 * storeTimeout) // operations still fail for so long after a fault
+	const recovery = int64(2 * storeTimeout) // operations may keep failing for this long after a fault
 	return slices.ContainsFunc(events, func(e event) bool {
-		hit := e.effect == cutsOffAll || e.effect == cutsOffReplica && e.replica == a.replica
+		hit := e.effect == cutsOffAll || e.effect == cutsOffInstance && e.instance == a.instance
 		return hit && e.from <= a.end && a.begin <= e.to+recovery
 	})
 }
 
-// endedAfter reports whether the replica of an attempt ended during it, or later.
-func endedAfter(events []event, a attempt) bool {
+// exitedAfter reports whether an attempt's instance exited during or after the attempt.
+func exitedAfter(events []event, a attempt) bool {
 	return slices.ContainsFunc(events, func(e event) bool {
-		return e.effect == endsReplica && e.replica == a.replica && e.to >= a.begin
+		return e.effect == stopsInstance && e.instance == a.instance && e.to >= a.begin
 	})
 }

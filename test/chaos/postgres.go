@@ -17,10 +17,10 @@ func postgres(settings ...string) setup {
 		}
 		// Each request that is delivered late holds a connection.
 		s.command = pg.Command(append([]string{"max_connections=300"}, settings...)...)
-		s.as, s.ready = pg.Owner(), pg.Ping
+		s.cred, s.ready = pg.Owner(), pg.Ping
 		s.fill = func(ctx context.Context, d time.Duration) error {
-			s.mayEnd.Store(true) // PostgreSQL exits when it can't write its WAL
-			err := s.refuseWrites(ctx, d)
+			s.exitExpected.Store(true) // PostgreSQL exits when it can't write its WAL
+			err := s.failWrites(ctx, d)
 			s.kill()
 			return errors.Join(err, s.start())
 		}

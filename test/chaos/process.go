@@ -16,22 +16,23 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// patience is how long a process may take to start or to end on a busy machine.
-const patience = 60 * time.Second
+// processTimeout is how long a process may take to start or exit on a busy machine.
+const processTimeout = 60 * time.Second
 
-// A process can be killed, paused and started again. Its output is appended to a log in its folder.
+// A process is a child process that can be killed, paused and restarted. Its output is appended to
+// a log in its directory.
 type process struct {
 	name    string
 	dir     string
-	addr    string // where it serves
+	addr    string // listen address
 	command []string
-	as      *syscall.Credential
+	cred    *syscall.Credential
 	ready   func() error
-	failed  func(error) // called if it ends unasked
+	failed  func(error) // called if the process exits unexpectedly
 
-	cmd    *exec.Cmd
-	done   chan struct{}
-	mayEnd atomic.Bool
+	cmd          *exec.Cmd
+	done         chan struct{}
+	exitExpected atomic.Bool
 }
 
 // start runs the command, and waits until it is ready.
@@ -42,19 +43,19 @@ func (p *process) start() error {
 	return p.await(p.ready)
 }
 
-// await waits until the process is as it should be.
-func (p *process) await(is func() error) error {
+// await polls cond until it returns nil. It fails if the process exits or processTimeout elapses.
+func (p *process) await(cond func() error) error {
 	for began := time.Now(); ; time.Sleep(25 * time.Millisecond) {
-		err := is()
+		err := cond()
 		if err == nil {
 			return nil
 		}
 		select {
 		case <-p.done:
-			return p.withLog(errors.New("it ended at once"))
+			return p.withLog(errors.New("exited before it was ready"))
 		default:
 		}
-		if time.Since(began) > patience {
+		if time.Since(began) > processTimeout {
 			return p.withLog(err)
 		}
 	}
@@ -63,42 +64,44 @@ func (p *process) await(is func() error) error {
 func (p *process) run() error {
 	log, err := os.OpenFile(filepath.Join(p.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("open a log: %w", err)
+		return fmt.Errorf("open log file: %w", err)
 	}
 	defer log.Close()
 	cmd := exec.Command(p.command[0], p.command[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = p.dir, log, log
-	// An interrupt of the terminal is ours alone: we end the others.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.as, Setpgid: true}
+	// Use a separate process group, so that Ctrl-C reaches only this process, which stops the
+	// others.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.cred, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", p.name, err)
 	}
 	done := make(chan struct{})
 	p.cmd, p.done = cmd, done
-	p.mayEnd.Store(false)
+	p.exitExpected.Store(false)
 	go func() {
 		err := cmd.Wait()
-		if !p.mayEnd.Load() {
-			p.failed(p.withLog(fmt.Errorf("it ended by itself: %v", err)))
+		if !p.exitExpected.Load() {
+			p.failed(p.withLog(fmt.Errorf("exited unexpectedly: %v", err)))
 		}
 		close(done)
 	}()
 	return nil
 }
 
-// log is what the process wrote, if that can be read.
+// log returns the process's output, or "" if it can't be read.
 func (p *process) log() string {
 	text, _ := os.ReadFile(filepath.Join(p.dir, "log"))
 	return string(text)
 }
 
-// withLog is an error with the end of what the process wrote.
+// withLog wraps err with the process's name and the end of its log.
 func (p *process) withLog(err error) error {
 	text := p.log()
-	return fmt.Errorf("%s: %w; the end of its log:\n%s", p.name, err, text[max(0, len(text)-2000):])
+	return fmt.Errorf("%s: %w; end of log:\n%s", p.name, err, text[max(0, len(text)-2000):])
 }
 
-// pids are those of the process and its children, if it runs. PostgreSQL has a child for each connection.
+// pids returns the PIDs of the process and its children, or nil if it has exited. PostgreSQL has a
+// child for each connection.
 func (p *process) pids() []int {
 	select {
 	case <-p.done:
@@ -115,60 +118,60 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// refuseWrites lets each write to a file fail for some time, as a full disk does. It needs no root.
-func (p *process) refuseWrites(ctx context.Context, d time.Duration) error {
+// failWrites simulates a full disk by making all file writes fail for d. It doesn't require root.
+func (p *process) failWrites(ctx context.Context, d time.Duration) error {
 	limit := func(size string) (first error) {
 		for i, pid := range p.pids() {
 			cmd := exec.Command("prlimit", "--pid", strconv.Itoa(pid), "--fsize="+size+":")
-			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.as}
-			if err := cmd.Run(); i == 0 { // a child may have ended meanwhile
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.cred}
+			if err := cmd.Run(); i == 0 { // ignore errors for children, which may have exited
 				first = err
 			}
 		}
 		return first
 	}
 	if err := limit("0"); err != nil {
-		return fmt.Errorf("run prlimit, of util-linux: %w", err)
+		return fmt.Errorf("run prlimit (from util-linux): %w", err)
 	}
 	wait(ctx, d)
-	_ = limit("unlimited") // it may have ended of that
+	_ = limit("unlimited") // the failed writes may have crashed the process
 	return nil
 }
 
-// kill ends the process at once, as a crash does.
+// kill simulates a crash with SIGKILL.
 func (p *process) kill() {
 	if p.cmd == nil {
 		return
 	}
-	p.mayEnd.Store(true)
-	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // or it has new children meanwhile
+	p.exitExpected.Store(true)
+	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // prevent it from forking new children
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
-// drain ends the process by SIGTERM, which must succeed.
+// drain sends SIGTERM and expects a clean exit.
 func (p *process) drain() error {
-	p.mayEnd.Store(true)
+	p.exitExpected.Store(true)
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.done:
-	case <-time.After(patience):
-		return p.withLog(errors.New("it does not end after SIGTERM"))
+	case <-time.After(processTimeout):
+		return p.withLog(errors.New("did not exit after SIGTERM"))
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-		return p.withLog(fmt.Errorf("it ended with %d after SIGTERM", code))
+		return p.withLog(fmt.Errorf("exit code %d after SIGTERM", code))
 	}
 	return nil
 }
 
-// pause stops the process for some time.
+// pause suspends the process for d.
 func (p *process) pause(ctx context.Context, d time.Duration) {
 	p.signal(syscall.SIGSTOP)
 	wait(ctx, d)
 	p.signal(syscall.SIGCONT)
 }
 
-// wait waits until the time is over or the run ends.
+// wait sleeps for d, or until ctx is canceled.
 func wait(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -176,7 +179,7 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// listens says whether somebody accepts connections there.
+// listens returns a check that succeeds if addr accepts connections.
 func listens(addr string) func() error {
 	return func() error { return testenv.Dial(addr) }
 }

@@ -12,13 +12,13 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 )
 
-// Settings of Redis.
+// Redis persistence settings.
 const (
-	volatile = "save \"\"\n"                                     // it is empty after a crash
-	durable  = volatile + "appendonly yes\nappendfsync always\n" // it syncs each change before it replies
+	volatile = "save \"\"\n"                                     // loses all data in a crash
+	durable  = volatile + "appendonly yes\nappendfsync always\n" // syncs each write before replying
 )
 
-// redis is a Redis with these settings, and so much memory; "0" is no limit.
+// redis sets up a Redis server with the given settings and memory limit. A limit of "0" means none.
 func redis(settings, maxmemory string) setup {
 	return func(s, _ *server) error {
 		s.fill = func(ctx context.Context, d time.Duration) error {
@@ -26,7 +26,7 @@ func redis(settings, maxmemory string) setup {
 			wait(ctx, d)
 			return errors.Join(err, s.await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
 		}
-		return s.configureRedis(settings, "--maxmemory", maxmemory) // a failover may have written the limit of fill to the file
+		return s.configureRedis(settings, "--maxmemory", maxmemory) // a failover may have saved fill's limit to the config file
 	}
 }
 
@@ -40,7 +40,7 @@ func (s *server) configureRedis(settings string, args ...string) error {
 	return redis.Configure(settings)
 }
 
-// clusterNode is a master of a Cluster, with the slots from one to another.
+// clusterNode sets up a Redis Cluster master that owns a range of slots, given as "first last".
 func clusterNode(slots string) setup {
 	return func(s, first *server) error {
 		bus := port(testenv.FreeAddr())
@@ -49,22 +49,22 @@ func clusterNode(slots string) setup {
 			if err := s.expect("PING", "PONG"); err != nil {
 				return err
 			}
-			_ = s.expect("CLUSTER ADDSLOTSRANGE "+slots, "OK") // it fails after a restart: the node has them
+			_ = s.expect("CLUSTER ADDSLOTSRANGE "+slots, "OK") // fails after a restart, when the node already owns the slots
 			return first.expect("CLUSTER MEET 127.0.0.1 "+port(s.addr)+" "+bus, "OK")
 		}
 		return err
 	}
 }
 
-// clusterServes says whether each node of a Cluster serves.
-func clusterServes(nodes []*server) (err error) {
+// clusterHealthy returns nil if every node reports that the cluster is up.
+func clusterHealthy(nodes []*server) (err error) {
 	for _, s := range nodes {
 		err = errors.Join(err, s.expect("CLUSTER INFO", "cluster_state:ok"))
 	}
 	return err
 }
 
-// replicatedRedis is the master if it is the first server, and otherwise its copy.
+// replicatedRedis sets up the first server as the master, and any other as its replica.
 func replicatedRedis(s, first *server) error {
 	settings := durable + "replica-announce-port " + port(s.shim.Addr()) + "\n" +
 		"repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 3\nrepl-backlog-size 16mb\n"
@@ -74,14 +74,16 @@ func replicatedRedis(s, first *server) error {
 	return redis(settings, "0")(s, first)
 }
 
-// sentinel needs no other Sentinel to replace a master that is away for a second.
+// sentinel sets up a Sentinel with a quorum of one, which fails over after the master is
+// unreachable for a second.
 func sentinel(s, master *server) error {
 	return s.configureRedis("sentinel monitor chaos 127.0.0.1 "+port(master.shim.Addr())+" 1\n"+
 		"sentinel down-after-milliseconds chaos 1000\nsentinel failover-timeout chaos 3000\n", "--sentinel")
 }
 
-// replicates says whether one of two servers is the master that their Sentinel names, and the other has its data.
-func replicates(servers []*server) error {
+// replicationHealthy returns nil if the Sentinel agrees on the current master and the replica is in
+// sync with it.
+func replicationHealthy(servers []*server) error {
 	master, other, sentinel := servers[0], servers[1], servers[2]
 	if master.expect("INFO replication", "role:master") != nil {
 		master, other = other, master
@@ -91,12 +93,12 @@ func replicates(servers []*server) error {
 		other.expect("INFO replication", "master_link_status:up"))
 }
 
-// failovers is how often the server, if it is a Sentinel, has replaced the master.
+// failovers returns the number of failovers that a Sentinel has performed, or 0 for other servers.
 func (s *server) failovers() int { return strings.Count(s.log(), "+switch-master") }
 
-// expect sends a command to a Redis, whose reply must contain a text.
+// expect sends a Redis command and checks that the reply contains text.
 func (s *server) expect(command, text string) error {
-	if err := listens(s.addr)(); err != nil { // go-redis would log it
+	if err := listens(s.addr)(); err != nil { // check first, because go-redis logs dial errors
 		return err
 	}
 	client := goredis.NewClient(&goredis.Options{Addr: s.addr, Protocol: 2, MaxRetries: -1})
@@ -107,7 +109,7 @@ func (s *server) expect(command, text string) error {
 	}
 	reply, err := client.Do(context.Background(), args...).Text()
 	if err == nil && !strings.Contains(reply, text) {
-		return fmt.Errorf("the reply of %s to %s lacks %q", s.name, command, text)
+		return fmt.Errorf("%s: the reply to %s doesn't contain %q", s.name, command, text)
 	}
 	return err
 }

@@ -11,22 +11,22 @@ import (
 	"time"
 )
 
-// write puts the verdict into the tables of the documents. Rows of other stores stay as they are.
-func (v *verdict) write(commit string) error {
+// write updates this store's rows in the documentation's tables.
+func (v *result) write(commit string) error {
 	found := []any{v.keyCount, v.faultCount}
 	for _, n := range v.found {
 		found = append(found, n)
 	}
 	command := fmt.Sprintf("`make chaos CHAOS='-store %s -time %v -keys %d -faults %d -seed %d'`", v.name, v.time, v.keys, v.faults, v.seed)
-	machine := fmt.Sprintf("%s, %d processors", runtime.GOOS, runtime.NumCPU())
+	machine := fmt.Sprintf("%s, %d CPUs", runtime.GOOS, runtime.NumCPU())
 	for _, t := range []struct {
 		page, table string
 		cells       []any
 	}{
-		{"docs/chaos.md", "verdicts", append(found, v.refused)},
+		{"docs/chaos.md", "results", append(found, v.rejected)},
 		{"docs/chaos.md", "runs", []any{time.Now().Format(time.DateOnly), commit, machine, v.took.Round(time.Second), v.requests, command}},
-		{"docs/chaos.md", "faults", []any{list(v.injected), list(v.stages)}},
-		{"docs/guarantees.md", "double executions", []any{v.about, v.keyCount, v.found[executedTwice]}},
+		{"docs/chaos.md", "faults", []any{formatCounts(v.injected), formatCounts(v.stages)}},
+		{"docs/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}},
 	} {
 		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {
 			return err
@@ -35,11 +35,11 @@ func (v *verdict) write(commit string) error {
 	return nil
 }
 
-// setRow replaces the row of a store in a table of a page. A comment before the table names it.
+// setRow replaces a store's row in a table, which is identified by the marker comment before it.
 func setRow(page, table, store string, cells []any) error {
 	text, err := os.ReadFile(page)
 	if err != nil {
-		return fmt.Errorf("run this in the root of the repository: %w", err)
+		return fmt.Errorf("run this from the repository root: %w", err)
 	}
 	marker, row := "<!-- make soak writes the "+table+" -->\n\n", "\n| `"+store+"` |"
 	before, rest, _ := strings.Cut(string(text), marker)
@@ -54,8 +54,8 @@ func setRow(page, table, store string, cells []any) error {
 	return os.WriteFile(page, []byte(before+marker+above+row+"\n"+below), 0o644)
 }
 
-// list tells how often each thing happened.
-func list(counts map[string]int) string {
+// formatCounts formats counts as a sorted list of "name (count)".
+func formatCounts(counts map[string]int) string {
 	var all []string
 	for _, what := range slices.Sorted(maps.Keys(counts)) {
 		all = append(all, fmt.Sprintf("%s (%d)", what, counts[what]))
@@ -63,11 +63,11 @@ func list(counts map[string]int) string {
 	return strings.Join(all, ", ")
 }
 
-// headCommit is the commit that is checked out. It is marked if more than documents has changed since.
+// headCommit returns the current commit, with the suffix -dirty if files outside docs have changed.
 func headCommit() (string, error) {
 	out, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
 	if err != nil {
-		return "", fmt.Errorf("ask git for the commit: %w", err)
+		return "", fmt.Errorf("get the current commit: %w", err)
 	}
 	commit := strings.TrimSpace(string(out))
 	if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":!docs").Run() != nil {

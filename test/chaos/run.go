@@ -16,7 +16,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// options are those of one run. It lasts until time, keys and faults are all reached.
+// options configures a run, which lasts until time, keys and faults have all been reached.
 type options struct {
 	storage
 	time         time.Duration
@@ -25,24 +25,24 @@ type options struct {
 	program      string
 }
 
-// clientCount is how many clients send at a time. Many of them wait for something most of the time.
+// clientCount is the number of concurrent clients. It is high because clients mostly wait.
 const clientCount = 256
 
-// A run is one run on one store.
+// A run holds the processes and state for testing one store.
 type run struct {
 	options
 	began     time.Time
 	dir       string
 	fail      context.CancelCauseFunc
-	servers   []*server // of the store
+	servers   []*server // the store's servers
 	upstream  process
-	replicas  []*replica
+	instances []*instance
 	processes []*process // all of the above
 	shims     []*shim
 }
 
-// run makes a run, and cleans up after it.
-func (o options) run(ctx context.Context) (*verdict, error) {
+// run performs a run and cleans up after it.
+func (o options) run(ctx context.Context) (*result, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
@@ -52,18 +52,19 @@ func (o options) run(ctx context.Context) (*verdict, error) {
 	defer r.stop()
 	v, err := r.perform(ctx)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%w\nall logs are in %s", err, r.folder()), r.keepLogs())
+		return nil, errors.Join(fmt.Errorf("%w\nall logs are in %s", err, r.artifactDir()), r.saveLogs())
 	}
 	return v, nil
 }
 
-// perform starts everything, has clients and nemesis work, settles the keys, and judges.
-func (r *run) perform(ctx context.Context) (*verdict, error) {
+// perform starts all processes, runs the workload with faults, drives every key to a final state,
+// and checks the histories.
+func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
 	// Where claims can be lost, clients send only plain requests: a different body or a later hop could take the key.
-	c, n := newClients(r.replicas, r.atMostOnce()), &nemesis{run: r}
+	c, n := newClients(r.instances, r.atMostOnce()), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
 		wait(ctx, 100*time.Millisecond)
@@ -71,21 +72,21 @@ func (r *run) perform(ctx context.Context) (*verdict, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	if err := r.awaitReplicas(); err != nil {
-		return nil, fmt.Errorf("everything is repaired: %w", err)
+	if err := r.awaitInstances(); err != nil {
+		return nil, fmt.Errorf("after repairing all faults: %w", err)
 	}
-	c.settleAll(ctx, n.events)
+	c.convergeAll(ctx, n.events)
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	return r.judge(c, n.events)
+	return r.check(c, n.events)
 }
 
 func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }
 
-// start starts the upstream, the servers of the store and the replicas.
+// start starts the upstream, the store's servers and the instances.
 func (r *run) start() (err error) {
-	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // a disk; /tmp may be memory
+	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // on disk; /tmp may be a tmpfs
 		return err
 	}
 	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user
@@ -94,16 +95,16 @@ func (r *run) start() (err error) {
 	if err := errors.Join(r.startUpstream(), r.startStore()); err != nil {
 		return err
 	}
-	replicas := 3
-	if r.servers == nil { // they could not share the store
-		replicas = 1
+	instances := 3
+	if r.servers == nil { // an embedded store can't be shared
+		instances = 1
 	}
-	for range replicas {
-		if err := r.startReplica(); err != nil {
+	for range instances {
+		if err := r.startInstance(); err != nil {
 			return err
 		}
 	}
-	return r.awaitReplicas()
+	return r.awaitInstances()
 }
 
 func (r *run) startUpstream() error {
@@ -112,7 +113,7 @@ func (r *run) startUpstream() error {
 		return err
 	}
 	p := &r.upstream
-	if err := r.adopt(p, "upstream"); err != nil {
+	if err := r.register(p, "upstream"); err != nil {
 		return err
 	}
 	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10)}, listens(p.addr)
@@ -123,7 +124,7 @@ func (r *run) startStore() (err error) {
 	for i, setUp := range r.setups {
 		s := &server{}
 		r.servers = append(r.servers, s)
-		if err := r.adopt(&s.process, fmt.Sprintf("server-%d", i)); err != nil {
+		if err := r.register(&s.process, fmt.Sprintf("server-%d", i)); err != nil {
 			return err
 		}
 		if len(r.setups) > 1 {
@@ -141,14 +142,14 @@ func (r *run) startStore() (err error) {
 	return r.awaitStore()
 }
 
-// adopt gives a process a name, a folder and an address. It ends with the run.
-func (r *run) adopt(p *process, name string) error {
+// register assigns a process its name, directory and address, and has it stopped with the run.
+func (r *run) register(p *process, name string) error {
 	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), testenv.FreeAddr(), r.fail
 	r.processes = append(r.processes, p)
 	return os.Mkdir(p.dir, 0o711)
 }
 
-// awaitStore waits until the servers of the store work together.
+// awaitStore waits until a multi-server store is healthy.
 func (r *run) awaitStore() error {
 	if r.healthy == nil {
 		return nil
@@ -156,15 +157,15 @@ func (r *run) awaitStore() error {
 	return r.servers[len(r.servers)-1].await(func() error { return r.healthy(r.servers) })
 }
 
-// awaitReplicas waits until all are ready.
-func (r *run) awaitReplicas() (err error) {
-	for _, p := range r.replicas {
-		err = errors.Join(err, p.await(func() error { return p.is("/readyz") }))
+// awaitInstances waits until all instances are ready.
+func (r *run) awaitInstances() (err error) {
+	for _, p := range r.instances {
+		err = errors.Join(err, p.await(func() error { return p.probe("/readyz") }))
 	}
 	return err
 }
 
-// stop ends what was started, and removes its files.
+// stop kills all processes, closes the shims and removes the run's files.
 func (r *run) stop() {
 	for _, p := range slices.Backward(r.processes) {
 		p.kill()
@@ -175,7 +176,7 @@ func (r *run) stop() {
 	_ = os.RemoveAll(r.dir)
 }
 
-// build builds the program as `make build` does, with further arguments of go build.
+// build builds idemproxy like `make build`, passing additional args to go build.
 func build(ctx context.Context, program string, args ...string) error {
 	args = append([]string{"build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program}, args...)
 	cmd := exec.CommandContext(ctx, "go", append(args, "idemproxy/cmd/idemproxy")...)

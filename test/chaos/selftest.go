@@ -10,11 +10,11 @@ import (
 	"strings"
 )
 
-// A mutant is a copy of the program with a fault that the judge must find.
+// A mutant is a build of idemproxy with a deliberate bug that the checker must detect.
 type mutant struct {
 	name, store    string
-	finds          anomaly
-	file, old, new string // what is replaced where in the source
+	want           anomaly
+	file, old, new string // the mutation replaces old with new in file
 }
 
 func mutants() []mutant { return append(lifecycleMutants(), workloadMutants()...) }
@@ -23,39 +23,39 @@ func mutants() []mutant { return append(lifecycleMutants(), workloadMutants()...
 func lifecycleMutants() []mutant {
 	return []mutant{
 		{
-			name: "frees the key on a time-out", store: "memory", finds: executedTwice,
+			name: "frees the key on a timeout", store: "memory", want: executedTwice,
 			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == UnknownRelease {\n\t\treturn c.Release(ctx)",
 			new: "if cause == \"timeout\" {\n\t\treturn c.Release(ctx)",
 		},
 		{
-			name: "sends a request again", store: "memory", finds: executedTwice,
+			name: "resends a request", store: "memory", want: executedTwice,
 			file: "internal/proxy/upstream/http1.go", old: "if !errors.Is(err, ErrNotSent) {", new: "if err == nil || errors.Is(err, context.Canceled) {",
 		},
 		{
-			name: "has no fencing", store: "redis", finds: executedTwice,
+			name: "has no fencing", store: "redis", want: executedTwice,
 			file: "internal/store/redisstore/scripts.go", old: "if version ~= seen then",
 			new: "if string.sub(version or '', 4, 4) ~= string.sub(seen, 4, 4) then",
 		},
 		{
-			name: "responds before it records", store: "file", finds: contradictory,
+			name: "responds before it records", store: "file", want: contradictory,
 			file: "internal/proxy/execution.go", old: "return claim.Complete(ctx, record, before...)",
 			new: "time.AfterFunc(100*time.Millisecond, func() { _ = claim.Complete(ctx, record, before...) }); return nil",
 		},
 		{
-			name: "tries only once to record", store: "redis", finds: forgotten,
+			name: "tries only once to record", store: "redis", want: forgotten,
 			file: "internal/proxy/execution.go", old: "e.persist(end)", new: "",
 		},
 		{
-			name: "withdraws no claim", store: "redis", finds: refusedWithoutCause,
+			name: "never rolls back a claim", store: "redis", want: rejectedWithoutCause,
 			file: "internal/dedup/claim.go", old: "if c.inDoubt && ", new: "if false && ",
 		},
 		{
-			name: "renews a claim for ever after a time-out", store: "memory", finds: stuck,
+			name: "renews a claim forever after a timeout", store: "memory", want: stuck,
 			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == UnknownRelease {\n\t\treturn c.Release(ctx)",
-			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // not all: each takes long to settle
+			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // only 1 in 20, because stuck keys slow down the run
 		},
 		{
-			name: "records no Date", store: "memory", finds: changed,
+			name: "does not record Date", store: "memory", want: changed,
 			file: "internal/proxy/execution.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
 		},
 	}
@@ -65,29 +65,29 @@ func lifecycleMutants() []mutant {
 func workloadMutants() []mutant {
 	return []mutant{
 		{
-			name: "does not follow redirects", store: "memory", finds: stuck,
+			name: "does not follow redirects", store: "memory", want: stuck,
 			file: "internal/dedup/redirect.go", old: "maxHops = 5", new: "maxHops = 0",
 		},
 		{
-			name: "lets a hop expire early", store: "memory", finds: executedTwice,
+			name: "lets a hop expire early", store: "memory", want: executedTwice,
 			file: "internal/dedup/redirect.go", old: "op.ID, op.ancestors = id,", new: "op.TTL, op.ID, op.ancestors = time.Second, id,",
 		},
 		{
-			name: "holds a fingerprint only for its window", store: "memory", finds: executedTwice,
+			name: "holds a fingerprint only for its window", store: "memory", want: executedTwice,
 			file: "internal/dedup/operation.go", old: "minFingerprintHold = 10 * time.Minute", new: "minFingerprintHold = 0",
 		},
 		{
-			name: "ignores that a client disconnected", store: "memory", finds: executedTwice,
+			name: "ignores that a client disconnected", store: "memory", want: executedTwice,
 			file: "internal/dedup/delivery.go", old: "c.undelivered.Swap(true)", new: "true",
 		},
 	}
 }
 
-// selftest fails if the judge does not find the fault of each mutant.
+// selftest fails unless the checker detects every mutant.
 func (o options) selftest(ctx context.Context, dir string) error {
 	return fourAtATime(mutants(), func(m mutant) error {
 		if err := m.try(ctx, o, filepath.Join(dir, m.name)); err != nil {
-			return fmt.Errorf("a program that %s: %w", m.name, err)
+			return fmt.Errorf("mutant that %s: %w", m.name, err)
 		}
 		return nil
 	})
@@ -99,7 +99,7 @@ func (m mutant) try(ctx context.Context, o options, dir string) error {
 		return err
 	}
 	o.storage, o.program = stores[0], filepath.Join(dir, "idemproxy")
-	o.name = "A program that " + m.name
+	o.name = "mutant that " + m.name
 	if err := m.build(ctx, dir, o.program); err != nil {
 		return err
 	}
@@ -108,25 +108,26 @@ func (m mutant) try(ctx context.Context, o options, dir string) error {
 		return err
 	}
 	fmt.Println(v)
-	if v.found[m.finds] == 0 {
-		return fmt.Errorf("the judge found no key that is %v", m.finds)
+	if v.found[m.want] == 0 {
+		return fmt.Errorf("the checker missed the anomaly %q", m.want)
 	}
-	return os.RemoveAll(v.folder()) // the histories are no surprise
+	return os.RemoveAll(v.artifactDir()) // these anomalies were expected
 }
 
-// source is the mutant's version of its file.
+// source returns the mutated contents of m.file.
 func (m mutant) source() ([]byte, error) {
 	source, err := os.ReadFile(m.file)
 	if err != nil {
-		return nil, fmt.Errorf("run this in the root of the repository: %w", err)
+		return nil, fmt.Errorf("run this from the repository root: %w", err)
 	}
 	if strings.Count(string(source), m.old) != 1 {
-		return nil, errors.New(m.file + " has changed: mutants() in test/chaos/selftest.go must say anew how the program " + m.name)
+		return nil, errors.New(m.file + " has changed; in test/chaos/selftest.go, update the mutant that " + m.name)
 	}
 	return []byte(strings.Replace(string(source), m.old, m.new, 1)), nil
 }
 
-// build builds the mutant in a new folder. The source stays as it is: go build takes another file in its place.
+// build builds the mutant in a new directory. It uses an overlay, so the source tree is not
+// modified.
 func (m mutant) build(ctx context.Context, dir, program string) error {
 	source, err := m.source()
 	if err != nil {

@@ -9,13 +9,13 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// An impairment is what a shim does to some of what passes.
+// An impairment describes how a shim disrupts a fraction of its traffic.
 type impairment struct {
-	oneIn         int           // how much is some: 1 is everything, 0 nothing
-	delay         time.Duration // holds it back
-	late          time.Duration // holds back requests, and delivers them even if their sender has left
-	losesRequests bool          // and what follows on their connection
-	losesReplies  bool          // likewise
+	oneIn         int           // affects one in this many chunks of data; 0 disables it
+	delay         time.Duration // delays requests and replies
+	late          time.Duration // delays requests, and delivers them even if the sender has disconnected
+	losesRequests bool          // drops a request and all later ones on its connection
+	losesReplies  bool          // drops a reply and all later ones on its connection
 }
 
 func (w *impairment) hits() bool { return w.oneIn > 0 && rand.IntN(w.oneIn) == 0 }

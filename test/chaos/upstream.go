@@ -16,32 +16,33 @@ import (
 	"time"
 )
 
-// An upstream acts on each request that reaches it. Before it does, it appends a line to a log, which
-// outlives it:
+// An upstream executes every request that it receives. It first appends a line to a log, which
+// survives restarts:
 //
 //	key attempt hop time delay digest stage
 //
-// The digest is that of the response, whose body no other execution has. The stage is where it failed.
+// The digest identifies the response, whose body is unique to the execution. The stage is the point
+// at which the upstream simulates a failure, if any.
 type upstream struct {
-	seed  string
-	log   *os.File
-	acted atomic.Int64
+	seed     string
+	log      *os.File
+	executed atomic.Int64
 }
 
-// Stages at which the upstream fails by itself. It does not act at stageBefore and stageBusy.
+// Stages of simulated upstream failures. At stageBefore and stageBusy, the request is not executed.
 const (
 	stageDone   = "done"
-	stageBefore = "hung-up-before-it-acted"
+	stageBefore = "disconnected-before-executing"
 	stageBusy   = "busy" // 429: not processed
-	stageAfter  = "hung-up-after-it-acted"
-	stageHalf   = "hung-up-in-its-response"
+	stageAfter  = "disconnected-after-executing"
+	stageHalf   = "disconnected-while-responding"
 	stageHang   = "responded-too-late"
-	stage503    = "responded-with-503-after-it-acted" // as a gateway does: the outcome is unknown
+	stage503    = "returned-503-after-executing" // as a gateway does: the outcome is unknown
 	stageSlow   = "slow"
-	stageStream = "streams" // which is no fault
+	stageStream = "streams" // a streamed response, not a failure
 )
 
-// stageOf draws the stage of an attempt from the seed.
+// stageOf derives an attempt's stage from the seed.
 func stageOf(seed, attempt string) string {
 	h := fnv.New32a()
 	_, _ = io.WriteString(h, seed+"/"+attempt)
@@ -67,13 +68,13 @@ func stageOf(seed, attempt string) string {
 	}
 }
 
-// serveUpstream serves HTTP/1.1 and HTTP/2 until the process is killed, or ends the polite way.
+// serveUpstream serves HTTP/1.1 and h2c until ctx is canceled, and then shuts down gracefully.
 func serveUpstream(ctx context.Context, addr, log, seed string) error {
-	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // no buffer: each line survives kill -9
+	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // unbuffered, so that every line survives SIGKILL
 	if err != nil {
 		return err
 	}
-	server := &http.Server{Addr: addr, Handler: &upstream{seed: seed, log: file}, ReadHeaderTimeout: patience, Protocols: &http.Protocols{}}
+	server := &http.Server{Addr: addr, Handler: &upstream{seed: seed, log: file}, ReadHeaderTimeout: processTimeout, Protocols: &http.Protocols{}}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	ended := make(chan error)
@@ -89,19 +90,19 @@ func serveUpstream(ctx context.Context, addr, log, seed string) error {
 
 func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
-		return // a request that is not complete is none
+		return // an incomplete request is not executed
 	}
 	attempt := r.Header.Get("X-Attempt")
 	stage := stageOf(u.seed, attempt)
-	// Two executions have different bodies, also if one attempt is executed twice, by two processes.
-	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.acted.Add(1))
-	body := id + "\n" + strings.Repeat(id, len(id)*int(u.acted.Load()%40)) + "\n"
+	// Every execution has a unique body, even if two processes execute the same attempt.
+	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.executed.Add(1))
+	body := id + "\n" + strings.Repeat(id, len(id)*int(u.executed.Load()%40)) + "\n"
 	hop, status, location := nextHop(r.URL)
 	delay := u.delay(r, stage)
 	line := fmt.Sprintf("%s %s %d %d %d %x %s\n", r.Header.Get("X-Key"), attempt, hop, time.Now().UnixNano(), delay,
 		digest(status, id, []byte(body)), stage)
 	if _, err := u.log.WriteString(line); err != nil {
-		panic(err) // without its log the upstream must not act
+		panic(err) // never execute a request without logging it
 	}
 	switch stage {
 	case stageBefore, stageAfter:
@@ -137,7 +138,7 @@ func (u *upstream) delay(r *http.Request, stage string) time.Duration {
 	case stage == stageHang:
 		return responseTimeout + time.Second
 	case stage == stageSlow:
-		return time.Duration(u.acted.Load()%8) * lease / 4
+		return time.Duration(u.executed.Load()%8) * lease / 4
 	case stage == stageDone && r.Header.Get("X-Slow") == "true":
 		return 2 * disconnectMargin
 	default:
@@ -157,7 +158,7 @@ func respond(w http.ResponseWriter, status int, stage, id, body string) {
 		_, _ = io.WriteString(w, body[:len(body)/2])
 		_ = http.NewResponseController(w).Flush()
 		body = body[len(body)/2:]
-		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // so that it has parts, and others follow it
+		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // split the body, so that duplicates can follow the stream
 	}
 	if stage == stageHalf {
 		panic(http.ErrAbortHandler)
@@ -165,7 +166,7 @@ func respond(w http.ResponseWriter, status int, stage, id, body string) {
 	_, _ = io.WriteString(w, body)
 }
 
-// digest is that of a response as clients see it.
+// digest hashes a response's status, execution ID and body.
 func digest(status int, execution string, body []byte) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write(binary.BigEndian.AppendUint64(nil, uint64(status)))

@@ -47,7 +47,7 @@ func hopTarget(path string, hop, redirects int) string {
 	return fmt.Sprintf("%s?hop=%d&redirects=%d", path, hop, redirects)
 }
 
-// redirected reports whether the client was sent on to the next hop.
+// redirected reports whether the client was redirected to the next hop.
 func (a attempt) redirected() bool {
 	return a.status == http.StatusTemporaryRedirect || a.status == http.StatusPermanentRedirect
 }

@@ -13,7 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Settings of the program. What takes half a minute in real life should happen often here.
+// Proxy settings. They are much shorter than the defaults, so that timeouts and expiry happen
+// often.
 const (
 	lease             = 1500 * time.Millisecond
 	storeTimeout      = time.Second
@@ -34,19 +35,18 @@ routes:
   - {name: wait-fingerprint, path: /wait/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
 `
 
-// A replica is a process of the program, with a shim to its store and one to the upstream.
-type replica struct {
+// An instance is an idemproxy process, with one shim to the store and one to the upstream.
+type instance struct {
 	process
-	file     string // of its configuration
+	file     string // path of the configuration file
 	admin    string
 	store    *shim // nil unless the store has just one server
 	upstream *shim
 }
 
-// startReplica starts one more replica.
-func (r *run) startReplica() (err error) {
-	number, p := len(r.replicas), &replica{admin: testenv.FreeAddr()}
-	if err := r.adopt(&p.process, fmt.Sprintf("replica-%d", number)); err != nil {
+func (r *run) startInstance() (err error) {
+	number, p := len(r.instances), &instance{admin: testenv.FreeAddr()}
+	if err := r.register(&p.process, fmt.Sprintf("instance-%d", number)); err != nil {
 		return err
 	}
 	if p.upstream, err = r.newShim(r.upstream.addr); err != nil {
@@ -75,13 +75,13 @@ func (r *run) startReplica() (err error) {
 		return err
 	}
 	p.command = []string{r.program, "serve", "--config", p.file}
-	p.ready = func() error { return p.is("/healthz") } // the store may be away
-	r.replicas = append(r.replicas, p)
+	p.ready = func() error { return p.probe("/healthz") } // not /readyz: the store may be unreachable
+	r.instances = append(r.instances, p)
 	return p.start()
 }
 
-// reload changes a rule, and has the replica apply it.
-func (p *replica) reload() error {
+// reload changes a rule and waits until the instance has reloaded it.
+func (p *instance) reload() error {
 	text, err := os.ReadFile(p.file)
 	if err != nil {
 		return err
@@ -94,22 +94,22 @@ func (p *replica) reload() error {
 	p.signal(syscall.SIGHUP)
 	return p.await(func() error {
 		if !strings.Contains(p.log()[logged:], "routes[0].ttl") {
-			return errors.New("its log does not say that it has applied the new ttl")
+			return errors.New("the log doesn't show the reloaded ttl")
 		}
 		return nil
 	})
 }
 
-// is asks the replica whether it is alive, or ready.
-func (p *replica) is(page string) error {
+// probe returns nil if the admin endpoint at path responds with 200.
+func (p *instance) probe(path string) error {
 	client := &http.Client{Timeout: 5 * time.Second}
-	res, err := client.Get("http://" + p.admin + page)
+	res, err := client.Get("http://" + p.admin + path)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s responds with %d", page, res.StatusCode)
+		return fmt.Errorf("%s returned status %d", path, res.StatusCode)
 	}
 	return nil
 }

@@ -22,8 +22,8 @@ type execution struct {
 	stage        string
 }
 
-// acted reports whether the upstream acted on the request.
-func (e *execution) acted() bool { return e.stage != stageBefore && e.stage != stageBusy }
+// executed reports whether the upstream executed the request.
+func (e *execution) executed() bool { return e.stage != stageBefore && e.stage != stageBusy }
 
 // respondedAt returns the earliest time at which the proxy can have received the response.
 func (e *execution) respondedAt() int64 { return e.at + int64(e.delay) }
@@ -45,33 +45,33 @@ func readLog(name string) (all []execution, err error) {
 	return all, lines.Err()
 }
 
-// A verdict is what the judge found in a run on a store.
-type verdict struct {
+// A result holds the checker's findings for one run on one store.
+type result struct {
 	options
 	took                           time.Duration
 	keyCount, requests, faultCount int
-	refused                        int            // keys that can have no response until their ttl ends
+	rejected                       int            // keys that are rejected until their TTL expires
 	chains                         int            // redirect chains that were replayed to their end
 	repeated                       int            // fingerprint keys that executed more than once
-	injected                       map[string]int // faults of the nemesis
-	stages                         map[string]int // requests that the upstream failed by itself
+	injected                       map[string]int // injected faults, by name
+	stages                         map[string]int // the upstream's own failures, by stage
 	found                          [anomalyCount]int
-	kept                           int // histories
+	saved                          int // number of histories saved
 }
 
-// judge reads the histories of all keys. It keeps some of those that fail the run.
-func (r *run) judge(c *clients, events []event) (*verdict, error) {
+// check checks the history of every key, and saves a sample of those that fail the run.
+func (r *run) check(c *clients, events []event) (*result, error) {
 	log, err := readLog(r.executionLog())
 	if err != nil {
 		return nil, err
 	}
-	v := r.newVerdict(events)
+	v := r.newResult(events)
 	executions := make([][]execution, len(c.attempts))
 	for _, e := range log {
 		if e.stage != stageDone && e.stage != stageStream {
 			v.stages[strings.ReplaceAll(e.stage, "-", " ")]++
 		}
-		if e.acted() {
+		if e.executed() {
 			executions[e.key] = append(executions[e.key], e)
 		}
 	}
@@ -80,31 +80,31 @@ func (r *run) judge(c *clients, events []event) (*verdict, error) {
 			return nil, err
 		}
 	}
-	if v.kept > 0 {
-		err = r.keepLogs()
+	if v.saved > 0 {
+		err = r.saveLogs()
 	}
 	return v, err
 }
 
-func (r *run) newVerdict(events []event) *verdict {
-	v := &verdict{options: r.options, took: time.Since(r.began), faultCount: len(events), injected: map[string]int{}, stages: map[string]int{}}
+func (r *run) newResult(events []event) *result {
+	v := &result{options: r.options, took: time.Since(r.began), faultCount: len(events), injected: map[string]int{}, stages: map[string]int{}}
 	for _, e := range events {
 		v.injected[e.name]++
 	}
 	for _, s := range r.servers {
 		if n := s.failovers(); n > 0 {
-			v.injected["failovers that the faults caused"] = n
+			v.injected["resulting failovers"] = n
 		}
 	}
 	return v
 }
 
-// add judges a key.
-func (v *verdict) add(key int, h *history) error {
+// add checks one key's history and adds it to the result.
+func (v *result) add(key int, h *history) error {
 	v.keyCount++
 	v.requests += len(h.attempts)
-	if h.last().refused() {
-		v.refused++
+	if h.last().rejected() {
+		v.rejected++
 	}
 	if h.last().hop > 0 && h.last().replay {
 		v.chains++
@@ -120,11 +120,11 @@ func (v *verdict) add(key int, h *history) error {
 	if !keep {
 		return nil
 	}
-	v.kept++
-	if err := os.MkdirAll(v.folder(), 0o755); err != nil {
+	v.saved++
+	if err := os.MkdirAll(v.artifactDir(), 0o755); err != nil {
 		return err
 	}
-	name := filepath.Join(v.folder(), fmt.Sprintf("key-%d", key))
+	name := filepath.Join(v.artifactDir(), fmt.Sprintf("key-%d", key))
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	err := os.WriteFile(name+".txt", text, 0o600)
 	if h.fingerprint {
@@ -137,45 +137,45 @@ func (v *verdict) add(key int, h *history) error {
 	return err
 }
 
-// keepLogs keeps the logs of all processes.
-func (r *run) keepLogs() error {
-	err := os.MkdirAll(r.folder(), 0o755)
+// saveLogs copies the logs of all processes to the artifact directory.
+func (r *run) saveLogs() error {
+	err := os.MkdirAll(r.artifactDir(), 0o755)
 	for _, p := range r.processes {
-		err = errors.Join(err, os.WriteFile(filepath.Join(r.folder(), p.name+".log"), []byte(p.log()), 0o600))
+		err = errors.Join(err, os.WriteFile(filepath.Join(r.artifactDir(), p.name+".log"), []byte(p.log()), 0o600))
 	}
 	return err
 }
 
-// folder is where histories and logs of a run that failed are kept.
-func (o options) folder() string {
+// artifactDir returns the directory for the histories and logs of a failed run.
+func (o options) artifactDir() string {
 	return filepath.Join(".cache", "chaos", fmt.Sprintf("%s-%d", o.name, o.seed))
 }
 
-func (v *verdict) String() string {
+func (v *result) String() string {
 	var found []string
 	for a := range anomalyCount {
 		text := fmt.Sprintf("%d %v", v.found[a], a)
 		if v.found[a] > 0 && !v.fails(a) {
-			text += " (expected here)"
+			text += " (expected for this store)"
 		}
 		found = append(found, text)
 	}
 	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome, %d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s",
-		v.name, v.keyCount, v.refused, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
+		v.name, v.keyCount, v.rejected, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
 }
 
-// err says why the run has failed, if it has.
-func (v *verdict) err() (err error) {
-	if v.refused == v.keyCount || v.faultCount == 0 {
-		return errors.New("the run shows nothing, since it had no response or no fault: give it more -time")
+// err returns the reason why the run failed, or nil.
+func (v *result) err() (err error) {
+	if v.rejected == v.keyCount || v.faultCount == 0 {
+		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
 	}
 	const enoughKeys = 1000 // with fewer, the faults may have hit every key of one kind
-	if v.atMostOnce() && v.keyCount-v.refused >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
+	if v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
 		err = errors.New("no redirect chain completed, or no fingerprint key expired")
 	}
 	for a := range anomalyCount {
 		if v.found[a] > 0 && v.fails(a) {
-			err = errors.Join(err, fmt.Errorf("%d keys are %v: see histories, drawings and logs in %s", v.found[a], a, v.folder()))
+			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
 	return err

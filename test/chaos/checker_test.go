@@ -1,0 +1,101 @@
+package main
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"time"
+)
+
+// `make chaos-selftest` takes minutes. This test quickly detects source changes that break a
+// mutant.
+func TestMutantsApplyToSource(t *testing.T) {
+	t.Chdir("../..")
+	var found [anomalyCount]bool
+	for _, m := range mutants() {
+		found[m.want] = true
+		if _, err := m.source(); err != nil {
+			t.Error(err)
+		}
+	}
+	if i := slices.Index(found[:], false); i >= 0 {
+		t.Errorf("no mutant covers the anomaly %v", anomaly(i))
+	}
+}
+
+// A missing table row should fail here, and not after an hour of `make soak`.
+func TestDocsHaveRowsForEachStore(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(dir)
+	for _, s := range storages() {
+		if err := (&result{options: options{storage: s}}).write("commit"); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestAnomalies(t *testing.T) {
+	var (
+		fresh       = attempt{status: 201, digest: 1}
+		replay      = attempt{status: 201, digest: 1, replay: true}
+		running     = attempt{status: 409, code: "in_progress"}
+		unknown     = attempt{status: 409, code: "outcome_unknown"}
+		notStored   = attempt{status: 409, code: "response_not_stored"}
+		unavailable = attempt{status: 503, code: "store_unavailable"}
+		timeout     = attempt{status: 504, code: "upstream_timeout"}
+	)
+	for name, c := range map[string]struct {
+		attempts []attempt // sequential
+		executed []int     // indexes of the executed attempts
+		faults   []effect  // faults that span all attempts
+		want     []anomaly
+	}{
+		"replay":                          {[]attempt{unavailable, fresh, replay}, []int{1}, nil, nil},
+		"client disconnected":             {[]attempt{{}, running, replay}, []int{0}, nil, nil},
+		"timeout":                         {[]attempt{timeout, unknown}, []int{0}, nil, nil},
+		"executed after a timeout":        {[]attempt{timeout, fresh}, []int{0, 1}, nil, []anomaly{executedTwice, contradictory}},
+		"executed despite a 503":          {[]attempt{unavailable, replay}, []int{0}, nil, []anomaly{changed, contradictory}},
+		"response without execution":      {[]attempt{replay}, nil, nil, []anomaly{changed, contradictory}},
+		"in progress forever":             {[]attempt{timeout, running}, []int{0}, nil, []anomaly{stuck}},
+		"claim not rolled back":           {[]attempt{unavailable, unknown}, nil, nil, []anomaly{rejectedWithoutCause}},
+		"claim held by a dead instance":   {[]attempt{unavailable, unknown}, nil, []effect{stopsInstance}, nil},
+		"recorded late":                   {[]attempt{fresh, running, replay}, []int{0}, nil, []anomaly{contradictory}},
+		"recorded late during an outage":  {[]attempt{fresh, running, replay}, []int{0}, []effect{cutsOffAll}, nil},
+		"never recorded":                  {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll}, []anomaly{forgotten}},
+		"died before it could record":     {[]attempt{fresh, unknown}, []int{0}, []effect{cutsOffAll, stopsInstance}, nil},
+		"not stored, and died later":      {[]attempt{fresh, notStored}, []int{0}, []effect{cutsOffAll, stopsInstance}, []anomaly{forgotten}},
+		"not stored, and never delivered": {[]attempt{{}, notStored}, []int{0}, nil, []anomaly{forgotten}},
+	} {
+		var h history
+		for i, a := range c.attempts {
+			a.number, a.begin, a.end = i, int64(10*i), int64(10*i+5)
+			h.attempts = append(h.attempts, a)
+		}
+		for _, i := range c.executed {
+			h.executions = append(h.executions, execution{attempt: i, at: int64(10*i + 2), digest: 1})
+		}
+		for _, e := range c.faults {
+			h.events = append(h.events, event{fault: fault{effect: e}, to: 100})
+		}
+		if got := h.anomalies(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyStalledStreamsMayGoUnrecorded(t *testing.T) {
+	for _, stage := range []string{stageDone, stageStream} {
+		for _, took := range []time.Duration{responseTimeout / 2, responseTimeout} {
+			h := history{
+				attempts:   []attempt{{status: 201, end: int64(took)}, {number: 1, status: 409, code: "response_not_stored"}},
+				executions: []execution{{stage: stage}},
+			}
+			if excused := stage == stageStream && took == responseTimeout; h.forgotten() == excused {
+				t.Errorf("%s in %v: forgotten is %v", stage, took, h.forgotten())
+			}
+		}
+	}
+}
