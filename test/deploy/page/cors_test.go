@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestCORS has pages of two origins use a service that knows no CORS. The route allows one of them.
+// TestCORS calls an upstream without CORS support from pages of two origins. The route allows only
+// one of them.
 func TestCORS(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
@@ -19,13 +20,13 @@ func TestCORS(t *testing.T) {
 	}))
 	t.Cleanup(shop.Close)
 	p := start(t, setup{upstream: u.URL, routes: fmt.Sprintf("[{name: payments, path: /pay, cors: {origins: [%q], credentials: true}}]", shop.URL)})
-	p.hangs(t, u, "/pay", "hang-1")
+	p.sendHanging(t, u, "/pay", "hang-1")
 	post := func(b *tab, key, body string) string {
 		return js[string](b, fmt.Sprintf(`fetch(%q, {method: "POST", credentials: "include", headers: {"Idempotency-Key": %q, "Content-Type": "application/json"}, body: %q}).then(
 			async (r) => [r.status, r.headers.get("X-Idempotent-Replay"), r.headers.get("Retry-After") !== null, await r.text()].join(" "),
 			() => "network error")`, p.url+"/pay", key, body))
 	}
-	b := openAnywhere(t, shop.URL)
+	b := openUnrestricted(t, shop.URL)
 	for _, c := range []struct{ key, body, want string }{
 		{"pay-1", "{}", `201  false {"execution": 1}`},
 		{"pay-1", "{}", `201 true false {"execution": 1}`},
@@ -34,12 +35,12 @@ func TestCORS(t *testing.T) {
 		{"", "{}", `400  false {"type":"urn:idemproxy:problem:invalid_key"`},
 	} {
 		if got := post(b, c.key, c.body); !strings.HasPrefix(got, c.want) {
-			t.Errorf("%s %s: the page reads %s, want %s", c.key, c.body, got, c.want)
+			t.Errorf("%s %s: got %s, want %s", c.key, c.body, got, c.want)
 		}
 	}
-	other := openAnywhere(t, strings.Replace(shop.URL, "127.0.0.1", "localhost", 1))
+	other := openUnrestricted(t, strings.Replace(shop.URL, "127.0.0.1", "localhost", 1))
 	got := []string{post(other, "pay-1", "{}"), post(other, "pay-2", "{}")}
 	if want := []string{"network error", "network error"}; !slices.Equal(got, want) || u.executed("pay-1") != 1 || u.executed("pay-2") != 0 {
-		t.Errorf("a page of another origin reads %q; executed %d and %d times", got, u.executed("pay-1"), u.executed("pay-2"))
+		t.Errorf("other origin: got %q with %d and %d executions, want network errors with 1 and 0", got, u.executed("pay-1"), u.executed("pay-2"))
 	}
 }

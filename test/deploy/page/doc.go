@@ -1,4 +1,4 @@
-// Package page tests the page of the control listener, and CORS, in a real Chromium: the built
-// binary, a real upstream, and what a person sees and does. `go test -artifacts
-// -outputdir DIR` keeps the screenshots. It imports nothing of the program.
+// Package page tests the control page and CORS in Chromium, against the built binary and a real
+// upstream. It does not import the proxy's packages. To keep the screenshots, run `go test
+// -artifacts -outputdir DIR`.
 package page

@@ -21,16 +21,16 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// suite is what all tests share.
+// suite holds the state shared by all tests.
 var suite struct {
-	binary  string          // the program, built
+	binary  string          // path of the built idemproxy
 	browser context.Context // nil on a machine without Chromium
 }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		_ = f.Value.Set("4") // these tests wait more than they compute
+		_ = f.Value.Set("4") // these tests mostly wait, so they can exceed the CPU count
 	}
 	os.Exit(run(m))
 }
@@ -47,7 +47,7 @@ func run(m *testing.M) int {
 	program, err := exec.LookPath("chromium")
 	switch {
 	case err != nil && !testenv.InCI():
-		fmt.Fprintln(os.Stderr, "page: NO chromium ON PATH: THE CONTROL PAGE IS NOT TESTED")
+		fmt.Fprintln(os.Stderr, "page: skipping the browser tests because chromium is not on PATH")
 		return m.Run()
 	case err != nil:
 		return fail(err)
@@ -57,7 +57,7 @@ func run(m *testing.M) int {
 		return fail(fmt.Errorf("start chromium: %w", err))
 	}
 	defer quit()
-	suite.browser = browser //nolint:fatcontext // the one of all tests, each of which derives its own
+	suite.browser = browser //nolint:fatcontext // shared parent context; each test derives its own
 	return m.Run()
 }
 
@@ -65,7 +65,7 @@ func startBrowser(program, profile string) (browser context.Context, quit func()
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.UserDataDir(profile),
 		chromedp.WSURLReadTimeout(time.Minute), chromedp.Flag("disable-dev-shm-usage", true), chromedp.Flag("lang", "en-US"))
 	if os.Getuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // Chromium has no sandbox for root
+		options = append(options, chromedp.NoSandbox) // Chromium's sandbox does not support root
 	}
 	all, end := chromedp.NewExecAllocator(context.Background(), options...)
 	browser, last := chromedp.NewContext(all)
@@ -77,7 +77,8 @@ func fail(err error) int {
 	return 1
 }
 
-// An upstream does what the key of a request begins with, and counts.
+// An upstream is a fake service that counts executions per key. The key's prefix selects its
+// behavior.
 type upstream struct {
 	*httptest.Server
 	mu    sync.Mutex
@@ -90,7 +91,7 @@ func newUpstream(t *testing.T) *upstream {
 	t.Helper()
 	u := &upstream{seen: map[string]int{}, hang: make(chan struct{})}
 	u.Server = httptest.NewServer(http.HandlerFunc(u.serve))
-	t.Cleanup(func() { u.goOn(); u.Close() })
+	t.Cleanup(func() { u.unblock(); u.Close() })
 	return u
 }
 
@@ -104,7 +105,7 @@ func (u *upstream) serve(w http.ResponseWriter, r *http.Request) {
 	case kind == "hang":
 		<-u.hang
 	case kind == "drop" && n == 1:
-		panic(http.ErrAbortHandler) // the connection breaks: nobody knows what was done
+		panic(http.ErrAbortHandler) // closes the connection, so the outcome is unknown
 	case kind == "gateway" && n == 1:
 		w.WriteHeader(http.StatusBadGateway)
 		return
@@ -116,8 +117,8 @@ func (u *upstream) serve(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"execution": %d}`, n)
 }
 
-// goOn ends the wait of what hangs.
-func (u *upstream) goOn() { u.close.Do(func() { close(u.hang) }) }
+// unblock lets all hanging requests finish.
+func (u *upstream) unblock() { u.close.Do(func() { close(u.hang) }) }
 
 func (u *upstream) executed(key string) int {
 	u.mu.Lock()
@@ -134,7 +135,7 @@ const (
   - {name: '` + "<img src=x onerror=alert(1)>\"''&lt;]" + `', path: '/api/&lt;b&gt;/{rest...}', mode: observe}`
 )
 
-// A proxy is the program, running.
+// A proxy is a running idemproxy process.
 type proxy struct {
 	url, admin, control, tokenFile, config string
 	process                                *exec.Cmd
@@ -143,8 +144,8 @@ type proxy struct {
 
 type setup struct {
 	upstream, routes, store string
-	open                    bool // without a token
-	needsStore              bool // to be ready
+	readOnly                bool // run without a control token
+	needsStore              bool // sets admin.ready_requires_store
 }
 
 func start(t *testing.T, s setup) *proxy {
@@ -155,7 +156,7 @@ func start(t *testing.T, s setup) *proxy {
 	p.url, p.admin, p.control, p.config = "http://"+listen, "http://"+admin, "http://"+control, filepath.Join(dir, "idemproxy.yaml")
 	p.setToken(t, token)
 	file := ""
-	if !s.open {
+	if !s.readOnly {
 		file = fmt.Sprintf(", token_file: %q", p.tokenFile)
 	}
 	if s.store == "" {
@@ -176,10 +177,10 @@ func start(t *testing.T, s setup) *proxy {
 		p.kill()
 		if t.Failed() {
 			lines := strings.Split(p.log.String(), "\n")
-			t.Logf("the end of the proxy's log:\n%s", strings.Join(lines[max(0, len(lines)-20):], "\n"))
+			t.Logf("last lines of the proxy's log:\n%s", strings.Join(lines[max(0, len(lines)-20):], "\n"))
 		}
 	})
-	eventually(t, "the proxy serves", func() bool {
+	eventually(t, "the proxy is ready", func() bool {
 		res, err := http.Get(p.admin + "/readyz")
 		if err != nil {
 			return false
@@ -197,7 +198,7 @@ func (p *proxy) kill() {
 
 func (p *proxy) setToken(t *testing.T, token string) {
 	t.Helper()
-	// Renamed into place: a half-written token is none.
+	// Write and rename, so that the proxy never reads a partial token.
 	if err := os.WriteFile(p.tokenFile+"~", []byte(token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -225,25 +226,25 @@ func (p *proxy) send(t *testing.T, path, key, body string) (status int, replayed
 	return res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 }
 
-// sends checks the status too.
-func (p *proxy) sends(t *testing.T, want int, path, key, body string) {
+// mustSend is like send, but fails the test unless the status is want.
+func (p *proxy) mustSend(t *testing.T, want int, path, key, body string) {
 	t.Helper()
 	if got, _ := p.send(t, path, key, body); got != want {
-		t.Fatalf("POST %s with %q: %d, want %d", path, key, got, want)
+		t.Fatalf("POST %s with %q: got status %d, want %d", path, key, got, want)
 	}
 }
 
-// hangs sends a request that gets no response, and returns once the upstream has it.
-func (p *proxy) hangs(t *testing.T, u *upstream, path, key string) {
+// sendHanging sends a request that blocks in the upstream, and returns once it has arrived there.
+func (p *proxy) sendHanging(t *testing.T, u *upstream, path, key string) {
 	t.Helper()
 	var all sync.WaitGroup
 	all.Go(func() { p.send(t, path, key, "{}") })
-	t.Cleanup(func() { u.goOn(); all.Wait() })
+	t.Cleanup(func() { u.unblock(); all.Wait() })
 	eventually(t, key+" is executed", func() bool { return u.executed(key) == 1 })
 }
 
-// ask is a call of the API by somebody who has the token.
-func (p *proxy) ask(t *testing.T, method, path string) int {
+// callAPI makes an authenticated control API request and returns the status.
+func (p *proxy) callAPI(t *testing.T, method, path string) int {
 	t.Helper()
 	r, err := http.NewRequest(method, p.control+path, http.NoBody)
 	if err != nil {
@@ -258,13 +259,13 @@ func (p *proxy) ask(t *testing.T, method, path string) int {
 	return res.StatusCode
 }
 
-// eventually asks again until it is so.
-func eventually(t *testing.T, what string, so func() bool) {
+// eventually polls cond until it returns true, and fails the test after a minute.
+func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !so(); {
+	for end := time.Now().Add(time.Minute); !cond(); {
 		if time.Now().After(end) {
-			t.Fatalf("after a minute still not: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
-		time.Sleep(80 * time.Millisecond) // asked again, not waited for
+		time.Sleep(80 * time.Millisecond) // polling interval
 	}
 }

@@ -11,105 +11,106 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// What is wrong is said where one looks: draining, the store, a proxy that is gone.
-func TestWhatIsWrongIsSaid(t *testing.T) {
+// The page reports an unavailable store, draining and an unreachable proxy.
+func TestHealthConditions(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
 	down := `{type: redis, timeout: 200ms, redis: {url: "redis://` + testenv.FreeAddr() + `/0"}}`
 	p := start(t, setup{upstream: u.URL, routes: "[]", store: down})
-	b := open(t, p.control, "/", refused+`|network: Failed to load resource: (the server responded with a status of 503 \(Service Unavailable\)|net::ERR_CONNECTION_REFUSED)`)
+	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: (the server responded with a status of 503 \(Service Unavailable\)|net::ERR_CONNECTION_REFUSED)`)
 	b.until("!document.querySelector('#signin').hidden")
-	b.shot("signin")
-	b.sized(375, 812)
-	b.shot("signin-375")
-	b.sized(1280, 900)
+	b.screenshot("signin")
+	b.resize(375, 812)
+	b.screenshot("signin-375")
+	b.resize(1280, 900)
 	b.click("#token-form button")
-	b.says("#token-error", "Type the token.")
+	b.waitText("#token-error", "Enter the token.")
 	b.signIn()
-	b.says("#routes .empty", "No route is configured")
-	b.says("#keys-note", "can't be listed. The store can't be used")
-	b.says("#glance-unknown", "not known")
-	b.says("#health", "no store")
-	b.says("#notices", "Keys have not been checked since")
-	b.shot("store-down")
-	if status := p.ask(t, "POST", "/drain"); status != 200 {
-		t.Fatalf("drain: %d", status)
+	b.waitText("#routes .empty", "No routes are configured")
+	b.waitText("#keys-note", "Could not list keys. The store is unavailable")
+	b.waitText("#summary-unknown", "unavailable")
+	b.waitText("#health", "store unavailable")
+	b.waitText("#notices", "Keys have not been checked since")
+	b.screenshot("store-down")
+	if status := p.callAPI(t, "POST", "/drain"); status != 200 {
+		t.Fatalf("drain: got status %d, want 200", status)
 	}
-	b.says("#health", "not ready")
-	b.says("#notices", "draining")
-	b.shot("draining")
+	b.waitText("#health", "not ready")
+	b.waitText("#notices", "draining")
+	b.screenshot("draining")
 	p.kill()
-	b.says("#health", "not reached")
-	b.says("#notices", "has not responded since")
-	b.shot("not-reached")
-	b.sized(375, 812)
+	b.waitText("#health", "unreachable")
+	b.waitText("#notices", "has not responded since")
+	b.screenshot("unreachable")
+	b.resize(375, 812)
 }
 
-// Everything is reached, seen and done by keyboard, and has a name for who can't see it.
+// Every control works by keyboard, shows a visible focus and has an accessible name.
 func TestKeyboardAndNames(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
 	p := start(t, setup{upstream: u.URL, routes: routes})
-	b := open(t, p.control, "/", refused)
-	p.sends(t, 502, "/api/orders/5", "drop-5", "{}")
-	b.until("document.activeElement.id === 'token'") // nothing else to do
-	b.keys(token)
-	b.key("Enter")
-	b.rows(1)
+	b := open(t, p.control, "/", unauthorized)
+	p.mustSend(t, 502, "/api/orders/5", "drop-5", "{}")
+	b.until("document.activeElement.id === 'token'") // the token field has the initial focus
+	b.typeText(token)
+	b.press("Enter")
+	b.waitRows(1)
 	b.until("document.activeElement.id === 'lock'")
 
 	var order []string
 	for range 30 {
-		b.key("Tab")
+		b.press("Tab")
 		at := js[string](b, `(() => {
 			const e = document.activeElement, s = getComputedStyle(e), r = e.getBoundingClientRect();
 			if (e === document.body) return "";
 			const seen = s.outlineStyle !== "none" && parseFloat(s.outlineWidth) >= 2 && r.width > 0 && r.top >= 0 && r.bottom <= innerHeight;
-			return (seen ? "" : "UNSEEN ") + (e.id || e.name || e.closest("form")?.id + " button" || e.textContent);
+			return (seen ? "" : "INVISIBLE ") + (e.id || e.name || e.closest("form")?.id + " button" || e.textContent);
 		})()`)
 		if at == "" {
 			break
 		}
 		order = append(order, at)
 	}
-	// The card of a route has its rule to open; the list of keys is one stop.
-	want := []string{"undefined button", "undefined button", "undefined button", "undefined button", "of-route", "of-cause", "of-age", "all", "undefined button", "route", "key", "identity-0", "identity-1", "by-key button", "hash", "by-hash button"}
+	// Each route card has one tab stop, for its settings. The list of keys is a single tab stop.
+	want := []string{"undefined button", "undefined button", "undefined button", "undefined button", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "route", "key", "identity-0", "identity-1", "by-key button", "hash", "by-hash button"}
 	if !slices.Equal(order, want) {
 		t.Errorf("tab order:\n%q, want\n%q", order, want)
 	}
 
-	// Look up and free, by keys alone.
+	// Look up and free a key using only the keyboard.
 	js[bool](b, "document.querySelector('#route').focus() || true")
-	b.keys("orders")
+	b.typeText("orders")
 	b.until("document.querySelectorAll('#identity input').length === 0")
-	b.key("Tab")
-	b.keys("drop-5")
-	b.key("Enter")
-	b.found("unknown")
+	b.press("Tab")
+	b.typeText("drop-5")
+	b.press("Enter")
+	b.waitState("unknown")
 	b.until("document.activeElement.id === 'key'")
 	for range 4 {
-		b.key("Tab")
+		b.press("Tab")
 	}
-	b.until("document.activeElement.textContent === 'It was not executed: free it…'")
-	b.shot("focus")
-	b.key("Enter")
-	b.until("document.activeElement.id === 'question-no'") // the harmless one
-	b.key("Tab")
-	b.key("Enter")
-	b.says("#found .done", "Freed 1 key")
+	b.until("document.activeElement.textContent === 'Not executed: free the key…'")
+	b.screenshot("focus")
+	b.press("Enter")
+	b.until("document.activeElement.id === 'confirm-no'") // Cancel has the initial focus
+	b.press("Tab")
+	b.press("Enter")
+	b.waitText("#found .done", "Freed 1 key")
 
-	b.named(t)
-	b.dark(true)
-	b.contrast(t)
-	b.dark(false)
-	b.contrast(t)
+	b.checkNames(t)
+	b.setDarkMode(true)
+	b.checkContrast(t)
+	b.setDarkMode(false)
+	b.checkContrast(t)
 }
 
-// named checks what the accessibility tree has: every control by a name, and the page's parts.
-func (b *tab) named(t *testing.T) {
+// checkNames checks that the accessibility tree names every control and contains the page's
+// sections.
+func (b *tab) checkNames(t *testing.T) {
 	t.Helper()
 	seen := map[string]bool{}
-	tree := called(b, accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{})
+	tree := callCDP(b, accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{})
 	for _, n := range tree.Nodes {
 		if n.Ignored || n.Role == nil {
 			continue
@@ -121,13 +122,13 @@ func (b *tab) named(t *testing.T) {
 		}
 		seen[role+" "+name] = true
 		if name == "" && slices.Contains([]string{"button", "textbox", "combobox", "link", "image", "dialog", "region", "DisclosureTriangle"}, role) {
-			t.Errorf("a %s without a name", role)
+			t.Errorf("a %s has no accessible name", role)
 		}
 	}
 	for _, want := range []string{
-		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Unknown outcomes", "region In flight", "region At a glance",
-		"combobox Route", "textbox Key, as the client sends it in Idempotency-Key", "textbox Or the key_hash from a log line", "button Forget the token",
-		"rowheader executed", "columnheader a second",
+		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Unknown outcomes", "region In flight", "region Summary",
+		"combobox Route", "textbox Key, as sent in Idempotency-Key", "textbox Or the key_hash from a log line", "button Sign out",
+		"rowheader executed", "columnheader Per sec.",
 	} {
 		if !seen[want] {
 			t.Errorf("the accessibility tree has no %q", want)
@@ -135,8 +136,9 @@ func (b *tab) named(t *testing.T) {
 	}
 }
 
-// contrast checks that every text stands out from what is behind it: WCAG 2, 1.4.3, AA.
-func (b *tab) contrast(t *testing.T) {
+// checkContrast checks that all text meets the contrast ratio of WCAG 2, criterion 1.4.3 (level
+// AA).
+func (b *tab) checkContrast(t *testing.T) {
 	t.Helper()
 	poor := js[[]string](b, `(() => {
 		const parts = (c) => (c.match(/[\d.]+/g) || []).map(Number);
@@ -155,6 +157,6 @@ func (b *tab) contrast(t *testing.T) {
 		return poor;
 	})()`)
 	for _, p := range poor {
-		t.Error(fmt.Sprint("too little contrast: ", p))
+		t.Error(fmt.Sprint("insufficient contrast: ", p))
 	}
 }

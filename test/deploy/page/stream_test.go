@@ -17,30 +17,30 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Pages that lose their connection while a response comes.
+// These tests cover pages that lose their connection during a streamed response.
 
-// eventSource is the library that pages use for event streams. It is installed by scripts/test.sh.
+// eventSource is the directory of a common SSE client library, which scripts/test.sh installs.
 const eventSource = "../../../.cache/pages/node_modules/@microsoft/fetch-event-source/lib/esm"
 
 const modelRoutes = `[{name: model, path: /v1/chat/completions, in_flight: wait, event_ids: true, on_unknown_outcome: release}]`
 
-// A model streams numbered words until it is told how to end, as the API of a language model does.
+// A model is a fake LLM API that streams numbered words until it receives an ending.
 type model struct {
 	*httptest.Server
-	mu    sync.Mutex
-	asked int
-	said  string      // in the last response
-	ends  chan ending // of the response that is running
+	mu       sync.Mutex
+	requests int
+	sent     string      // text of the latest response
+	ends     chan ending // ends the response in progress
 }
 
 type ending bool
 
 const (
-	whole    ending = true
-	breakOff ending = false
+	complete ending = true
+	abort    ending = false
 )
 
-// newModel serves the model, and a page that asks it. The page's program is that of the cookbook.
+// newModel serves the fake LLM API and a page that calls it with the script from the cookbook.
 func newModel(t *testing.T) *model {
 	t.Helper()
 	if _, err := os.Stat(eventSource); err != nil {
@@ -52,18 +52,18 @@ func newModel(t *testing.T) *model {
 	}
 	program := regexp.MustCompile("(?s)```javascript elsewhere: make test-deploy\n(.*?)```").FindSubmatch(cookbook)
 	if program == nil {
-		t.Fatal("docs/cookbook.md has no program for a page")
+		t.Fatal("docs/cookbook.md has no browser example")
 	}
 	m, mux := &model{ends: make(chan ending)}, http.NewServeMux()
 	mux.HandleFunc("POST /v1/chat/completions", m.write)
 	mux.HandleFunc("GET /lib/{file}", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/javascript")
-		http.ServeFile(w, r, eventSource+"/"+strings.TrimSuffix(r.PathValue("file"), ".js")+".js") // its files import each other without .js
+		http.ServeFile(w, r, eventSource+"/"+strings.TrimSuffix(r.PathValue("file"), ".js")+".js") // the library's imports omit the .js extension
 	})
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `<!doctype html><link rel=icon href=data:,><p id=response></p>
 <script type=importmap>{"imports": {"@microsoft/fetch-event-source": "/lib/index.js"}}</script>
-<script type=module>%s; document.title = "whole"</script>`, program[1])
+<script type=module>%s; document.title = "complete"</script>`, program[1])
 	})
 	m.Server = httptest.NewServer(mux)
 	t.Cleanup(func() { close(m.ends); m.Close() })
@@ -72,34 +72,34 @@ func newModel(t *testing.T) *model {
 
 func (m *model) write(w http.ResponseWriter, _ *http.Request) {
 	m.mu.Lock()
-	m.asked++
-	m.said = ""
+	m.requests++
+	m.sent = ""
 	m.mu.Unlock()
 	w.Header().Set("Content-Type", "text/event-stream")
 	for n := 1; ; n++ {
 		m.mu.Lock()
-		word := fmt.Sprintf("%d.%d ", m.asked, n)
-		m.said += word
+		word := fmt.Sprintf("%d.%d ", m.requests, n)
+		m.sent += word
 		m.mu.Unlock()
 		fmt.Fprintf(w, `data: {"choices": [{"delta": {"content": %q}}]}`+"\n\n", word)
 		_ = http.NewResponseController(w).Flush()
 		select {
 		case end := <-m.ends:
-			if end == breakOff {
+			if end == abort {
 				panic(http.ErrAbortHandler)
 			}
 			fmt.Fprint(w, "data: [DONE]\n\n")
 			return
-		case <-time.After(10 * time.Millisecond): // its pace
+		case <-time.After(10 * time.Millisecond): // delay between words
 		}
 	}
 }
 
-// text is what the model has said in its last response, and how often it was asked.
-func (m *model) text() (said string, asked int) {
+// text returns the text of the latest response and the number of requests received.
+func (m *model) text() (sent string, requests int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.said, m.asked
+	return m.sent, m.requests
 }
 
 // hide hides the tab, or shows it again.
@@ -109,58 +109,60 @@ func (b *tab) hide(yes bool) {
 	if yes {
 		state = browser.WindowStateMinimized
 	}
-	window := called(b, browser.GetWindowForTarget, browser.GetWindowForTargetParams{})
-	called(b, browser.SetWindowBounds, browser.SetWindowBoundsParams{WindowID: window.WindowID, Bounds: &browser.Bounds{WindowState: state}})
+	window := callCDP(b, browser.GetWindowForTarget, browser.GetWindowForTargetParams{})
+	callCDP(b, browser.SetWindowBounds, browser.SetWindowBoundsParams{WindowID: window.WindowID, Bounds: &browser.Bounds{WindowState: state}})
 	b.until(fmt.Sprintf("document.hidden === %t", yes))
 }
 
 const shown = `document.querySelector("#response").textContent`
 
-// reads waits until the page shows more of the response.
-func (b *tab) reads() {
+// waitMoreText waits until the page shows more of the response.
+func (b *tab) waitMoreText() {
 	b.t.Helper()
 	b.until(fmt.Sprintf("%s.length > %d", shown, js[int](b, shown+".length")))
 }
 
-// The library aborts its request when the tab is hidden, and sends it again when it is shown.
-func TestATabIsHiddenWhileAResponseComes(t *testing.T) {
+// The library aborts its request when the tab is hidden, and retries when it is shown again. The
+// upstream must be called only once.
+func TestTabHiddenDuringStream(t *testing.T) {
 	t.Parallel()
 	m := newModel(t)
 	b := open(t, start(t, setup{upstream: m.URL, routes: modelRoutes}).url, "/", "")
 	for range 5 {
-		b.reads()
+		b.waitMoreText()
 		b.hide(true)
 		before, _ := m.text()
-		eventually(t, "the model goes on", func() bool { now, _ := m.text(); return len(now) > len(before)+200 })
+		eventually(t, "the model has streamed more text", func() bool { now, _ := m.text(); return len(now) > len(before)+200 })
 		b.hide(false)
 	}
-	b.reads()
-	m.ends <- whole
-	b.until(`document.title === "whole"`)
-	if said, asked := m.text(); asked != 1 || js[string](b, shown) != said {
-		t.Errorf("the model was asked %d times and said\n%s\nthe page shows\n%s", asked, said, js[string](b, shown))
+	b.waitMoreText()
+	m.ends <- complete
+	b.until(`document.title === "complete"`)
+	if sent, requests := m.text(); requests != 1 || js[string](b, shown) != sent {
+		t.Errorf("the model got %d requests (want 1) and sent\n%s\nthe page shows\n%s", requests, sent, js[string](b, shown))
 	}
-	if posts := b.changing(); len(posts) != 6 {
-		t.Errorf("requests of the page: %v", posts)
+	if posts := b.nonGETRequests(); len(posts) != 6 {
+		t.Errorf("got requests %v, want 6", posts)
 	}
 }
 
-// After a response that broke off, the page shows the next one alone.
-func TestAResponseBreaksOff(t *testing.T) {
+// If the upstream aborts a response, the page shows only the text of the retry.
+func TestUpstreamAbortsStream(t *testing.T) {
 	t.Parallel()
 	m := newModel(t)
 	b := open(t, start(t, setup{upstream: m.URL, routes: modelRoutes}).url, "/", "network: .*ERR_INCOMPLETE_CHUNKED_ENCODING")
-	b.reads()
-	m.ends <- breakOff
+	b.waitMoreText()
+	m.ends <- abort
 	b.until(shown + `.startsWith("2.1 ")`)
-	m.ends <- whole
-	b.until(`document.title === "whole"`)
-	if said, asked := m.text(); asked != 2 || js[string](b, shown) != said {
-		t.Errorf("the model was asked %d times and said\n%s\nthe page shows\n%s", asked, said, js[string](b, shown))
+	m.ends <- complete
+	b.until(`document.title === "complete"`)
+	if sent, requests := m.text(); requests != 2 || js[string](b, shown) != sent {
+		t.Errorf("the model got %d requests (want 2) and sent\n%s\nthe page shows\n%s", requests, sent, js[string](b, shown))
 	}
 }
 
-// `idemproxy demo` has a page on which people break the connection.
+// The page of `idemproxy demo` shows the whole response once, even after the user breaks the
+// connection.
 func TestDemo(t *testing.T) {
 	t.Parallel()
 	address := testenv.FreeAddr()
@@ -169,7 +171,7 @@ func TestDemo(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = demo.Process.Kill(); _ = demo.Wait() })
-	eventually(t, "the demo serves", func() bool {
+	eventually(t, "the demo is ready", func() bool {
 		res, err := http.Get("http://" + address)
 		if err != nil {
 			return false
@@ -179,20 +181,20 @@ func TestDemo(t *testing.T) {
 	})
 	b := open(t, "http://"+address, "/", "")
 	for i := range 2 {
-		b.says("#response", []string{"word by word", "I go on writing"}[i])
+		b.waitText("#response", []string{"word by word", "I go on writing"}[i])
 		b.click("#button")
-		b.says("#broken", fmt.Sprint(i+1))
-		b.shot(fmt.Sprint("demo-broken-", i))
+		b.waitText("#broken", fmt.Sprint(i+1))
+		b.screenshot(fmt.Sprint("demo-broken-", i))
 	}
-	b.says("#state", "The text is coming.")
-	b.accessible("demo")
-	b.says("#state", "all of it")
-	b.shot("demo-end")
+	b.waitText("#state", "The text is coming.")
+	b.checkAccessibility("demo")
+	b.waitText("#state", "all of it")
+	b.screenshot("demo-end")
 	text := strings.ReplaceAll(js[string](b, shown), "connection broken", "")
 	if !strings.HasPrefix(text, "Response no. 1. I write") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
-		t.Errorf("the page shows %s", text)
+		t.Errorf("got text %q, want the whole response exactly once", text)
 	}
-	if asked := js[string](b, "document.querySelector('#asked').textContent"); asked != "1" {
-		t.Errorf("the service was asked %s times", asked)
+	if requests := js[string](b, "document.querySelector('#asked').textContent"); requests != "1" {
+		t.Errorf("got %s upstream requests, want 1", requests)
 	}
 }

@@ -22,20 +22,21 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// A tab is one of the browser, and all that it complained about and asked for.
+// A tab is a browser tab that records its console messages and network requests.
 type tab struct {
 	t       *testing.T
 	context context.Context
 	origin  string
-	allowed *regexp.Regexp // of complaints, that are part of a test
+	allowed *regexp.Regexp // console messages that the test expects
 
-	mu         sync.Mutex
-	anywhere   bool // it may ask other origins
-	complaints []string
-	asked      []string // "METHOD URL"
+	mu        sync.Mutex
+	anyOrigin bool // requests to other origins are allowed
+	messages  []string
+	requests  []string // "METHOD URL"
 }
 
-// open opens a page. At the end it must not have complained, nor asked any other origin.
+// open opens a page in a new tab. The test fails if the page logs a console message that does not
+// match allowed, or sends a request to another origin.
 func open(t *testing.T, origin, path, allowed string) *tab {
 	t.Helper()
 	if suite.browser == nil {
@@ -43,62 +44,62 @@ func open(t *testing.T, origin, path, allowed string) *tab {
 	}
 	ctx, end := chromedp.NewContext(suite.browser, chromedp.WithNewBrowserContext())
 	b := &tab{t: t, context: ctx, origin: origin, allowed: regexp.MustCompile("(?s)^(" + allowed + ")$")}
-	if err := chromedp.Listen(ctx, b.hear); err != nil {
+	if err := chromedp.Listen(ctx, b.onEvent); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			b.shot("failed")
+			b.screenshot("failed")
 		}
 		end()
 		b.check()
 	})
-	called(b, network.Enable, network.EnableParams{})
-	called(b, log.Enable, cdp.Empty{})
-	called(b, runtime.Enable, cdp.Empty{})
+	callCDP(b, network.Enable, network.EnableParams{})
+	callCDP(b, log.Enable, cdp.Empty{})
+	callCDP(b, runtime.Enable, cdp.Empty{})
 	b.do(chromedp.EmulateViewport(1280, 900), chromedp.Navigate(origin+path))
 	return b
 }
 
-func (b *tab) hear(event any) {
+func (b *tab) onEvent(event any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch e := event.(type) {
 	case *log.EventEntryAdded:
 		if e.Entry.Level != log.EntryLevelVerbose {
-			b.complaints = append(b.complaints, fmt.Sprintf("%s: %s", e.Entry.Source, e.Entry.Text))
+			b.messages = append(b.messages, fmt.Sprintf("%s: %s", e.Entry.Source, e.Entry.Text))
 		}
 	case *runtime.EventConsoleAPICalled:
-		b.complaints = append(b.complaints, fmt.Sprintf("console.%s", e.Type))
+		b.messages = append(b.messages, fmt.Sprintf("console.%s", e.Type))
 	case *runtime.EventExceptionThrown:
-		b.complaints = append(b.complaints, (&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
+		b.messages = append(b.messages, (&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
 	case *page.EventJavascriptDialogOpening:
-		b.complaints = append(b.complaints, "dialog: "+e.Message)
+		b.messages = append(b.messages, "dialog: "+e.Message)
 	case *network.EventRequestWillBeSent:
-		b.asked = append(b.asked, e.Request.Method+" "+e.Request.URL)
+		b.requests = append(b.requests, e.Request.Method+" "+e.Request.URL)
 	}
 }
 
 func (b *tab) check() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, c := range b.complaints {
+	for _, c := range b.messages {
 		if !b.allowed.MatchString(c) {
-			b.t.Errorf("the browser complains: %s", c)
+			b.t.Errorf("unexpected console message: %s", c)
 		}
 	}
-	for _, a := range b.asked {
-		if _, url, _ := strings.Cut(a, " "); !b.anywhere && !strings.HasPrefix(url, b.origin+"/") {
-			b.t.Errorf("the page asks another origin: %s", a)
+	for _, a := range b.requests {
+		if _, url, _ := strings.Cut(a, " "); !b.anyOrigin && !strings.HasPrefix(url, b.origin+"/") {
+			b.t.Errorf("unexpected cross-origin request: %s", a)
 		}
 	}
 }
 
-// changing are the requests so far that are no GET.
-func (b *tab) changing() (all []string) {
+// nonGETRequests returns the requests sent so far with a method other than GET.
+func (b *tab) nonGETRequests() (all []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, a := range b.asked {
+	for _, a := range b.requests {
 		if !strings.HasPrefix(a, "GET ") {
 			all = append(all, strings.Replace(a, b.origin, "", 1))
 		}
@@ -115,8 +116,8 @@ func (b *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// called sends a command of the browser's protocol.
-func called[P, R any](b *tab, command cdp.Command[P, R], params P) R {
+// callCDP sends a Chrome DevTools Protocol command and returns its result.
+func callCDP[P, R any](b *tab, command cdp.Command[P, R], params P) R {
 	b.t.Helper()
 	r, err := chromedp.Call(b.context, command, params)
 	if err != nil {
@@ -135,15 +136,15 @@ func js[T any](b *tab, expression string) T {
 	return v
 }
 
-// until waits until an expression is true. It is asked from outside: what chromedp would
-// put into the page to ask, the page's policy refuses.
+// until waits until a JavaScript expression is true. It polls from Go, because the page's
+// Content-Security-Policy blocks the polling script that chromedp would inject.
 func (b *tab) until(expression string) {
 	b.t.Helper()
 	eventually(b.t, expression, func() bool { return js[bool](b, expression) })
 }
 
-// says waits until an element shows a text.
-func (b *tab) says(selector, text string) {
+// waitText waits until an element contains text.
+func (b *tab) waitText(selector, text string) {
 	b.t.Helper()
 	b.until(fmt.Sprintf("(document.querySelector(%s)?.innerText || '').includes(%s)", quote(selector), quote(text)))
 }
@@ -153,25 +154,25 @@ func (b *tab) click(selector string) {
 	b.do(chromedp.Click(chromedp.CSS(selector)))
 }
 
-// types replaces what a field holds.
-func (b *tab) types(selector, text string) {
+// fill replaces the contents of an input field.
+func (b *tab) fill(selector, text string) {
 	b.t.Helper()
 	js[bool](b, "document.querySelector("+quote(selector)+").select() || true")
 	b.do(chromedp.SendKeys(chromedp.CSS(selector), text))
 }
 
-// signIn opens the page with the token.
+// signIn enters the token and waits for the page to load.
 func (b *tab) signIn() {
 	b.t.Helper()
 	b.until("!document.querySelector('#signin').hidden")
-	b.types("#token", token)
+	b.fill("#token", token)
 	b.click("#token-form button")
 	b.until("!document.querySelector('#open').hidden")
 	b.until("document.querySelector('#keys-note').textContent !== ''")
 }
 
-// sized shows the page as wide, and checks that nothing is wider.
-func (b *tab) sized(width, height int64) {
+// resize sets the viewport's size and checks that nothing overflows horizontally.
+func (b *tab) resize(width, height int64) {
 	b.t.Helper()
 	b.do(chromedp.EmulateViewport(width, height))
 	wide := js[[]string](b, `(async () => {
@@ -182,22 +183,22 @@ func (b *tab) sized(width, height int64) {
 		return all.map((e) => e.tagName + "." + e.className + "#" + e.id);
 	})()`)
 	if len(wide) > 0 {
-		b.t.Errorf("wider than %d: %v", width, wide)
+		b.t.Errorf("elements overflow a width of %d: %v", width, wide)
 	}
 }
 
-func (b *tab) dark(yes bool) {
+func (b *tab) setDarkMode(yes bool) {
 	b.t.Helper()
 	scheme := "light"
 	if yes {
 		scheme = "dark"
 	}
-	called(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+	callCDP(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
 }
 
-// shot keeps a picture in the test's output: of the whole page, or, with a dialog, of what
-// is in the window.
-func (b *tab) shot(name string) []byte {
+// screenshot saves a screenshot as a test artifact and returns it. It captures the whole page, or
+// only the viewport if a dialog is open.
+func (b *tab) screenshot(name string) []byte {
 	b.t.Helper()
 	take := chromedp.FullScreenshot(100)
 	if js[bool](b, "document.querySelector('dialog[open]') !== null") {
@@ -220,29 +221,29 @@ func quote(text string) string {
 	return string(raw)
 }
 
-// selects chooses an option as a person does.
-func selects(selector, value string) chromedp.Action[chromedp.Void] {
+// selectOption selects an option by typing its name.
+func selectOption(selector, value string) chromedp.Action[chromedp.Void] {
 	return chromedp.SendKeys(chromedp.CSS(selector), value)
 }
 
-// keys types where the focus is.
-func (b *tab) keys(text string) {
+// typeText types text into the focused element.
+func (b *tab) typeText(text string) {
 	b.t.Helper()
 	b.do(chromedp.KeyEvent(text))
 }
 
-// key presses one key that writes nothing.
-func (b *tab) key(name string) {
+// press presses a named key, such as "Tab".
+func (b *tab) press(name string) {
 	b.t.Helper()
 	b.do(chromedp.KeyEvent(map[string]string{"Tab": kb.Tab, "Enter": kb.Enter, "Escape": kb.Escape, "ArrowDown": kb.ArrowDown}[name]))
 }
 
-// openAnywhere opens a page that may ask and complain as it likes.
-func openAnywhere(t *testing.T, url string) *tab {
+// openUnrestricted opens a page that may log any message and send requests to any origin.
+func openUnrestricted(t *testing.T, url string) *tab {
 	t.Helper()
 	b := open(t, url, "/", ".*")
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.anywhere = true
+	b.anyOrigin = true
 	return b
 }

@@ -1,43 +1,43 @@
-// The keys that wait for a person: unknown outcomes, to be chosen and freed together, and what is in flight.
+// The lists of in-flight requests and of unknown outcomes, which can be selected and freed in bulk.
 
-import { at, count, element, moment, put, span } from "./words.js";
-import { goOn, isWhole, kindsOf, most, oldest, staleFor, total } from "./walk.js";
-import { askToFree, startSettling } from "./settle.js";
-import { find, startLookup } from "./lookup.js";
+import { byId, count, element, relativeTime, setText, formatDuration } from "./format.js";
+import { advanceScan, isComplete, groupsOf, maxKeys, oldest, staleFor, total } from "./scan.js";
+import { confirmFree, initResolve } from "./resolve.js";
+import { find, initLookup } from "./lookup.js";
 
-export { offerRoutes } from "./lookup.js";
+export { setRouteOptions } from "./lookup.js";
 
-const mostFlying = 20;
-const mostSums = 5;
+const maxInFlight = 20;
+const maxTotals = 5;
 
-let proxy; // {call, now, readOnly, routes, again}
+let proxy; // {call, now, readOnly, routes, refresh}
 
-// row is an unknown outcome: a checkbox, and what names it.
-function row(k) {
+// unknownRow returns the list item for an unknown outcome.
+function unknownRow(k) {
   const li = element("li");
   const label = element("label");
   const box = element("input");
   box.type = "checkbox";
   box.tabIndex = -1;
-  label.append(box, element("time"), element("strong", k.route || "route not known"), element("span", k.cause || "no cause"), element("code", k.key_hash, "hash"));
+  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "no cause"), element("code", k.key_hash, "hash"));
   li.append(label);
   return li;
 }
 
-// flying is a running request, with a button to look at it.
-function flying(k) {
+// inFlightRow returns the list item for an in-flight request.
+function inFlightRow(k) {
   const li = element("li");
-  const look = element("button", "Look");
-  look.type = "button";
-  look.setAttribute("aria-label", "Look at " + k.key_hash.slice(0, 8));
-  look.addEventListener("click", () => find(k.key_hash));
-  li.append(element("time"), element("strong", k.route || "route not known"), look, element("code", k.key_hash, "hash"));
+  const button = element("button", "Details");
+  button.type = "button";
+  button.setAttribute("aria-label", "Details of " + k.key_hash.slice(0, 8));
+  button.addEventListener("click", () => find(k.key_hash));
+  li.append(element("time"), element("strong", k.route || "unknown route"), button, element("code", k.key_hash, "hash"));
   return li;
 }
 
-// fill keeps the rows that stay as they are, so that what is chosen and focused stays so.
+// fill updates list to show keys. It reuses existing rows to preserve selection and focus.
 function fill(list, keys, make, now) {
-  const name = (k) => k.key_hash + " " + k.since; // one that was claimed again is another
+  const name = (k) => k.key_hash + " " + k.since; // a key that was claimed again gets a new row
   const names = new Set(keys.map(name));
   const rows = new Map();
   for (const li of [...list.children]) {
@@ -50,35 +50,35 @@ function fill(list, keys, make, now) {
     if (!li) {
       li = make(k);
       li.dataset.name = name(k);
-      li.known = k;
+      li.key = k;
     }
     if (li === next) next = next.nextSibling;
     else list.insertBefore(li, next);
     const time = li.querySelector("time");
-    const when = k.since ? moment(k.since, now) : element("time", "age not known");
+    const when = k.since ? relativeTime(k.since, now) : element("time", "unknown age");
     if (time.textContent !== when.textContent) time.replaceWith(when);
   }
 }
 
-const boxes = () => [...at("keys").querySelectorAll("input")];
-const chosen = () => boxes().filter((box) => box.checked).map((box) => box.closest("li").known);
+const boxes = () => [...byId("keys").querySelectorAll("input")];
+const selected = () => boxes().filter((box) => box.checked).map((box) => box.closest("li").key);
 
-// showChoice tells what is chosen, and what can be done with it.
-function showChoice() {
+// showSelection updates the select-all checkbox and the action buttons.
+function showSelection() {
   const all = boxes();
-  const n = chosen().length;
-  at("choice").hidden = all.length === 0;
-  at("free").hidden = proxy.readOnly();
-  at("all").checked = n > 0 && n === all.length;
-  at("all").indeterminate = n > 0 && n < all.length;
-  put(at("all-text"), "All " + count(all.length) + " shown");
-  at("free").disabled = n === 0;
-  put(at("free"), n === 0 ? "Free…" : "Free " + count(n) + (n === 1 ? " key…" : " keys…"));
-  at("look").hidden = n !== 1;
-  if (!all.some((box) => box.tabIndex === 0) && all.length > 0) all[0].tabIndex = 0; // the list is one stop of Tab
+  const n = selected().length;
+  byId("selection").hidden = all.length === 0;
+  byId("free").hidden = proxy.readOnly();
+  byId("all").checked = n > 0 && n === all.length;
+  byId("all").indeterminate = n > 0 && n < all.length;
+  setText(byId("all-text"), "All " + count(all.length) + " shown");
+  byId("free").disabled = n === 0;
+  setText(byId("free"), n === 0 ? "Free…" : "Free " + count(n) + (n === 1 ? " key…" : " keys…"));
+  byId("details").hidden = n !== 1;
+  if (!all.some((box) => box.tabIndex === 0) && all.length > 0) all[0].tabIndex = 0; // the whole list is a single tab stop
 }
 
-// options fills a choice with what there is, and keeps what was chosen.
+// options sets the options of a select element and preserves its value.
 function options(select, names) {
   const all = [...new Set([...names, select.value])].filter(Boolean).sort();
   const old = [...select.options].slice(1).map((o) => o.value);
@@ -88,67 +88,69 @@ function options(select, names) {
   select.value = value;
 }
 
-// sums tells of each route how many outcomes are unknown, by cause.
-function sums(kinds) {
-  const routes = Map.groupBy(kinds, (kind) => kind.route);
-  const lines = [...routes].map(([route, of]) => [route, of.map((kind) => count(kind.count) + " " + kind.cause).join(", ")]);
+// showTotals shows the number of unknown outcomes for each route, by cause.
+function showTotals(groups) {
+  const routes = Map.groupBy(groups, (group) => group.route);
+  const lines = [...routes].map(([route, causes]) => [route, causes.map((group) => count(group.count) + " " + group.cause).join(", ")]);
   const text = JSON.stringify(lines);
-  if (at("sums").dataset.text === text) return;
-  at("sums").dataset.text = text;
-  at("sums").replaceChildren(...lines.slice(0, mostSums).map(([route, of]) => {
+  if (byId("totals").dataset.text === text) return;
+  byId("totals").dataset.text = text;
+  byId("totals").replaceChildren(...lines.slice(0, maxTotals).map(([route, causes]) => {
     const li = element("li");
-    li.append(element("strong", route), ": " + of);
+    li.append(element("strong", route), ": " + causes);
     return li;
-  }), ...(lines.length > mostSums ? [element("li", "and " + (lines.length - mostSums) + " more routes")] : []));
+  }), ...(lines.length > maxTotals ? [element("li", "and " + (lines.length - maxTotals) + " more routes")] : []));
 }
 
-// show shows what was found, as far as it is meant.
+// show renders the scan's results with the filters applied, and returns the number of unknown
+// outcomes.
 function show() {
-  const unknown = kindsOf("unknown");
-  const running = kindsOf("in-progress");
-  const [route, cause, age] = ["of-route", "of-cause", "of-age"].map((id) => at(id).value);
-  options(at("of-route"), unknown.map((kind) => kind.route));
-  options(at("of-cause"), unknown.map((kind) => kind.cause));
-  sums(unknown);
+  const unknown = groupsOf("unknown");
+  const running = groupsOf("in-progress");
+  const [route, cause, age] = ["filter-route", "filter-cause", "filter-age"].map((id) => byId(id).value);
+  options(byId("filter-route"), unknown.map((group) => group.route));
+  options(byId("filter-cause"), unknown.map((group) => group.cause));
+  showTotals(unknown);
   const seconds = (k) => (proxy.now() - Date.parse(k.since)) / 1000;
-  const meant = age === "" ? undefined : (k) => (age < 0 ? seconds(k) <= -age : seconds(k) > age);
-  const kinds = unknown.filter((kind) => (!route || kind.route === route) && (!cause || kind.cause === cause));
-  const found = oldest(kinds, meant);
-  fill(at("keys"), found.slice(0, most), row, proxy.now());
+  const matches = age === "" ? undefined : (k) => (age < 0 ? seconds(k) <= -age : seconds(k) > age);
+  const groups = unknown.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
+  const found = oldest(groups, matches);
+  fill(byId("keys"), found.slice(0, maxKeys), unknownRow, proxy.now());
   const all = total(unknown);
-  at("filter").hidden = all === 0;
-  put(at("keys-note"), (isWhole() ? "" : "Still looking. ") + (all === 0 ? (isWhole() ? "No outcome is unknown." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
-    + (found.length > most ? " The oldest " + count(most) + " are shown." : all > 0 && found.length === 0 ? " None is as chosen." : ""));
-  showChoice();
+  byId("filter").hidden = all === 0;
+  setText(byId("keys-note"), (isComplete() ? "" : "Still scanning. ") + (all === 0 ? (isComplete() ? "No unknown outcomes." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
+    + (found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
+  showSelection();
 
   const n = total(running);
-  const ago = staleFor(); // most have ended since, and are not that old
-  fill(at("flying"), oldest(running).slice(0, mostFlying), flying, proxy.now() - 1000 * ago);
-  const when = ago < 5 ? "." : " " + span(ago) + " ago.";
-  put(at("flying-note"), n === 0 ? "No request is in flight." : count(n) + " in flight" + when + (n > mostFlying ? " The oldest " + mostFlying + " are shown." : ""));
+  const ago = staleFor(); // ages are as of the scan, because most of these requests have since completed
+  fill(byId("in-flight"), oldest(running).slice(0, maxInFlight), inFlightRow, proxy.now() - 1000 * ago);
+  const when = ago < 5 ? "." : " " + formatDuration(ago) + " ago.";
+  setText(byId("in-flight-note"), n === 0 ? "No requests in flight." : count(n) + " in flight" + when + (n > maxInFlight ? " The oldest " + maxInFlight + " are shown." : ""));
   return all;
 }
 
-// listKeys shows what needs a look. It returns how many are unknown, and whether there may be more.
+// listKeys refreshes both lists. It returns the number of unknown outcomes and whether the scan may
+// find more.
 export async function listKeys() {
-  const note = at("keys-note");
+  const note = byId("keys-note");
   try {
-    await goOn(proxy.call);
+    await advanceScan(proxy.call);
   } catch (error) {
     if (error.status !== 401) {
       show();
       note.dataset.tone = "bad";
-      put(note, "The keys can't be listed. " + error.message);
-      put(at("flying-note"), "");
+      setText(note, "Could not list keys. " + error.message);
+      setText(byId("in-flight-note"), "");
     }
     throw error;
   }
   delete note.dataset.tone;
-  return { unknown: show(), more: !isWhole() };
+  return { unknown: show(), more: !isComplete() };
 }
 
-// move moves the focus in the list by the arrow keys.
-function move(event) {
+// moveFocus handles the arrow, Home and End keys in the list.
+function moveFocus(event) {
   const all = boxes();
   const i = all.indexOf(event.target);
   const to = { ArrowDown: i + 1, ArrowUp: i - 1, Home: 0, End: all.length - 1 }[event.key];
@@ -157,24 +159,24 @@ function move(event) {
   all[to]?.focus();
 }
 
-// startKeys makes lists, forms and the question work.
-export function startKeys(p) {
+// initKeys registers the event handlers of the lists, the lookup forms and the confirmation dialog.
+export function initKeys(p) {
   proxy = p;
-  startLookup(p);
-  startSettling(p);
-  at("filter").addEventListener("change", show);
-  at("all").addEventListener("change", () => {
-    for (const box of boxes()) box.checked = at("all").checked;
-    showChoice();
+  initLookup(p);
+  initResolve(p);
+  byId("filter").addEventListener("change", show);
+  byId("all").addEventListener("change", () => {
+    for (const box of boxes()) box.checked = byId("all").checked;
+    showSelection();
   });
-  at("keys").addEventListener("change", showChoice);
-  at("keys").addEventListener("keydown", move);
-  at("keys").addEventListener("focusin", (event) => {
+  byId("keys").addEventListener("change", showSelection);
+  byId("keys").addEventListener("keydown", moveFocus);
+  byId("keys").addEventListener("focusin", (event) => {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;
   });
-  at("look").addEventListener("click", () => find(chosen()[0].key_hash));
-  at("free").addEventListener("click", () => askToFree(chosen(), (done) => {
-    put(at("settled"), done);
-    at("settled").focus();
+  byId("details").addEventListener("click", () => find(selected()[0].key_hash));
+  byId("free").addEventListener("click", () => confirmFree(selected(), (done) => {
+    setText(byId("resolved"), done);
+    byId("resolved").focus();
   }));
 }

@@ -1,15 +1,16 @@
-// What the page is made of, and how often it looks. The token stays in this page's memory.
+// The control page's entry point: authentication, status polling and the summary. The token is kept
+// only in memory.
 
-import { at, count, element, put, rate, span } from "./words.js";
-import { every, mean } from "./plot.js";
+import { byId, count, element, setText, rate, formatDuration } from "./format.js";
+import { pollInterval, meanLatency } from "./plot.js";
 import { gap, redraw, showRoutes } from "./routes.js";
-import { listKeys, offerRoutes, startKeys } from "./keys.js";
+import { listKeys, setRouteOptions, initKeys } from "./keys.js";
 
 let token = "";
-let status; // the last one
-let lost; // since when there has been no response
+let status; // the latest response of GET /api/status
+let lostSince; // when the proxy stopped responding
 let timer;
-let looks = 0;
+let polls = 0;
 let unknown;
 
 async function call(method, path, body) {
@@ -19,46 +20,47 @@ async function call(method, path, body) {
   try {
     response = await fetch(path, { method, headers, body: body && JSON.stringify(body), credentials: "omit", cache: "no-store" });
   } catch {
-    throw new Error("The proxy can't be reached.");
+    throw new Error("The proxy is unreachable.");
   }
-  const told = await response.json().catch(() => ({}));
-  if (response.ok) return told;
-  if (response.status === 401) lock(token ? "The token was refused: it is not, or no longer, the one in the file." : "");
-  const error = new Error(told.detail || "The proxy responded with status " + response.status + ".");
+  const result = await response.json().catch(() => ({}));
+  if (response.ok) return result;
+  if (response.status === 401) lock(token ? "The token was rejected. It does not match the current contents of control.token_file." : "");
+  const error = new Error(result.detail || "The proxy responded with status " + response.status + ".");
   error.status = response.status;
   throw error;
 }
 
-// lock asks for the token. What was shown stays, out of sight, until it is right.
-function lock(why) {
+// lock shows the sign-in form. The rest of the page is hidden but keeps its state.
+function lock(message) {
   token = "";
   clearTimeout(timer);
-  const already = !at("signin").hidden;
-  if (at("question").open) at("question").close();
-  at("signin").hidden = false;
-  at("open").hidden = at("lock").hidden = true;
-  health("calm", "locked");
-  put(at("build"), "");
+  const already = !byId("signin").hidden;
+  if (byId("confirm").open) byId("confirm").close();
+  byId("signin").hidden = false;
+  byId("open").hidden = byId("lock").hidden = true;
+  health("neutral", "signed out");
+  setText(byId("build"), "");
   notices([]);
-  put(at("token-error"), why);
-  at("token").setAttribute("aria-invalid", String(why !== ""));
-  if (!already || why) at("token").select();
-  at("token").focus();
+  setText(byId("token-error"), message);
+  byId("token").setAttribute("aria-invalid", String(message !== ""));
+  if (!already || message) byId("token").select();
+  byId("token").focus();
 }
 
 function health(tone, text) {
-  at("health").dataset.tone = tone;
-  put(at("health"), text);
+  byId("health").dataset.tone = tone;
+  setText(byId("health"), text);
 }
 
-// notices shows sentences above all else: {tone, text, since, why, errors}, of which the last three may be missing.
+// notices shows banners at the top of the page. Each is {tone, text, since, detail, errors}, where
+// the last three are optional.
 function notices(all) {
-  const box = at("notices");
+  const box = byId("notices");
   while (box.children.length > all.length) box.lastChild.remove();
-  all.forEach(({ tone, text, since, why, errors }, i) => {
+  all.forEach(({ tone, text, since, detail, errors }, i) => {
     if (!box.children[i]) {
       const age = element("span");
-      age.ariaHidden = "true"; // or a screen reader would tell all again with each second
+      age.ariaHidden = "true"; // otherwise a screen reader would repeat the banner on every update
       const p = element("p");
       p.append(element("span"), age, element("span"));
       box.append(element("div", "", "notice"));
@@ -66,155 +68,156 @@ function notices(all) {
     }
     const [p, list] = box.children[i].children;
     box.children[i].dataset.tone = tone;
-    put(p.children[0], text + (since ? " since " + clock(since) : ""));
-    put(p.children[1], since ? " (" + span((now() - since) / 1000) + ")" : "");
-    put(p.children[2], why ? ": " + why + "." : "");
+    setText(p.children[0], text + (since ? " since " + formatTime(since) : ""));
+    setText(p.children[1], since ? " (" + formatDuration((now() - since) / 1000) + ")" : "");
+    setText(p.children[2], detail ? ": " + detail + "." : "");
     if (list.children.length !== (errors || []).length || (errors || []).some((f, n) => f !== list.children[n].textContent)) {
       list.replaceChildren(...(errors || []).map((f) => element("li", f)));
     }
   });
 }
 
-// now is the proxy's time, whatever the clock of this machine says.
+// now returns the time on the proxy's clock, which may differ from the browser's.
 const now = () => Date.parse(status.started) + status.uptime_seconds * 1000;
 
-// clock is a time of today, or a day and a time.
-const clock = (at) => Date.now() - at < 12 * 3600 * 1000 ? new Date(at).toLocaleTimeString() : new Date(at).toLocaleString();
+// formatTime formats a timestamp, including the date if it is more than 12 hours old.
+const formatTime = (ms) => Date.now() - ms < 12 * 3600 * 1000 ? new Date(ms).toLocaleTimeString() : new Date(ms).toLocaleString();
 
-function figure(id, title, value, unit, tone) {
-  let box = at("glance-" + id);
+function showStat(id, title, value, unit, tone) {
+  let box = byId("summary-" + id);
   if (!box) {
     box = element("div");
-    box.id = "glance-" + id;
+    box.id = "summary-" + id;
     const dd = element("dd");
     dd.append(element("span", "", "value"), element("span", "", "unit"));
     box.append(element("dt", title), dd);
-    at("glance").append(box);
+    byId("summary").append(box);
   }
   box.dataset.tone = tone || "";
-  put(box.querySelector(".value"), value);
-  put(box.querySelector(".unit"), unit);
+  setText(box.querySelector(".value"), value);
+  setText(box.querySelector(".unit"), unit);
   return box;
 }
 
-// showUnknown counts what waits for a person, and leads there.
+// showUnknown shows the number of unknown outcomes and links to their list.
 function showUnknown() {
   const some = unknown && unknown.unknown > 0;
   const known = unknown && (some || !unknown.more);
   const value = known ? count(unknown.unknown) + (unknown.more ? "+" : "") : "–";
-  const box = figure("unknown", "Unknown outcomes", value, some ? "" : known ? "nothing to decide" : unknown ? "still looking" : "not known", some ? "bad" : "");
+  const box = showStat("unknown", "Unknown outcomes", value, some ? "" : known ? "nothing to resolve" : unknown ? "scanning" : "unavailable", some ? "bad" : "");
   const link = box.querySelector("a");
   if (!some) link?.remove();
   if (some && !link) {
-    const a = element("a", "decide below");
-    a.href = "#attention";
+    const a = element("a", "resolve below");
+    a.href = "#unknown";
     box.querySelector("dd").append(a);
   }
 }
 
 function show(all) {
-  put(at("build"), [status.replica, status.version, "up " + span(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
-  figure("rate", "Requests", all.measured ? rate(all.rate) : "–", "a second");
-  figure("flight", "In flight", count(all.inFlight), all.inFlight === 1 ? "request" : "requests");
-  figure("replayed", "Replayed", count(all.replayed), all.replayed === 1 ? "retry" : "retries");
+  setText(byId("build"), [status.replica, status.version, "up " + formatDuration(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
+  showStat("rate", "Requests", all.measured ? rate(all.rate) : "–", "per second");
+  showStat("flight", "In flight", count(all.inFlight), all.inFlight === 1 ? "request" : "requests");
+  showStat("replayed", "Replayed", count(all.replayed), all.replayed === 1 ? "retry" : "retries");
   showUnknown();
   const outside = status.unmatched_keys > 0 ? count(status.unmatched_keys) + " with a key, unguarded" : "passed through";
-  figure("passed", "Outside all routes", count(status.passed_through), outside, status.unmatched_keys > 0 ? "warn" : "");
-  showTimes();
-  showState();
+  showStat("passed", "Unmatched requests", count(status.passed_through), outside, status.unmatched_keys > 0 ? "warn" : "");
+  showLatency();
+  showHealth();
 }
 
-// showTimes shows where the time goes.
-function showTimes() {
+// showLatency shows the mean latency of the store, the proxy and the upstream.
+function showLatency() {
   const { type, operations } = status.store;
-  const away = status.conditions.some((t) => t.code === "store");
-  const [value, unit] = away ? ["–", "can't be used"] : mean("store", "a call", [operations.claim, operations.complete, operations.ping]);
-  figure("store", "Store: " + type, value, unit, away ? "bad" : "");
-  figure("overhead", "Time in the proxy", ...mean("overhead", "a request", status.routes.map((r) => r.overhead)));
-  figure("upstream", "Time in the service", ...mean("upstream", "a request", status.routes.map((r) => r.upstream)));
+  const unavailable = status.conditions.some((t) => t.code === "store");
+  const [value, unit] = unavailable ? ["–", "unavailable"] : meanLatency("store", "per call", [operations.claim, operations.complete, operations.ping]);
+  showStat("store", "Store: " + type, value, unit, unavailable ? "bad" : "");
+  showStat("overhead", "Proxy overhead", ...meanLatency("overhead", "per request", status.routes.map((r) => r.overhead)));
+  showStat("upstream", "Upstream latency", ...meanLatency("upstream", "per request", status.routes.map((r) => r.upstream)));
 }
 
-// What a trouble does: in a word, and as a sentence that "since" and its reason follow.
+// For each health condition: its tone, its badge and its banner text, which is followed by "since",
+// the time and the detail.
 const conditions = {
-  store: ["warn", "no store", "Keys have not been checked"],
-  upstream: ["bad", "no service", "Requests have failed"],
+  store: ["warn", "store unavailable", "Keys have not been checked"],
+  upstream: ["bad", "upstream unreachable", "Requests have been failing"],
   paused: ["warn", "paused", "Requests have been waiting"],
-  overloaded: ["warn", "overloaded", "Requests have been refused"],
-  config_rejected: ["warn", "old configuration", "Not up to date"],
+  overloaded: ["warn", "overloaded", "Requests have been rejected"],
+  config_rejected: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
 
-// showState says first why requests fail.
-function showState() {
+// showHealth shows the health conditions, most severe first.
+function showHealth() {
   const all = status.conditions.map((t) => {
     const unready = !status.ready && (t.code === "draining" || t.code === "store");
     const [tone, word, text] = unready ? ["bad", "not ready", "Not ready"] : conditions[t.code];
-    return { tone, word, text, since: Date.parse(t.since), why: t.detail, errors: t.errors };
+    return { tone, word, text, since: Date.parse(t.since), detail: t.detail, errors: t.errors };
   });
   health(all[0]?.tone || "good", all[0]?.word || "serving");
-  if (status.read_only) all.push({ tone: "calm", text: "Without control.token_file this page only shows: nothing can be settled here." });
+  if (status.read_only) all.push({ tone: "neutral", text: "This page is read-only. Set control.token_file to resolve keys here." });
   notices(all);
 }
 
-function missed() {
-  lost ??= new Date();
+function showUnreachable() {
+  lostSince ??= new Date();
   gap();
   redraw();
-  health("bad", "not reached");
-  notices([{ tone: "bad", text: "The proxy has not responded since " + lost.toLocaleTimeString() + ". What is below is from before; the page asks again every two seconds." }]);
+  health("bad", "unreachable");
+  notices([{ tone: "bad", text: "The proxy has not responded since " + lostSince.toLocaleTimeString() + ". The data below is stale. Retrying every two seconds." }]);
 }
 
-// look asks for everything once, and again after a while.
-async function look() {
+// poll refreshes the page and schedules the next refresh.
+async function poll() {
   clearTimeout(timer);
   let next;
   try {
     next = await call("GET", "/api/status");
   } catch (error) {
     if (error.status === 401) return;
-    missed();
-    timer = setTimeout(look, every);
+    showUnreachable();
+    timer = setTimeout(poll, pollInterval);
     return;
   }
-  lost = undefined;
+  lostSince = undefined;
   status = next;
-  at("signin").hidden = true;
-  at("open").hidden = false;
-  at("lock").hidden = status.read_only;
-  offerRoutes(status.routes);
-  const all = showRoutes(at("routes"), status.routes, performance.now());
+  byId("signin").hidden = true;
+  byId("open").hidden = false;
+  byId("lock").hidden = status.read_only;
+  setRouteOptions(status.routes);
+  const all = showRoutes(byId("routes"), status.routes, performance.now());
   show(all);
   try {
-    // Listing goes through the store: not each time.
-    if (looks++ % 2 === 0) unknown = await listKeys();
+    // Listing keys scans the store, so do it only on every other poll.
+    if (polls++ % 2 === 0) unknown = await listKeys();
   } catch (error) {
     unknown = undefined;
     if (error.status === 401) return;
   }
   show(all);
   clearTimeout(timer);
-  timer = setTimeout(look, every);
+  timer = setTimeout(poll, pollInterval);
 }
 
-at("token-form").addEventListener("submit", async (event) => {
+byId("token-form").addEventListener("submit", async (event) => {
   event.preventDefault();
-  token = at("token").value.trim();
+  token = byId("token").value.trim();
   if (token === "") {
-    lock("Type the token.");
+    lock("Enter the token.");
     return;
   }
-  looks = 0;
-  await look();
-  if (token === "" || lost) return;
-  at("token").value = "";
-  at("lock").focus();
+  polls = 0;
+  await poll();
+  if (token === "" || lostSince) return;
+  byId("token").value = "";
+  byId("lock").focus();
 });
-at("lock").addEventListener("click", () => location.reload()); // forgets all that was shown, too
-startKeys({
+byId("lock").addEventListener("click", () => location.reload()); // also discards all displayed data
+initKeys({
   call,
   now,
   readOnly: () => status.read_only,
   routes: () => status.routes,
-  again: () => { looks = 0; return look(); },
+  refresh: () => { polls = 0; return poll(); },
 });
 addEventListener("resize", redraw);
-look();
+poll();

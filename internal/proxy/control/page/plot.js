@@ -1,17 +1,17 @@
-// The picture of a route's traffic: requests a second by outcome, one on top of another.
+// A stacked area chart of a route's requests per second, by outcome.
 
-import { span } from "./words.js";
+import { formatDuration } from "./format.js";
 
 export const outcomes = [
   ["executed", "executed"], ["replayed", "replayed"], ["passed_through", "passed through"],
   ["rejected", "rejected"], ["released", "released"], ["failed", "failed"],
 ];
-export const every = 2000; // milliseconds between two looks at the counters
+export const pollInterval = 2000; // milliseconds
 export const points = 150; // five minutes
-const first = 30; // a page just opened shows one minute, or there would be nothing to see
+const initialPoints = 30; // show only one minute at first, so that the first points are visible
 
 const height = 150;
-const edge = { left: 38, right: 8, top: 12, bottom: 20 };
+const margin = { left: 38, right: 8, top: 12, bottom: 20 };
 
 function shape(name, attributes, text) {
   const e = document.createElementNS("http://www.w3.org/2000/svg", name);
@@ -20,7 +20,7 @@ function shape(name, attributes, text) {
   return e;
 }
 
-// ceiling is the next of 1, 2, 5, 10, 20, 50, … : an axis that people can read.
+// ceiling rounds n up to 1, 2, 5, 10, 20, 50 and so on, for readable axis labels.
 export function ceiling(n) {
   const ten = 10 ** Math.floor(Math.log10(Math.max(1, n)));
   return [1, 2, 5, 10].map((f) => f * ten).find((v) => v >= n);
@@ -28,7 +28,7 @@ export function ceiling(n) {
 
 const total = (point) => outcomes.reduce((sum, [o]) => sum + point[o], 0);
 
-// runs cuts a series where there was no response: nothing is drawn over a gap.
+// runs splits a series at its gaps, so that nothing is drawn where data is missing.
 function runs(series) {
   const all = [[]];
   series.forEach((p, i) => {
@@ -38,21 +38,22 @@ function runs(series) {
   return all.filter((run) => run.length > 0);
 }
 
-// plot draws a series, newest last, into an svg as wide as it is shown. Null is a gap.
+// plot draws a series into svg at its rendered width. The newest point is last, and null marks a
+// gap.
 export function plot(svg, series, name) {
   const width = Math.max(200, svg.clientWidth);
   const top = ceiling(Math.max(1, ...series.filter(Boolean).map(total)));
-  const right = width - edge.right, bottom = height - edge.bottom;
-  const shown = series.length > first ? points : first;
-  const x = (i) => right - (series.length - 1 - i) * (right - edge.left) / (shown - 1);
-  const y = (v) => bottom - v * (bottom - edge.top) / top;
+  const right = width - margin.right, bottom = height - margin.bottom;
+  const shown = series.length > initialPoints ? points : initialPoints;
+  const x = (i) => right - (series.length - 1 - i) * (right - margin.left) / (shown - 1);
+  const y = (v) => bottom - v * (bottom - margin.top) / top;
   const waiting = series.filter(Boolean).length < 2;
   const parts = [];
   for (const v of waiting ? [0, top] : [0, top / 2, top]) {
-    parts.push(shape("line", { class: "grid", x1: edge.left, x2: right, y1: y(v), y2: y(v) }));
-    parts.push(shape("text", { x: edge.left - 6, y: y(v) + 4, "text-anchor": "end" }, String(v)));
+    parts.push(shape("line", { class: "grid", x1: margin.left, x2: right, y1: y(v), y2: y(v) }));
+    parts.push(shape("text", { x: margin.left - 6, y: y(v) + 4, "text-anchor": "end" }, String(v)));
   }
-  parts.push(shape("text", { x: edge.left, y: height - 4 }, span(shown * every / 1000) + " ago"));
+  parts.push(shape("text", { x: margin.left, y: height - 4 }, formatDuration(shown * pollInterval / 1000) + " ago"));
   parts.push(shape("text", { x: right, y: height - 4, "text-anchor": "end" }, "now"));
   for (const run of runs(series)) {
     const floor = run.map(() => 0);
@@ -65,38 +66,39 @@ export function plot(svg, series, name) {
     }
   }
   if (waiting) {
-    parts.push(shape("text", { class: "waiting", x: (edge.left + right) / 2, y: (edge.top + bottom) / 2 + 4, "text-anchor": "middle" }, "Watching…"));
+    parts.push(shape("text", { class: "waiting", x: (margin.left + right) / 2, y: (margin.top + bottom) / 2 + 4, "text-anchor": "middle" }, "Collecting data…"));
   }
   svg.setAttribute("viewBox", "0 0 " + width + " " + height);
-  svg.setAttribute("aria-label", "Requests a second of " + name + " in the last " + span(shown * every / 1000) + "; the axis ends at " + top);
+  svg.setAttribute("aria-label", "Requests per second for " + name + " in the last " + formatDuration(shown * pollInterval / 1000) + "; axis maximum " + top);
   svg.replaceChildren(...parts);
 }
 
-// latest is the mean of the last ten seconds: a number that people can read while it moves.
+// latest returns the mean rates of the last ten seconds, which are stable enough to read.
 export function latest(series) {
-  const some = series.slice(-5).filter(Boolean);
-  if (some.length === 0) return undefined;
-  return Object.fromEntries(outcomes.map(([o]) => [o, some.reduce((sum, p) => sum + p[o], 0) / some.length]));
+  const recent = series.slice(-5).filter(Boolean);
+  if (recent.length === 0) return undefined;
+  return Object.fromEntries(outcomes.map(([o]) => [o, recent.reduce((sum, p) => sum + p[o], 0) / recent.length]));
 }
 
-const before = new Map(); // what mean was given in the last minute, by what it is about
+const samples = new Map(); // the last minute of samples for each metric passed to meanLatency
 
-// mean is the time that one took, of those in the last minute, or else of all: a value and its unit.
-export function mean(about, one, timings) {
+// meanLatency returns [value, unit] for the mean latency of the last minute, or since startup if
+// that minute had no samples.
+export function meanLatency(metric, unit, timings) {
   const all = { at: performance.now(), count: 0, seconds: 0 };
   for (const t of timings) {
     all.count += t.count;
     all.seconds += t.seconds;
   }
-  let past = (before.get(about) || []).filter((t) => all.at - t.at < 60000);
-  if (past.length > 0 && all.count < past.at(-1).count) past = []; // the process began anew
-  before.set(about, [...past, all]);
-  if (all.count === 0) return ["–", "none yet"];
+  let past = (samples.get(metric) || []).filter((t) => all.at - t.at < 60000);
+  if (past.length > 0 && all.count < past.at(-1).count) past = []; // the process restarted
+  samples.set(metric, [...past, all]);
+  if (all.count === 0) return ["–", "no data yet"];
   const from = past.length > 0 && all.count > past[0].count ? past[0] : { count: 0, seconds: 0 };
   const ms = 1000 * (all.seconds - from.seconds) / (all.count - from.count);
   const value = ms < 0.1 ? "< 0.1 ms" : ms < 10 ? ms.toFixed(1) + " ms" : ms < 1000 ? Math.round(ms) + " ms" : (ms / 1000).toFixed(1) + " s";
-  return [value, one];
+  return [value, unit];
 }
 
-// newPlot is an empty svg for plot.
+// newPlot returns an empty SVG element for plot.
 export const newPlot = () => shape("svg", { role: "img", class: "plot" });

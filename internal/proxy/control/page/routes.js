@@ -1,32 +1,33 @@
-// The routes: what comes of their requests, and the rules that are in force.
+// The route cards, which show each route's traffic and effective settings.
 
-import { count, element, put, rate } from "./words.js";
+import { count, element, setText, rate } from "./format.js";
 import { latest, newPlot, outcomes, plot, points } from "./plot.js";
 
-const cards = new Map(); // by route: {box, series, last, at}
+const cards = new Map(); // route name → {box, series, last, at}
 const zero = () => Object.fromEntries(outcomes.map(([o]) => [o, 0]));
 const sum = (counts) => Object.values(counts || {}).reduce((a, b) => a + b, 0);
 
-// add appends what was counted since the look before, as rates; null where nothing is known.
+// add appends the rates since the previous poll to the card's series, or null if the counters were
+// reset.
 function add(card, requests, now) {
   if (card.last) {
     const seconds = Math.max(0.001, (now - card.at) / 1000);
     const point = zero();
-    let anew = false; // the process began anew: its counters too
+    let restarted = false; // counters decrease only when the process restarts
     for (const o of Object.keys(point)) {
       const more = (requests[o] || 0) - (card.last[o] || 0);
-      anew = anew || more < 0;
+      restarted = restarted || more < 0;
       point[o] = Math.max(0, more) / seconds;
     }
-    card.series.push(anew ? null : point);
+    card.series.push(restarted ? null : point);
     if (card.series.length > points) card.series.shift();
   }
   card.last = { ...requests };
   card.at = now;
 }
 
-// gap says that the proxy did not respond: a hole in every plot, not a zero, and as wide as
-// it lasts, for the axis is one of time.
+// gap records a failed poll as a gap, not a zero, in every plot. One gap per poll keeps the time
+// axis accurate.
 export function gap() {
   for (const card of cards.values()) {
     if (card.last || card.series.length > 0) card.series.push(null);
@@ -39,24 +40,24 @@ function newCard() {
   const card = { box: element("article", "", "card route"), series: [] };
   card.title = element("h3");
   card.mode = element("span", "", "pill");
-  card.where = element("p", "", "where");
-  card.picture = newPlot();
-  const caption = element("figcaption", "requests a second, by outcome");
+  card.match = element("p", "", "match");
+  card.svg = newPlot();
+  const caption = element("figcaption", "requests per second, by outcome");
   const figure = element("figure");
-  figure.append(caption, card.picture);
+  figure.append(caption, card.svg);
   const legend = element("table", "", "legend");
   const head = element("tr");
-  for (const text of ["Outcome", "a second", "in all"]) {
+  for (const text of ["Outcome", "Per sec.", "Total"]) {
     const cell = element("th", text);
     cell.scope = "col";
     head.append(cell);
   }
   card.numbers = new Map();
-  const rows = outcomes.map(([o, words]) => {
+  const rows = outcomes.map(([o, label]) => {
     const row = element("tr");
     const name = element("th");
     name.scope = "row";
-    name.append(element("span", "", "swatch " + o), words);
+    name.append(element("span", "", "swatch " + o), label);
     const cells = [element("td"), element("td")];
     row.append(name, ...cells);
     card.numbers.set(o, { row, cells });
@@ -69,26 +70,26 @@ function newCard() {
   card.more = element("p", "", "note");
   card.rule = element("div", "", "rule");
   const details = element("details");
-  details.append(element("summary", "Effective rule"), card.rule);
+  details.append(element("summary", "Effective settings"), card.rule);
   const line = element("div", "", "line");
   line.append(card.title, card.mode);
   const data = element("div", "", "data");
   data.append(figure, legend);
-  card.box.append(line, card.where, data, card.more, details);
+  card.box.append(line, card.match, data, card.more, details);
   return card;
 }
 
-// value is that of a setting, as one would say it.
+// value formats a setting's value for display.
 function value(v) {
   if (Array.isArray(v)) return v.length === 0 ? "none" : v.map(value).join(", ");
   if (v === "" || v === null) return "none";
   return typeof v === "object" ? (Object.keys(v).length === 0 ? "none" : JSON.stringify(v)) : String(v);
 }
 
-// showRule lists the settings: first those that somebody chose, then the defaults.
+// showRule lists the route's explicit settings, followed by the defaults.
 function showRule(card, settings) {
   const text = JSON.stringify(settings || []);
-  if (card.settings === text) return; // leaves what somebody selected in it alone
+  if (card.settings === text) return; // preserves the user's text selection
   card.settings = text;
   const groups = [["Set for this route", (s) => s.from !== "default"], ["Defaults", (s) => s.from === "default"]];
   card.rule.replaceChildren(...groups.flatMap(([title, belongs]) => {
@@ -111,32 +112,32 @@ function showRule(card, settings) {
   }));
 }
 
-const countWords = (counts) => Object.entries(counts || {}).filter(([, n]) => n > 0)
+const formatCounts = (counts) => Object.entries(counts || {}).filter(([, n]) => n > 0)
   .map(([reason, n]) => count(n) + " " + reason.replaceAll("_", " ")).join(", ");
 
 function showCard(card, route, now) {
-  put(card.title, route.name);
-  put(card.mode, route.mode);
-  card.mode.dataset.tone = route.mode === "enforce" ? "good" : "calm";
-  put(card.where, route.methods.join(" ") + " " + (route.host || "") + route.path);
+  setText(card.title, route.name);
+  setText(card.mode, route.mode);
+  card.mode.dataset.tone = route.mode === "enforce" ? "good" : "neutral";
+  setText(card.match, route.methods.join(" ") + " " + (route.host || "") + route.path);
   add(card, route.requests || {}, now);
-  plot(card.picture, card.series, route.name);
+  plot(card.svg, card.series, route.name);
   const mean = latest(card.series) || zero();
   for (const [o, { row, cells }] of card.numbers) {
     const all = (route.requests || {})[o] || 0;
-    put(cells[0], rate(mean[o]));
-    put(cells[1], count(all));
+    setText(cells[0], rate(mean[o]));
+    setText(cells[1], count(all));
     row.className = all === 0 ? "none" : "";
   }
-  const refused = [countWords(route.conflicts), countWords(route.rejects)].filter(Boolean).join(", ");
-  const unknown = countWords(route.unknown_outcomes);
-  put(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected so far: " + (refused || "none") + "."
+  const rejected = [formatCounts(route.conflicts), formatCounts(route.rejects)].filter(Boolean).join(", ");
+  const unknown = formatCounts(route.unknown_outcomes);
+  setText(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected so far: " + (rejected || "none") + "."
     + (unknown && " Unknown outcomes: " + unknown + ".")
-    + (route.would ? " What enforce would have done: " + (countWords(route.would) || "nothing yet") + "." : ""));
+    + (route.would ? " Outcomes in enforce mode would have been: " + (formatCounts(route.would) || "none yet") + "." : ""));
   showRule(card, route.settings);
 }
 
-// showRoutes shows all of them, and returns what they do together.
+// showRoutes renders a card for each route and returns the totals across all routes.
 export function showRoutes(into, routes, now) {
   const all = { rate: 0, replayed: 0, inFlight: 0, measured: false };
   const names = new Set(routes.map((r) => r.name));
@@ -160,11 +161,11 @@ export function showRoutes(into, routes, now) {
     all.inFlight += route.in_flight;
   }
   into.querySelector(".empty")?.remove();
-  if (routes.length === 0) into.append(element("p", "No route is configured: every request passes through, unguarded.", "card empty"));
+  if (routes.length === 0) into.append(element("p", "No routes are configured. All requests pass through unguarded.", "card empty"));
   return all;
 }
 
 // redraw fits the plots to a new width.
 export function redraw() {
-  for (const [name, card] of cards) plot(card.picture, card.series, name);
+  for (const [name, card] of cards) plot(card.svg, card.series, name);
 }

@@ -1,6 +1,6 @@
-// Numbers and times as people say them, and elements that hold nothing but text.
+// Helpers for formatting numbers and times and for creating DOM elements.
 
-// element makes an element. Whatever the proxy tells is set as text, never as markup.
+// element creates an element. To prevent XSS, text is never interpreted as markup.
 export function element(name, text, cls) {
   const e = document.createElement(name);
   if (text !== undefined) e.textContent = text;
@@ -8,26 +8,27 @@ export function element(name, text, cls) {
   return e;
 }
 
-export const at = (id) => document.getElementById(id);
+export const byId = (id) => document.getElementById(id);
 
-// put sets a text only where it changes, so that a screen reader isn't told the same again.
-export function put(e, text) {
+// setText sets e's text only if it differs, so that screen readers do not announce it again.
+export function setText(e, text) {
   if (e.textContent !== text) e.textContent = text;
 }
 
 const units = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
 
-// span is a number of seconds in words: "3 minutes", "1 day 4 hours". Exact enough to act on.
-export function span(seconds) {
+// formatDuration formats seconds as an approximate duration, such as "3 minutes" or "1 day 4
+// hours".
+export function formatDuration(seconds) {
   const s = Math.max(0, Math.round(seconds));
   const part = (n, [name]) => n + " " + name + (n === 1 ? "" : "s");
-  // 90 seconds are still seconds: "1 minute" would hide half of them.
+  // Use seconds for less than two minutes, because "1 minute" is too imprecise for 90 seconds.
   const i = units.findIndex(([name, size]) => s >= size && (name !== "minute" || s === size || s >= 2 * size));
   if (i < 0) return part(s, units[3]);
   const size = units[i][1];
   if (i < 2 && s < 10 * size) {
     const smaller = units[i + 1][1];
-    const all = Math.round(s / smaller) * smaller; // so that 23 hours and 60 minutes never are
+    const all = Math.round(s / smaller) * smaller; // round first to avoid "1 hour 60 minutes"
     const rest = Math.round((all % size) / smaller);
     return part(Math.floor(all / size), units[i]) + (rest ? " " + part(rest, units[i + 1]) : "");
   }
@@ -35,7 +36,7 @@ export function span(seconds) {
   return i > 0 && i < 3 && n * size >= units[i - 1][1] ? part(1, units[i - 1]) : part(n, units[i]);
 }
 
-// rate is a number of requests a second.
+// rate formats a number of requests per second.
 export function rate(n) {
   if (n === 0) return "0";
   if (n < 0.1) return "< 0.1";
@@ -44,10 +45,11 @@ export function rate(n) {
 
 export const count = (n) => n.toLocaleString("en-US");
 
-// moment is an instant as the distance from now, with the instant itself for who points at it.
-export function moment(iso, now) {
+// relativeTime returns a time element such as "3 minutes ago", with the absolute time as its
+// tooltip.
+export function relativeTime(iso, now) {
   const seconds = (now - Date.parse(iso)) / 1000;
-  const e = element("time", seconds < 1.5 ? "just now" : span(seconds) + " ago");
+  const e = element("time", seconds < 1.5 ? "just now" : formatDuration(seconds) + " ago");
   e.dateTime = iso;
   e.title = new Date(iso).toLocaleString();
   return e;

@@ -1,0 +1,89 @@
+// A paginated background scan of the store for keys that are unknown or in flight.
+
+export const maxKeys = 1000; // the most keys that are listed, or resolved in one call
+
+let partial; // results of the scan in progress
+let complete; // results of the last complete scan
+let inFlightAt = 0; // when that scan started listing in-flight keys
+let running; // promise of the scan in progress
+let failure; // error of the last scan
+let nextScanAt = 0; // earliest start of the next scan
+
+const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
+const older = (a, b) => timestamp(a) - timestamp(b);
+
+// add adds a key to the group for its state, route and cause. A large group keeps only its oldest
+// and newest keys, and counts the rest.
+function add(groups, k) {
+  const name = JSON.stringify([k.state, k.route, k.cause]);
+  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "none", keys: new Map(), dropped: 0 });
+  const group = groups.get(name);
+  group.keys.set(k.key_hash, k); // a scan may return a key twice
+  if (group.keys.size <= 3 * maxKeys) return;
+  const all = [...group.keys.values()].sort(older);
+  group.dropped += all.splice(maxKeys, all.length - 2 * maxKeys).length;
+  group.keys = new Map(all.map((k) => [k.key_hash, k]));
+}
+
+// run scans the store, unknown outcomes first. To limit the load on the store, the next scan is
+// delayed by three times this one's duration.
+async function run(call) {
+  const began = performance.now();
+  const found = new Map();
+  partial = found;
+  let stateBegan;
+  for (const state of ["unknown", "in-progress"]) {
+    stateBegan = performance.now();
+    let after = "";
+    do {
+      const page = await call("GET", "/api/keys?limit=1000&state=" + state + after);
+      for (const k of page.keys) add(found, k);
+      after = page.next && "&cursor=" + encodeURIComponent(page.next);
+    } while (after);
+  }
+  complete = found;
+  inFlightAt = stateBegan;
+  nextScanAt = performance.now() + 3 * (performance.now() - began);
+}
+
+// advanceScan starts a scan if one is due and waits up to a second for it. A longer scan continues
+// in the background.
+export async function advanceScan(call) {
+  if (failure?.status === 401) failure = undefined; // the user has entered a new token since then
+  if (!running && !failure && performance.now() >= nextScanAt) {
+    running = run(call).catch((error) => { failure = error; }).finally(() => { running = undefined; });
+  }
+  if (running) await Promise.race([running, new Promise((done) => { setTimeout(done, 1000); })]);
+  if (!failure) return;
+  const error = failure;
+  failure = undefined;
+  throw error;
+}
+
+// forget removes resolved keys from the results. If any group has dropped keys, it discards all
+// results, because the next oldest keys are unknown.
+export function forget(keys) {
+  const groups = [complete, partial].flatMap((found) => [...found?.values() || []]);
+  for (const group of groups) for (const k of keys) group.keys.delete(k.key_hash);
+  if (groups.some((group) => group.dropped > 0)) partial = complete = undefined;
+  nextScanAt = 0;
+}
+
+// isComplete reports whether the results cover the whole store.
+export const isComplete = () => complete !== undefined;
+
+// staleFor returns the age of the list of in-flight keys, in seconds.
+export const staleFor = () => (inFlightAt ? (performance.now() - inFlightAt) / 1000 : 0);
+
+// groupsOf returns the groups of keys in a state, largest first, as {route, cause, keys, count}.
+export function groupsOf(state) {
+  const found = [...(complete || partial)?.values() || []].filter((group) => group.state === state);
+  return found.map((group) => ({ ...group, keys: [...group.keys.values()], count: group.keys.size + group.dropped }))
+    .filter((group) => group.count > 0).sort((a, b) => b.count - a.count);
+}
+
+// oldest returns the keys in groups that satisfy matches, oldest first.
+export const oldest = (groups, matches = () => true) => groups.flatMap((group) => group.keys).filter(matches).sort(older);
+
+// total returns the number of keys in groups.
+export const total = (groups) => groups.reduce((sum, group) => sum + group.count, 0);

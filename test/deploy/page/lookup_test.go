@@ -1,0 +1,223 @@
+package page
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// waitState waits until the lookup result shows state.
+func (b *tab) waitState(state string) {
+	b.t.Helper()
+	b.waitText("#found .pill", state)
+}
+
+// A key can be looked up by its raw value or its hash. Freeing an unknown outcome requires the
+// token, and the next request is then executed exactly once.
+func TestLookUpAndFree(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: routes})
+	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: the server responded with a status of 400 \(Bad Request\)`)
+	p.mustSend(t, 502, "/api/payments", "drop-9", "{}")
+	p.mustSend(t, 409, "/api/payments", "drop-9", "{}")
+	p.mustSend(t, 201, "/api/payments", "pay-9", "{}")
+	b.signIn()
+	b.waitRows(1)
+	hash := js[string](b, "document.querySelector('#keys .hash').textContent")
+
+	b.do(selectOption("#route", "payments"))
+	b.fill("#key", "pay-9")
+	b.click("#by-key button")
+	b.waitText("#found .error", "X-Account") // the client's identity is part of the key's scope
+	b.fill("input[name=X-Account]", "acme")
+	b.click("#by-key button")
+	b.waitState("completed")
+	b.waitText("#found", "Its response has status 201")
+	b.fill("input[name=X-Account]", "somebody")
+	b.click("#by-key button")
+	b.waitState("free")
+	b.fill("input[name=X-Account]", "acme")
+	b.fill("#key", "drop-9")
+	b.click("#by-key button")
+	b.waitState("unknown")
+	if got := js[string](b, "document.querySelector('#found .hash').textContent"); got != hash {
+		t.Errorf("lookup returned hash %s, want %s from the list", got, hash)
+	}
+	b.fill("#hash", strings.Repeat("x", 42))
+	b.click("#by-hash button")
+	b.waitText("#found .error", "key_hash")
+	b.fill("#hash", hash)
+	b.click("#by-hash button")
+	b.waitState("unknown")
+	b.resize(375, 812)
+	b.screenshot("found-375")
+	b.resize(1280, 900)
+
+	// Canceling the dialog changes nothing.
+	b.click("#found button.danger")
+	b.until("document.querySelector('#confirm').open")
+	b.screenshot("free")
+	b.resize(375, 812)
+	b.screenshot("free-375")
+	b.resize(1280, 900)
+	b.press("Escape")
+	b.until("!document.querySelector('#confirm').open && document.activeElement === document.querySelector('#found button.danger')")
+	for _, a := range b.nonGETRequests() {
+		if a != "POST /api/lookup" {
+			t.Errorf("got request %s, want only read-only requests", a)
+		}
+	}
+
+	// The page asks for the token again after it is rotated, and rejects a wrong one.
+	p.setToken(t, "another-"+token)
+	b.until("!document.querySelector('#signin').hidden")
+	b.waitText("#token-error", "The token was rejected")
+	b.fill("#token", "wrong-"+token)
+	b.click("#token-form button")
+	b.until("document.querySelector('#token').getAttribute('aria-invalid') === 'true' && document.activeElement.id === 'token'")
+	b.screenshot("wrong-token")
+	if n := u.executed("drop-9"); n != 1 {
+		t.Fatalf("got %d executions, want 1", n)
+	}
+	b.fill("#token", "another-"+token)
+	b.click("#token-form button")
+	b.until("!document.querySelector('#open').hidden")
+
+	b.waitState("unknown") // the lookup result survives signing in again
+	b.click("#found button.danger")
+	b.click("#confirm-yes")
+	b.waitText("#found .done", "Freed 1 key")
+	b.waitState("free")
+	b.waitRows(0)
+	b.screenshot("freed")
+	p.mustSend(t, 201, "/api/payments", "drop-9", "{}")
+	if status, replayed := p.send(t, "/api/payments", "drop-9", "{}"); status != 201 || !replayed {
+		t.Errorf("retry: got status %d, replayed %v, want a replayed 201", status, replayed)
+	}
+	if n := u.executed("drop-9"); n != 2 {
+		t.Errorf("got %d executions, want 2", n)
+	}
+	if got := b.nonGETRequests(); !slices.Contains(got, "POST /api/keys/resolve") {
+		t.Errorf("got requests %v, want POST /api/keys/resolve among them", got)
+	}
+}
+
+// Freeing an in-flight key shows a warning first. In read-only mode, the page does not offer to
+// free keys.
+func TestFreeInFlightAndReadOnly(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: routes})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	for i := range 1100 { // more than one page of the API
+		p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
+	}
+	p.sendHanging(t, u, "/api/payments", "hang-9")
+	b.fill("#key", "hang-9")
+	b.fill("input[name=X-Account]", "acme")
+	b.click("#by-key button")
+	b.waitState("in flight")
+	hash := js[string](b, "document.querySelector('#found .hash').textContent")
+	b.waitText("#in-flight", hash)
+	b.until("document.querySelectorAll('#in-flight li').length === 1") // the list may still show earlier requests
+	b.click("#in-flight button")
+	b.until("document.querySelector('#hash').value !== ''")
+	b.waitState("in flight")
+	b.click("#found button.danger")
+	b.waitText("#confirm-text", "twice")
+	b.click("#confirm-no")
+	b.until("!document.querySelector('#confirm').open")
+	if got := b.nonGETRequests(); !slices.Equal(got, []string{"POST /api/lookup"}) {
+		t.Errorf("got requests %v, want only the lookup", got)
+	}
+
+	p = start(t, setup{upstream: u.URL, routes: routes, readOnly: true})
+	b = open(t, p.control, "/", "")
+	p.mustSend(t, 502, "/api/orders/1", "drop-8", "{}")
+	b.waitText("#notices", "read-only")
+	b.waitRows(1)
+	b.click("#keys input")
+	b.click("#details")
+	b.waitState("unknown")
+	b.waitText("#found", "control.token_file")
+	if n := js[int](b, "document.querySelectorAll('#found button').length"); n != 0 {
+		t.Errorf("got %d buttons, want none", n)
+	}
+	b.fill("#key", "drop-8")
+	b.do(selectOption("#route", "orders"))
+	b.click("#by-key button")
+	b.waitState("unknown") // lookup by raw value also works in read-only mode
+	b.screenshot("read-only")
+}
+
+// A page from another origin in the same browser cannot free keys, read responses or frame the
+// control page, even if it knows the token.
+func TestCrossOriginRequestsAreBlocked(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	for _, withToken := range []bool{true, false} {
+		p := start(t, setup{upstream: u.URL, routes: routes, readOnly: !withToken})
+		key := fmt.Sprintf("drop-%v", withToken)
+		p.mustSend(t, 502, "/api/orders/7", key, "{}")
+		owner := open(t, p.control, "/", unauthorized)
+		if withToken {
+			owner.signIn()
+		}
+		owner.waitRows(1)
+		hash := js[string](owner, "document.querySelector('#keys .hash').textContent")
+
+		evil := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "text/html")
+			fmt.Fprintf(w, `<link rel=icon href=data:,><iframe name=into></iframe><iframe id=framed src="%[1]s/"></iframe>
+<form target=into method=post action="%[1]s/api/keys/resolve"><input name=force value=1></form>
+<form target=into method=get action="%[1]s/api/keys/%[2]s"></form>`, p.control, hash)
+		}))
+		t.Cleanup(evil.Close)
+		from := evil.URL // same-site but cross-origin; cross-site if there is a token
+		if withToken {
+			from = strings.Replace(from, "127.0.0.1", "localhost", 1)
+		}
+		b := openUnrestricted(t, from)
+		b.until("document.readyState === 'complete'")
+		js[bool](b, `(async () => {
+			for (const form of document.forms) await new Promise((done) => {
+				document.querySelector("[name=into]").onload = done;
+				form.submit();
+			});
+			return true;
+		})()`)
+		tries := js[[]string](b, fmt.Sprintf(`(async () => {
+			const readable = [];
+			for (const options of [
+				{method: "POST", credentials: "include"},
+				{method: "POST", credentials: "include", mode: "no-cors"},
+				{method: "POST", headers: {Authorization: "Bearer %[3]s"}},
+				{method: "DELETE", credentials: "include"},
+				{method: "GET", credentials: "include"},
+			]) for (const path of ["/api/keys/resolve", "/api/keys/%[2]s", "/api/status", "/drain", "/api/lookup"]) {
+				try {
+					const response = await fetch("%[1]s" + path, options);
+					if (response.type !== "opaque") readable.push(options.method + " " + path + " " + response.status);
+				} catch { /* blocked, as expected */ }
+			}
+			return readable;
+		})()`, p.control, hash, token))
+		for _, request := range tries {
+			t.Errorf("another origin can read the response to %s", request)
+		}
+		b.screenshot(fmt.Sprintf("another-origin-%v", withToken))
+
+		p.mustSend(t, 409, "/api/orders/7", key, "{}") // still unknown
+		if n := u.executed(key); n != 1 {
+			t.Errorf("got %d executions, want 1", n)
+		}
+		if log := p.log.String(); strings.Contains(log, "draining") || strings.Contains(log, "an operator changed") {
+			t.Errorf("the log shows that another origin changed state:\n%s", log)
+		}
+	}
+}

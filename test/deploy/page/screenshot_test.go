@@ -1,0 +1,123 @@
+package page
+
+import (
+	"bytes"
+	"fmt"
+	"image"
+	"image/color"
+	"image/png"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+const (
+	screenshotFile    = "../../../docs/control-page.png"
+	screenshotWidth   = 1100
+	maxScreenshotSize = 150 << 10 // bytes
+)
+
+// TestScreenshot checks the screenshot in the documentation. To regenerate it, run:
+//
+//	UPDATE_GOLDEN=1 go test ./page -run Screenshot
+func TestScreenshot(t *testing.T) {
+	if os.Getenv("UPDATE_GOLDEN") != "" {
+		if err := os.WriteFile(screenshotFile, takeScreenshot(t), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	raw, err := os.ReadFile(screenshotFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c, err := png.DecodeConfig(bytes.NewReader(raw)); err != nil || c.Width != screenshotWidth || len(raw) > maxScreenshotSize {
+		t.Errorf("got %d bytes, width %d (%v), want width %d and at most %d bytes", len(raw), c.Width, err, screenshotWidth, maxScreenshotSize)
+	}
+	text, err := os.ReadFile("../../../docs/control-api.md")
+	if err != nil || !strings.Contains(string(text), "(control-page.png)") {
+		t.Errorf("docs/control-api.md does not include the screenshot (%v)", err)
+	}
+}
+
+// takeScreenshot captures the page after about 50 seconds of varying traffic.
+func takeScreenshot(t *testing.T) []byte {
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: strings.Join(strings.Split(routes, "\n")[:3], "\n")})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	p.mustSend(t, 201, "/api/payments", "pay", "{}")
+	end := make(chan struct{})
+	var all sync.WaitGroup
+	all.Go(func() {
+		for i := 0; ; i++ {
+			select {
+			case <-end:
+				return
+			case <-time.After(time.Duration(60+40*(i/50%3)) * time.Millisecond):
+			}
+			p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
+			switch i % 10 {
+			case 0, 3:
+				p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
+			case 5:
+				p.mustSend(t, 201, "/api/orders/1", "", "{}")
+			case 6:
+				p.mustSend(t, 422, "/api/payments", "pay", "[]")
+			case 1, 7, 8:
+				p.mustSend(t, 201, "/api/orders/1", fmt.Sprint("order-", i), "{}")
+			}
+		}
+	})
+	up := func(seconds int) string {
+		return fmt.Sprintf("Number(/up (\\d+) second/.exec(document.querySelector('#build').textContent)?.[1] ?? 60) >= %d", seconds)
+	}
+	b.until(up(30))
+	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")
+	b.until(up(50))
+	p.sendHanging(t, u, "/api/payments", "hang-1")
+	b.until("document.querySelectorAll('#keys li, #in-flight li').length === 2")
+	b.fill("#key", "drop-1")
+	b.fill("input[name=X-Account]", "acme")
+	b.click("#by-key button")
+	b.waitState("unknown")
+	js[bool](b, "document.activeElement.blur() || true")
+	b.resize(screenshotWidth, 700)
+	raw := b.screenshot("picture")
+	close(end)
+	all.Wait()
+	return quantize(t, raw)
+}
+
+// quantize shrinks a PNG by reducing it to its 256 most common colors.
+func quantize(t *testing.T, raw []byte) []byte {
+	full, err := png.Decode(bytes.NewReader(raw))
+	if err != nil {
+		t.Fatal(err)
+	}
+	bounds, counts := full.Bounds(), map[color.Color]int{}
+	for y := bounds.Min.Y; y < bounds.Max.Y; y++ {
+		for x := bounds.Min.X; x < bounds.Max.X; x++ {
+			counts[full.At(x, y)]++
+		}
+	}
+	var palette color.Palette
+	for c := range counts {
+		palette = append(palette, c)
+	}
+	slices.SortFunc(palette, func(a, b color.Color) int { return counts[b] - counts[a] })
+	small := image.NewPaletted(bounds, palette[:min(len(palette), 256)])
+	for y := bounds.Min.Y; y < bounds.Max.Y; y++ {
+		for x := bounds.Min.X; x < bounds.Max.X; x++ {
+			small.Set(x, y, full.At(x, y))
+		}
+	}
+	var out bytes.Buffer
+	encoder := png.Encoder{CompressionLevel: png.BestCompression}
+	if err := encoder.Encode(&out, small); err != nil {
+		t.Fatal(err)
+	}
+	return out.Bytes()
+}
