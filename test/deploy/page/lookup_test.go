@@ -49,7 +49,7 @@ func TestLookUpAndFree(t *testing.T) {
 	}
 	b.fill("#hash", strings.Repeat("x", 42))
 	b.click("#by-hash button")
-	b.waitText("#found .error", "key_hash")
+	b.waitText("#found .error", "43 characters")
 	b.fill("#hash", hash)
 	b.click("#by-hash button")
 	b.waitState("unknown")

@@ -93,6 +93,6 @@ func TestWarnings(t *testing.T) {
 	u.CloseClientConnections()
 	p.mustSend(t, 502, "/api/payments", "pay-1", "{}")
 	b.waitText("#notices > [data-tone=bad]", "Requests have been failing since ")
-	b.waitText("#notices > [data-tone=bad]", ": the service can't be reached: connection refused.")
+	b.waitText("#notices > [data-tone=bad]", ": the upstream is unreachable: connection refused.")
 	b.waitText("#health", "upstream unreachable")
 }
