@@ -118,7 +118,7 @@ func TestCommonMistakes(t *testing.T) {
 		"server: {listen: '*:8080'}":            `server.listen: must be an address, such as ":8080"`,
 		"upstream: http://app:3000":             "upstream: must be a section of settings, such as {url: …}",
 		"upstream: {url: 'app:3000'}":           "upstream.url: must begin with http://",
-		"upstream: {url: 'http://app:3000/v1'}": "upstream.url: must end after the host",
+		"upstream: {url: 'http://app:3000/v1'}": "upstream.url: must not contain a path",
 		"routes: {pay: {path: /pay}}":           "routes: must be a list, such as [{name: …}]",
 		"store: redis":                          "store: must be a section of settings, such as {type: …}",
 		"log: {access: on}":                     "log.access: must be true or false",

@@ -148,7 +148,7 @@ func TestAReloadIsRefused(t *testing.T) {
 	check(at(7, 34), at(8, 12), at(8, 28), "did you mean ttl?")
 
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
-	check(p.ConfigFile+":1:", "not YAML")
+	check(p.ConfigFile+":1:", "invalid YAML")
 
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // cut off, or so it seems
 	check("no routes any more")
@@ -167,7 +167,7 @@ func TestAReloadIsRefused(t *testing.T) {
 	none.Routes = "  []"
 	p.Reconfigure(t, none)
 	p.AwaitReloads(t, "ok", 1)
-	p.AwaitLog(t, "there are none: every request passes through")
+	p.AwaitLog(t, "no routes are configured")
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
 }
 
