@@ -8,9 +8,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests come without a key, contract §6.
+// This file tests keys that the proxy derives for requests without an Idempotency-Key header.
 
-const webhooks = `
+const webhookRoutes = `
   - {name: github, path: /github, missing_header: derive, key_from: [{header: X-GitHub-Delivery}], forward_key: false}
   - {name: stripe, path: /stripe, missing_header: derive, key_from: [{json: /id}], fingerprint: {body: json, ignore: [/pending_webhooks]}, scope_by_route: true}
   - {name: several, path: /several, missing_header: derive, key_from: [{header: X-Event}, {json: /event/id}, {query: request_id}, {form: token}], max_key_length: 20, scope_by_route: true}
@@ -19,12 +19,12 @@ const webhooks = `
 
 func TestWebhooks(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhooks)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhookRoutes)
 	delivery := harness.Unique("delivery")
 	github := harness.Request{Target: "/github", Body: `{"action":"opened"}`, Header: []string{"X-GitHub-Delivery: " + delivery, "X-GitHub-Event: pull_request"}}
 	first := p.SendAndReplay(t, github, 201)
 	if got := up.Last(t).Header.Values("X-GitHub-Delivery"); len(got) != 1 || got[0] != delivery {
-		t.Errorf("the upstream got %q", got)
+		t.Errorf("upstream got X-GitHub-Delivery %q, want %q", got, delivery)
 	}
 	hidden := github
 	hidden.Header = append([]string{"Connection: X-GitHub-Delivery"}, github.Header...)
@@ -44,16 +44,17 @@ func TestWebhooks(t *testing.T) {
 	p.Send(t, stripe).WantReplayOf(t, first)
 	up.WantExecutions(t, 3)
 
-	// The same words as a key that was sent, or in another place, are another operation.
+	// The same value identifies a different operation if it is sent as an explicit key or derived
+	// from another source.
 	p.SendAndReplay(t, harness.Request{Target: "/stripe", Key: event, Body: stripe.Body}, 201)
 	p.SendAndReplay(t, harness.Request{Target: "/github", Key: delivery, Body: github.Body}, 201)
 	p.SendAndReplay(t, harness.Request{Target: "/github", Header: []string{"X-GitHub-Delivery: " + event}, Body: stripe.Body}, 201)
 	up.WantExecutions(t, 6)
 }
 
-func TestAKeyThatWasSentWins(t *testing.T) {
+func TestExplicitKeyOverridesDerivedKey(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhooks)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhookRoutes)
 	one := harness.Request{Target: "/github", Key: harness.NewKey(), Header: []string{"X-GitHub-Delivery: " + harness.Unique("delivery")}}
 	first := p.SendAndReplay(t, one, 201)
 	two := one
@@ -63,7 +64,7 @@ func TestAKeyThatWasSentWins(t *testing.T) {
 	p.SendAndReplay(t, two, 201)
 	up.WantExecutions(t, 2)
 	if got := up.Last(t).Header.Values("Idempotency-Key"); len(got) != 0 {
-		t.Errorf("the upstream got %q", got)
+		t.Errorf("upstream got key %q, want none", got)
 	}
 	for _, bad := range []string{"Idempotency-Key:", `Idempotency-Key: "abc`, "Idempotency-Key: a b"} {
 		p.Send(t, harness.Request{Target: "/github", Header: append([]string{bad}, one.Header...)}).WantRejected(t, 400, "invalid_key")
@@ -71,35 +72,35 @@ func TestAKeyThatWasSentWins(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-func TestPlacesOfDerivedKeys(t *testing.T) {
+func TestDerivedKeySources(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhooks)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, webhookRoutes)
 	json := func(body string) harness.Request { return harness.Request{Target: "/several", Body: body} }
 	multi := func(fields ...string) harness.Request { return harness.MultipartRequest(t, "/several", fields...) }
-	seen := 0
+	executions := 0
 	for name, req := range map[string]harness.Request{
-		"header":                    {Target: "/several", Header: []string{"X-Event: 1"}},
-		"header, any bytes":         {Target: "/several", Header: []string{"X-Event: a b\xff"}},
-		"header before JSON":        {Target: "/several", Header: []string{"X-Event: 2"}, Body: `{"event":{"id":"1"}}`},
-		"JSON string":               json(`{"event":{"id":"1"}}`),
-		"JSON number":               json(`{"event":{"id":1}}`),
-		"JSON big number":           json(`{"event":{"id":9007199254740993}}`),
-		"JSON the next number":      json(`{"event":{"id":9007199254740992}}`),
-		"an empty header, JSON":     {Target: "/several", Header: []string{"X-Event:"}, Body: `{"event":{"id":"2"}}`},
-		"query":                     {Target: "/several?request_id=1"},
-		"query after JSON null":     {Target: "/several?request_id=2", Body: `{"event":{"id":null}}`},
-		"urlencoded form":           harness.FormRequest("/several", "token=1&a=b"),
-		"urlencoded form, in turn":  harness.FormRequest("/several?request_id=", "token=2"),
-		"multipart form":            multi("a=b", "token=3"),
-		"multipart form, of a file": multi("token@name=5", "token=4"),
+		"header":                     {Target: "/several", Header: []string{"X-Event: 1"}},
+		"header, any bytes":          {Target: "/several", Header: []string{"X-Event: a b\xff"}},
+		"header before JSON":         {Target: "/several", Header: []string{"X-Event: 2"}, Body: `{"event":{"id":"1"}}`},
+		"JSON string":                json(`{"event":{"id":"1"}}`),
+		"JSON number":                json(`{"event":{"id":1}}`),
+		"JSON big number":            json(`{"event":{"id":9007199254740993}}`),
+		"JSON adjacent big number":   json(`{"event":{"id":9007199254740992}}`),
+		"JSON after empty header":    {Target: "/several", Header: []string{"X-Event:"}, Body: `{"event":{"id":"2"}}`},
+		"query":                      {Target: "/several?request_id=1"},
+		"query after JSON null":      {Target: "/several?request_id=2", Body: `{"event":{"id":null}}`},
+		"urlencoded form":            harness.FormRequest("/several", "token=1&a=b"),
+		"form after empty query":     harness.FormRequest("/several?request_id=", "token=2"),
+		"multipart form":             multi("a=b", "token=3"),
+		"multipart form with a file": multi("token@name=5", "token=4"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			p.SendAndReplay(t, req, 201)
-			seen++
-			up.WantExecutions(t, seen)
+			executions++
+			up.WantExecutions(t, executions)
 		})
 	}
-	// The same token in another form: the same key, and another request.
+	// A different form with the same token reuses the key.
 	p.Send(t, multi("a=c", "token=3")).WantRejected(t, 422, "key_reuse")
 
 	long := strings.Repeat("secret-", 3)
@@ -107,10 +108,10 @@ func TestPlacesOfDerivedKeys(t *testing.T) {
 		harness.Request
 		code string
 	}{
-		"nothing":             {harness.Request{Target: "/several"}, "missing_key"},
+		"no source":           {harness.Request{Target: "/several"}, "missing_key"},
 		"all empty":           {harness.Request{Target: "/several?request_id=", Header: []string{"X-Event:"}, Body: `{"event":{"id":""}}`}, "missing_key"},
-		"a file":              {multi("token@name=5"), "missing_key"},
-		"an object":           {json(`{"event":{"id":{}}}`), "missing_key"},
+		"file part":           {multi("token@name=5"), "missing_key"},
+		"JSON object":         {json(`{"event":{"id":{}}}`), "missing_key"},
 		"header twice":        {harness.Request{Target: "/several", Header: []string{"X-Event: 1", "X-Event: 1"}}, "invalid_key"},
 		"header too long":     {harness.Request{Target: "/several", Header: []string{"X-Event: " + long}}, "invalid_key"},
 		"member twice":        {json(`{"event":{"id":1,"id":1}}`), "invalid_key"},
@@ -120,31 +121,32 @@ func TestPlacesOfDerivedKeys(t *testing.T) {
 		"field twice":         {harness.FormRequest("/several", "token=1&token=1"), "invalid_key"},
 		"field too long":      {harness.FormRequest("/several", "token="+long), "invalid_key"},
 		"part twice":          {multi("token=1", "token=1"), "invalid_key"},
-		"an underscore twin":  {harness.Request{Target: "/several", Header: []string{"X_Event: 1"}}, "bad_request"},
+		"disguised header":    {harness.Request{Target: "/several", Header: []string{"X_Event: 1"}}, "bad_request"},
 		"without derive":      {harness.Request{Target: "/plain", Header: []string{"X-Event: 1"}}, "missing_key"},
-		"an upgrade":          {harness.Request{Target: "/several", Header: []string{"X-Event: 3", "Connection: Upgrade", "Upgrade: websocket"}}, "bad_request"},
+		"upgrade":             {harness.Request{Target: "/several", Header: []string{"X-Event: 3", "Connection: Upgrade", "Upgrade: websocket"}}, "bad_request"},
 		"without an identity": {harness.Request{Target: "/account", Header: []string{"X-Event: 1"}}, "missing_identity"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := p.Send(t, tc.Request).WantRejected(t, 400, tc.code)
 			if tc.code != "bad_request" && strings.Contains(got.Detail, long) {
-				t.Errorf("the detail repeats the key: %s", got.Detail)
+				t.Errorf("detail echoes the key: %s", got.Detail)
 			}
 		})
 	}
-	up.WantExecutions(t, seen)
+	up.WantExecutions(t, executions)
 	if got := p.Send(t, harness.Request{Target: "/several"}).WantRejected(t, 400, "missing_key").Detail; !strings.Contains(got, "X-Event, /event/id of a JSON body") {
-		t.Errorf("the detail doesn't name the places: %s", got)
+		t.Errorf("got detail %q, want it to list the key sources", got)
 	}
 
 	p.SendAndReplay(t, harness.Request{Target: "/account", Header: []string{"X-Event: 1", "X-Account: a"}}, 201)
 	p.SendAndReplay(t, harness.Request{Target: "/account", Header: []string{"X-Event: 1", "X-Account: b"}}, 201)
-	up.WantExecutions(t, seen+2)
+	up.WantExecutions(t, executions+2)
 	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="invalid_key",route="several"}`: 9})
 }
 
-// Adyen numbers no events, JSON-RPC no notifications, and some pages make a new key for each click.
-func TestKeysOfOtherClients(t *testing.T) {
+// TestDerivedKeysForSpecialClients covers Adyen events, which have no single ID, JSON-RPC
+// notifications, which have no ID at all, and pages that generate a new key for every click.
+func TestDerivedKeysForSpecialClients(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: adyen, path: /adyen, missing_header: derive, key_from: [{all: [{json: /eventCode}, {json: /pspReference}]}]}
@@ -162,12 +164,12 @@ func TestKeysOfOtherClients(t *testing.T) {
 	for range 2 {
 		p.Send(t, harness.Request{Target: "/rpc", Body: `{"method":"seen"}`}).WantFresh(t, 201)
 	}
-	for _, unread := range []harness.Request{ // which may have an id
+	for _, unparsable := range []harness.Request{ // these unparsable bodies might contain an ID
 		{Body: `{"id":2,}`, Header: []string{"Content-Type: application/json"}},
 		{Body: "\x1f\x8b", Header: []string{"Content-Encoding: gzip"}},
 	} {
-		unread.Target = "/rpc"
-		p.Send(t, unread).WantRejected(t, 400, "invalid_key")
+		unparsable.Target = "/rpc"
+		p.Send(t, unparsable).WantRejected(t, 400, "invalid_key")
 	}
 	up.WantExecutions(t, 5)
 
@@ -178,8 +180,9 @@ func TestKeysOfOtherClients(t *testing.T) {
 	up.WantExecutions(t, 6)
 }
 
-// Whoever named a wrong cookie finds it in the log; and an app that knows of no keys learns what its key is.
-func TestWhatAKeyIsMadeOfIsSaid(t *testing.T) {
+// TestDerivedKeyDiagnostics verifies that the log names a configured cookie that requests don't
+// have, and that a key_reuse rejection names the source of the derived key.
+func TestDerivedKeyDiagnostics(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: shop, path: /shop, missing_header: derive, key_from: [{fingerprint: 1h}], fingerprint: {cookies: [SHOPID]}}
@@ -191,22 +194,22 @@ func TestWhatAKeyIsMadeOfIsSaid(t *testing.T) {
 	p.AwaitLog(t, `"route":"shop"`, `"unguarded":"nothing tells its client from others: it has no cookie SHOPID"`)
 
 	p.SendAndReplay(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":5}`}, 201)
-	refusal := p.Send(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":6}`}).WantRejected(t, 422, "key_reuse")
-	if !strings.Contains(refusal.Detail, "takes its key from /order_no of a JSON body") {
-		t.Errorf("refused: %s", refusal.Detail)
+	problem := p.Send(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":6}`}).WantRejected(t, 422, "key_reuse")
+	if !strings.Contains(problem.Detail, "takes its key from /order_no of a JSON body") {
+		t.Errorf("got detail %q, want it to name the key source", problem.Detail)
 	}
 	up.WantExecutions(t, 3)
 }
 
-const clicks = `
+const clickRoutes = `
   - {name: orders, path: /orders, missing_header: derive, key_from: [{fingerprint: 8s}], fingerprint: {cookies: [session]}}
   - {name: quick, path: /quick, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account}
   - {name: unsure, path: /unsure, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account, lease: 9s}`
 
-func TestADoubleClick(t *testing.T) {
+func TestDoubleClickExecutesOnce(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clicks)
+		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clickRoutes)
 		click := func(item string) harness.Request {
 			r := harness.MultipartRequest(t, "/orders", "item="+item, "count=1")
 			r.Header = append(r.Header, "Cookie: session=0123456789abcdef")
@@ -225,25 +228,26 @@ func TestADoubleClick(t *testing.T) {
 		p.Send(t, other).WantFresh(t, 201)
 		up.WantExecutions(t, 3)
 
-		// A click that is replayed doesn't begin the window anew.
+		// Replays don't extend the window.
 		var second *harness.Response
 		harness.Eventually(t, "a second order", func() bool {
 			second = p.Send(t, click("chair"))
 			return len(second.Values(harness.ReplayHeader)) == 0
 		})
 		if since := time.Since(opened); since < 8*time.Second {
-			t.Errorf("the window of 8s was over after %v", since)
+			t.Errorf("window ended after %v, want at least 8s", since)
 		}
 		p.Send(t, click("chair")).WantReplayOf(t, second.WantFresh(t, 201))
 		up.WantExecutions(t, 4)
 	})
 }
 
-// The window is shorter than the lease and than the request.
-func TestAClickDuringALongRequest(t *testing.T) {
+// TestFingerprintKeyOutlivesWindowWhileInProgress verifies that duplicates are rejected for as long
+// as the request runs, even after the window and the initial lease have elapsed.
+func TestFingerprintKeyOutlivesWindowWhileInProgress(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clicks)
+		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clickRoutes)
 		clicks := []harness.Request{{Target: "/quick", Header: harness.AccountHeader()}, {Target: "/unsure", Header: harness.AccountHeader()}} // leases of 30s and 9s
 		var running []harness.Pending
 		for _, r := range clicks {
@@ -251,9 +255,9 @@ func TestAClickDuringALongRequest(t *testing.T) {
 			g.AwaitArrival(t)
 		}
 		up.SetHandler(harness.Created)
-		began := time.Now()
+		start := time.Now()
 		p.AwaitExpiry(t, harness.Request{Target: "/quick", Header: harness.AccountHeader(), Body: "x"})
-		harness.Eventually(t, "past the shorter lease", func() bool { return time.Since(began) > 9*time.Second })
+		harness.Eventually(t, "the shorter lease to elapse", func() bool { return time.Since(start) > 9*time.Second })
 		for _, r := range clicks {
 			p.Send(t, r).WantRejected(t, 409, "in_progress")
 		}
@@ -265,16 +269,16 @@ func TestAClickDuringALongRequest(t *testing.T) {
 	})
 }
 
-func TestAClickOfUnknownOutcome(t *testing.T) {
+func TestFingerprintKeyIsHeldAfterUnknownOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
-		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: clicks})
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: clickRoutes})
 		req := harness.Request{Target: "/unsure", Header: harness.AccountHeader()}
 		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
 		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
 		key := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/keys/"+p.ListKeys(t, "state=unknown")[0].Hash, ""), 200, "")
 		if left, _ := key["ttl_left_seconds"].(float64); left < 480 || left > 600 {
-			t.Errorf("the key is held for another %v s, want about 10 minutes", left)
+			t.Errorf("got a remaining TTL of %v s, want about 10 minutes", left)
 		}
 		up.WantExecutions(t, 1)
 	})

@@ -43,10 +43,10 @@ func TestExplainAgreesWithTheProxy(t *testing.T) {
 	} {
 		result := explainResult(t, p, tc.req)
 		if got := harness.ParseProblem(p.Send(t, tc.req)).Code; got != tc.code {
-			t.Errorf("%s: the proxy responds with code %q, want %q", name, got, tc.code)
+			t.Errorf("%s: proxy returned code %q, want %q", name, got, tc.code)
 		}
 		if strings.HasPrefix(result, "is refused: "+tc.code) != (tc.code != "") {
-			t.Errorf("%s: explain says %q, want code %q", name, result, tc.code)
+			t.Errorf("%s: explain printed %q, want code %q", name, result, tc.code)
 		}
 	}
 	up.WantExecutions(t, 2)

@@ -7,25 +7,25 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests ask which two requests are the same one, contract §3.
+// This file tests which requests have the same fingerprint.
 
-func TestWhichRequestsAreTheSame(t *testing.T) {
+func TestFingerprintEquivalence(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: all, path: "/{rest...}"}
   - {name: off, path: "/off/{rest...}", fingerprint: {enabled: false}}
   - {name: parts, path: "/parts/{rest...}", fingerprint: {parts: [method, query]}}
   - {name: headers, path: "/headers/{rest...}", fingerprint: {headers: [X-Mode, Content-Type]}}`)
-	seen := 0
-	for _, tc := range sameness() {
+	executions := 0
+	for _, tc := range fingerprintPairs() {
 		t.Run(tc.name, func(t *testing.T) {
 			first, second := tc.first, tc.second
 			first.Key = harness.NewKey()
 			second.Key = first.Key
 			response := p.Send(t, first).WantFresh(t, 201)
-			seen++
+			executions++
 			if got := up.Last(t).Target; got != first.Target {
-				t.Errorf("sent %q, the upstream got %q", first.Target, got)
+				t.Errorf("upstream got target %q, want %q", got, first.Target)
 			}
 			again := p.Send(t, second)
 			if tc.same {
@@ -34,90 +34,91 @@ func TestWhichRequestsAreTheSame(t *testing.T) {
 				again.WantRejected(t, 422, "key_reuse")
 			}
 			p.Send(t, first).WantReplayOf(t, response)
-			up.WantExecutions(t, seen)
+			up.WantExecutions(t, executions)
 		})
 	}
 }
 
-type pair struct {
+type requestPair struct {
 	name          string
 	first, second harness.Request
 	same          bool
 }
 
-func sameness() []pair {
-	target := func(name, a, b string, same bool) pair {
-		return pair{name, harness.Request{Target: a}, harness.Request{Target: b}, same}
+func fingerprintPairs() []requestPair {
+	target := func(name, a, b string, same bool) requestPair {
+		return requestPair{name, harness.Request{Target: a}, harness.Request{Target: b}, same}
 	}
-	all := []pair{
-		target("parameters in another order", "/p?a=1&b=2", "/p?b=2&a=1", true),
-		target("values of one name in another order", "/p?t=a&t=b", "/p?t=b&t=a", false),
-		target("the order across names", "/p?a=1&b=2&a=3", "/p?b=2&a=1&a=3", true),
+	all := []requestPair{
+		target("reordered parameters", "/p?a=1&b=2", "/p?b=2&a=1", true),
+		target("reordered values of one parameter", "/p?t=a&t=b", "/p?t=b&t=a", false),
+		target("interleaved parameters", "/p?a=1&b=2&a=3", "/p?b=2&a=1&a=3", true),
 		target("names without values", "/p?a&b", "/p?b&a", true),
-		target("a value or none", "/p?a=1", "/p", false),
-		target("an empty value more", "/p?a=1", "/p?a=1&a=", false),
-		target("another name", "/p?a=1", "/p?b=1", false),
-		target("names by case", "/p?a=1", "/p?A=1", false),
-		target("an encoded separator", "/p?a=1&b=2", "/p?a=1%26b=2", false),
-		target("an encoded equals sign", "/p?a%3D1", "/p?a=1", false),
-		target("query to path", "/x?b=1", "/xb=1", false),
-		target("query to path, encoded", "/x?b=1", "/x%3Fb=1", false),
-		target("path to query", "/x/y?z", "/x?y/z", false),
+		target("missing parameter", "/p?a=1", "/p", false),
+		target("extra empty value", "/p?a=1", "/p?a=1&a=", false),
+		target("different name", "/p?a=1", "/p?b=1", false),
+		target("names differ in case", "/p?a=1", "/p?A=1", false),
+		target("encoded separator", "/p?a=1&b=2", "/p?a=1%26b=2", false),
+		target("encoded equals sign", "/p?a%3D1", "/p?a=1", false),
+		target("query moved into path", "/x?b=1", "/xb=1", false),
+		target("query moved into path, encoded", "/x?b=1", "/x%3Fb=1", false),
+		target("path moved into query", "/x/y?z", "/x?y/z", false),
 		target("unparsable: semicolon", "/p?a=1;b=2", "/p?a=1", false),
-		target("unparsable: other values", "/p?a=1;b=2", "/p?a=1;b=3", false),
-		target("unparsable: broken escapes", "/p?a=%zz", "/p?a=%zy", false),
-		target("unparsable: a broken escape or none", "/p?a=%zz&b=2", "/p?b=2", false),
-		target("unparsable: itself", "/p?a=%zz&b=1;2", "/p?a=%zz&b=1;2", true),
-		target("paths by case", "/p/a", "/p/A", false),
-		target("an encoded slash", "/p/a%2Fb", "/p/a/b", false),
-		target("another path", "/p/1", "/p/2", false),
+		target("unparsable: different values", "/p?a=1;b=2", "/p?a=1;b=3", false),
+		target("unparsable: different invalid escapes", "/p?a=%zz", "/p?a=%zy", false),
+		target("unparsable: invalid escape removed", "/p?a=%zz&b=2", "/p?b=2", false),
+		target("unparsable: identical", "/p?a=%zz&b=1;2", "/p?a=%zz&b=1;2", true),
+		target("paths differ in case", "/p/a", "/p/A", false),
+		target("encoded slash", "/p/a%2Fb", "/p/a/b", false),
+		target("different path", "/p/1", "/p/2", false),
 
-		target("off: another query", "/off/p?a=1", "/off/p?a=2", true),
-		{"off: another body", harness.Request{Target: "/off/p", Body: "a"}, harness.Request{Target: "/off/p", Body: "b"}, true},
-		{"parts: another body", harness.Request{Target: "/parts/p?a=1", Body: "a"}, harness.Request{Target: "/parts/p?a=1", Body: "b"}, true},
-		target("parts: another path", "/parts/p?a=1", "/parts/q?a=1", true),
-		target("parts: another query", "/parts/p?a=1", "/parts/p?a=2", false),
-		{"parts: another method", harness.Request{Target: "/parts/p"}, harness.Request{Target: "/parts/p", Method: "PUT"}, false},
+		target("off: different query", "/off/p?a=1", "/off/p?a=2", true),
+		{"off: different body", harness.Request{Target: "/off/p", Body: "a"}, harness.Request{Target: "/off/p", Body: "b"}, true},
+		{"parts: different body", harness.Request{Target: "/parts/p?a=1", Body: "a"}, harness.Request{Target: "/parts/p?a=1", Body: "b"}, true},
+		target("parts: different path", "/parts/p?a=1", "/parts/q?a=1", true),
+		target("parts: different query", "/parts/p?a=1", "/parts/p?a=2", false),
+		{"parts: different method", harness.Request{Target: "/parts/p"}, harness.Request{Target: "/parts/p", Method: "PUT"}, false},
 	}
-	return append(append(all, sameHeaders()...), sameBodies()...)
+	return append(append(all, headerPairs()...), bodyPairs()...)
 }
 
-func sameHeaders() []pair {
-	header := func(name, target string, a, b []string, same bool) pair {
-		return pair{name, harness.Request{Target: target, Header: a}, harness.Request{Target: target, Header: b}, same}
+func headerPairs() []requestPair {
+	header := func(name, target string, a, b []string, same bool) requestPair {
+		return requestPair{name, harness.Request{Target: target, Header: a}, harness.Request{Target: target, Header: b}, same}
 	}
-	return []pair{
-		header("headers of the way", "/p", []string{"Date: Tue, 15 Nov 1994 08:12:31 GMT", "User-Agent: a/1", "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "X-Forwarded-For: 1.2.3.4", "X-Request-Id: 1", "X-Stainless-Retry-Count: 0"},
+	return []requestPair{
+		header("per-attempt headers", "/p", []string{"Date: Tue, 15 Nov 1994 08:12:31 GMT", "User-Agent: a/1", "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "X-Forwarded-For: 1.2.3.4", "X-Request-Id: 1", "X-Stainless-Retry-Count: 0"},
 			[]string{"User-Agent: b/2", "traceparent: 00-1af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "X-Forwarded-For: 5.6.7.8", "X-Request-Id: 2", "X-Stainless-Retry-Count: 1", "Accept: */*"}, true),
-		header("named headers", "/headers/p", []string{"X-Mode: live"}, []string{"X-Mode: test"}, false),
-		header("a named header less", "/headers/p", []string{"X-Mode: live"}, nil, false),
-		header("a named header twice", "/headers/p", []string{"X-Mode: a", "X-Mode: b"}, []string{"X-Mode: a, b"}, false),
-		header("from one named header to the next", "/headers/p", []string{"X-Mode: a", "Content-Type: b"}, []string{"X-Mode: b", "Content-Type: a"}, false),
-		header("headers beside the named", "/headers/p", []string{"X-Mode: live", "X-Other: 1"}, []string{"X-Other: 2", "x-mode: live"}, true),
+		header("configured header differs", "/headers/p", []string{"X-Mode: live"}, []string{"X-Mode: test"}, false),
+		header("configured header missing", "/headers/p", []string{"X-Mode: live"}, nil, false),
+		header("configured header repeated", "/headers/p", []string{"X-Mode: a", "X-Mode: b"}, []string{"X-Mode: a, b"}, false),
+		header("values swapped between configured headers", "/headers/p", []string{"X-Mode: a", "Content-Type: b"}, []string{"X-Mode: b", "Content-Type: a"}, false),
+		header("other headers differ", "/headers/p", []string{"X-Mode: live", "X-Other: 1"}, []string{"X-Other: 2", "x-mode: live"}, true),
 	}
 }
 
-func sameBodies() []pair {
-	body := func(name, a, b string, same bool) pair {
-		return pair{name, harness.Request{Target: "/p", Body: a}, harness.Request{Target: "/p", Body: b}, same}
+func bodyPairs() []requestPair {
+	body := func(name, a, b string, same bool) requestPair {
+		return requestPair{name, harness.Request{Target: "/p", Body: a}, harness.Request{Target: "/p", Body: b}, same}
 	}
 	long := strings.Repeat("x", 500_000)
-	return []pair{
-		body("a space in a body", `{"a":1}`, `{"a": 1}`, false),
-		body("no body and a line end", "", "\n", false),
-		body("the last byte of a long body", long+"a", long+"b", false),
-		body("a body and a longer one", long, long+"x", false),
-		body("zero bytes", "\x00", "\x00\x00", false),
+	return []requestPair{
+		body("extra space in body", `{"a":1}`, `{"a": 1}`, false),
+		body("empty body and newline", "", "\n", false),
+		body("last byte of long body differs", long+"a", long+"b", false),
+		body("body with extra byte", long, long+"x", false),
+		body("NUL bytes", "\x00", "\x00\x00", false),
 	}
 }
 
-// The spellings of a guarded path are guarded, and each is forwarded as it was sent.
-func TestSpellingsOfAPath(t *testing.T) {
+// TestEquivalentPathsAreGuarded verifies that every spelling of a guarded path is guarded, and is
+// forwarded unchanged.
+func TestEquivalentPathsAreGuarded(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: payments, path: /api/payments}
   - {name: order, path: "/api/orders/{id}"}`)
-	seen := 0
+	executions := 0
 	for _, target := range []string{
 		"/api/payments", "//api/payments", "/api//payments", "///api///payments", "/api/%70ayments", "/%61pi/payments",
 		"/x/../api/payments", "/./api/payments", "/api/./payments", "/api/x/../payments", "/../api/payments", "/api/payments/", "/api/payments//",
@@ -127,21 +128,22 @@ func TestSpellingsOfAPath(t *testing.T) {
 	} {
 		t.Run(target, func(t *testing.T) {
 			p.Send(t, harness.Request{Target: target}).WantRejected(t, 400, "missing_key")
-			up.WantExecutions(t, seen)
+			up.WantExecutions(t, executions)
 			req := harness.Request{Target: target, Key: harness.NewKey()}
 			first := p.Send(t, req).WantFresh(t, 201)
-			seen++
+			executions++
 			if got := up.Last(t).Target; got != target {
-				t.Errorf("the upstream got %q", got)
+				t.Errorf("upstream got target %q, want %q", got, target)
 			}
 			p.Send(t, req).WantReplayOf(t, first)
-			up.WantExecutions(t, seen)
+			up.WantExecutions(t, executions)
 		})
 	}
 }
 
-// Two parts of an upload may have the same bytes, and are two requests all the same.
-func TestPartsOfAResumableUpload(t *testing.T) {
+// TestResumableUploadPartsAreDistinct verifies that two parts of an upload are different requests
+// even if their bodies are identical.
+func TestResumableUploadPartsAreDistinct(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
@@ -158,7 +160,7 @@ func TestPartsOfAResumableUpload(t *testing.T) {
 	up.WantExecutions(t, 4)
 }
 
-func TestAMethodInAHeader(t *testing.T) {
+func TestMethodOverrideHeader(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `

@@ -9,27 +9,27 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests fill scopes: max_live_keys_per_scope.
+// This file tests the key quota, max_live_keys_per_scope.
 
-// wantTooMany checks the refusal of a new key, and returns how long the client is to wait.
-func wantTooMany(t *testing.T, r *harness.Response) time.Duration {
+// wantTooManyKeys checks that r is a too_many_keys rejection, and returns its retry delay.
+func wantTooManyKeys(t *testing.T, r *harness.Response) time.Duration {
 	t.Helper()
 	r.WantRejected(t, 429, "too_many_keys")
 	seconds, err := strconv.Atoi(r.Get("Retry-After"))
 	if err != nil || seconds < 1 || seconds > 60 {
-		t.Errorf("Retry-After %q, want 1 to 60 seconds", r.Get("Retry-After"))
+		t.Errorf("got Retry-After %q, want 1 to 60 seconds", r.Get("Retry-After"))
 	}
 	ms, err := strconv.Atoi(r.Get("retry-after-ms"))
 	if err != nil || ms < 1000 || ms > 60_000 || ms/1000 != seconds {
-		t.Errorf("retry-after-ms %q beside Retry-After %q", r.Get("retry-after-ms"), r.Get("Retry-After"))
+		t.Errorf("got retry-after-ms %q, want it to match Retry-After %q", r.Get("retry-after-ms"), r.Get("Retry-After"))
 	}
 	if got := r.Get("x-should-retry"); got != "true" {
-		t.Errorf("x-should-retry %q, want true", got)
+		t.Errorf("got x-should-retry %q, want true", got)
 	}
 	return time.Duration(ms) * time.Millisecond
 }
 
-func TestQuotaRefusesNewKeys(t *testing.T) {
+func TestQuotaRejectsNewKeys(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -48,10 +48,10 @@ func TestQuotaRefusesNewKeys(t *testing.T) {
 		running := p.SendAsync(held)
 		g.AwaitArrival(t)
 
-		refused := harness.Request{Key: harness.NewKey(), Body: "4", Header: alice}
-		wantTooMany(t, p.Send(t, refused))
-		wantTooMany(t, p.Send(t, refused)) // it left nothing behind
-		wantTooMany(t, p.Send(t, harness.Request{Key: harness.NewKey(), Body: "5", Header: alice}))
+		excess := harness.Request{Key: harness.NewKey(), Body: "4", Header: alice}
+		wantTooManyKeys(t, p.Send(t, excess))
+		wantTooManyKeys(t, p.Send(t, excess)) // the first rejection didn't claim the key
+		wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey(), Body: "5", Header: alice}))
 		up.WantExecutions(t, 3)
 
 		p.Send(t, req).WantReplayOf(t, first)
@@ -64,14 +64,15 @@ func TestQuotaRefusesNewKeys(t *testing.T) {
 		g.Open()
 		response := running.Wait(t).WantFresh(t, 201)
 		p.Send(t, held).WantReplayOf(t, response)
-		wantTooMany(t, p.Send(t, refused))
+		wantTooManyKeys(t, p.Send(t, excess))
 		up.WantExecutions(t, 4)
 		p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="too_many_keys",route="payments"}`: 4})
 	})
 }
 
-// A key whose time is over leaves its place, and so does one that was freed.
-func TestQuotaPlacesAreFreed(t *testing.T) {
+// TestQuotaExcludesExpiredAndReleasedKeys verifies that a key stops counting toward the quota when
+// it expires or is released.
+func TestQuotaExcludesExpiredAndReleasedKeys(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 			if string(r.Body) == "busy" {
@@ -87,27 +88,28 @@ func TestQuotaPlacesAreFreed(t *testing.T) {
 			p.Send(t, harness.Request{Target: "/freed", Key: harness.NewKey(), Body: "busy"}).WantFresh(t, 429)
 		}
 		p.SendAndReplay(t, harness.Request{Target: "/freed", Key: harness.NewKey()}, 201)
-		wantTooMany(t, p.Send(t, harness.Request{Target: "/freed", Key: harness.NewKey()}))
+		wantTooManyKeys(t, p.Send(t, harness.Request{Target: "/freed", Key: harness.NewKey()}))
 
-		began := time.Now()
+		start := time.Now()
 		for range 2 {
 			p.Send(t, harness.Request{Target: "/brief", Key: harness.NewKey()}).WantFresh(t, 201)
 		}
 		next := harness.Request{Target: "/brief", Key: harness.NewKey()}
-		if res := p.Send(t, next); res.Status != 201 { // on a slow machine the ttl may be over already
-			if wait := wantTooMany(t, res); wait > 5*time.Second*65/64 {
-				t.Errorf("wait %v, longer than any key lives", wait)
+		if res := p.Send(t, next); res.Status != 201 { // on a slow machine, the TTL may already have elapsed
+			if wait := wantTooManyKeys(t, res); wait > 5*time.Second*65/64 {
+				t.Errorf("got retry delay %v, want at most about the 5s TTL", wait)
 			}
 		}
-		harness.Eventually(t, "room", func() bool { return p.Send(t, next).Status == 201 })
-		if took := time.Since(began); took < 5*time.Second {
-			t.Errorf("there was room after %v", took)
+		harness.Eventually(t, "the key quota to free up", func() bool { return p.Send(t, next).Status == 201 })
+		if elapsed := time.Since(start); elapsed < 5*time.Second {
+			t.Errorf("quota freed up after %v, want at least 5s", elapsed)
 		}
 	})
 }
 
-// What a rule observes takes no place of what another enforces in the same scope, nor the other way round.
-func TestQuotaOfObservedRequests(t *testing.T) {
+// TestQuotaIsSeparateInObserveMode verifies that observed and enforced keys in the same scope count
+// toward separate quotas.
+func TestQuotaIsSeparateInObserveMode(t *testing.T) {
 	t.Parallel()
 	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: payments, path: /pay, max_live_keys_per_scope: 1, mode: observe}
@@ -115,12 +117,12 @@ func TestQuotaOfObservedRequests(t *testing.T) {
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 	p.AwaitObserved(t, "executed", 1)
 	p.Send(t, harness.Request{Target: "/orders", Key: harness.NewKey()}).WantFresh(t, 201)
-	wantTooMany(t, p.Send(t, harness.Request{Target: "/orders", Key: harness.NewKey()}))
+	wantTooManyKeys(t, p.Send(t, harness.Request{Target: "/orders", Key: harness.NewKey()}))
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 	p.AwaitObserved(t, "too_many_keys", 1)
 }
 
-func TestQuotaOfManyAtOnce(t *testing.T) {
+func TestQuotaWithConcurrentRequests(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		const clients, limit = 50, 10
 		g := harness.NewGate(t)
@@ -132,7 +134,7 @@ func TestQuotaOfManyAtOnce(t *testing.T) {
 		for range limit {
 			g.AwaitArrival(t)
 		}
-		harness.Eventually(t, "refusals", func() bool {
+		harness.Eventually(t, "the excess requests to be rejected", func() bool {
 			return p.Metric(t, `idemproxy_rejects_total{reason="too_many_keys",route="payments"}`) == clients-limit
 		})
 		g.Open()
@@ -141,19 +143,19 @@ func TestQuotaOfManyAtOnce(t *testing.T) {
 			if res := one.Wait(t); res.Status == 201 {
 				fresh++
 			} else {
-				wantTooMany(t, res)
+				wantTooManyKeys(t, res)
 			}
 		}
 		if fresh != limit {
-			t.Errorf("%d are executed, want %d", fresh, limit)
+			t.Errorf("got %d executions, want %d", fresh, limit)
 		}
 		up.WantExecutions(t, limit)
 	})
 }
 
-// Replicas count together, and a replica that dies leaves what it held: unknown outcomes,
-// which are live keys.
-func TestQuotaAcrossReplicas(t *testing.T) {
+// TestQuotaAcrossInstances verifies that instances share the quota, and that the keys of a crashed
+// instance still count toward it as unknown outcomes.
+func TestQuotaAcrossInstances(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)
 	g := harness.NewGate(t)
@@ -165,16 +167,16 @@ func TestQuotaAcrossReplicas(t *testing.T) {
 	g.AwaitArrival(t)
 	second := b.SendAsync(harness.Request{Key: harness.NewKey()})
 	g.AwaitArrival(t)
-	wantTooMany(t, b.Send(t, harness.Request{Key: harness.NewKey()}))
+	wantTooManyKeys(t, b.Send(t, harness.Request{Key: harness.NewKey()}))
 	a.Kill()
 	g.Open()
 	second.Wait(t).WantFresh(t, 201)
-	harness.Eventually(t, "lease over", func() bool { return b.Send(t, lost).Get("x-should-retry") == "false" })
+	harness.Eventually(t, "the lease to expire", func() bool { return b.Send(t, lost).Get("x-should-retry") == "false" })
 	b.Send(t, lost).WantRejected(t, 409, "outcome_unknown")
-	wantTooMany(t, b.Send(t, harness.Request{Key: harness.NewKey()}))
+	wantTooManyKeys(t, b.Send(t, harness.Request{Key: harness.NewKey()}))
 }
 
-func TestKeyFreedByOperatorLeavesQuota(t *testing.T) {
+func TestQuotaExcludesResolvedAndPurgedKeys(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Defaults: "max_live_keys_per_scope: 1"})
@@ -185,7 +187,7 @@ func TestKeyFreedByOperatorLeavesQuota(t *testing.T) {
 		p.SendAndReplay(t, req, 201)
 		p.PurgeKeys(t, "state=completed")
 		p.SendAndReplay(t, req, 201)
-		wantTooMany(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
+		wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
 		up.WantExecutions(t, 3)
 	})
 }

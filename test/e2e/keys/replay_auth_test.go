@@ -11,31 +11,32 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about replay_auth: who may not have a response any more gets none.
+// This file tests replay_auth, which withholds replays from clients that are no longer authorized.
 
-// asking is a proxy whose payments ask this service before a replay.
-func asking(t *testing.T, up, auth *harness.Upstream, more string) *harness.Proxy {
+// startWithReplayAuth starts a proxy whose payments route authorizes each replay with auth. The
+// text in more is appended to the replay_auth settings.
+func startWithReplayAuth(t *testing.T, up, auth *harness.Upstream, more string) *harness.Proxy {
 	t.Helper()
 	return harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: fmt.Sprintf(`
   - {name: payments, path: "/pay/{rest...}", max_response_body: 1KiB, replay_auth: {url: "%s/check?for=pay"%s}}
   - {name: quiet, path: /quiet}`, auth.URL, more)})
 }
 
-func paying(key string, header ...string) harness.Request {
+func paymentRequest(key string, header ...string) harness.Request {
 	return harness.Request{Target: "/pay/a%2Fb?x=1&y=2", Key: key, Body: "amount=123456", Header: append([]string{"Authorization: Bearer credential-0123456789"}, header...)}
 }
 
-func TestAPermissionTakenAwayStopsReplays(t *testing.T) {
+func TestRevokedPermissionStopsReplays(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(204, ""))
-	p := asking(t, up, auth, "")
+	p := startWithReplayAuth(t, up, auth, "")
 	k := harness.NewKey()
-	first := p.Send(t, paying(k)).WantFresh(t, 201)
-	auth.WantExecutions(t, 0) // only replays ask
-	p.Send(t, paying(k)).WantReplayOf(t, first)
+	first := p.Send(t, paymentRequest(k)).WantFresh(t, 201)
+	auth.WantExecutions(t, 0) // only replays are authorized
+	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
 	auth.WantExecutions(t, 1)
 
-	// The response of the service is the client's, whatever it is.
+	// A denial is relayed to the client, whatever its status.
 	for _, response := range []harness.Handler{
 		func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 			w.Header().Add("Set-Cookie", "a=1")
@@ -56,44 +57,44 @@ func TestAPermissionTakenAwayStopsReplays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := p.Send(t, paying(k)).WantFresh(t, direct.Status)
+		got := p.Send(t, paymentRequest(k)).WantFresh(t, direct.Status)
 		if !bytes.Equal(got.Body, direct.Body) {
-			t.Errorf("%d: another body: %.100q", got.Status, got.Body)
+			t.Errorf("status %d: got body %.100q, want %.100q", got.Status, got.Body, direct.Body)
 		}
 		for _, name := range []string{"Set-Cookie", "WWW-Authenticate", "Location", "Content-Type"} {
 			if got, want := got.Values(name), direct.Values(name); !slices.Equal(got, want) {
-				t.Errorf("%s: %q, want %q", name, got, want)
+				t.Errorf("%s: got %q, want %q", name, got, want)
 			}
 		}
 	}
 	up.WantExecutions(t, 1)
 	auth.SetHandler(harness.Text(200, "welcome"))
-	p.Send(t, paying(k)).WantReplayOf(t, first)
-	p.Send(t, paying(harness.NewKey())).WantFresh(t, 201) // permission to act is the service's own to check
+	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
+	p.Send(t, paymentRequest(harness.NewKey())).WantFresh(t, 201) // the upstream authorizes new requests itself
 	up.WantExecutions(t, 2)
 	p.AwaitMetrics(t, map[string]float64{
 		`replay_auths_total{result="allowed",route="payments"}`:     2,
-		`replay_auths_total{result="denied",route="payments"}`:     6,
+		`replay_auths_total{result="denied",route="payments"}`:      6,
 		`replay_auths_total{result="unavailable",route="payments"}`: 0,
 		`rejects_total{reason="replay_refused",route="payments"}`:   6,
 	})
 	p.AwaitLog(t, `"replay_auth":"denied"`)
 }
 
-// The question names the request, as forward-auth does, and nothing of it is made up by
-// the client.
-func TestTheQuestionOfReplayAuth(t *testing.T) {
+// TestReplayAuthRequest verifies that the authorization request describes the original request in
+// forward-auth headers, and that the client can't spoof them.
+func TestReplayAuthRequest(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(200, ""))
-	p := asking(t, up, auth, "")
+	p := startWithReplayAuth(t, up, auth, "")
 	k := harness.NewKey()
-	r := paying(k, "X-Forwarded-Uri: /public", "X-Forwarded-Method: GET", "X-Original-URL: http://service.example/public", "X_Forwarded_Uri: /public", "X_Original_URL: /public",
+	r := paymentRequest(k, "X-Forwarded-Uri: /public", "X-Forwarded-Method: GET", "X-Original-URL: http://service.example/public", "X_Forwarded_Uri: /public", "X_Original_URL: /public",
 		"Cookie: c=1", "X-Hop: 1", "Connection: X-Hop, keep-alive, Idempotency-Key", "TE: trailers", "Accept: text/plain", "Expect: ")
 	first := p.Send(t, r).WantFresh(t, 201)
 	p.Send(t, r).WantReplayOf(t, first)
 	got := auth.Last(t)
 	if got.Method != "GET" || got.Target != "/check?for=pay" || got.Host != auth.Addr || len(got.Body) > 0 {
-		t.Errorf("%s %s to %s with %d bytes", got.Method, got.Target, got.Host, len(got.Body))
+		t.Errorf("got %s %s for host %s with %d body bytes, want a GET of the configured URL without a body", got.Method, got.Target, got.Host, len(got.Body))
 	}
 	for name, want := range map[string]string{
 		"Authorization": "Bearer credential-0123456789", "Cookie": "c=1", "Accept": "text/plain", "Idempotency-Key": k,
@@ -102,43 +103,43 @@ func TestTheQuestionOfReplayAuth(t *testing.T) {
 		"X-Hop": "", "Te": "", "Connection": "", "Content-Length": "", "Expect": "", "Transfer-Encoding": "", "X_forwarded_uri": "", "X_original_url": "",
 	} {
 		if values := got.Header.Values(name); strings.Join(values, "|") != want {
-			t.Errorf("%s: %q, want %q", name, values, want)
+			t.Errorf("%s: got %q, want %q", name, values, want)
 		}
 	}
 }
 
-func TestReplayAuthIsAway(t *testing.T) {
+func TestReplayAuthUnavailable(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(204, ""))
-	p := asking(t, up, auth, ", timeout: 6s")
+	p := startWithReplayAuth(t, up, auth, ", timeout: 6s")
 	k := harness.NewKey()
-	first := p.Send(t, paying(k)).WantFresh(t, 201)
+	first := p.Send(t, paymentRequest(k)).WantFresh(t, 201)
 	for name, response := range map[string]harness.Handler{
-		"slow":      harness.Gated(g, harness.Text(204, "")),
-		"dropped":   harness.DropConnection(),
-		"too large": harness.Text(403, strings.Repeat("x", 1<<20+1)),
-		"cut":       harness.Hijack("HTTP/1.1 403 Forbidden\r\nContent-Length: 100\r\n\r\nhalf"),
-		"switching": harness.Hijack("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\n"),
-		"switched":  switchedForever(g),
-		"no HTTP":   harness.Hijack("hello\r\n\r\n"),
+		"slow":         harness.Gated(g, harness.Text(204, "")),
+		"dropped":      harness.DropConnection(),
+		"too large":    harness.Text(403, strings.Repeat("x", 1<<20+1)),
+		"truncated":    harness.Hijack("HTTP/1.1 403 Forbidden\r\nContent-Length: 100\r\n\r\nhalf"),
+		"101, closed":  harness.Hijack("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\n"),
+		"101, stalled": upgradeAndStall(g),
+		"not HTTP":     harness.Hijack("hello\r\n\r\n"),
 	} {
 		t.Log(name)
 		auth.SetHandler(response)
-		p.Send(t, paying(k)).WantRejected(t, 503, "replay_auth_unavailable")
+		p.Send(t, paymentRequest(k)).WantRejected(t, 503, "replay_auth_unavailable")
 	}
 	g.Open()
 	auth.SetHandler(harness.Text(204, ""))
-	p.Send(t, paying(k)).WantReplayOf(t, first)
+	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
 	auth.Server.Close()
-	p.Send(t, paying(k)).WantRejected(t, 503, "replay_auth_unavailable")
-	p.Send(t, paying(harness.NewKey())).WantFresh(t, 201)
+	p.Send(t, paymentRequest(k)).WantRejected(t, 503, "replay_auth_unavailable")
+	p.Send(t, paymentRequest(harness.NewKey())).WantFresh(t, 201)
 	up.WantExecutions(t, 2)
 	p.AwaitMetrics(t, map[string]float64{`replay_auths_total{result="unavailable",route="payments"}`: 8})
 }
 
-// switchedForever switches protocols and says no more.
-func switchedForever(g *harness.Gate) harness.Handler {
+// upgradeAndStall returns a handler that sends a 101 response and then waits at g.
+func upgradeAndStall(g *harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err != nil {
@@ -150,22 +151,23 @@ func switchedForever(g *harness.Gate) harness.Handler {
 	}
 }
 
-// What tells something of a recorded response asks too; what tells nothing doesn't.
-func TestWhatReplayAuthProtects(t *testing.T) {
+// TestReplayAuthCoverage verifies that response_not_stored requires authorization, because it
+// reveals something about the recorded response, while key_reuse and replay_scope don't.
+func TestReplayAuthCoverage(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Text(200, strings.Repeat("x", 2000))), harness.NewUpstream(t, harness.Text(403, "no"))
-	p := asking(t, up, auth, "")
+	p := startWithReplayAuth(t, up, auth, "")
 	large := harness.NewKey()
-	p.Send(t, paying(large)).WantFresh(t, 200)
-	p.Send(t, paying(large)).WantFresh(t, 403)
+	p.Send(t, paymentRequest(large)).WantFresh(t, 200)
+	p.Send(t, paymentRequest(large)).WantFresh(t, 403)
 	auth.SetHandler(harness.Text(204, ""))
-	p.Send(t, paying(large)).WantRejected(t, 409, "response_not_stored")
+	p.Send(t, paymentRequest(large)).WantRejected(t, 409, "response_not_stored")
 	auth.WantExecutions(t, 2)
 
-	other := paying(large)
+	other := paymentRequest(large)
 	other.Body = "amount=654321"
 	p.Send(t, other).WantRejected(t, 422, "key_reuse")
-	other = paying(large)
+	other = paymentRequest(large)
 	other.Header = nil
 	p.Send(t, other).WantRejected(t, 409, "replay_scope")
 	p.SendAndReplay(t, harness.Request{Target: "/quiet", Key: harness.NewKey()}, 200)

@@ -52,7 +52,8 @@ func TestFormSearchFindsLateFields(t *testing.T) {
 	awaitBuffered(t, p, 0)
 }
 
-// Unguarded forms pass intact even if they exceed every limit, and hold no memory once they are forwarded.
+// TestFormSearchPassesUnguardedUploads verifies that unguarded forms are forwarded intact even if
+// they exceed every limit, and hold no memory once they are forwarded.
 func TestFormSearchPassesUnguardedUploads(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -115,7 +116,7 @@ func TestFormSearchEvictsStalledUploadsWhenMemoryIsScarce(t *testing.T) {
 	c := p.Dial(t)
 	c.Send(t, string(stalled.Bytes()[:200_000]))
 	awaitBuffered(t, p, len(stalled.Body))
-	harness.Eventually(t, "the payment executed", func() bool { return p.Send(t, payment).Status == 201 })
+	harness.Eventually(t, "the payment to execute", func() bool { return p.Send(t, payment).Status == 201 })
 	res, err := c.Reader.ReadResponse(stalled)
 	if err != nil {
 		t.Fatal(err)

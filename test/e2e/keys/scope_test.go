@@ -7,7 +7,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests ask in which scope a key counts.
+// This file tests how keys are scoped.
 
 func TestClientsDoNotShareKeys(t *testing.T) {
 	t.Parallel()
@@ -19,8 +19,8 @@ func TestClientsDoNotShareKeys(t *testing.T) {
   - {name: maybe, path: /maybe, tenant_header: X-Tenant, require_tenant: false}
   - {name: long, path: /long, identity_header: X-Account, max_scope_length: 10}`)
 	k := harness.NewKey()
-	seen := 0
-	// Each line is another operation, although they look alike.
+	executions := 0
+	// Each case is a distinct operation, although its scope and key resemble another case's.
 	for _, tc := range []struct {
 		target, key string
 		header      []string
@@ -50,17 +50,18 @@ func TestClientsDoNotShareKeys(t *testing.T) {
 		req := harness.Request{Target: tc.target, Key: tc.key, Header: tc.header}
 		first := p.Send(t, req)
 		if first.Status != 201 {
-			t.Fatalf("%v: %s", tc, first)
+			t.Fatalf("%v: got\n%s\nwant a 201", tc, first)
 		}
 		first.WantFresh(t, 201)
-		seen++
+		executions++
 		p.Send(t, req).WantReplayOf(t, first)
-		up.WantExecutions(t, seen)
+		up.WantExecutions(t, executions)
 	}
 }
 
-// A route that says who its clients are doesn't ask for what defaults say.
-func TestARoutesOwnIdentity(t *testing.T) {
+// TestRouteIdentityOverridesDefaults verifies that a route's identity setting replaces the default
+// one, even if the two use different syntax.
+func TestRouteIdentityOverridesDefaults(t *testing.T) {
 	t.Parallel()
 	for defaults, route := range map[string]string{
 		"identity_header: X-Account":       "identity: {headers: [X-User]}",
@@ -96,7 +97,7 @@ func TestOneKeyOnTwoRoutes(t *testing.T) {
 	up.WantExecutions(t, 3)
 }
 
-func TestAnotherVersionForgets(t *testing.T) {
+func TestRuleVersionsDoNotShareKeys(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		up := harness.NewUpstream(t, harness.Created)
 		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, version: "1"}`}
@@ -110,8 +111,9 @@ func TestAnotherVersionForgets(t *testing.T) {
 	})
 }
 
-// Nothing in the store tells who called, with which key, or what credentials.
-func TestTheStoreHasNoCredentials(t *testing.T) {
+// TestStoreContainsNoSecrets verifies that the tenant, identity, credentials, request body and key
+// are not stored in plain text.
+func TestStoreContainsNoSecrets(t *testing.T) {
 	t.Parallel()
 	server := harness.SharedRedis(t)
 	s := harness.RedisStore(t)
@@ -126,7 +128,7 @@ func TestTheStoreHasNoCredentials(t *testing.T) {
 	}
 	for _, secret := range secrets {
 		if strings.Contains(key, secret) || strings.Contains(value, secret) {
-			t.Errorf("Redis has %q", secret)
+			t.Errorf("Redis contains %q in plain text", secret)
 		}
 	}
 }

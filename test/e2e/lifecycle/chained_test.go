@@ -13,58 +13,59 @@ import (
 
 const notForwardedHeader = "Idempotency-Not-Forwarded"
 
-// inFrontOf starts a proxy with its own store in front of the server at addr.
-func inFrontOf(t *testing.T, addr string) *harness.Proxy {
+// startProxyBefore starts a proxy with its own store in front of the server at addr.
+func startProxyBefore(t *testing.T, addr string) *harness.Proxy {
 	t.Helper()
 	return harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})
 }
 
-func TestOuterProxiesReleaseWhatInnerRejected(t *testing.T) {
+func TestInnerRejectionReleasesOuterKeys(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	store, inner, _ := harness.StartWithShim(t, harness.RedisStore(t), harness.Config{UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute})
-	outer := inFrontOf(t, inFrontOf(t, inner.Addr).Addr)
-	rejected := func(req harness.Request, status int, code string) {
+	outer := startProxyBefore(t, startProxyBefore(t, inner.Addr).Addr)
+	wantRejected := func(req harness.Request, status int, code string) {
 		t.Helper()
 		res := outer.Send(t, req)
 		res.WantFresh(t, status).WantRejected(t, status, code)
 		if res.Get(notForwardedHeader) != "" {
-			t.Errorf("the client received the proof:\n%s", res)
+			t.Errorf("%s header leaked to the client:\n%s", notForwardedHeader, res)
 		}
 	}
 
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 500_000)}
-	rejected(req, 400, "missing_identity") // before the inner proxy has read the body
+	wantRejected(req, 400, "missing_identity") // rejected before the inner proxy reads the body
 	req.Header = []string{"X-Account: a"}
 	store.Pause()
-	rejected(req, 503, "store_unavailable")
+	wantRejected(req, 503, "store_unavailable")
 	store.Resume()
 	outer.SendUntilFinal(t, req).WantFresh(t, 201)
 	up.WantKeyExecutions(t, req.Key, 1)
 
 	req.Key = harness.NewKey()
 	direct, g := harness.StartInFlight(t, inner, up, req)
-	rejected(req, 409, "in_progress")
+	wantRejected(req, 409, "in_progress")
 	g.Open()
 	first := direct.Wait(t)
 	outer.SendUntilFinal(t, req).WantEqual(t, first, harness.ReplayHeader)
 	up.WantKeyExecutions(t, req.Key, 1)
 }
 
-// A service between two proxies acts, makes a request of its own with the headers
-// that it received, and relays the rejection.
-func TestRelayedRejectionIsNoProof(t *testing.T) {
+// TestRelayedRejectionDoesNotReleaseKey puts an upstream between two proxies. The upstream acts,
+// sends its own request to the inner proxy with the headers it received, and relays the rejection.
+// The outer proxy must not treat that rejection as proof that nothing was executed.
+func TestRelayedRejectionDoesNotReleaseKey(t *testing.T) {
 	t.Parallel()
 	_, inner := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `  - {name: all, path: /, identity_header: X-Account}`)
-	service := harness.NewUpstream(t, harness.Created)
-	outer := inFrontOf(t, service.Addr)
+	middle := harness.NewUpstream(t, harness.Created)
+	outer := startProxyBefore(t, middle.Addr)
 	for name, change := range map[string]func(*harness.UpstreamRequest){
 		"method": func(r *harness.UpstreamRequest) { r.Method = "PUT" },
 		"target": func(r *harness.UpstreamRequest) { r.Target = "/pay?step=2" },
 		"body":   func(r *harness.UpstreamRequest) { r.Body = bytes.ToUpper(r.Body) },
 		"claim":  func(r *harness.UpstreamRequest) { r.Header.Set("Idempotency-Claim", "another") },
 	} {
-		service.SetHandler(func(w http.ResponseWriter, original *harness.UpstreamRequest) {
+		middle.SetHandler(func(w http.ResponseWriter, original *harness.UpstreamRequest) {
 			r := *original
 			change(&r)
 			req, _ := http.NewRequestWithContext(r.Ctx, r.Method, "http://"+inner.Addr+r.Target, bytes.NewReader(r.Body))
@@ -76,16 +77,16 @@ func TestRelayedRejectionIsNoProof(t *testing.T) {
 			}
 			defer res.Body.Close()
 			if res.Header.Get(notForwardedHeader) == "" {
-				t.Errorf("%s: the inner proxy sent no proof", name)
+				t.Errorf("%s: inner proxy sent no %s header", name, notForwardedHeader)
 			}
 			maps.Copy(w.Header(), res.Header)
 			w.WriteHeader(res.StatusCode)
 			_, _ = io.Copy(w, res.Body)
 		})
 		if res := outer.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: name}, 400); res.Get(notForwardedHeader) != "" {
-			t.Errorf("%s: the proof was passed on", name)
+			t.Errorf("%s: %s header leaked to the client", name, notForwardedHeader)
 		}
-		service.WantBodyExecutions(t, name, 1)
+		middle.WantBodyExecutions(t, name, 1)
 	}
 }
 

@@ -7,28 +7,29 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about errors.format and errors.codes.
+// This file tests the errors.format and errors.codes settings.
 
-// wantSimpleError checks that a response is the proxy's own in the simple format.
-func wantSimpleError(t *testing.T, r *harness.Response, status int, code, line string) {
+// wantSimpleError checks that r is a proxy error in the simple format, with the given status, code
+// and message.
+func wantSimpleError(t *testing.T, r *harness.Response, status int, code, message string) {
 	t.Helper()
 	if r.Status != status || r.Get("Content-Type") != "application/json" {
-		t.Fatalf("the response is no %d in JSON:\n%s", status, r)
+		t.Fatalf("got\n%s\nwant a %d JSON response", r, status)
 	}
 	want, _ := json.Marshal(struct {
 		Error string `json:"error"`
 		Code  string `json:"code"`
-	}{line, code})
+	}{message, code})
 	if string(r.Body) != string(want)+"\n" {
-		t.Errorf("body %s, want %s", r.Body, want)
+		t.Errorf("got body %s, want %s", r.Body, want)
 	}
 	if r.Get("Cache-Control") != "no-store" {
-		t.Errorf("Cache-Control %q", r.Get("Cache-Control"))
+		t.Errorf("got Cache-Control %q, want no-store", r.Get("Cache-Control"))
 	}
 	r.WantNoSecrets(t)
 }
 
-func TestErrorsInTheSimpleFormat(t *testing.T) {
+func TestSimpleErrorFormat(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(g, harness.Created), `
@@ -41,7 +42,7 @@ func TestErrorsInTheSimpleFormat(t *testing.T) {
 	wantSimpleError(t, busy, 409, "in_progress", "idempotency-key in-flight; retry shortly")
 	busy.WantRetryHeaders(t, "in_progress")
 	if busy.Get("Link") != `<https://example.com/docs>; rel="describedby"` {
-		t.Errorf("Link %q", busy.Get("Link"))
+		t.Errorf("got Link %q, want a describedby link to docs_url", busy.Get("Link"))
 	}
 	g.Open()
 	first := running.Wait(t).WantFresh(t, 201)
@@ -62,13 +63,14 @@ func TestErrorsInTheSimpleFormat(t *testing.T) {
 	req.Body = "y"
 	wantSimpleError(t, p.Send(t, req), 409, "key_reuse", "idempotency-key reused with a different request")
 
-	// What operators see has our own words.
+	// Metrics and logs use the standard code, not the custom one.
 	p.AwaitMetrics(t, map[string]float64{`conflicts_total{reason="key_reuse",route="simple"}`: 1})
 	p.AwaitLog(t, `"route":"simple"`, `"code":"key_reuse"`)
 }
 
-// Another code is the client's code; the type of the problem is ours.
-func TestErrorsWithOtherCodes(t *testing.T) {
+// TestCustomErrorCodes verifies that errors.codes replaces a problem's code, but not its type or
+// title.
+func TestCustomErrorCodes(t *testing.T) {
 	t.Parallel()
 	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: renamed, path: /pay, errors: {codes: {missing_key: NO_KEY, upstream_unreachable: DOWN}}}
@@ -76,17 +78,18 @@ func TestErrorsWithOtherCodes(t *testing.T) {
 	var got harness.Problem
 	res := p.Send(t, harness.Request{})
 	if err := json.Unmarshal(res.Body, &got); err != nil || res.Status != 400 || res.Get("Content-Type") != "application/problem+json" {
-		t.Fatalf("the response is\n%s", res)
+		t.Fatalf("got\n%s\nwant a 400 problem response", res)
 	}
 	if got.Code != "NO_KEY" || got.Type != "urn:idemproxy:problem:missing_key" || got.Title != harness.ProblemTitles()["missing_key"] || got.Detail == "" || got.Error == "" {
-		t.Errorf("the problem is %+v", got)
+		t.Errorf("got problem %+v, want a complete missing_key problem with code NO_KEY", got)
 	}
 	p.Send(t, harness.Request{Key: "a b"}).WantRejected(t, 400, "invalid_key")
 	p.Send(t, harness.Request{Target: "/plain"}).WantRejected(t, 400, "missing_key")
 }
 
-// A route has its own words for requests that it lets pass, too.
-func TestErrorsOfWhatPasses(t *testing.T) {
+// TestErrorFormatAppliesToPassThrough verifies that a route's error format also applies to requests
+// that the route passes through unguarded.
+func TestErrorFormatAppliesToPassThrough(t *testing.T) {
 	t.Parallel()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(1), Routes: `  - {name: simple, path: /pay, missing_header: pass-through, errors: {format: simple}}`})
 	wantSimpleError(t, p.Send(t, harness.Request{}), 502, "upstream_unreachable", "upstream unreachable")

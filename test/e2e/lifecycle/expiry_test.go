@@ -9,18 +9,18 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about expose_expiry.
+// This file tests the expose_expiry setting.
 
 const (
-	expires  = "Idempotency-Expires"
-	original = "X-Idempotent-Original-Date"
+	expiresHeader      = "Idempotency-Expires"
+	originalDateHeader = "X-Idempotent-Original-Date"
 )
 
-// dateOf is the only value of a header, which must be an HTTP date.
-func dateOf(t *testing.T, r *harness.Response, name string) time.Time {
+// headerDate parses the named header, which must occur exactly once, as an HTTP date.
+func headerDate(t *testing.T, r *harness.Response, name string) time.Time {
 	t.Helper()
 	if len(r.Values(name)) != 1 {
-		t.Fatalf("%s is there %d times:\n%s", name, len(r.Values(name)), r)
+		t.Fatalf("got %d %s headers, want 1:\n%s", len(r.Values(name)), name, r)
 	}
 	at, err := time.Parse(http.TimeFormat, r.Get(name))
 	if err != nil {
@@ -29,28 +29,29 @@ func dateOf(t *testing.T, r *harness.Response, name string) time.Time {
 	return at
 }
 
-// within checks that a date is between two instants, to its second.
-func within(t *testing.T, what string, at, from, to time.Time) {
+// wantTimeBetween checks that at is between from and to, allowing for the one-second resolution of
+// HTTP dates.
+func wantTimeBetween(t *testing.T, what string, at, from, to time.Time) {
 	t.Helper()
 	if at.Before(from.Add(-2*time.Second)) || at.After(to.Add(time.Second)) {
 		t.Errorf("%s is %v, want it between %v and %v", what, at, from, to)
 	}
 }
 
-func wantNoStatus(t *testing.T, r *harness.Response) {
+func wantNoExpiryHeaders(t *testing.T, r *harness.Response) {
 	t.Helper()
-	if len(r.Values(expires))+len(r.Values(original)) > 0 {
-		t.Errorf("the response tells of a record:\n%s", r)
+	if len(r.Values(expiresHeader))+len(r.Values(originalDateHeader)) > 0 {
+		t.Errorf("unexpected expiry headers:\n%s", r)
 	}
 }
 
-func TestClientsSeeUntilWhenAResponseIsKept(t *testing.T) {
+func TestExposeExpiry(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		forged := func(status int, body string) harness.Handler {
 			return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-				w.Header().Set(expires, "Thu, 01 Jan 1970 00:00:00 GMT")
-				w.Header().Add(original, "long ago")
-				w.Header().Add(original, "longer ago")
+				w.Header().Set(expiresHeader, "Thu, 01 Jan 1970 00:00:00 GMT")
+				w.Header().Add(originalDateHeader, "long ago")
+				w.Header().Add(originalDateHeader, "longer ago")
 				harness.Text(status, body)(w, r)
 			}
 		}
@@ -62,39 +63,40 @@ func TestClientsSeeUntilWhenAResponseIsKept(t *testing.T) {
 		before := time.Now()
 		first := p.Send(t, req)
 		after := time.Now()
-		if first.Status != 201 || len(first.Values(original)) > 0 {
-			t.Fatalf("the first response is\n%s", first)
+		if first.Status != 201 || len(first.Values(originalDateHeader)) > 0 {
+			t.Fatalf("got\n%s\nwant a 201 without %s", first, originalDateHeader)
 		}
-		until := dateOf(t, first, expires)
-		within(t, "the end", until, before.Add(2*time.Hour), after.Add(2*time.Hour))
+		expiry := headerDate(t, first, expiresHeader)
+		wantTimeBetween(t, "expiry", expiry, before.Add(2*time.Hour), after.Add(2*time.Hour))
 
-		harness.Eventually(t, "another second", func() bool { return time.Now().Unix() > after.Unix() })
-		asked := time.Now()
-		again := p.Send(t, req)
-		took := after.Sub(before) + time.Since(asked) // the store read its clock somewhere in there
-		again.WantEqual(t, first, harness.ReplayHeader, expires, original)
-		within(t, "the end, on a replay", dateOf(t, again, expires), until.Add(-took), until.Add(took))
-		within(t, "the original date", dateOf(t, again, original), before, after)
-		if dateOf(t, again, original).After(after) {
-			t.Errorf("%s is %s, and the response came at %v", original, again.Get(original), after)
+		harness.Eventually(t, "the clock to reach the next second", func() bool { return time.Now().Unix() > after.Unix() })
+		replayStart := time.Now()
+		replay := p.Send(t, req)
+		slack := after.Sub(before) + time.Since(replayStart) // upper bound on the error of the store's clock readings
+		replay.WantEqual(t, first, harness.ReplayHeader, expiresHeader, originalDateHeader)
+		wantTimeBetween(t, "expiry of the replay", headerDate(t, replay, expiresHeader), expiry.Add(-slack), expiry.Add(slack))
+		wantTimeBetween(t, "original date", headerDate(t, replay, originalDateHeader), before, after)
+		if headerDate(t, replay, originalDateHeader).After(after) {
+			t.Errorf("got %s %s, want no later than %v", originalDateHeader, replay.Get(originalDateHeader), after)
 		}
 
-		// What is not kept, or not a response of the upstream, carries none, whoever says so.
+		// Unrecorded responses and the proxy's own errors have no expiry headers, even if the
+		// upstream sets them.
 		up.SetHandler(forged(429, "later"))
-		wantNoStatus(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
+		wantNoExpiryHeaders(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
 		up.SetHandler(forged(200, strings.Repeat("x", 2000)))
 		req = harness.Request{Key: harness.NewKey()}
-		wantNoStatus(t, p.Send(t, req))
-		wantNoStatus(t, p.Send(t, req))
-		wantNoStatus(t, p.Send(t, harness.Request{Target: "/optional"}))
-		wantNoStatus(t, p.Send(t, harness.Request{}))
+		wantNoExpiryHeaders(t, p.Send(t, req))
+		wantNoExpiryHeaders(t, p.Send(t, req))
+		wantNoExpiryHeaders(t, p.Send(t, harness.Request{Target: "/optional"}))
+		wantNoExpiryHeaders(t, p.Send(t, harness.Request{}))
 
-		// Without the switch the headers are the upstream's.
+		// Without expose_expiry, the upstream's headers pass through unchanged.
 		req = harness.Request{Target: "/untold", Key: harness.NewKey()}
-		untold := p.Send(t, req)
-		if untold.Get(expires) != "Thu, 01 Jan 1970 00:00:00 GMT" || len(untold.Values(original)) != 2 {
-			t.Errorf("the upstream's headers came as\n%s", untold)
+		unexposed := p.Send(t, req)
+		if unexposed.Get(expiresHeader) != "Thu, 01 Jan 1970 00:00:00 GMT" || len(unexposed.Values(originalDateHeader)) != 2 {
+			t.Errorf("got\n%s\nwant the upstream's expiry headers unchanged", unexposed)
 		}
-		p.Send(t, req).WantReplayOf(t, untold)
+		p.Send(t, req).WantReplayOf(t, unexposed)
 	})
 }

@@ -6,24 +6,24 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests have several processes on one store.
+// This file tests concurrent clients, instances that share a store, and restarts.
 
-func TestFiftyClientsAtTwoReplicas(t *testing.T) {
+func TestConcurrentDuplicatesAcrossInstances(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
 		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
-		replicas := []*harness.Proxy{harness.Start(t, s), harness.Start(t, s)}
+		instances := []*harness.Proxy{harness.Start(t, s), harness.Start(t, s)}
 		req := harness.Request{Key: harness.NewKey(), Body: `{"amount":100}`}
 
 		const clients = 50
 		responses := make(chan harness.Result, clients)
 		for i := range clients {
-			d := replicas[i%2].SendAsync(req)
+			d := instances[i%2].SendAsync(req)
 			go func() { responses <- <-d }()
 		}
 		var first *harness.Response
-		refused := 0
+		rejected := 0
 		for range clients {
 			got := harness.Receive(t, "response", responses)
 			if got.Err != nil {
@@ -31,34 +31,35 @@ func TestFiftyClientsAtTwoReplicas(t *testing.T) {
 			}
 			if got.Response.Status == 201 {
 				if first != nil {
-					t.Fatal("a second 201")
+					t.Fatal("got a second 201, want only one")
 				}
 				first = got.Response.WantFresh(t, 201)
 				continue
 			}
 			got.Response.WantRejected(t, 409, "in_progress")
-			if refused++; refused == clients-1 {
-				g.Open() // all others were refused while the one ran
+			if rejected++; rejected == clients-1 {
+				g.Open() // all duplicates were rejected while the original was in flight
 			}
 		}
-		if first == nil || refused != clients-1 {
-			t.Fatalf("%d were refused, want %d; the one that ran: %v", refused, clients-1, first)
+		if first == nil || rejected != clients-1 {
+			t.Fatalf("got %d rejections, want %d and one 201; the 201 was %v", rejected, clients-1, first)
 		}
 		up.WantExecutions(t, 1)
 
-		var again []harness.Pending
+		var retries []harness.Pending
 		for i := range clients {
-			again = append(again, replicas[i%2].SendAsync(req))
+			retries = append(retries, instances[i%2].SendAsync(req))
 		}
-		for _, d := range again {
+		for _, d := range retries {
 			d.Wait(t).WantReplayOf(t, first)
 		}
 		up.WantExecutions(t, 1)
 	})
 }
 
-// Clients that come again and again, to replicas that come and go.
-func TestManyKeysManyClients(t *testing.T) {
+// TestConcurrentRetriesOfManyKeys sends several concurrent copies of each of many requests, and
+// verifies that each request executes once.
+func TestConcurrentRetriesOfManyKeys(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 		const keys, tries = 25, 8
@@ -82,11 +83,11 @@ func TestManyKeysManyClients(t *testing.T) {
 				case len(res.Values(harness.ReplayHeader)) == 0 && first == nil:
 					first = res.WantFresh(t, 201)
 				case len(res.Values(harness.ReplayHeader)) == 0:
-					t.Errorf("a second response that is no replay:\n%s", res)
+					t.Errorf("got a second fresh response, want a replay:\n%s", res)
 				}
 			}
 			if first == nil {
-				t.Fatal("nobody got the response")
+				t.Fatal("no client got a fresh response")
 			}
 			p.Send(t, r).WantReplayOf(t, first)
 			up.WantBodyExecutions(t, r.Body, 1)
@@ -95,8 +96,9 @@ func TestManyKeysManyClients(t *testing.T) {
 	})
 }
 
-// Nothing is delivered before it is recorded: who has a response finds it everywhere.
-func TestAResponseIsRecordedBeforeItIsDelivered(t *testing.T) {
+// TestResponseIsRecordedBeforeDelivery verifies that any instance can replay a response as soon as
+// a client has received it.
+func TestResponseIsRecordedBeforeDelivery(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		up := harness.NewUpstream(t, harness.Created)
 		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
@@ -110,8 +112,9 @@ func TestAResponseIsRecordedBeforeItIsDelivered(t *testing.T) {
 	})
 }
 
-// The only process of its kind ends, and is killed; what it recorded is there again.
-func TestReplayAfterTheEndOfTheOnlyProcess(t *testing.T) {
+// TestReplayAfterRestart verifies that records survive both a graceful restart and a crash of the
+// only instance.
+func TestReplayAfterRestart(t *testing.T) {
 	harness.ForEachPersistentStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}

@@ -10,55 +10,55 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about mode: observe.
+// This file tests routes with "mode: observe".
 
-const observing = `  - {name: payments, path: /pay, mode: observe, identity_header: X-Account, max_request_body: 1KiB, max_response_body: 1KiB}`
+const observeRoute = `  - {name: payments, path: /pay, mode: observe, identity_header: X-Account, max_request_body: 1KiB, max_response_body: 1KiB}`
 
-func TestObserveForwardsEverythingAndTells(t *testing.T) {
+func TestObserveForwardsAndReportsOutcomes(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Created)
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: observing})
-		seen := 0
-		passes := func(req harness.Request) {
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: observeRoute})
+		executions := 0
+		wantForwarded := func(req harness.Request) {
 			t.Helper()
 			res := p.Send(t, req)
-			seen++
-			if res.Status != 201 || len(res.Values(harness.ReplayHeader)) > 0 || len(res.Values(expires)) > 0 {
-				t.Fatalf("the response came as\n%s", res)
+			executions++
+			if res.Status != 201 || len(res.Values(harness.ReplayHeader)) > 0 || len(res.Values(expiresHeader)) > 0 {
+				t.Fatalf("got\n%s\nwant a 201 without replay or expiry headers", res)
 			}
-			up.WantExecutions(t, seen)
+			up.WantExecutions(t, executions)
 		}
 		req := harness.Request{Key: harness.NewKey(), Body: "x", Header: harness.AccountHeader()}
-		passes(req)
+		wantForwarded(req)
 		p.AwaitObserved(t, "executed", 1)
-		passes(req)
-		passes(req)
+		wantForwarded(req)
+		wantForwarded(req)
 		p.AwaitObserved(t, "replayed", 2)
 		other := req
 		other.Body = "y"
-		passes(other)
+		wantForwarded(other)
 		p.AwaitObserved(t, "key_reuse", 1)
 		other = req
 		other.Header = append(harness.AccountHeader(), "Authorization: Bearer 0123456789abcdef")
-		passes(other)
+		wantForwarded(other)
 		p.AwaitObserved(t, "replay_scope", 1)
 
-		passes(harness.Request{Header: harness.AccountHeader()})
+		wantForwarded(harness.Request{Header: harness.AccountHeader()})
 		p.AwaitObserved(t, "missing_key", 1)
-		passes(harness.Request{Key: "a b", Header: harness.AccountHeader()})
+		wantForwarded(harness.Request{Key: "a b", Header: harness.AccountHeader()})
 		p.AwaitObserved(t, "invalid_key", 1)
-		passes(harness.Request{Key: harness.NewKey(), Header: append(harness.AccountHeader(), "Idempotency_Key: x")})
+		wantForwarded(harness.Request{Key: harness.NewKey(), Header: append(harness.AccountHeader(), "Idempotency_Key: x")})
 		p.AwaitObserved(t, "bad_request", 1)
-		passes(harness.Request{Key: harness.NewKey()})
+		wantForwarded(harness.Request{Key: harness.NewKey()})
 		p.AwaitObserved(t, "missing_identity", 1)
-		passes(harness.Request{Key: harness.NewKey(), Header: []string{"X-Account: a b"}})
+		wantForwarded(harness.Request{Key: harness.NewKey(), Header: []string{"X-Account: a b"}})
 		p.AwaitObserved(t, "invalid_identity", 1)
 		large := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader(), Body: strings.Repeat("x", 1025)}
-		passes(large)
+		wantForwarded(large)
 		p.AwaitObserved(t, "request_too_large", 1)
 		if got := up.Last(t).Body; string(got) != large.Body {
-			t.Errorf("the upstream got %d bytes", len(got))
+			t.Errorf("upstream got %d bytes, want %d", len(got), len(large.Body))
 		}
 
 		up.SetHandler(harness.Gated(g, harness.Created))
@@ -69,18 +69,18 @@ func TestObserveForwardsEverythingAndTells(t *testing.T) {
 		g.AwaitArrival(t)
 		p.AwaitMetricAtLeast(t, claims, before+1)
 		second := p.SendAsync(req)
-		g.AwaitArrival(t) // it is not refused: it runs beside the first
+		g.AwaitArrival(t) // the duplicate is forwarded while the original is in flight
 		p.AwaitMetricAtLeast(t, claims, before+2)
 		p.AwaitObserved(t, "executed", 1)
 		g.Open()
 		running.Wait(t)
 		second.Wait(t)
-		seen += 2
+		executions += 2
 		p.AwaitObserved(t, "in_progress", 1)
 		p.AwaitObserved(t, "executed", 2)
 
 		p.AwaitMetrics(t, map[string]float64{
-			`requests_total{outcome="passed_through",route="payments"}`: float64(seen),
+			`requests_total{outcome="passed_through",route="payments"}`: float64(executions),
 			`requests_total{outcome="rejected",route="payments"}`:       0,
 			`conflicts_total{reason="key_reuse",route="payments"}`:      0,
 			`in_flight{route="payments"}`:                               0,
@@ -91,10 +91,11 @@ func TestObserveForwardsEverythingAndTells(t *testing.T) {
 	})
 }
 
-// What the upstream comes to ends the claim as enforce would end it.
-func TestObserveFollowsTheUpstream(t *testing.T) {
+// TestObserveTracksUpstreamOutcomes verifies that each kind of upstream response or failure leaves
+// the key in the same state as it would in enforce mode.
+func TestObserveTracksUpstreamOutcomes(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(429, "later"), observing)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(429, "later"), observeRoute)
 	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
 	p.Send(t, req).WantFresh(t, 429)
 	p.AwaitObserved(t, "released", 1)
@@ -111,7 +112,7 @@ func TestObserveFollowsTheUpstream(t *testing.T) {
 	large := strings.Repeat("x", 2000)
 	up.SetHandler(harness.Text(200, large))
 	if res := p.Send(t, req).WantFresh(t, 200); string(res.Body) != large {
-		t.Errorf("%d bytes came through", len(res.Body))
+		t.Errorf("got %d bytes, want %d", len(res.Body), len(large))
 	}
 	p.AwaitObserved(t, "executed", 1)
 	p.Send(t, req).WantFresh(t, 200)
@@ -127,15 +128,15 @@ func TestObserveFollowsTheUpstream(t *testing.T) {
 
 	up.SetHandler(harness.Hijack("HTTP/1.1 201 Created\r\nContent-Length: 100\r\n\r\nonly this"))
 	req.Key = harness.NewKey()
-	if got := harness.Receive(t, "end", p.SendAsync(req)); got.Err == nil {
-		t.Errorf("a response that is cut came as a whole one:\n%s", got.Response)
+	if got := harness.Receive(t, "the request to finish", p.SendAsync(req)); got.Err == nil {
+		t.Errorf("truncated response was delivered as complete:\n%s", got.Response)
 	}
 	p.AwaitObserved(t, "upstream_failed", 2)
 }
 
-func TestObserveAnUnreachableUpstream(t *testing.T) {
+func TestObserveUnreachableUpstream(t *testing.T) {
 	t.Parallel()
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(1), Routes: observing})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(1), Routes: observeRoute})
 	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: harness.AccountHeader()}
 	for n := range 2 {
 		p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")
@@ -143,28 +144,28 @@ func TestObserveAnUnreachableUpstream(t *testing.T) {
 	}
 }
 
-// A store that is away changes nothing for clients.
-func TestObserveWithoutAStore(t *testing.T) {
+// TestObserveDuringStoreOutage verifies that an unreachable store doesn't affect clients.
+func TestObserveDuringStoreOutage(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	for name, addr := range map[string]string{"refused": harness.LocalAddr(1), "silent": harness.SilentServer(t)} {
 		s := harness.RedisStoreAt(addr, harness.StoreTimeout)
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, SkipReadyWait: true, Routes: observing})
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, SkipReadyWait: true, Routes: observeRoute})
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: name, Header: harness.AccountHeader()}).WantFresh(t, 201)
 		up.WantBodyExecutions(t, name, 1)
 		p.AwaitObserved(t, "store_unavailable", 1)
 	}
 }
 
-// What was recorded while a rule observed is never replayed, and a claim that an observer
-// holds refuses nobody.
-func TestObserveAndEnforceShareNothing(t *testing.T) {
+// TestObserveAndEnforceAreIsolated verifies that an enforcing instance neither replays records made
+// in observe mode nor rejects requests because of claims made in observe mode.
+func TestObserveAndEnforceAreIsolated(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Created)
-	s := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: observing}
+	s := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: observeRoute}
 	observer := harness.Start(t, s)
-	s.Routes = strings.Replace(observing, "mode: observe", "mode: enforce", 1)
+	s.Routes = strings.Replace(observeRoute, "mode: observe", "mode: enforce", 1)
 	enforcer := harness.Start(t, s)
 
 	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: harness.AccountHeader()}
@@ -187,22 +188,23 @@ func TestObserveAndEnforceShareNothing(t *testing.T) {
 	up.WantExecutions(t, 5)
 }
 
-// Request and response stream in both directions at once, and nothing is waited for.
+// TestObserveIsFullDuplex verifies that the request and response bodies stream concurrently,
+// without being held back.
 func TestObserveIsFullDuplex(t *testing.T) {
 	t.Parallel()
-	up := newDuplex(t)
+	up := newEchoServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up, Routes: `  - {name: payments, path: /pay, mode: observe}`})
 	req := harness.Request{Key: harness.NewKey(), Unframed: true, Header: []string{"Transfer-Encoding: chunked"}}
 	c := p.Open(t, req)
 	res, err := c.Reader.ReadHead(req)
 	if err != nil || res.Status != 200 {
-		t.Fatalf("the response is held back: %v, %v", res, err)
+		t.Fatalf("got %v, %v; want a 200 before the request body is complete", res, err)
 	}
 	for _, word := range []string{"one", "two"} {
 		c.Send(t, "3\r\n"+word+"\r\n")
 		var echo [8]byte
 		if _, err := io.ReadFull(c.Reader.Buf, echo[:]); err != nil || string(echo[:]) != "3\r\n"+word+"\r\n" {
-			t.Fatalf("echo %q, %v", echo, err)
+			t.Fatalf("got %q, %v; want a chunk containing %q", echo, err, word)
 		}
 	}
 	c.Send(t, "0\r\n\r\n")
@@ -210,13 +212,13 @@ func TestObserveIsFullDuplex(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(res.Trailers) != 1 || res.Trailers[0].Value != "42" {
-		t.Errorf("trailers %q", res.Trailers)
+		t.Errorf("got trailers %q, want X-Sum: 42", res.Trailers)
 	}
 	p.AwaitObserved(t, "executed", 1)
 }
 
-// newDuplex is a service that repeats a body while it arrives.
-func newDuplex(t *testing.T) (url string) {
+// newEchoServer starts a server that echoes the request body as it arrives, and returns its URL.
+func newEchoServer(t *testing.T) (url string) {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		control := http.NewResponseController(w)
@@ -239,24 +241,25 @@ func newDuplex(t *testing.T) (url string) {
 	return server.URL
 }
 
-// A client that hangs up ends its request, as in plain forwarding. Under enforce the request would
-// have run to its end: its retry would have been replayed.
-func TestObserveAClientThatHangsUp(t *testing.T) {
+// TestObserveClientDisconnect verifies that a client disconnect cancels the upstream request, as it
+// does for unguarded traffic. In enforce mode the request would have run to completion, so the
+// retry is counted as a replay.
+func TestObserveClientDisconnect(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
-	ended := make(chan struct{})
+	canceled := make(chan struct{})
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		g.Arrivals <- struct{}{}
 		<-r.Ctx.Done()
-		close(ended)
+		close(canceled)
 	})
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: observing})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: observeRoute})
 	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: harness.AccountHeader()}
 	p.AddSecrets(req.Secrets()...)
 	c := p.Open(t, req)
 	g.AwaitArrival(t)
 	c.Close()
-	harness.Receive(t, "end of the request at the upstream", ended)
+	harness.Receive(t, "the upstream request to be canceled", canceled)
 	p.AwaitObserved(t, "executed", 1)
 	p.AwaitMetrics(t, map[string]float64{`clients_gone_total{route="payments"}`: 1})
 	up.SetHandler(harness.Created)
@@ -264,10 +267,10 @@ func TestObserveAClientThatHangsUp(t *testing.T) {
 	p.AwaitObserved(t, "replayed", 1)
 }
 
-// An upgrade passes, as if there were no rule.
-func TestObserveAnUpgrade(t *testing.T) {
+// TestObservePassesUpgradesThrough verifies that a protocol upgrade works as if no rule matched.
+func TestObservePassesUpgradesThrough(t *testing.T) {
 	t.Parallel()
-	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Hijack("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\nhello"), observing)
+	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Hijack("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\nhello"), observeRoute)
 	req := harness.Request{Key: harness.NewKey(), Header: append(harness.AccountHeader(), "Connection: Upgrade", "Upgrade: echo")}
 	c := p.Open(t, req)
 	res, err := c.Reader.ReadHead(req)
@@ -276,25 +279,25 @@ func TestObserveAnUpgrade(t *testing.T) {
 	}
 	var hello [5]byte
 	if _, err := io.ReadFull(c.Reader.Buf, hello[:]); err != nil || res.Status != 101 || string(hello[:]) != "hello" {
-		t.Errorf("status %d, %q, %v", res.Status, hello, err)
+		t.Errorf("got status %d, data %q, error %v; want 101 and hello", res.Status, hello, err)
 	}
 	c.Close()
 	p.AwaitObserved(t, "bad_request", 1)
 }
 
-// A slow body passes as it comes, whatever enforce would have said; so does one for whose
-// copy there is no room.
-func TestObserveBodiesThatEnforceWouldRefuse(t *testing.T) {
+// TestObserveForwardsBodiesThatEnforceRejects verifies that a body is forwarded even if it exceeds
+// body_timeout or max_buffered_bytes.
+func TestObserveForwardsBodiesThatEnforceRejects(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "body_timeout: 5s", Routes: harness.WithLimits(`  - {name: payments, path: /pay, mode: observe}`+harness.UploadsRoute, "max_buffered_bytes: 16KiB")})
 	slow := harness.Request{Key: harness.NewKey(), Unframed: true, Header: []string{"Content-Length: 10"}, Body: "01234"}
 	c := p.Open(t, slow)
-	p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 1) // it begins before the other upload
+	p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 1) // so that this upload times out before the next one does
 	p.AwaitUploadTimeout(t)
 	c.Send(t, "56789")
 	if res, err := c.Reader.ReadResponse(slow); err != nil || res.Status != 201 {
-		t.Fatalf("the response is %v, %v", res, err)
+		t.Fatalf("got %v, %v; want a 201", res, err)
 	}
 	up.WantBodyExecutions(t, "0123456789", 1)
 	p.AwaitObserved(t, "request_timeout", 1)

@@ -11,11 +11,11 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests walk what the documents promise that idemproxy grew out of, each against the
-// configuration that is to behave like it. docs/coming-from.md says where we differ.
+// The tests in this file check each compatibility preset against the documented behavior of the
+// system that it imitates. docs/coming-from.md lists the differences.
 
-// startLike starts a proxy with one of the shipped configurations.
-func startLike(t *testing.T, name string, up *harness.Upstream) *harness.Proxy {
+// startPreset starts a proxy with the named file from the configs directory.
+func startPreset(t *testing.T, name string, up *harness.Upstream) *harness.Proxy {
 	t.Helper()
 	redis := harness.SharedRedis(t)
 	file, err := filepath.Abs("../../../configs/" + name)
@@ -24,37 +24,39 @@ func startLike(t *testing.T, name string, up *harness.Upstream) *harness.Proxy {
 	}
 	p := harness.NewProxy(t)
 	p.ConfigFile = file
-	return serveLike(p, "UPSTREAM_URL="+up.URL, "REDIS_URL="+redis.URL)
+	return launchWithEnv(p, "UPSTREAM_URL="+up.URL, "REDIS_URL="+redis.URL)
 }
 
-// serveLike starts it with its file, which names neither its ports nor where the others are.
-func serveLike(p *harness.Proxy, environment ...string) *harness.Proxy {
+// launchWithEnv launches p with its existing configuration file. The listen addresses and the
+// upstream and store URLs are supplied through environment variables.
+func launchWithEnv(p *harness.Proxy, env ...string) *harness.Proxy {
 	p.T.Helper()
-	p.Env = append(environment,
+	p.Env = append(env,
 		"IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr, "IDEMPROXY_SERVER_SHUTDOWN_GRACE=5s",
-		"IDEMPROXY_STORE_TIMEOUT=5s") // so that a busy machine fails no test
+		"IDEMPROXY_STORE_TIMEOUT=5s") // generous, for busy machines
 	return p.Launch("serve", "--config", p.ConfigFile)
 }
 
-// wantSimpleMessage checks a refusal as {"error": …}.
+// wantSimpleMessage checks that r has the given status and a JSON body with a non-empty error
+// field.
 func wantSimpleMessage(t *testing.T, r *harness.Response, status int) {
 	t.Helper()
 	var body struct{ Error string }
 	if err := json.Unmarshal(r.Body, &body); err != nil || r.Status != status || body.Error == "" || r.Get("Content-Type") != "application/json" {
-		t.Fatalf("want a simple %d (%v); the response:\n%s", status, err, r)
+		t.Fatalf("got\n%s\nwant a %d in the simple format (decoding error: %v)", r, status, err)
 	}
 	r.WantNoSecrets(t)
 }
 
-func TestLikeActorTS(t *testing.T) {
+func TestActorTSPreset(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "like-actor-ts.yaml", up)
+	p := startPreset(t, "like-actor-ts.yaml", up)
 	pay := func(key, target, body string, header ...string) harness.Request {
 		return harness.Request{Target: "/api/payments" + target, Key: key, Body: body, Header: header}
 	}
 
-	// The second time the response comes from the record, whatever its status is.
+	// A retry is replayed regardless of the response's status.
 	p.SendAndReplay(t, pay(harness.NewKey(), "", "100"), 201)
 	for _, status := range []int{400, 401, 429, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
@@ -63,7 +65,7 @@ func TestLikeActorTS(t *testing.T) {
 	up.SetHandler(harness.Created)
 	up.WantExecutions(t, 6)
 
-	// Method, path, canonical query and body are the request.
+	// The fingerprint covers the method, path, canonical query and body.
 	k := harness.NewKey()
 	first := p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "x")).WantFresh(t, 201)
 	p.Send(t, pay(k, "?b=2&tag=a&a=1&tag=b", "x")).WantReplayOf(t, first)
@@ -72,7 +74,7 @@ func TestLikeActorTS(t *testing.T) {
 	wantSimpleMessage(t, p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "y")), 422)
 	up.WantExecutions(t, 7)
 
-	// The header and the identity are checked; the refusal repeats neither.
+	// The key and the identity are validated, and rejections echo neither.
 	wantSimpleMessage(t, p.Send(t, pay("", "", "x")), 400)
 	wantSimpleMessage(t, p.Send(t, pay(strings.Repeat("k", 256), "", "x")), 400)
 	wantSimpleMessage(t, p.Send(t, pay("spaced out key", "", "x")), 400)
@@ -80,14 +82,14 @@ func TestLikeActorTS(t *testing.T) {
 	p.Send(t, pay(strings.Repeat("k", 255-len(k))+k, "", "x", "X-Account: "+strings.Repeat("a", 255))).WantFresh(t, 201)
 	up.WantExecutions(t, 8)
 
-	// A client never gets the response of another one.
+	// A client never gets another client's response.
 	k = harness.NewKey()
 	p.SendAndReplay(t, pay(k, "", "x", "X-Account: a"), 201)
 	p.SendAndReplay(t, pay(k, "", "x", "X-Account: b"), 201)
 	p.SendAndReplay(t, pay(k, "", "x"), 201)
 	up.WantExecutions(t, 11)
 
-	// Of two at the same time the second is refused at once.
+	// A concurrent duplicate is rejected immediately.
 	g := harness.NewGate(t)
 	up.SetHandler(harness.Gated(g, harness.Created))
 	k = harness.NewKey()
@@ -100,7 +102,7 @@ func TestLikeActorTS(t *testing.T) {
 	up.WantExecutions(t, 12)
 	up.SetHandler(harness.Created)
 
-	// pass-through runs the handler without deduplication; other methods are not guarded.
+	// Pass-through requests are not deduplicated, and GET requests are not guarded.
 	for range 2 {
 		p.Send(t, harness.Request{Target: "/api/orders/7", Body: "x"}).WantFresh(t, 201)
 		p.Send(t, harness.Request{Method: "GET", Target: "/api/payments", Key: k}).WantFresh(t, 201)
@@ -109,10 +111,10 @@ func TestLikeActorTS(t *testing.T) {
 	p.SendAndReplay(t, harness.Request{Method: "DELETE", Target: "/api/orders/7", Key: harness.NewKey()}, 201)
 }
 
-func TestLikeCQRSDDD(t *testing.T) {
+func TestCQRSDDDPreset(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "like-cqrs-ddd.yaml", up)
+	p := startPreset(t, "like-cqrs-ddd.yaml", up)
 	client := func(tenant, user, digest string) []string {
 		return []string{"X-Tenant-Id: " + tenant, "X-User-Id: " + user, "X-Ability-Digest: " + digest}
 	}
@@ -121,7 +123,7 @@ func TestLikeCQRSDDD(t *testing.T) {
 	}
 	alice := client("acme", "alice", "may-charge-0123456789")
 
-	// Once for each key, and each of tenant, principal and action is a part of it.
+	// Each key executes once per tenant, principal and action.
 	k := harness.NewKey()
 	first := p.SendAndReplay(t, charge(k, "100", alice), 201)
 	p.SendAndReplay(t, charge(k, "100", client("acme", "bob", "may-charge-0123456789")), 201)
@@ -129,7 +131,8 @@ func TestLikeCQRSDDD(t *testing.T) {
 	p.SendAndReplay(t, harness.Request{Target: "/commands/create-invoice", Key: k, Body: "100", Header: alice}, 201)
 	up.WantExecutions(t, 4)
 
-	// The three conflicts.
+	// There are three kinds of conflict: a different body, different permissions, and a request in
+	// progress.
 	p.Send(t, charge(k, "999", alice)).WantRejected(t, 422, "key_reuse")
 	p.Send(t, charge(k, "100", client("acme", "alice", "may-nothing-0123456789"))).WantRejected(t, 409, "replay_scope")
 	p.Send(t, charge(k, "100", alice)).WantReplayOf(t, first)
@@ -143,7 +146,7 @@ func TestLikeCQRSDDD(t *testing.T) {
 	running.Wait(t).WantFresh(t, 201)
 	up.SetHandler(harness.Created)
 
-	// No partition, no execution; no operation: by the route.
+	// The tenant and user are required. Whether the key is required depends on the route.
 	up.WantExecutions(t, 5)
 	p.Send(t, charge(harness.NewKey(), "1", alice[1:])).WantRejected(t, 400, "missing_identity")
 	p.Send(t, charge(harness.NewKey(), "1", alice[:1])).WantRejected(t, 400, "missing_identity")
@@ -152,7 +155,7 @@ func TestLikeCQRSDDD(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/commands/create-invoice", Body: "1"}).WantFresh(t, 201)
 	up.WantExecutions(t, 6)
 
-	// releaseOnError: a command that failed may be sent again.
+	// As with releaseOnError, a failed command can be retried.
 	k = harness.NewKey()
 	for _, status := range []int{409, 422, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
@@ -162,7 +165,8 @@ func TestLikeCQRSDDD(t *testing.T) {
 	p.SendAndReplay(t, charge(k, "100", alice), 201)
 	up.WantExecutions(t, 11)
 
-	// Where we differ: a response that was lost may have been a charge.
+	// Unlike the original, idemproxy holds the key if the response is lost, because the charge may
+	// have gone through.
 	up.SetHandler(harness.DropConnection())
 	k = harness.NewKey()
 	p.Send(t, charge(k, "100", alice)).WantRejected(t, 502, "upstream_failed")
@@ -170,26 +174,26 @@ func TestLikeCQRSDDD(t *testing.T) {
 	up.WantExecutions(t, 12)
 }
 
-func TestLikeCaptainDNS(t *testing.T) {
+func TestCaptainDNSPreset(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "like-captaindns.yaml", up)
+	p := startPreset(t, "like-captaindns.yaml", up)
 	const key1, key2 = "Authorization: Bearer cdns_live_0123456789abcdef", "Authorization: Bearer cdns_live_fedcba9876543210"
 	score := func(key, body string, header ...string) harness.Request {
 		return harness.Request{Target: "/public/v1/deliverability/score", Key: key, Body: body, Header: header}
 	}
 
-	// The second call gets the stored response, marked.
+	// A retry gets the recorded response, marked as a replay.
 	k := harness.NewKey()
 	body := `{"email":"contact@captaindns.com"}`
 	first := p.SendAndReplay(t, score(k, body, key1), 201)
 	up.WantExecutions(t, 1)
 
-	// Another body is a conflict, by a single character; another path is none.
+	// A body that differs by one character is a conflict, but a different path is not.
 	conflict := p.Send(t, score(k, body+" ", key1))
 	var problem struct{ Code string }
 	if err := json.Unmarshal(conflict.Body, &problem); err != nil || conflict.Status != http.StatusConflict || problem.Code != "IDEMPOTENCY_CONFLICT" {
-		t.Errorf("want 409 IDEMPOTENCY_CONFLICT (%v); the response:\n%s", err, conflict)
+		t.Errorf("got\n%s\nwant 409 IDEMPOTENCY_CONFLICT (decoding error: %v)", conflict, err)
 	}
 	conflict.WantNoSecrets(t)
 	other := score(k, body, key1)
@@ -197,12 +201,12 @@ func TestLikeCaptainDNS(t *testing.T) {
 	p.Send(t, other).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 
-	// Each API key has a name space of its own.
+	// Each API key has its own namespace.
 	p.SendAndReplay(t, score(k, body, key2), 201)
 	p.SendAndReplay(t, score(k, body), 201)
 	up.WantExecutions(t, 3)
 
-	// The header is optional, only POST is guarded, and the key has its bounds.
+	// The key is optional, only POST is guarded, and invalid keys are rejected.
 	for range 2 {
 		p.Send(t, score("", body, key1)).WantFresh(t, 201)
 		put := score(k, body, key1)
@@ -214,7 +218,7 @@ func TestLikeCaptainDNS(t *testing.T) {
 	p.Send(t, score("with space", body, key1)).WantRejected(t, 400, "invalid_key")
 	up.WantExecutions(t, 7)
 
-	// Only success is stored.
+	// Only successful responses are recorded.
 	k = harness.NewKey()
 	for _, status := range []int{302, 401, 404, 422, 500} {
 		up.SetHandler(harness.Text(status, "no"))
@@ -225,10 +229,11 @@ func TestLikeCaptainDNS(t *testing.T) {
 	up.WantExecutions(t, 13)
 }
 
-// These tests run the configurations that docs/coming-from.md shows for people who come from
-// a library or a plugin, each in front of a service that counts.
+// The remaining tests run the configurations that docs/coming-from.md gives for users who migrate
+// from a library or plugin.
 
-// startDocumented starts a proxy with the configuration below this heading.
+// startDocumented starts a proxy with the first YAML block under the given heading in
+// docs/coming-from.md.
 func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harness.Proxy {
 	t.Helper()
 	page, err := os.ReadFile("../../../docs/coming-from.md")
@@ -240,25 +245,26 @@ func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harnes
 	_, block, _ := strings.Cut(section, "\n```yaml\n")
 	block, _, found := strings.Cut(block, "\n```\n")
 	if !found {
-		t.Fatalf("docs/coming-from.md shows no configuration for %s", heading)
+		t.Fatalf("docs/coming-from.md has no configuration under the heading %s", heading)
 	}
 	p := harness.NewProxy(t)
 	harness.WriteFile(t, p.ConfigFile, block)
-	return serveLike(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
+	return launchWithEnv(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
 }
 
-// wantRepeats sends a request that was executed before: it gets the first response, marked by this header.
-func wantRepeats(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, mark string, but ...string) {
+// wantReplay sends r and checks that the response is a replay of first, marked by the given header.
+// Headers listed in ignore are not compared.
+func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
 	t.Helper()
 	res := p.Send(t, r)
-	if res.Get(mark) != "true" {
-		t.Fatalf("want a replay with %s: true; the response:\n%s", mark, res)
+	if res.Get(replayHeader) != "true" {
+		t.Fatalf("got\n%s\nwant a replay with %s: true", res, replayHeader)
 	}
-	res.WantEqual(t, first, append(but, mark)...)
+	res.WantEqual(t, first, append(ignore, replayHeader)...)
 }
 
-// wantRunsAgain checks that these statuses free the key.
-func wantRunsAgain(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harness.Request, statuses ...int) {
+// wantReleasedBy checks that each of the given upstream statuses releases r's key.
+func wantReleasedBy(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harness.Request, statuses ...int) {
 	t.Helper()
 	before := len(up.Requests())
 	for _, status := range statuses {
@@ -270,7 +276,7 @@ func wantRunsAgain(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harne
 	up.WantExecutions(t, before+len(statuses)+1)
 }
 
-func TestLikeExpress(t *testing.T) {
+func TestExpressMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := startDocumented(t, "Express", up)
@@ -288,18 +294,18 @@ func TestLikeExpress(t *testing.T) {
 		p.Send(t, harness.Request{Method: "PUT", Target: "/orders", Key: order.Key, Body: "x"}).WantFresh(t, 201)
 	}
 	up.WantExecutions(t, 5)
-	wantRunsAgain(t, p, up, harness.Request{Target: "/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
+	wantReleasedBy(t, p, up, harness.Request{Target: "/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
 }
 
-func TestLikeSpring(t *testing.T) {
+func TestSpringMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := startDocumented(t, "Spring", up)
-	const mark = "Idempotent-Replayed"
+	const replayHeader = "Idempotent-Replayed"
 	pay := harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
-	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark)
+	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader)
 	refund := harness.Request{Target: "/refunds", Key: pay.Key, Body: "100"}
-	wantRepeats(t, p, refund, p.Send(t, refund).WantFresh(t, 201), mark)
+	wantReplay(t, p, refund, p.Send(t, refund).WantFresh(t, 201), replayHeader)
 	up.WantExecutions(t, 2)
 
 	pay.Body = "999"
@@ -309,11 +315,11 @@ func TestLikeSpring(t *testing.T) {
 	for _, status := range []int{401, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
 		pay = harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
-		wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, status), mark)
+		wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, status), replayHeader)
 	}
 	up.WantExecutions(t, 5)
 
-	// A second request waits for the first one's response.
+	// A concurrent duplicate waits for the original's response.
 	g := harness.NewGate(t)
 	up.SetHandler(harness.Gated(g, harness.Created))
 	pay.Key = harness.NewKey()
@@ -322,44 +328,44 @@ func TestLikeSpring(t *testing.T) {
 	second := p.StartWaiters(t, 1, pay)
 	g.Open()
 	first := running.Wait(t).WantFresh(t, 201)
-	second[0].Wait(t).WantEqual(t, first, mark)
+	second[0].Wait(t).WantEqual(t, first, replayHeader)
 	up.WantExecutions(t, 6)
 }
 
-func TestLikeLaravel(t *testing.T) {
+func TestLaravelMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Set-Cookie", "session=1")
 		harness.Created(w, r)
 	})
 	p := startDocumented(t, "Laravel", up)
-	const mark = "Idempotency-Replayed"
+	const replayHeader = "Idempotency-Replayed"
 	pay := harness.Request{Target: "/api/payments", Key: harness.NewKey(), Body: `{"amount":1,"to":"x"}`, Header: []string{"Content-Type: application/json", "Authorization: Bearer 1|token-of-ann"}}
 	first := p.Send(t, pay).WantFresh(t, 201)
 	pay.Body = `{"to":"x", "amount":1}`
-	wantRepeats(t, p, pay, first, mark, "Set-Cookie")
+	wantReplay(t, p, pay, first, replayHeader, "Set-Cookie")
 	if res := p.Send(t, pay); res.Get("Set-Cookie") != "" {
-		t.Errorf("the replay has the cookie:\n%s", res)
+		t.Errorf("replay has a Set-Cookie header:\n%s", res)
 	}
 	up.WantExecutions(t, 1)
 
-	// Another user, and a guest, with the same key.
+	// Another user and an anonymous client can use the same key independently.
 	pay.Header = []string{"Content-Type: application/json", "Authorization: Bearer 2|token-of-bob"}
-	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark, "Set-Cookie")
+	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader, "Set-Cookie")
 	pay.Header = pay.Header[:1]
-	wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, 201), mark, "Set-Cookie")
+	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader, "Set-Cookie")
 	up.WantExecutions(t, 3)
 
 	p.Send(t, harness.Request{Method: "DELETE", Target: "/api/payments"}).WantRejected(t, 400, "missing_key")
 	for _, status := range []int{401, 404, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
 		pay.Key = harness.NewKey()
-		wantRepeats(t, p, pay, p.Send(t, pay).WantFresh(t, status), mark)
+		wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, status), replayHeader)
 	}
 	up.WantExecutions(t, 7)
 }
 
-func TestLikeDotNet(t *testing.T) {
+func TestDotNetMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := startDocumented(t, ".NET", up)
@@ -371,10 +377,10 @@ func TestLikeDotNet(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/api/orders", Body: "x"}).WantRejected(t, 400, "missing_key")
 	up.WantExecutions(t, 2)
 	p.Send(t, harness.Request{Method: "PUT", Target: "/api/orders", Body: "x"}).WantFresh(t, 201)
-	wantRunsAgain(t, p, up, harness.Request{Target: "/api/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
+	wantReleasedBy(t, p, up, harness.Request{Target: "/api/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
 }
 
-func TestLikeKong(t *testing.T) {
+func TestKongMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := startDocumented(t, "Kong", up)
@@ -392,5 +398,5 @@ func TestLikeKong(t *testing.T) {
 
 	up.SetHandler(harness.Text(404, "none"))
 	p.SendAndReplay(t, harness.Request{Target: "/orders", Header: []string{"X-Idempotency-Key: " + harness.NewKey()}, Body: "x"}, 404)
-	wantRunsAgain(t, p, up, harness.Request{Target: "/orders", Header: []string{"X-Idempotency-Key: " + harness.NewKey()}, Body: "x"}, 500, 503)
+	wantReleasedBy(t, p, up, harness.Request{Target: "/orders", Header: []string{"X-Idempotency-Key: " + harness.NewKey()}, Body: "x"}, 500, 503)
 }

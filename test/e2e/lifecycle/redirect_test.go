@@ -8,7 +8,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// redirecting answers the targets in locations with a 307, and all others with final.
+// redirecting returns a handler that responds to the targets in locations with a 307, and passes
+// all other requests to final.
 func redirecting(locations map[string]string, final harness.Handler) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		location, ok := locations[r.Target]
@@ -26,40 +27,40 @@ func addingSlash(final harness.Handler) harness.Handler {
 	return redirecting(map[string]string{"/pay": "/pay/"}, final)
 }
 
-// withTarget returns the request with another target.
+// withTarget returns a copy of r with the given target.
 func withTarget(r harness.Request, target string) harness.Request {
 	r.Target = target
 	return r
 }
 
-// withAccount returns the request with a bearer token as its only header.
-func withAccount(r harness.Request, token string) harness.Request {
+// withToken returns a copy of r with a bearer token as its only header.
+func withToken(r harness.Request, token string) harness.Request {
 	r.Header = []string{"Authorization: Bearer " + token}
 	return r
 }
 
-const wholeSite = `  - {name: payments, path: /}`
+const catchAllRoute = `  - {name: payments, path: /}`
 
 func TestRedirectContinuesOperation(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, redirecting(map[string]string{
 			"/pay":  "http://service.example/pay/",
 			"/pay/": "../v2/a b?y=1&x=%7e#top",
-		}, harness.Created), wholeSite)
-		req := withAccount(harness.Request{Key: harness.NewKey(), Body: "amount=1"}, "a")
+		}, harness.Created), catchAllRoute)
+		req := withToken(harness.Request{Key: harness.NewKey(), Body: "amount=1"}, "a")
 		last := withTarget(req, "/v2/a%20b?y=1&x=~")
 
 		root := p.SendAndReplay(t, req, 307)
 		p.Send(t, last).WantRejected(t, 422, "key_reuse") // skips a hop
-		p.Send(t, withAccount(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
+		p.Send(t, withToken(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
 		middle := p.SendAndReplay(t, withTarget(req, "/pay/"), 307)
 		p.SendAndReplay(t, last, 201)
 
 		p.Send(t, req).WantReplayOf(t, root)
 		p.Send(t, withTarget(req, "/pay/")).WantReplayOf(t, middle)
 		p.Send(t, withTarget(req, "/refund")).WantRejected(t, 422, "key_reuse")
-		p.Send(t, withAccount(req, "b")).WantRejected(t, 409, "replay_scope")
-		p.Send(t, withAccount(last, "b")).WantRejected(t, 409, "replay_scope")
+		p.Send(t, withToken(req, "b")).WantRejected(t, 409, "replay_scope")
+		p.Send(t, withToken(last, "b")).WantRejected(t, 409, "replay_scope")
 		last.Body = "amount=2"
 		p.Send(t, last).WantRejected(t, 422, "key_reuse")
 		up.WantExecutions(t, 3)
@@ -70,9 +71,10 @@ func TestConcurrentHopExecutesOnce(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, addingSlash(harness.Gated(g, harness.Created)))
-		// Without fingerprints only the target tells the hops apart. A hop takes no quota.
-		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: wholeSite, Defaults: "in_flight: wait, wait_timeout: 1m, fingerprint: {enabled: false}, max_live_keys_per_scope: 1"}
-		a, b := harness.Start(t, conf), harness.Start(t, conf)
+		// With fingerprints disabled, only the target distinguishes the hops. Hops don't count
+		// toward the key quota.
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Defaults: "in_flight: wait, wait_timeout: 1m, fingerprint: {enabled: false}, max_live_keys_per_scope: 1"}
+		a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Key: harness.NewKey()}
 		a.SendAndReplay(t, req, 307)
 		var all []harness.Pending
@@ -85,7 +87,7 @@ func TestConcurrentHopExecutesOnce(t *testing.T) {
 		g.Open()
 		for _, one := range all {
 			if res := one.Wait(t); res.Status != 201 {
-				t.Errorf("got\n%s", res)
+				t.Errorf("got\n%s\nwant a 201", res)
 			}
 		}
 		up.WantExecutions(t, 2)
@@ -98,7 +100,7 @@ func TestRedirectLoopsAndLimit(t *testing.T) {
 	for i := range 6 {
 		locations[fmt.Sprint("/", i)] = fmt.Sprint("/", i+1)
 	}
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(locations, harness.Created), wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(locations, harness.Created), catchAllRoute)
 
 	p.SendAndReplay(t, harness.Request{Target: "/self", Key: harness.NewKey()}, 307)
 	loop := harness.Request{Target: "/a", Key: harness.NewKey()}
@@ -117,7 +119,7 @@ func TestRedirectLoopsAndLimit(t *testing.T) {
 
 func TestRedirectToAnotherOriginReleasesKey(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, catchAllRoute)
 	for _, location := range []string{"https://service.example/pay?a=1", "//www.service.example/pay?a=1"} {
 		req := harness.Request{Target: "/pay?a=1", Key: harness.NewKey(), Body: harness.Unique("payment")}
 		up.SetHandler(redirecting(map[string]string{req.Target: location}, harness.Created))
@@ -128,7 +130,8 @@ func TestRedirectToAnotherOriginReleasesKey(t *testing.T) {
 	}
 }
 
-// A client that has cached the redirect retries only the last hop.
+// TestRootOutlivesItsHop verifies that a redirect's record outlives the next hop's record,
+// because a client that has cached the redirect retries only the last hop.
 func TestRootOutlivesItsHop(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, redirecting(map[string]string{"/old": "/new"}, harness.Created), `
@@ -145,39 +148,39 @@ func TestRootOutlivesItsHop(t *testing.T) {
 
 func TestTokenRefreshAfterRedirect(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up, p := harness.StartWithUpstream(t, s, addingSlash(harness.Text(401, "")), wholeSite)
+		up, p := harness.StartWithUpstream(t, s, addingSlash(harness.Text(401, "")), catchAllRoute)
 		req := harness.Request{Key: harness.NewKey()}
-		p.Send(t, withAccount(req, "old")).WantFresh(t, 307)
-		p.Send(t, withTarget(withAccount(req, "old"), "/pay/")).WantFresh(t, 401)
+		p.Send(t, withToken(req, "old")).WantFresh(t, 307)
+		p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantFresh(t, 401)
 
 		up.SetHandler(addingSlash(harness.Created))
-		res := p.Send(t, withAccount(req, "new"))
+		res := p.Send(t, withToken(req, "new"))
 		if res.Status != 307 || res.Get("Location") != "/pay/" || res.Get("Set-Cookie") != "" || len(res.Body) > 0 {
-			t.Fatalf("want the redirect without cookies or body, got\n%s", res)
+			t.Fatalf("got\n%s\nwant the redirect without cookies or body", res)
 		}
-		p.SendAndReplay(t, withTarget(withAccount(req, "new"), "/pay/"), 201)
-		p.Send(t, withTarget(withAccount(req, "old"), "/pay/")).WantRejected(t, 409, "replay_scope")
+		p.SendAndReplay(t, withTarget(withToken(req, "new"), "/pay/"), 201)
+		p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantRejected(t, 409, "replay_scope")
 		up.WantExecutions(t, 3)
 	})
 }
 
-func TestOperatorsFollowRedirects(t *testing.T) {
+func TestStatusAndControlAPIFollowRedirects(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, addingSlash(harness.DropConnection()))
-		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: wholeSite, Server: "status_path: /.idempotency"})
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Server: "status_path: /.idempotency"})
 		req := harness.Request{Key: harness.NewKey()}
 		redirect := p.Send(t, req).WantFresh(t, 307)
 		root := p.ListKeys(t, "state=completed")[0]
 		p.Send(t, withTarget(req, "/pay/")).WantRejected(t, 502, "upstream_failed")
 
 		if got := queryStatus(t, p.Proxy, req); got.State != "unknown" {
-			t.Errorf("status endpoint: %+v, want unknown", got)
+			t.Errorf("status endpoint: got %+v, want unknown", got)
 		}
 		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "GET", "/api/keys/"+root.Hash, ""), 200, ""); got.State != "unknown" {
-			t.Errorf("control API: %+v, want unknown", got)
+			t.Errorf("control API: got %+v, want unknown", got)
 		}
 		if n := p.PurgeKeys(t, "state=completed"); n != 0 {
-			t.Errorf("purged %d ancestors of a held hop", n)
+			t.Errorf("purged %d ancestors of a held hop, want 0", n)
 		}
 		p.Send(t, withTarget(req, "/pay/")).WantRejected(t, 409, "outcome_unknown")
 
@@ -186,44 +189,45 @@ func TestOperatorsFollowRedirects(t *testing.T) {
 		p.Send(t, req).WantReplayOf(t, redirect)
 		p.SendAndReplay(t, withTarget(req, "/pay/"), 201)
 		if got := queryStatus(t, p.Proxy, req); got.Status != 201 {
-			t.Errorf("status endpoint: %+v, want 201", got)
+			t.Errorf("status endpoint: got %+v, want 201", got)
 		}
 		up.WantExecutions(t, 3)
 		if n := p.PurgeKeys(t, "state=completed"); n != 2 {
-			t.Errorf("purged %d entries, want the whole chain", n)
+			t.Errorf("purged %d entries, want 2 (the whole chain)", n)
 		}
 	})
 }
 
 func TestRedirectThatSortsQuery(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(map[string]string{"/pay?b=1&a=2": "?a=2&b=1"}, harness.Created), wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(map[string]string{"/pay?b=1&a=2": "?a=2&b=1"}, harness.Created), catchAllRoute)
 	req := harness.Request{Key: harness.NewKey()}
 	p.SendAndReplay(t, withTarget(req, "/pay?b=1&a=2"), 307)
 	p.SendAndReplay(t, withTarget(req, "/pay?a=2&b=1"), 201)
 	up.WantExecutions(t, 2)
 }
 
-// A 401 opens only the redirects that are bound to the rejected credentials.
-func TestChallengeDoesNotOpenLaterHops(t *testing.T) {
+// TestUnauthorizedDoesNotExposeLaterHops verifies that a 401 lifts the credential check only for
+// the redirects that were recorded with the rejected credentials.
+func TestUnauthorizedDoesNotExposeLaterHops(t *testing.T) {
 	t.Parallel()
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Text(401, "")), wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Text(401, "")), catchAllRoute)
 	req := harness.Request{Key: harness.NewKey()}
-	p.Send(t, withAccount(req, "old")).WantFresh(t, 307)
-	p.Send(t, withTarget(withAccount(req, "old"), "/pay/")).WantFresh(t, 401)
+	p.Send(t, withToken(req, "old")).WantFresh(t, 307)
+	p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantFresh(t, 401)
 
 	up.SetHandler(redirecting(map[string]string{"/pay/": "/receipt"}, harness.Created))
-	p.Send(t, withTarget(withAccount(req, "new"), "/pay/")).WantFresh(t, 307)
-	p.Send(t, withTarget(withAccount(req, "stranger"), "/pay/")).WantRejected(t, 409, "replay_scope")
-	p.Send(t, withTarget(withAccount(req, "stranger"), "/receipt")).WantRejected(t, 409, "replay_scope")
-	p.SendAndReplay(t, withTarget(withAccount(req, "new"), "/receipt"), 201)
+	p.Send(t, withTarget(withToken(req, "new"), "/pay/")).WantFresh(t, 307)
+	p.Send(t, withTarget(withToken(req, "stranger"), "/pay/")).WantRejected(t, 409, "replay_scope")
+	p.Send(t, withTarget(withToken(req, "stranger"), "/receipt")).WantRejected(t, 409, "replay_scope")
+	p.SendAndReplay(t, withTarget(withToken(req, "new"), "/receipt"), 201)
 	up.WantExecutions(t, 4)
 }
 
 func TestRedirectToCanonicalSpelling(t *testing.T) {
 	t.Parallel()
 	locations := map[string]string{"/%7Eu/pay": "/~u/pay", "/pay?q=a+b": "/pay?q=a%20b", "/pay?": "/pay"}
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(locations, harness.Created), wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(locations, harness.Created), catchAllRoute)
 	for from, to := range locations {
 		req := harness.Request{Key: harness.NewKey(), Body: harness.Unique("payment")}
 		root := p.SendAndReplay(t, withTarget(req, from), 307)
@@ -233,12 +237,13 @@ func TestRedirectToCanonicalSpelling(t *testing.T) {
 	}
 }
 
-// A redirect reaches its client before it is recorded if it is streamed or the store fails. The next
-// hop must then get the state of the unrecorded hop, because key_reuse would tell it to use a new key.
+// TestHopAfterUnrecordedHop covers a redirect that reaches the client before it is recorded, which
+// happens if it is streamed or the store fails. The next hop must be rejected with the state of the
+// unrecorded hop, because key_reuse would prompt the client to use a new key.
 func TestHopAfterUnrecordedHop(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Gated(g, harness.Text(503, "unavailable"))), wholeSite)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Gated(g, harness.Text(503, "unavailable"))), catchAllRoute)
 	req := harness.Request{Key: harness.NewKey()}
 	p.SendAndReplay(t, req, 307)
 	middle := p.SendAsync(withTarget(req, "/pay/"))

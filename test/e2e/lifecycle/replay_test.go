@@ -10,16 +10,16 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests go through the life of a key, contract §2.
+// This file tests the states of a key and the transitions between them.
 
-func TestAKeyRunsOnceAndReplays(t *testing.T) {
+func TestRequestExecutesOnceAndIsReplayed(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 		req := harness.Request{Key: harness.NewKey(), Body: `{"amount":100}`}
 
 		first := p.Send(t, req).WantFresh(t, 201)
 		if string(first.Body) != `{"execution":1}` {
-			t.Fatalf("body %q", first.Body)
+			t.Fatalf("got body %q, want the first execution's", first.Body)
 		}
 		for range 3 {
 			p.Send(t, req).WantReplayOf(t, first)
@@ -32,7 +32,7 @@ func TestAKeyRunsOnceAndReplays(t *testing.T) {
 	})
 }
 
-func TestAKeyInProgressIsRefusedAtOnce(t *testing.T) {
+func TestRetryIsRejectedWhileInProgress(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), harness.PaymentsRoute)
@@ -43,7 +43,7 @@ func TestAKeyInProgressIsRefusedAtOnce(t *testing.T) {
 		p.Send(t, req).WantRejected(t, 409, "in_progress")
 		other := req
 		other.Body, other.Header = `{"amount":999}`, []string{"Authorization: Bearer somebody-else-entirely"}
-		p.Send(t, other).WantRejected(t, 409, "in_progress") // whatever the payload
+		p.Send(t, other).WantRejected(t, 409, "in_progress") // even with a different body and credentials
 
 		g.Open()
 		first := running.Wait(t).WantFresh(t, 201)
@@ -52,8 +52,9 @@ func TestAKeyInProgressIsRefusedAtOnce(t *testing.T) {
 	})
 }
 
-// TestWhichRequestsAreTheSame has the other differences.
-func TestAKeyUsedForAnotherRequest(t *testing.T) {
+// TestKeyReuseIsRejected covers a different body and a different method. TestFingerprintEquivalence
+// in package keys covers the other parts of the fingerprint.
+func TestKeyReuseIsRejected(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: orders, path: /orders}
@@ -68,7 +69,7 @@ func TestAKeyUsedForAnotherRequest(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-func TestOtherCredentialsGetNoReplay(t *testing.T) {
+func TestReplayRequiresSameCredentials(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: bound, path: /bound}
@@ -99,7 +100,7 @@ func TestOtherCredentialsGetNoReplay(t *testing.T) {
 	up.WantExecutions(t, 3)
 }
 
-func TestAResponseTooLargeToKeep(t *testing.T) {
+func TestResponseTooLargeToRecord(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		fits, large := strings.Repeat("f", 64<<10), strings.Repeat("0123456789abcdef", 100_000)
 		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -121,34 +122,34 @@ func TestAResponseTooLargeToKeep(t *testing.T) {
 
 		req = harness.Request{Key: harness.NewKey(), Body: "one more"}
 		if res := p.Send(t, req).WantFresh(t, 201); string(res.Body) != fits+"f" {
-			t.Errorf("%d bytes came through, want %d", len(res.Body), len(fits)+1)
+			t.Errorf("got %d bytes, want %d", len(res.Body), len(fits)+1)
 		}
 		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
 
 		req = harness.Request{Key: harness.NewKey(), Body: "large"}
 		res := p.Send(t, req).WantFresh(t, 200)
 		if string(res.Body) != large {
-			t.Errorf("%d bytes came through, want %d", len(res.Body), len(large))
+			t.Errorf("got %d bytes, want %d", len(res.Body), len(large))
 		}
 		if len(res.Trailers) != 1 || res.Trailers[0].Value != "12345" {
-			t.Errorf("trailers %q", res.Trailers)
+			t.Errorf("got trailers %q, want X-Sum: 12345", res.Trailers)
 		}
 		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
 		req.Body = "large, and another"
-		p.Send(t, req).WantRejected(t, 422, "key_reuse") // it is that first
+		p.Send(t, req).WantRejected(t, 422, "key_reuse") // takes precedence over response_not_stored
 		up.WantExecutions(t, 3)
 	})
 }
 
-func TestARecordEndsWithItsTTL(t *testing.T) {
+func TestRecordExpires(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		const ttl = 7 * time.Second
 		up, p := harness.StartWithUpstream(t, s, harness.Created, `  - {name: payments, path: /pay, ttl: 7s, lease: 6s}`)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		began := time.Now()
+		start := time.Now()
 		first := p.Send(t, req).WantFresh(t, 201)
 		var second *harness.Response
-		harness.Eventually(t, "forgotten", func() bool { // although it is replayed all the time
+		harness.Eventually(t, "the record to expire", func() bool { // replays must not extend the TTL
 			second = p.Send(t, req)
 			if len(second.Values(harness.ReplayHeader)) > 0 {
 				second.WantReplayOf(t, first)
@@ -156,16 +157,17 @@ func TestARecordEndsWithItsTTL(t *testing.T) {
 			}
 			return true
 		})
-		if lived := time.Since(began); lived < ttl {
-			t.Errorf("the record lived %v, want %v", lived, ttl)
+		if elapsed := time.Since(start); elapsed < ttl {
+			t.Errorf("record expired after %v, want at least %v", elapsed, ttl)
 		}
 		second.WantFresh(t, 201)
 		up.WantExecutions(t, 2)
 	})
 }
 
-// An unknown outcome is held for a TTL from its claim; then the key is free.
-func TestAnUnknownOutcomeEndsWithItsTTL(t *testing.T) {
+// TestUnknownOutcomeExpires verifies that a key with an unknown outcome is held for its TTL and
+// then becomes free.
+func TestUnknownOutcomeExpires(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, harness.DropConnection(), `  - {name: payments, path: /pay, ttl: 8s, lease: 6s}`)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -173,7 +175,7 @@ func TestAnUnknownOutcomeEndsWithItsTTL(t *testing.T) {
 		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
 		up.WantExecutions(t, 1)
 		up.SetHandler(harness.Created)
-		harness.Eventually(t, "free again", func() bool {
+		harness.Eventually(t, "the key to expire", func() bool {
 			res := p.Send(t, req)
 			if res.Status == 409 {
 				res.WantRejected(t, 409, "outcome_unknown")
@@ -184,21 +186,21 @@ func TestAnUnknownOutcomeEndsWithItsTTL(t *testing.T) {
 	})
 }
 
-func TestResponsesThatAreNotRecorded(t *testing.T) {
+func TestReleaseAndUnknownStatuses(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
   - {name: default, path: /default}
   - {name: custom, path: /custom, release_statuses: [404, "5xx"]}
   - {name: twice, path: /twice, on_unknown_outcome: release}
   - {name: none, path: /none, release_statuses: [], unknown_statuses: []}`)
-	seen := 0
-	for target, of := range map[string]struct{ free, unknown, recorded []int }{
+	executions := 0
+	for target, statuses := range map[string]struct{ free, unknown, recorded []int }{
 		"/default": {free: []int{401, 421, 425, 429}, unknown: []int{502, 503, 504}, recorded: []int{200, 302, 400, 402, 403, 404, 409, 422, 500}},
 		"/custom":  {free: []int{404, 500, 503, 599}, recorded: []int{401, 429}},
 		"/twice":   {free: []int{502, 504}},
 		"/none":    {recorded: []int{401, 421, 429, 502, 503, 504}},
 	} {
-		for _, status := range slices.Concat(of.free, of.unknown, of.recorded) {
+		for _, status := range slices.Concat(statuses.free, statuses.unknown, statuses.recorded) {
 			up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 				w.Header().Set("Retry-After", "7")
 				harness.Text(status, "no")(w, r)
@@ -206,21 +208,21 @@ func TestResponsesThatAreNotRecorded(t *testing.T) {
 			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
 			first := p.Send(t, req).WantFresh(t, status)
 			if string(first.Body) != "no" || first.Get("Retry-After") != "7" {
-				t.Errorf("%s %d: the upstream's response came as\n%s", target, status, first)
+				t.Errorf("%s %d: got\n%s\nwant the upstream's response unchanged", target, status, first)
 			}
-			seen++
+			executions++
 			up.SetHandler(harness.Created)
 			switch again := p.Send(t, req); {
-			case slices.Contains(of.free, status):
+			case slices.Contains(statuses.free, status):
 				again.WantFresh(t, 201)
-				seen++
+				executions++
 				p.Send(t, req).WantReplayOf(t, again)
-			case slices.Contains(of.unknown, status):
+			case slices.Contains(statuses.unknown, status):
 				again.WantRejected(t, 409, "outcome_unknown")
 			default:
 				again.WantReplayOf(t, first)
 			}
-			up.WantExecutions(t, seen)
+			up.WantExecutions(t, executions)
 		}
 	}
 	p.AwaitMetrics(t, map[string]float64{

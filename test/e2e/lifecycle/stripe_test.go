@@ -18,17 +18,17 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests drive the official Go client of a payments API, with its own retries and
-// idempotency keys, through the proxy. What counts is the ledger of the service behind
-// it: money moves once, and the client gets the response.
+// The tests in this file run stripe-go, Stripe's official Go client, through the proxy with its own
+// retries and idempotency keys. They check that the upstream's ledger records each payment once and
+// that the client gets the response.
 
-// A ledger is a payments API. What it did can be counted.
+// A ledger is a fake payments API that records the payments it executes.
 type ledger struct {
 	mu       sync.Mutex
-	payments []string // what each was for
+	payments []string // descriptions of the executed payments
 }
 
-// pay executes a payment and responds as the API does.
+// pay executes a payment and responds with a Stripe PaymentIntent.
 func (l *ledger) pay(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	form, err := url.ParseQuery(string(r.Body))
 	if err != nil {
@@ -44,34 +44,34 @@ func (l *ledger) pay(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		n, form.Get("amount"), form.Get("description"))
 }
 
-// envelope responds with an error as the API writes them.
-func envelope(status int, kind, code string) harness.Handler {
+// stripeError returns a handler that responds with an error in Stripe's format.
+func stripeError(status int, kind, code string) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "application/json")
 		harness.Text(status, fmt.Sprintf(`{"error":{"type":%q,"code":%q,"message":"not now"}}`, kind, code))(w, r)
 	}
 }
 
-// paid checks how often a payment was executed.
-func (l *ledger) paid(t *testing.T, what string, want int) {
+// wantPayments checks how many payments with the given description were executed.
+func (l *ledger) wantPayments(t *testing.T, description string, want int) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if got := len(slices.DeleteFunc(slices.Clone(l.payments), func(p string) bool { return p != what })); got != want {
-		t.Errorf("%s: paid %d times, want %d", what, got, want)
+	if got := len(slices.DeleteFunc(slices.Clone(l.payments), func(p string) bool { return p != description })); got != want {
+		t.Errorf("%s: got %d payments, want %d", description, got, want)
 	}
 }
 
-// A shopper is a stripe-go client.
+// A shopper is a stripe-go client that records the status of each attempt.
 type shopper struct {
 	client paymentintent.Client
 
 	mu       sync.Mutex
-	statuses []int // of the responses that came, retries included; 0 for none
-	each     func(status int)
+	statuses []int // one per attempt; 0 if there was no response
+	onStatus func(status int)
 }
 
-// RoundTrip notes what comes back.
+// RoundTrip implements http.RoundTripper and records the response's status.
 func (s *shopper) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
 	status := 0
@@ -81,22 +81,22 @@ func (s *shopper) RoundTrip(r *http.Request) (*http.Response, error) {
 	s.mu.Lock()
 	s.statuses = append(s.statuses, status)
 	s.mu.Unlock()
-	if s.each != nil {
-		s.each(status)
+	if s.onStatus != nil {
+		s.onStatus(status)
 	}
 	return res, err
 }
 
-func (s *shopper) got() []int {
+func (s *shopper) attempts() []int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.statuses)
 }
 
-// newShopper is a client that talks to addr and retries by itself. each sees the status
-// of every response before the client does.
-func newShopper(addr string, timeout time.Duration, each func(status int)) *shopper {
-	s := &shopper{each: each}
+// newShopper returns a client for addr that retries automatically. If onStatus is not nil, it is
+// called with the status of each attempt before stripe-go sees the response.
+func newShopper(addr string, timeout time.Duration, onStatus func(status int)) *shopper {
+	s := &shopper{onStatus: onStatus}
 	s.client = paymentintent.Client{Key: harness.APIKey, B: stripe.GetBackendWithConfig(stripe.APIBackend, &stripe.BackendConfig{
 		URL:               stripe.String("http://" + addr),
 		HTTPClient:        &http.Client{Transport: s, Timeout: timeout},
@@ -107,23 +107,23 @@ func newShopper(addr string, timeout time.Duration, each func(status int)) *shop
 	return s
 }
 
-// buy pays 4200 for something. Without a key the client makes one.
-func (s *shopper) buy(what, key string) (*stripe.PaymentIntent, error) {
-	params := &stripe.PaymentIntentParams{Amount: stripe.Int64(4200), Currency: stripe.String("eur"), Description: stripe.String(what)}
+// buy creates a payment of 4200 cents. If key is empty, stripe-go generates one.
+func (s *shopper) buy(description, key string) (*stripe.PaymentIntent, error) {
+	params := &stripe.PaymentIntentParams{Amount: stripe.Int64(4200), Currency: stripe.String("eur"), Description: stripe.String(description)}
 	if key != "" {
 		params.SetIdempotencyKey(key)
 	}
 	return s.client.New(params)
 }
 
-// bought checks that a purchase succeeded, and has this ID.
-func bought(t *testing.T, p *stripe.PaymentIntent, err error, id string) {
+// wantPayment checks that a payment succeeded and has the given ID.
+func wantPayment(t *testing.T, p *stripe.PaymentIntent, err error, id string) {
 	t.Helper()
 	switch {
 	case err != nil:
-		t.Errorf("the client got the error %v, want %s", err, id)
+		t.Errorf("got error %v, want payment %s", err, id)
 	case p.ID != id || p.Amount != 4200 || p.Status != stripe.PaymentIntentStatusSucceeded:
-		t.Errorf("the client got %s of %d, %s; want %s", p.ID, p.Amount, p.Status, id)
+		t.Errorf("got payment %s with amount %d and status %s, want %s with 4200 and succeeded", p.ID, p.Amount, p.Status, id)
 	}
 }
 
@@ -131,28 +131,29 @@ const stripeRoutes = `
   - {name: payments, path: "/v1/payment_intents"}
   - {name: others, path: "/v1/{rest...}", missing_header: pass-through}`
 
-func TestStripeAnOrdinaryPayment(t *testing.T) {
+func TestStripePayment(t *testing.T) {
 	t.Parallel()
 	l := &ledger{}
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), l.pay, stripeRoutes)
 	c := newShopper(p.Addr, harness.Timeout, nil)
 	payment, err := c.buy("a book", "")
-	bought(t, payment, err, "pi_1")
-	payment, err = c.buy("a book", "") // another key of its own: another book
-	bought(t, payment, err, "pi_2")
+	wantPayment(t, payment, err, "pi_1")
+	payment, err = c.buy("a book", "") // a new generated key makes this a second purchase
+	wantPayment(t, payment, err, "pi_2")
 	k := harness.NewKey()
 	payment, err = c.buy("a pen", k)
-	bought(t, payment, err, "pi_3")
+	wantPayment(t, payment, err, "pi_3")
 	payment, err = c.buy("a pen", k)
-	bought(t, payment, err, "pi_3")
+	wantPayment(t, payment, err, "pi_3")
 	if err == nil && payment.LastResponse.Header.Get(harness.ReplayHeader) != "true" {
-		t.Error("the client can't see that it got a replay")
+		t.Error("retry's response has no replay header")
 	}
 	up.WantExecutions(t, 3)
 }
 
-// A second client meets a key in flight. It retries by itself and ends with the replay.
-func TestStripeMeetsAKeyInFlight(t *testing.T) {
+// TestStripeRetriesWhileInProgress verifies that a client whose key is in progress retries
+// automatically until it gets the replay.
+func TestStripeRetriesWhileInProgress(t *testing.T) {
 	t.Parallel()
 	l, g := &ledger{}, harness.NewGate(t)
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(g, l.pay), stripeRoutes)
@@ -172,22 +173,23 @@ func TestStripeMeetsAKeyInFlight(t *testing.T) {
 		}
 	})
 	payment, err := second.buy("a book", k)
-	bought(t, payment, err, "pi_1")
+	wantPayment(t, payment, err, "pi_1")
 	if err == nil && payment.LastResponse.Header.Get(harness.ReplayHeader) != "true" {
-		t.Error("it ended without the replay")
+		t.Error("second client's final response has no replay header")
 	}
-	if got := second.got(); got[0] != 409 || got[len(got)-1] != 200 {
-		t.Errorf("the second client got %v, want 409s and 200", got)
+	if got := second.attempts(); got[0] != 409 || got[len(got)-1] != 200 {
+		t.Errorf("second client got statuses %v, want 409s followed by 200", got)
 	}
-	if err := harness.Receive(t, "end of the first client", first); err != nil {
+	if err := harness.Receive(t, "the first client to finish", first); err != nil {
 		t.Error(err)
 	}
-	l.paid(t, "a book", 1)
+	l.wantPayments(t, "a book", 1)
 	up.WantExecutions(t, 1)
 }
 
-// The network between client and proxy loses the response of a payment that was made.
-func TestStripeLosesTheResponse(t *testing.T) {
+// TestStripeRetriesLostResponse drops the connection between the client and the proxy after the
+// payment has been executed.
+func TestStripeRetriesLostResponse(t *testing.T) {
 	t.Parallel()
 	l := &ledger{}
 	var k *testenv.Shim
@@ -202,28 +204,28 @@ func TestStripeLosesTheResponse(t *testing.T) {
 	go func() {
 		defer close(done)
 		payment, err := c.buy("a book", "")
-		bought(t, payment, err, "pi_1")
+		wantPayment(t, payment, err, "pi_1")
 	}()
-	harness.Eventually(t, "executed", func() bool {
+	harness.Eventually(t, "the payment to execute", func() bool {
 		return p.Metric(t, `idemproxy_requests_total{outcome="executed",route="payments"}`) == 1
 	})
 	k.Cut()
 	k.Resume()
-	harness.Receive(t, "end of the client", done)
-	if statuses := c.got(); statuses[0] != 0 || len(statuses) < 2 {
-		t.Errorf("the client got %v, want nothing, then the response", statuses)
+	harness.Receive(t, "the client to finish", done)
+	if statuses := c.attempts(); statuses[0] != 0 || len(statuses) < 2 {
+		t.Errorf("got statuses %v, want a failed attempt (0) followed by a retry", statuses)
 	}
-	l.paid(t, "a book", 1)
+	l.wantPayments(t, "a book", 1)
 	up.WantExecutions(t, 1)
 }
 
-// The service drops the connection after it acted, and nobody knows that it did. By
-// default the client gets an error, and money moves once.
-func TestStripeAndAServiceThatActsAndDrops(t *testing.T) {
+// TestStripeUnknownOutcome has the upstream drop the connection after executing a payment. By
+// default the client gets an error, and its retries don't repeat the payment.
+func TestStripeUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	l := &ledger{}
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		l.pay(discard{http.Header{}}, r)
+		l.pay(discardWriter{http.Header{}}, r)
 		harness.DropConnection()(w, r)
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: stripeRoutes})
@@ -231,62 +233,63 @@ func TestStripeAndAServiceThatActsAndDrops(t *testing.T) {
 	c.client.B.SetMaxNetworkRetries(2)
 	_, err := c.buy("a book", "")
 	if err == nil || !strings.Contains(fmt.Sprint(err), "outcome_unknown") && !strings.Contains(fmt.Sprint(err), "cannot unmarshal") {
-		t.Errorf("the client got %v", err)
+		t.Errorf("got error %v, want outcome_unknown or a decoding error", err)
 	}
-	if got := c.got(); !slices.Equal(got, []int{502, 409, 409}) {
-		t.Errorf("the client got %v", got)
+	if got := c.attempts(); !slices.Equal(got, []int{502, 409, 409}) {
+		t.Errorf("got statuses %v, want [502 409 409]", got)
 	}
-	l.paid(t, "a book", 1)
+	l.wantPayments(t, "a book", 1)
 	up.WantExecutions(t, 1)
 }
 
-type discard struct{ header http.Header }
+type discardWriter struct{ header http.Header }
 
-func (d discard) Header() http.Header         { return d.header }
-func (d discard) Write(b []byte) (int, error) { return len(b), nil }
-func (d discard) WriteHeader(int)             {}
+func (d discardWriter) Header() http.Header         { return d.header }
+func (d discardWriter) Write(b []byte) (int, error) { return len(b), nil }
+func (d discardWriter) WriteHeader(int)             {}
 
-// Many clients at two replicas, with every trouble that leaves the outcome known: each
-// payment is made once, and each client gets its response.
-func TestStripeManyClientsManyTroubles(t *testing.T) {
+// TestStripeConcurrentClientsWithTransientErrors runs many clients against two instances while the
+// upstream returns errors that release the key. Each payment must execute once, and each client
+// must get its response.
+func TestStripeConcurrentClientsWithTransientErrors(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		l := &ledger{}
 		var mu sync.Mutex
 		tries := map[string]int{}
 		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 			form, _ := url.ParseQuery(string(r.Body))
-			what := form.Get("description")
+			description := form.Get("description")
 			mu.Lock()
-			tries[what]++
-			try := tries[what]
+			tries[description]++
+			try := tries[description]
 			mu.Unlock()
-			switch trouble, _, _ := strings.Cut(what, " "); {
-			case trouble == "locked" && try == 1:
-				envelope(429, "invalid_request_error", "lock_timeout")(w, r)
-			case trouble == "unavailable" && try < 3:
+			switch scenario, _, _ := strings.Cut(description, " "); {
+			case scenario == "locked" && try == 1:
+				stripeError(429, "invalid_request_error", "lock_timeout")(w, r)
+			case scenario == "unavailable" && try < 3:
 				harness.Text(503, "restarting")(w, r)
 			default:
 				l.pay(w, r)
 			}
 		})
 		s := harness.Config{Store: shared, UpstreamURL: up.URL, Defaults: "release_statuses: [401, 429, 503]", Routes: stripeRoutes}
-		replicas := []*harness.Proxy{harness.Start(t, s), harness.Start(t, s)}
-		var all sync.WaitGroup
+		instances := []*harness.Proxy{harness.Start(t, s), harness.Start(t, s)}
+		var wg sync.WaitGroup
 		for i := range 24 {
-			trouble := []string{"ordinary", "locked", "unavailable"}[i%3]
-			what, key := fmt.Sprintf("%s %d", trouble, i), harness.NewKey()
-			for _, p := range replicas { // both of a client's processes send it
-				all.Go(func() {
-					payment, err := newShopper(p.Addr, harness.Timeout, nil).buy(what, key)
-					if err != nil || payment.Description != what {
-						t.Errorf("%s: the client got %v, %v", what, payment, err)
+			scenario := []string{"ordinary", "locked", "unavailable"}[i%3]
+			description, key := fmt.Sprintf("%s %d", scenario, i), harness.NewKey()
+			for _, p := range instances { // send the same payment to both instances
+				wg.Go(func() {
+					payment, err := newShopper(p.Addr, harness.Timeout, nil).buy(description, key)
+					if err != nil || payment.Description != description {
+						t.Errorf("%s: got %v, %v; want the matching payment", description, payment, err)
 					}
 				})
 			}
 		}
-		all.Wait()
+		wg.Wait()
 		for i := range 24 {
-			l.paid(t, fmt.Sprintf("%s %d", []string{"ordinary", "locked", "unavailable"}[i%3], i), 1)
+			l.wantPayments(t, fmt.Sprintf("%s %d", []string{"ordinary", "locked", "unavailable"}[i%3], i), 1)
 		}
 	})
 }

@@ -11,10 +11,11 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests have rules with in_flight: wait.
+// This file tests rules with "in_flight: wait".
 
-// wantWaited checks how many waits ended in this way, and that nobody waits any more.
-func wantWaited(t *testing.T, p *harness.Proxy, results map[string]float64) {
+// wantWaitResults checks the number of waits with each result, and that no request is still waiting
+// or holding buffer memory.
+func wantWaitResults(t *testing.T, p *harness.Proxy, results map[string]float64) {
 	t.Helper()
 	want := map[string]float64{`waiting{route="payments"}`: 0, "buffered_bytes": 0}
 	for result, n := range results {
@@ -38,22 +39,22 @@ func TestWaitersGetTheReplay(t *testing.T) {
 		other, foreign := req, req
 		other.Body = `{"amount":101}`
 		foreign.Header = []string{"Authorization: Bearer " + harness.Unique("b")}
-		reused, strange := p.StartWaiters(t, 1, other), p.StartWaiters(t, 1, foreign)
+		reused, unauthorized := p.StartWaiters(t, 1, other), p.StartWaiters(t, 1, foreign)
 		g.Open()
 		first := owner.Wait(t).WantFresh(t, 201)
 		for _, d := range same {
 			d.Wait(t).WantReplayOf(t, first)
 		}
 		reused[0].Wait(t).WantRejected(t, 422, "key_reuse")
-		strange[0].Wait(t).WantRejected(t, 409, "replay_scope")
+		unauthorized[0].Wait(t).WantRejected(t, 409, "replay_scope")
 		up.WantExecutions(t, 1)
-		wantWaited(t, p, map[string]float64{"replayed": 5, "rejected": 2})
+		wantWaitResults(t, p, map[string]float64{"replayed": 5, "rejected": 2})
 		p.AwaitLog(t, `"outcome":"replayed"`, `"waited":`)
 		p.Send(t, req).WantReplayOf(t, first)
 	})
 }
 
-func TestWaitersAtAnotherReplica(t *testing.T) {
+func TestWaitersOnAnotherInstance(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -69,12 +70,12 @@ func TestWaitersAtAnotherReplica(t *testing.T) {
 			d.Wait(t).WantReplayOf(t, first)
 		}
 		up.WantExecutions(t, 1)
-		wantWaited(t, b, map[string]float64{"replayed": 10})
-		wantWaited(t, a, map[string]float64{"replayed": 3})
+		wantWaitResults(t, b, map[string]float64{"replayed": 10})
+		wantWaitResults(t, a, map[string]float64{"replayed": 3})
 	})
 }
 
-// However many wait for one key, other keys are served.
+// TestManyWaitersOnOneKey verifies that many waiters on one key don't block other keys.
 func TestManyWaitersOnOneKey(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
@@ -97,18 +98,19 @@ func TestManyWaitersOnOneKey(t *testing.T) {
 			d.Wait(t).WantReplayOf(t, first)
 		}
 		up.WantExecutions(t, 1+others)
-		wantWaited(t, p, map[string]float64{"replayed": waiters})
+		wantWaitResults(t, p, map[string]float64{"replayed": waiters})
 	})
 }
 
-// A key that is freed goes to one who waits, as often as it is freed.
-func TestAFreedKeyIsTakenOverByOneWaiter(t *testing.T) {
+// TestOneWaiterTakesOverReleasedKey verifies that each time a key is released, exactly one waiter
+// claims it.
+func TestOneWaiterTakesOverReleasedKey(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		var running, most atomic.Int32
+		var running, peak atomic.Int32
 		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-			if n := running.Add(1); n > most.Load() {
-				most.Store(n)
+			if n := running.Add(1); n > peak.Load() {
+				peak.Store(n)
 			}
 			g.Wait()
 			running.Add(-1)
@@ -119,14 +121,14 @@ func TestAFreedKeyIsTakenOverByOneWaiter(t *testing.T) {
 			harness.Created(w, r)
 		})
 		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.WaitingRoute}
-		replicas := []*harness.Proxy{harness.Start(t, cfg)}
+		instances := []*harness.Proxy{harness.Start(t, cfg)}
 		if s.Shared {
-			replicas = append(replicas, harness.Start(t, cfg))
+			instances = append(instances, harness.Start(t, cfg))
 		}
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		all := []harness.Pending{replicas[0].SendAsync(req)}
+		all := []harness.Pending{instances[0].SendAsync(req)}
 		g.AwaitArrival(t)
-		for _, p := range replicas {
+		for _, p := range instances {
 			all = append(all, p.StartWaiters(t, 6, req)...)
 		}
 		g.Open()
@@ -148,17 +150,18 @@ func TestAFreedKeyIsTakenOverByOneWaiter(t *testing.T) {
 			replayed++
 		}
 		if released != 4 || replayed != len(all)-5 {
-			t.Errorf("%d released, %d replayed of %d", released, replayed, len(all))
+			t.Errorf("got %d releases and %d replays, want 4 and %d", released, replayed, len(all)-5)
 		}
-		if most.Load() != 1 {
-			t.Errorf("%d executions at once", most.Load())
+		if peak.Load() != 1 {
+			t.Errorf("got %d concurrent executions, want 1", peak.Load())
 		}
 		up.WantExecutions(t, 5)
 	})
 }
 
-// An owner that dies is not waited for beyond its lease.
-func TestWaitersOfAnOwnerThatDies(t *testing.T) {
+// TestWaitersAfterOwnerCrash verifies that waiters stop waiting for a crashed instance when its
+// lease expires.
+func TestWaitersAfterOwnerCrash(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, policy := range []string{"hold", "release"} {
 			g := harness.NewGate(t)
@@ -191,16 +194,17 @@ func TestWaitersOfAnOwnerThatDies(t *testing.T) {
 				res.WantReplayOf(t, first)
 			}
 			if len(rest) != 4 {
-				t.Errorf("%d replays", len(rest))
+				t.Errorf("got %d replays, want 4", len(rest))
 			}
 			up.WantExecutions(t, 2)
-			wantWaited(t, other, map[string]float64{"took_over": 1, "replayed": 4})
+			wantWaitResults(t, other, map[string]float64{"took_over": 1, "replayed": 4})
 		}
 	})
 }
 
-// Who leaves leaves nothing; who waits too long is refused as without waiting.
-func TestWaitersThatLeave(t *testing.T) {
+// TestWaitersDisconnectOrTimeOut verifies that a waiter that disconnects leaves no state behind,
+// and that a waiter that times out is rejected with in_progress.
+func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Text(429, "later")))
@@ -226,7 +230,7 @@ func TestWaitersThatLeave(t *testing.T) {
 	res := p.Send(t, slow)
 	res.WantRejected(t, 409, "in_progress")
 	if res.Get("Retry-After") != "1" || res.Get("X-Should-Retry") != "true" {
-		t.Errorf("no word about retrying:\n%s", res)
+		t.Errorf("got\n%s\nwant Retry-After: 1 and X-Should-Retry: true", res)
 	}
 	p.AwaitMetrics(t, map[string]float64{`waits_total{result="timed_out",route="impatient"}`: 1})
 
@@ -234,13 +238,14 @@ func TestWaitersThatLeave(t *testing.T) {
 	owner.Wait(t)
 	second.Wait(t)
 	up.SetHandler(harness.Created)
-	p.Send(t, req).WantFresh(t, 201) // nobody who left has claimed it
+	p.Send(t, req).WantFresh(t, 201) // none of the disconnected waiters claimed the key
 	up.WantExecutions(t, 3)
-	wantWaited(t, p, nil)
+	wantWaitResults(t, p, nil)
 }
 
-// A proxy that ends sends those who wait to another at once, and ends what it executes.
-func TestTerminationEndsWaiting(t *testing.T) {
+// TestShutdownRejectsWaiters verifies that a terminating instance rejects its waiters immediately,
+// so that they can retry elsewhere, but completes the requests that it has forwarded.
+func TestShutdownRejectsWaiters(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -258,12 +263,13 @@ func TestTerminationEndsWaiting(t *testing.T) {
 	p.AwaitExit()
 }
 
-// The connections to the store may break meanwhile.
-func TestWaitersSurviveTheirRedis(t *testing.T) {
+// TestWaitersSurviveRedisDisconnect verifies that waiters get the replay even if the connections to
+// the store break during the wait.
+func TestWaitersSurviveRedisDisconnect(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(*testenv.RedisServer){
-		"restarted":   func(s *testenv.RedisServer) { s.Kill(); s.Restart() },
-		"connections": func(s *testenv.RedisServer) { s.Do("client", "kill", "skipme", "yes") },
+	for name, disrupt := range map[string]func(*testenv.RedisServer){
+		"restarted":    func(s *testenv.RedisServer) { s.Kill(); s.Restart() },
+		"disconnected": func(s *testenv.RedisServer) { s.Do("client", "kill", "skipme", "yes") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -276,23 +282,24 @@ func TestWaitersSurviveTheirRedis(t *testing.T) {
 			owner := a.SendAsync(req)
 			g.AwaitArrival(t)
 			all := append(a.StartWaiters(t, 3, req), b.StartWaiters(t, 3, req)...)
-			trouble(server)
+			disrupt(server)
 			g.Open()
 			first := owner.Wait(t).WantFresh(t, 201)
 			for _, d := range all {
 				d.Wait(t).WantReplayOf(t, first)
 			}
 			up.WantExecutions(t, 1)
-			wantWaited(t, b, map[string]float64{"replayed": 3})
+			wantWaitResults(t, b, map[string]float64{"replayed": 3})
 
-			again := harness.Request{Key: harness.NewKey(), Body: "y"} // and then all is as it was
+			again := harness.Request{Key: harness.NewKey(), Body: "y"} // new requests work again
 			a.SendAndReplay(t, again, 201)
 		})
 	}
 }
 
-// Those who wait take no room from those who are served, and not too much of their own.
-func TestWaitersLeaveRoom(t *testing.T) {
+// TestWaitersDoNotStarveOtherRequests verifies that waiters don't count toward max_concurrent, and
+// may use at most half of max_buffered_bytes.
+func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -306,10 +313,10 @@ func TestWaitersLeaveRoom(t *testing.T) {
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
 	var all []harness.Pending
-	for range 4 { // one after the other: until it waits, each counts as being served
+	for range 4 { // one at a time, because a request counts toward max_concurrent until it starts waiting
 		all = append(all, p.StartWaiters(t, 1, req)...)
 	}
-	p.Send(t, req).WantRejected(t, 409, "in_progress") // five bodies are more than half of the memory
+	p.Send(t, req).WantRejected(t, 409, "in_progress") // a fifth waiter would exceed half of max_buffered_bytes
 	for range 3 {
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 	}
@@ -318,12 +325,13 @@ func TestWaitersLeaveRoom(t *testing.T) {
 	for _, d := range all {
 		d.Wait(t).WantReplayOf(t, first)
 	}
-	wantWaited(t, p, map[string]float64{"replayed": 4, "queue_full": 1})
+	wantWaitResults(t, p, map[string]float64{"replayed": 4, "queue_full": 1})
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
-// Who has waited counts no longer: together these bodies are more than half of the memory.
-func TestWaitersGiveTheirRoomBack(t *testing.T) {
+// TestWaitersReleaseMemory verifies that finished waiters no longer count toward the waiters'
+// memory limit. Together, the two rounds of waiters would exceed it.
+func TestWaitersReleaseMemory(t *testing.T) {
 	t.Parallel()
 	gates := map[byte]*harness.Gate{'a': harness.NewGate(t), 'b': harness.NewGate(t)}
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -342,17 +350,18 @@ func TestWaitersGiveTheirRoomBack(t *testing.T) {
 			d.Wait(t).WantReplayOf(t, first)
 			replayed++
 		}
-		wantWaited(t, p, map[string]float64{"replayed": replayed})
+		wantWaitResults(t, p, map[string]float64{"replayed": replayed})
 	}
 }
 
-// Who has sent its body may wait for longer than a body may take.
-func TestWaitersHaveSentTheirBody(t *testing.T) {
+// TestBodyTimeoutDoesNotLimitWaiting verifies that a request whose body is complete can wait for
+// longer than body_timeout.
+func TestBodyTimeoutDoesNotLimitWaiting(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "body_timeout: 1s", Routes: harness.WaitingRoute + harness.UploadsRoute})
-	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)} // its last part renews the time for the next
+	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)} // large enough that reading it resets the read deadline
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
 	waiter := p.StartWaiters(t, 1, req)[0]
@@ -361,48 +370,48 @@ func TestWaitersHaveSentTheirBody(t *testing.T) {
 	waiter.Wait(t).WantReplayOf(t, owner.Wait(t).WantFresh(t, 201))
 }
 
-// Over HTTP/2, too.
 func TestWaitersOverHTTP2(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(g, harness.Created), harness.WaitingRoute)
 	client, key := harness.HTTPClients(t)["h2c"], harness.NewKey()
-	ask := func() <-chan *http.Response {
+	send := func() <-chan *http.Response {
 		response := make(chan *http.Response, 1)
 		go func() { response <- p.PostKey(t.Context(), t, client, key, "x") }()
 		return response
 	}
-	owner := ask()
+	owner := send()
 	g.AwaitArrival(t)
-	waiter := ask()
+	waiter := send()
 	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
-	ctx, leave := context.WithCancel(t.Context())
-	gone, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.Addr+"/pay", strings.NewReader("x"))
+	ctx, cancel := context.WithCancel(t.Context())
+	canceledReq, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.Addr+"/pay", strings.NewReader("x"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone.Header.Set("Idempotency-Key", key)
-	left := make(chan error, 1)
-	go func() { _, err := client.Do(gone); left <- err }()
+	canceledReq.Header.Set("Idempotency-Key", key)
+	errc := make(chan error, 1)
+	go func() { _, err := client.Do(canceledReq); errc <- err }()
 	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 2)
-	leave()
-	if err := harness.Receive(t, "end of the client that left", left); err == nil {
-		t.Error("who left got a response")
+	cancel()
+	if err := harness.Receive(t, "the canceled request to return", errc); err == nil {
+		t.Error("canceled request got a response, want an error")
 	}
 	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 1, `waits_total{result="client_gone",route="payments"}`: 1})
 	g.Open()
 	if res := harness.Receive(t, "response", owner); res.StatusCode != 201 || res.Header.Get("X-Idempotent-Replay") != "" {
-		t.Errorf("the first response: %v", res)
+		t.Errorf("original request: got %v, want a fresh 201", res)
 	}
 	if res := harness.Receive(t, "response", waiter); res.StatusCode != 201 || res.Header.Get("X-Idempotent-Replay") != "true" {
-		t.Errorf("the response to who waited: %v", res)
+		t.Errorf("waiter: got %v, want a replayed 201", res)
 	}
 	up.WantExecutions(t, 1)
 }
 
-// A double click is executed once however short its window is, and the window takes its place
-// among the client's keys no longer.
-func TestWaitersForAWindow(t *testing.T) {
+// TestWaitersOnFingerprintKey verifies that a double click executes once even with a short
+// fingerprint window, and that the key stops counting toward the client's quota when the window
+// ends.
+func TestWaitersOnFingerprintKey(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -418,7 +427,7 @@ func TestWaitersForAWindow(t *testing.T) {
 			d.Wait(t).WantReplayOf(t, first)
 		}
 		up.WantExecutions(t, 1)
-		harness.Eventually(t, "room", func() bool {
+		harness.Eventually(t, "the key quota to free up", func() bool {
 			return b.Send(t, harness.Request{Body: "another", Header: harness.AccountHeader()}).Status == 201
 		})
 	})

@@ -13,12 +13,13 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// startContained is startPlain in a container's bounds: a cgroup with so much memory.
-func startContained(t *testing.T, memory int, s harness.Config) *harness.Proxy {
+// startInCgroup is like harness.StartReleaseBuild, but runs the proxy in a cgroup that is limited
+// to memory bytes, as a container would be.
+func startInCgroup(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	t.Helper()
 	cgroup, err := newCgroup(t, memory)
 	if err != nil {
-		message := "NOT TESTED: the proxy in a small container. It takes root and cgroups that can be written: " + err.Error()
+		message := "NOT TESTED: the container memory limit test requires root and writable cgroups: " + err.Error()
 		if os.Getenv("CI") == "true" {
 			t.Fatal(message)
 		}
@@ -35,7 +36,7 @@ func startContained(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	return harness.Start(t, s)
 }
 
-// newCgroup makes a cgroup, of version 2 or 1.
+// newCgroup creates a cgroup (v2 or v1) that is limited to memory bytes, and returns its path.
 func newCgroup(t *testing.T, memory int) (string, error) {
 	parent, limit := "/sys/fs/cgroup", "memory.max"
 	if _, err := os.Stat(parent + "/memory"); err == nil {
@@ -51,35 +52,35 @@ func newCgroup(t *testing.T, memory int) (string, error) {
 	return cgroup, os.WriteFile(filepath.Join(cgroup, limit), []byte(strconv.Itoa(memory)), 0)
 }
 
-// A container of 128 MiB lives through 110 clients who upload 1 MB each at the same time. Those
-// for whom there is no room come again.
-func TestBoundedMemoryOfASmallContainer(t *testing.T) {
+// TestBoundedMemoryInSmallContainer verifies that a proxy limited to 128 MiB survives 110
+// concurrent uploads of 1 MB, and that rejected uploads succeed when they are retried.
+func TestBoundedMemoryInSmallContainer(t *testing.T) {
 	const clients, size = 110, 1_000_000
 	up := harness.NewUpstream(t, harness.Created)
-	p := startContained(t, 128*harness.MiB, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	p := startInCgroup(t, 128*harness.MiB, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	requests, conns := make([]harness.Request, clients), make([]*harness.Conn, clients)
-	together := func(do func(c *harness.Conn, sent []byte)) {
-		var all sync.WaitGroup
+	forEachConn := func(do func(c *harness.Conn, sent []byte)) {
+		var wg sync.WaitGroup
 		for i, c := range conns {
-			all.Go(func() { do(c, requests[i].Bytes()) })
+			wg.Go(func() { do(c, requests[i].Bytes()) })
 		}
-		all.Wait()
+		wg.Wait()
 	}
 	for i := range conns {
 		requests[i] = harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", size), Header: []string{"Connection: close"}}
 		conns[i] = p.Dial(t)
 	}
-	// Writing fails for those who are refused meanwhile.
-	together(func(c *harness.Conn, sent []byte) { _, _ = c.Write(sent[:len(sent)-1]) })
-	together(func(c *harness.Conn, sent []byte) {
+	// Write errors are expected on connections whose requests have already been rejected.
+	forEachConn(func(c *harness.Conn, sent []byte) { _, _ = c.Write(sent[:len(sent)-1]) })
+	forEachConn(func(c *harness.Conn, sent []byte) {
 		_, _ = c.Write(sent[len(sent)-1:])
 		_, _ = io.Copy(io.Discard, c)
 	})
 	for _, req := range requests {
 		if res := p.Send(t, req); res.Status != 201 {
-			t.Fatalf("status %d", res.Status)
+			t.Fatalf("got status %d, want 201", res.Status)
 		}
 	}
 	up.WantExecutions(t, clients)
-	t.Logf("at most %d KiB", p.MemoryKiB(t, "VmHWM"))
+	t.Logf("peak memory: %d KiB", p.MemoryKiB(t, "VmHWM"))
 }

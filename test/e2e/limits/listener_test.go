@@ -12,27 +12,28 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A head that is too large is refused, and nothing is sent.
-func TestBoundedHeads(t *testing.T) {
+// TestHeaderSizeLimit verifies that a request with oversized headers is rejected without being
+// forwarded.
+func TestHeaderSizeLimit(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: []string{"X-Large: " + strings.Repeat("x", 60<<10)}}
 	p.Send(t, req).WantFresh(t, 201)
 	req.Header = []string{"X-Large: " + strings.Repeat("x", 100<<10)}
 	if got := p.Send(t, req); got.Status != 431 {
-		t.Errorf("want 431; the response:\n%s", got)
+		t.Errorf("got\n%s\nwant a 431", got)
 	}
 	if got, err := harness.RoundTrip(p.AdminAddr, req); err != nil || got.Status != 431 {
-		t.Errorf("want 431 of the admin listener: %v, %v", got, err)
+		t.Errorf("admin listener: got %v, %v; want a 431", got, err)
 	}
 	up.WantExecutions(t, 1)
 }
 
-// A client that takes nothing of its response is cut off after send_timeout. One that takes it
-// slowly is not, nor one whose upstream is silent, however long that lasts.
-func TestBoundedWaitForSlowReaders(t *testing.T) {
+// TestSendTimeout verifies that a client that stops reading is disconnected after send_timeout. The
+// timeout doesn't affect a client that reads slowly, or one whose upstream pauses.
+func TestSendTimeout(t *testing.T) {
 	t.Parallel()
-	wrote, cut, others := make(chan error, 1), make(chan error, 1), harness.NewGate(t)
+	writeErr, endlessErr, pause := make(chan error, 1), make(chan error, 1), harness.NewGate(t)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		block, err := make([]byte, 1<<20), error(nil)
 		switch r.Target {
@@ -40,17 +41,17 @@ func TestBoundedWaitForSlowReaders(t *testing.T) {
 			for err == nil {
 				_, err = w.Write(block)
 			}
-			cut <- err
+			endlessErr <- err
 		case "/silent":
 			_, _ = io.WriteString(w, "one")
 			_ = http.NewResponseController(w).Flush()
-			others.Wait()
+			pause.Wait()
 			_, _ = io.WriteString(w, "two")
 		default:
 			for i := 0; i < 60 && err == nil; i++ {
 				_, err = w.Write(block)
 			}
-			wrote <- err
+			writeErr <- err
 		}
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "send_timeout: 2s", Routes: harness.PaymentsRoute})
@@ -70,35 +71,35 @@ func TestBoundedWaitForSlowReaders(t *testing.T) {
 		}
 		defer res.Body.Close()
 		silent[protocol] = res
-		others.AwaitArrival(t)
+		pause.AwaitArrival(t)
 	}
 	for _, req := range []harness.Request{{Method: "GET", Target: "/large"}, {Key: harness.NewKey(), Body: "x"}} {
 		c, guarded := p.Open(t, req), req.Key != ""
-		if err := harness.Receive(t, "end of the upstream's response", wrote); (err == nil) != guarded { // a guarded one is heard to its end
-			t.Errorf("guarded %v: the upstream's response ended with %v", guarded, err)
+		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // a guarded response is read to the end
+			t.Errorf("guarded=%v: upstream write returned %v, want an error only if unguarded", guarded, err)
 		}
 		if n, err := io.Copy(io.Discard, c); n >= 60<<20 {
-			t.Errorf("guarded %v: all of the response came through, %v", guarded, err)
+			t.Errorf("guarded=%v: got the whole response (error %v), want it truncated", guarded, err)
 		}
 	}
-	if len(cut) > 0 {
-		t.Errorf("a slow reader is cut off: the upstream's response ended with %v", <-cut)
+	if len(endlessErr) > 0 {
+		t.Errorf("slow reader was disconnected: upstream write returned %v", <-endlessErr)
 	}
-	others.Open()
+	pause.Open()
 	for protocol, res := range silent {
 		if body, err := io.ReadAll(res.Body); err != nil || string(body) != "onetwo" {
-			t.Errorf("%s: a silent response ended with %q, %v", protocol, body, err)
+			t.Errorf("%s: paused response: got %q, %v; want onetwo", protocol, body, err)
 		}
 	}
 }
 
-// Over HTTP/2 a client can keep its window shut. After send_timeout its response makes room for the
-// next one, and can be replayed.
-func TestBoundedWaitForAWindow(t *testing.T) {
+// TestSendTimeoutWithZeroHTTP2Window covers an HTTP/2 client that keeps its flow-control window at
+// zero. After send_timeout, its responses must release their memory and remain replayable.
+func TestSendTimeoutWithZeroHTTP2Window(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 50<<10)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		if r.Target == "/small" { // it waits after its handler has ended
+		if r.Target == "/small" { // this response is still buffered after the proxy's handler returns
 			harness.Created(w, r)
 			return
 		}
@@ -121,20 +122,21 @@ func TestBoundedWaitForAWindow(t *testing.T) {
 			reset++
 		}
 	}
-	harness.Eventually(t, "free of them", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
+	harness.Eventually(t, "the buffers to be released", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
 	if got := p.Send(t, harness.Request{Key: k, Body: "x"}); string(got.Body) != large || got.Get(harness.ReplayHeader) != "true" {
-		t.Errorf("it is not replayed:\n%s", got)
+		t.Errorf("got\n%s\nwant a replay", got)
 	}
 	up.WantExecutions(t, 3)
 }
 
-// Beyond max_connections clients wait until another one leaves.
-func TestBoundedNumberOfConnections(t *testing.T) {
+// TestMaxConnections verifies that a connection beyond max_connections waits until another one
+// closes.
+func TestMaxConnections(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "max_connections: 2", Routes: harness.PaymentsRoute})
 	one, two := p.Dial(t), p.Dial(t)
-	ask := func() {
+	roundTripBoth := func() {
 		for _, c := range []*harness.Conn{one, two} {
 			req := harness.Request{Method: "GET", Target: "/x"}
 			c.Send(t, string(req.Bytes()))
@@ -143,13 +145,13 @@ func TestBoundedNumberOfConnections(t *testing.T) {
 			}
 		}
 	}
-	ask()
+	roundTripBoth()
 	third := p.SendAsync(harness.Request{Key: harness.NewKey(), Body: "x"})
 	for range 20 {
-		ask()
+		roundTripBoth()
 	}
 	if len(third) > 0 {
-		t.Fatal("a third connection is served")
+		t.Fatal("third connection was served despite max_connections: 2")
 	}
 	up.WantExecutions(t, 42)
 	one.Close()

@@ -15,17 +15,18 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// wantMemoryBelow checks that the process never took more memory than this.
-func wantMemoryBelow(t *testing.T, p *harness.Proxy, below int, doing string) {
+// wantMemoryBelow checks that the process's peak resident memory is at most limitKiB.
+func wantMemoryBelow(t *testing.T, p *harness.Proxy, limitKiB int, scenario string) {
 	t.Helper()
 	peak := p.MemoryKiB(t, "VmHWM")
-	t.Logf("%s: at most %d KiB", doing, peak)
-	if peak > below {
-		t.Errorf("%s took %d KiB of memory, want at most %d", doing, peak, below)
+	t.Logf("%s: peak memory %d KiB", scenario, peak)
+	if peak > limitKiB {
+		t.Errorf("%s used %d KiB of memory, want at most %d", scenario, peak, limitKiB)
 	}
 }
 
-// Twenty-four responses of 30 MB, whose length is known, are recorded at once, and then replayed at once.
+// TestBoundedMemoryOfLargeResponses records 24 concurrent responses of 30 MB with a known length,
+// and then replays them concurrently.
 func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 	const responses, size = 24, 30_000_000
 	g, body := harness.NewGate(t), harness.RandomBody(1, size)
@@ -37,15 +38,15 @@ func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 	})
 	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.RedisStoreAt(testenv.StartRedis(t).Addr(), harness.Timeout), UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 	client, want := harness.HTTPClients(t)["HTTP/1.1"], sha256.Sum256(body)
-	client.Timeout = 0 // on a busy machine 1.4 GB take their time
+	client.Timeout = 0 // transferring 1.4 GB is slow on a busy machine
 	var keys [responses]string
 	for i := range keys {
 		keys[i] = harness.NewKey()
 	}
-	for _, doing := range []string{"24 responses of 30 MB", "24 replays of 30 MB"} {
-		var all sync.WaitGroup
+	for _, scenario := range []string{"24 responses of 30 MB", "24 replays of 30 MB"} {
+		var wg sync.WaitGroup
 		for _, k := range keys {
-			all.Go(func() {
+			wg.Go(func() {
 				req, _ := http.NewRequestWithContext(context.Background(), "POST", "http://"+p.Addr+"/pay", strings.NewReader("x"))
 				req.Header.Set("Idempotency-Key", k)
 				res, err := client.Do(req)
@@ -56,23 +57,24 @@ func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 				defer res.Body.Close()
 				sum := sha256.New()
 				if n, err := io.Copy(sum, res.Body); err != nil || !bytes.Equal(sum.Sum(nil), want[:]) {
-					t.Errorf("%d other bytes came through, %v", n, err)
+					t.Errorf("got %d bytes and error %v, want the upstream's body unchanged", n, err)
 				}
 			})
 		}
-		if doing == "24 responses of 30 MB" {
+		if scenario == "24 responses of 30 MB" {
 			for range responses {
 				g.AwaitArrival(t)
 			}
 			g.Open()
 		}
-		all.Wait()
+		wg.Wait()
 		up.WantExecutions(t, responses)
-		wantMemoryBelow(t, p, 100*harness.MiB/1024, doing)
+		wantMemoryBelow(t, p, 100*harness.MiB/1024, scenario)
 	}
 }
 
-// Two hundred clients that announce a mebibyte each and take their time.
+// TestBoundedMemoryOfSlowUploads has 200 clients each declare a body of 1 MiB and send only part of
+// it.
 func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 	const clients, size = 200, harness.MiB
 	up := harness.NewUpstream(t, harness.Created)
@@ -89,32 +91,32 @@ func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 			}
 		}
 	}
-	harness.Eventually(t, "holding what was sent", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= clients*5*20_000 })
+	harness.Eventually(t, "the partial bodies to be buffered", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= clients*5*20_000 })
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 	up.WantExecutions(t, 1)
 	wantMemoryBelow(t, p, 100*harness.MiB/1024, "200 slow uploads")
 }
 
-// A thousand connections that send a head and never end it, a thousand idle ones, and a
-// thousand idle ones of HTTP/2 leave another client alone.
+// TestBoundedMemoryOfConnections opens 1,000 connections of each kind: with incomplete headers,
+// idle HTTP/1.1 and idle HTTP/2. They must use little memory and not affect other clients.
 func TestBoundedMemoryOfConnections(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute})
-	const each = 1000
+	const perKind = 1000
 	before := p.MemoryKiB(t, "VmRSS")
 	for _, kind := range []struct {
-		name, begin string
-		responds    bool
-		most        int // KiB a connection
+		name, prefix string
+		responds     bool
+		maxKiB       int // memory limit per connection
 	}{
-		{"slow-loris", "POST /pay HTTP/1.1\r\nHost: service.example\r\nX-Slow: ", false, 40},
+		{"Slowloris", "POST /pay HTTP/1.1\r\nHost: service.example\r\nX-Slow: ", false, 40},
 		{"idle", "GET /x HTTP/1.1\r\nHost: service.example\r\n\r\n", true, 40},
 		{"idle HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00", true, 100},
 	} {
 		var conns []*harness.Conn
-		for range each {
+		for range perKind {
 			c := p.Dial(t)
-			c.Send(t, kind.begin)
+			c.Send(t, kind.prefix)
 			conns = append(conns, c)
 		}
 		if kind.responds {
@@ -126,8 +128,8 @@ func TestBoundedMemoryOfConnections(t *testing.T) {
 		}
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 		after := p.MemoryKiB(t, "VmRSS")
-		if after-before > each*kind.most {
-			t.Errorf("%s: %d KiB for %d connections, want at most %d each", kind.name, after-before, each, kind.most)
+		if after-before > perKind*kind.maxKiB {
+			t.Errorf("%s: got %d KiB for %d connections, want at most %d KiB each", kind.name, after-before, perKind, kind.maxKiB)
 		}
 		before = after
 	}
