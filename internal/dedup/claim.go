@@ -12,8 +12,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Claim is the right to execute an operation once. It renews its lease by itself until one of
-// Complete, Unknown and Release ends it. Each of these may be called again when it has failed.
+// A Claim is the exclusive right to execute an operation. It renews its lease in the background
+// until Complete, Unknown, Release or RollBack ends it. Complete, Unknown and Release may be
+// retried after an error.
 type Claim struct {
 	ledger    *Ledger
 	rule      *policy.Rule
@@ -23,7 +24,7 @@ type Claim struct {
 	takenOver bool
 	inDoubt   bool // the store may hold the claim, so it must be rolled back unless it executes
 	stuck     bool // the rollback queue was full
-	mayBeFree bool // a release got no reply: a retry may have claimed the key since
+	mayBeFree bool // a release got no reply, so a retry may have claimed the key since
 	slot      quotaSlot
 	redirect  redirectLink
 	extended  time.Time // when extendAncestors last succeeded
@@ -31,21 +32,20 @@ type Claim struct {
 	completed   atomic.Bool // Complete has sent a record to the store
 	undelivered atomic.Bool // see Undelivered
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
-	leaseEnd time.Time // the holder's own estimate, never late
+	leaseEnd time.Time // local estimate; never later than the store's
 	ended    bool
 	lost     bool
 	pin      partPin
 }
 
-// ErrFenced says that a claim is not its holder's any more: its lease had ended and another took
-// it, or it was released by hand.
-var ErrFenced = errors.New("the claim belongs to another holder by now")
+// ErrFenced reports that the holder has lost its claim: another request took it over after the
+// lease expired, or an operator resolved it.
+var ErrFenced = errors.New("claim is no longer held")
 
-// take tries to reserve the key. It returns the conflicting entry, or a zero Entry
-// on success.
-func (c *Claim) take(ctx context.Context) (driver.Entry, error) {
+// acquire tries to reserve the key. It returns the conflicting entry, or a zero Entry on success.
+func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 	if err := c.extendAncestors(ctx); err != nil {
 		return driver.Entry{}, err
 	}
@@ -88,12 +88,12 @@ func (c *Claim) lease() driver.Entry {
 
 // encodeClaim returns the Data of the claim or, with a cause, of its unknown outcome.
 func (c *Claim) encodeClaim(cause string) []byte {
-	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, Metadata: Metadata{hold: c.op.Hold}})
+	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold}})
 }
 
-// encode says in a record which operation it is of, and returns its bytes.
+// encode fills in the fields of r that identify the operation, and returns the encoded record.
 func (c *Claim) encode(r *Record) []byte {
-	r.Fingerprint, r.ReplayScope, r.Route, r.Replica = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.replica
+	r.Fingerprint, r.ReplayScope, r.Route, r.Replica = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
 	r.slot, r.redirect = c.slot, c.redirect
 	return r.Encode()
 }
@@ -127,15 +127,16 @@ func (c *Claim) rollBackIfInDoubt() {
 	c.inDoubt = false
 }
 
-// reset prepares another attempt after take has failed. That needs a new token: a release of the old
-// one may be on its way to the store, and would free the key while the request runs.
+// reset prepares for another attempt after acquire has failed. The attempt needs a new token,
+// because a rollback of the old one may still reach the store and would free the key while the
+// request runs.
 func (c *Claim) reset() {
 	c.rollBackIfInDoubt()
 	c.token = driver.NewToken()
 }
 
-// stateOf is the state of an entry. A claim whose end this replica is still telling the store is
-// in progress, though its lease may have ended meanwhile.
+// stateOf returns the effective state of an entry. A claim whose result this instance is still
+// writing to the store counts as in progress, even if its lease has expired.
 func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	if e.State == driver.Unknown {
 		if _, ending := l.ending.Load(e.Token); ending {
@@ -145,9 +146,9 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	return e.State
 }
 
-// shortenLease renews the lease of another's claim, once and for its holder, if that is clearly
-// longer than the holder made it. The store's clock was set back then, and the key of a dead
-// replica must not stay in progress for as long.
+// shortenLease resets the lease of another holder's claim if it clearly exceeds the duration that
+// the holder requested. That happens when the store's clock is set back, and would keep the key of
+// a crashed instance in progress for too long.
 func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
@@ -158,12 +159,17 @@ func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.En
 	return found
 }
 
-// smallBody is the largest body that waits in memory for a store that is full. Most responses of APIs are smaller.
-const smallBody = 64 << 10
+// maxRetriedBody is the largest response body that is kept in memory and retried while the store is
+// full. Most API responses are smaller.
+const maxRetriedBody = 64 << 10
 
-// Complete records the response of the operation, once the steps before it have succeeded: they store the
-// last parts. If the store has no room for a large response, a small record says so in its place, so that
-// the key never runs again: r.NotStored tells that. For a small response Complete returns driver.ErrFull; see Persist.
+// Complete records the operation's response and ends the claim. It first runs the before functions,
+// which store the final parts, and stops at the first error.
+//
+// If the store is too full for a large response, Complete writes a record without the response and
+// sets r.NotStored, so that the operation is not executed again. For a small response it returns
+// driver.ErrFull, and the caller can retry with Persist. It returns ErrFenced if the claim was
+// lost.
 func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
 	var err error
 	for i := 0; i < len(before) && err == nil; i++ {
@@ -173,8 +179,8 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	if err == nil {
 		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r)})
 	}
-	if errors.Is(err, driver.ErrFull) && !r.NotStored && (len(r.Body) > smallBody || r.Parts.Count > 0) {
-		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("no room in the store"))})
+	if errors.Is(err, driver.ErrFull) && !r.NotStored && (len(r.Body) > maxRetriedBody || r.Parts.Count > 0) {
+		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("store full"))})
 		r.NotStored = err == nil
 	}
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
@@ -183,8 +189,9 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	return err
 }
 
-// Unknown ends the claim of an operation that may have been executed and has no response, by
-// the rule's policy: it is held, with the cause for operators, or released.
+// Unknown ends the claim of an operation that may have been executed but produced no response.
+// Depending on the rule's on_unknown_outcome, the key is either released or held. Operators see
+// cause as the reason for the hold.
 func (c *Claim) Unknown(ctx context.Context, cause string) error {
 	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
@@ -203,7 +210,7 @@ func (c *Claim) Release(ctx context.Context) error {
 	return err
 }
 
-// end puts next in the place of the claim, and stops renewing it.
+// end stops renewing the claim and replaces its entry with next.
 func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 	c.stopRenewing()
 	for seen := c.version(driver.Claimed); ; {
@@ -212,13 +219,13 @@ func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 		case err != nil:
 			return fmt.Errorf("end claim: %w", err)
 		case swapped:
-			if next.State == driver.Unknown { // nobody needs to wait for it any more
+			if next.State == driver.Unknown { // the result is stored, so the key is no longer in progress
 				c.ledger.ending.Delete(c.token)
 			}
-			c.ledger.waiting.wake(c.op.ID)
+			c.ledger.waiters.wake(c.op.ID)
 			return nil
 		case found.State == driver.Free && next.State == driver.Recorded && seen.State != driver.Free:
-			seen, next.Token = driver.Version{}, c.token // the claim is gone, and the response must not be lost
+			seen, next.Token = driver.Version{}, c.token // the claim is gone, but the response is still worth recording
 		default:
 			c.mu.Lock()
 			c.lost = true
@@ -228,7 +235,7 @@ func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 	}
 }
 
-// Token is the claim's fencing token.
+// Token returns the claim's fencing token.
 func (c *Claim) Token() driver.Token { return c.token }
 
 // TTL returns how long the operation's record lives after its completion.
@@ -239,30 +246,30 @@ func (c *Claim) TTL() time.Duration {
 	return c.op.TTL
 }
 
-// Lost reports whether the holder found its claim gone, or taken over, or did not renew it in
-// time.
+// Lost reports whether the claim was removed or taken over, or its lease was not renewed in time.
 func (c *Claim) Lost() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noteLateness()
+	c.checkLease()
 	return c.lost
 }
 
-// noteLateness notes a lease that has ended before the claim. It needs mu.
-func (c *Claim) noteLateness() {
+// checkLease marks the claim as lost if its lease expired while it was active. The caller must hold
+// c.mu.
+func (c *Claim) checkLease() {
 	if !c.ended && !time.Now().Before(c.leaseEnd) {
 		c.lost = true
 	}
 }
 
-// keepRenewing renews the lease whenever a third of it has passed.
-func (c *Claim) keepRenewing() {
+// startRenewing schedules the lease to be renewed after each third of its duration.
+func (c *Claim) startRenewing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.timer = time.AfterFunc(time.Until(c.leaseEnd)-c.rule.Lease*2/3, c.renew)
 }
 
-// renew runs on the timer. A renewal that fails is soon tried again.
+// renew extends the lease and schedules the next renewal. After a store error it retries sooner.
 func (c *Claim) renew() {
 	sent := time.Now()
 	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), c.lease())
@@ -284,31 +291,32 @@ func (c *Claim) renew() {
 	default:
 		c.leaseEnd = sent.Add(c.rule.Lease)
 	}
-	c.noteLateness()
+	c.checkLease()
 	c.timer.Reset(next)
 }
 
 func (c *Claim) stopRenewing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noteLateness()
+	c.checkLease()
 	c.ended = true
 	if c.timer != nil {
 		c.timer.Stop()
 	}
 }
 
-// Persist repeats end, one of the ways to end the claim, until the store takes it, the claim is
-// another's, the entry would have expired, or ctx ends. It returns the last error. Meanwhile the
-// key is in progress to this replica.
+// Persist retries end, which must call Complete, Unknown or Release, with exponential backoff. It
+// stops when end succeeds or returns ErrFenced, when the entry would have expired, or when ctx is
+// done, and returns the last error. Until then this instance reports the key as in progress.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
 	defer cancel()
-	defer c.stopRenewing() // end may fail before it gets that far
+	defer c.stopRenewing() // end may fail before it stops the renewals
 	c.ledger.ending.Store(c.token, nil)
-	// A request may have seen the entry just before the end, and ask only now.
+	// Keep the token a little longer: a request may have read the entry just before it was
+	// replaced.
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 500*time.Millisecond) {
 		err := end(ctx)
 		if err == nil || errors.Is(err, ErrFenced) {
 			return err
@@ -316,7 +324,7 @@ func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) er
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(pause):
+		case <-time.After(delay):
 		}
 	}
 }

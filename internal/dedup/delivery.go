@@ -7,14 +7,14 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A key derived from a fingerprint has a short TTL, its window, because an
-// identical request after that is taken to be a deliberate repeat. That is only
-// true if the client saw the response. A record whose client disconnected
-// therefore lives for the operation's hold time, until it is first delivered.
+// A key derived from a fingerprint has a short TTL, its window, because an identical request after
+// the window counts as a deliberate repeat. That is only true if the client saw the response. If
+// the client disconnected, the record is therefore kept for the operation's hold time or until it
+// is first delivered.
 
-// Undelivered notes that the client has not received the whole response.
-// It may be called before or after Complete, and concurrently with Persist. It
-// accesses the store only if a record was written with a TTL below the hold time.
+// Undelivered marks the response as not fully received by the client. It may be called before or
+// after Complete, and concurrently with Persist. It accesses the store only if a record was written
+// with a TTL below the hold time.
 func (c *Claim) Undelivered(ctx context.Context) error {
 	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
@@ -25,8 +25,8 @@ func (c *Claim) Undelivered(ctx context.Context) error {
 	return nil
 }
 
-// Delivered notes that the client has received the whole response. It accesses the
-// store only if Undelivered has prolonged the record.
+// Delivered marks the response as fully received by the client. It accesses the store only if
+// Undelivered has extended the record's TTL.
 func (c *Claim) Delivered(ctx context.Context) error {
 	if !c.undelivered.Swap(false) {
 		return nil
@@ -34,8 +34,8 @@ func (c *Claim) Delivered(ctx context.Context) error {
 	return c.ledger.Delivered(ctx, c.op, c.token)
 }
 
-// AwaitsDelivery reports whether the caller must call Ledger.Delivered once it
-// has sent the whole of d.Replay. It must be called before d.Recording is read.
+// AwaitsDelivery reports whether the caller must call Ledger.Delivered after it has sent all of
+// d.Replay. It must be called before d.Recording is read.
 func (d *Decision) AwaitsDelivery() bool {
 	op := &d.Operation
 	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)

@@ -1,6 +1,8 @@
-// Package dedup decides which requests are the same operation, and which of them may be
-// executed. It has the rule of a route, keys and their scopes, fingerprints, records, and the
-// life of a key: Ledger, over the interface that every store has, Store.
+// Package dedup ensures that an operation is executed at most once. A [Ledger] tracks the lifecycle
+// of each idempotency key in a [driver.Store]: it claims keys, records and replays responses, lets
+// duplicate requests wait, and enforces key quotas. Package policy defines which requests are the
+// same operation.
 //
-// It knows neither HTTP nor any database, and logs and counts nothing.
+// The package does not depend on net/http or on a particular database, and emits no logs or
+// metrics.
 package dedup

@@ -3,12 +3,16 @@ package dedup_test
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/memstore"
 )
 
-// headers makes a dedup.Header of "Name: value" lines, as net/http would: names have no
-// case, the values of one name keep their order.
+// headers builds a policy.Header from "Name: value" lines. As in net/http, names are
+// case-insensitive and values keep their order.
 func headers(lines ...string) policy.Header {
 	h := map[string][]string{}
 	for _, line := range lines {
@@ -18,8 +22,8 @@ func headers(lines ...string) policy.Header {
 	return func(name string) []string { return h[strings.ToLower(name)] }
 }
 
-// rule is the default rule as changed, and valid.
-func rule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
+// newRule returns the default rule with change applied, and fails the test if it is invalid.
+func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
 	r := policy.DefaultRule()
 	r.Name, r.Path = "payments", "/payments"
@@ -27,16 +31,66 @@ func rule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 		change(&r)
 	}
 	for _, f := range r.Validate() {
-		t.Errorf("the rule of this test is wrong: %s: %s", f.Path, f.Message)
+		t.Errorf("invalid test rule: %s: %s", f.Path, f.Message)
 	}
 	return &r
 }
 
-// allBytes is every byte value once.
+// allBytes returns all 256 byte values in order.
 func allBytes() []byte {
 	b := make([]byte, 256)
 	for i := range b {
 		b[i] = byte(i)
 	}
 	return b
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// shortRule returns a rule with the test lease and ttl.
+func shortRule(t testing.TB) *policy.Rule {
+	return newRule(t, func(r *policy.Rule) { r.Lease, r.TTL = lease, ttl })
+}
+
+// newOperation returns the operation of a POST request with the given key and body.
+func newOperation(t testing.TB, r *policy.Rule, key, body string) dedup.Operation {
+	t.Helper()
+	none := func(string) []string { return nil }
+	scope, rejection := r.Scope(none, nil)
+	if rejection != nil {
+		t.Fatal(rejection)
+	}
+	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Header: none, Body: []byte(body)})
+	if rejection != nil {
+		t.Fatal(rejection)
+	}
+	return dedup.Operation{Operation: op}
+}
+
+// withStore runs a test with an in-memory store and the fake clock of testing/synctest.
+func withStore(t *testing.T, run func(t *testing.T, store driver.Store)) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memstore.Open(memstore.DefaultConfig())
+		defer store.Close()
+		run(t, store)
+	})
+}
+
+// outcome summarizes a decision as a short string.
+func outcome(d dedup.Decision) string {
+	switch {
+	case d.Claim != nil && d.TakenOver:
+		return "taken over"
+	case d.Claim != nil:
+		return "claimed"
+	case d.Replay != nil:
+		return "replayed"
+	default:
+		return string(d.Rejection.Reason)
+	}
 }

@@ -12,54 +12,58 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Ledger decides whether a guarded request is executed, gets the recorded response, or is refused.
-// Each step in the life of a key is one Store.Swap:
+// A Ledger decides whether a guarded request is executed, replayed or rejected. It is safe for
+// concurrent use.
 //
-//	claim       a free ID for my claim
-//	renew       my claim for the same with a new lease
-//	complete    my claim for a record, or for an unknown outcome
-//	release     my claim for nothing
-//	take over   the unknown outcome that I saw for my claim
+// Each transition in a key's lifecycle is a single Store.Swap:
+//
+//	claim       free -> claim
+//	renew       claim -> same claim with a new lease
+//	complete    claim -> record or unknown outcome
+//	release     claim -> free
+//	take over   unknown outcome -> new claim
 type Ledger struct {
 	store     driver.Store
-	replica   string
-	waiting   waiting
+	instance  string
+	waiters   waiters
 	quotas    quotaWriter
 	rollbacks rollbacks
-	// ending has the tokens of claims whose end the store has not taken yet; see Claim.Persist and rollbacks.
-	ending  sync.Map
-	replies sync.Map // *reply by replyKey; see Recording.look
+	// ending holds the tokens of claims whose result has not reached the store yet; see
+	// Claim.Persist and rollbacks.
+	ending sync.Map
+	reads  sync.Map // shared store reads by readKey; see Recording.load
 }
 
-// NewLedger returns a Ledger over a store. Claims and records carry the name of this replica.
-func NewLedger(store driver.Store, replica string) *Ledger {
+// NewLedger returns a Ledger backed by store. The instance name is saved in every claim and record.
+func NewLedger(store driver.Store, instance string) *Ledger {
 	return &Ledger{
-		store: store, replica: replica,
+		store: store, instance: instance,
 		quotas:    quotaWriter{store: store, pending: map[driver.ID][]*quotaChange{}},
 		rollbacks: rollbacks{capacity: maxRollbacks},
 	}
 }
 
-// A Decision is what becomes of an operation. Exactly one of Claim, Replay and Rejection is set.
+// A Decision tells the caller how to handle an operation. Exactly one of Claim, Replay and
+// Rejection is set.
 type Decision struct {
 	Claim     *Claim            // execute the request, then end the claim
-	Replay    *Record           // respond with this
-	Rejection *policy.Rejection // refuse it
+	Replay    *Record           // send this recorded response
+	Rejection *policy.Rejection // reject the request
 
 	// Operation is the subject of the decision. If the request follows a recorded
 	// redirect, it is that hop and has the hop's ID.
 	Operation Operation
 
-	Recording   *Recording    // has the body of Replay, if that is in parts
-	Holder      driver.Token  // of the conflicting claim, or of the replayed record
-	SameRequest bool          // that one is the same as this one
-	TTL         time.Duration // how long the record of a Replay will still live
-	TakenOver   bool          // Claim was taken from an unknown outcome
-	// Stuck says that the key may be refused until its TTL ends, although nothing is executed: the
-	// store gave no response, and too many claims wait to be withdrawn already.
+	Recording   *Recording    // reads the body of Replay if it is stored in parts
+	Holder      driver.Token  // token of the conflicting claim or the replayed record
+	SameRequest bool          // the conflicting claim has the same fingerprint
+	TTL         time.Duration // remaining TTL of the replayed record
+	TakenOver   bool          // Claim replaced an unknown outcome
+	// Stuck reports that the key may stay blocked until its TTL expires, although the request was
+	// not forwarded. That happens when the store does not reply and the rollback queue is full.
 	Stuck bool
 
-	barred bool // from the response to the running request, which others follow
+	cannotFollow bool // the request may not follow the running response and must wait for it to finish
 }
 
 // Claim atomically reserves op's key, normally in one store round trip. Takeovers,
@@ -69,7 +73,7 @@ type Decision struct {
 // with Complete, Release, Unknown or RollBack. Claim is safe for concurrent use.
 func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
-	found, err := c.take(ctx)
+	found, err := c.acquire(ctx)
 	return c.finish(l.decide(ctx, c, found, err))
 }
 
@@ -88,10 +92,11 @@ func (l *Ledger) newClaim(rule *policy.Rule, op Operation) *Claim {
 	return &Claim{ledger: l, rule: rule, op: op, token: driver.NewToken()}
 }
 
-// errLate says that a claim was ours, and that by now it may be another's.
-var errLate = errors.New("the store responded after the lease of the claim had ended")
+// errLeaseExpired reports that a claim succeeded too late to be used: another request may hold it
+// by now.
+var errLeaseExpired = errors.New("store replied after the claim's lease had expired")
 
-// decide turns the result of c.take into a decision.
+// decide turns the result of c.acquire into a decision.
 func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err error) Decision {
 	if errors.Is(err, errChainChanged) {
 		return l.Claim(ctx, c.rule, c.op.root())
@@ -111,9 +116,9 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	}
 	if c.Lost() {
 		c.RollBack(ctx)
-		return unavailable(errLate)
+		return unavailable(errLeaseExpired)
 	}
-	c.keepRenewing()
+	c.startRenewing()
 	return Decision{Claim: c, TakenOver: c.takenOver}
 }
 
@@ -152,13 +157,13 @@ func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
 }
 
 func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
-	following, barred := l.follow(ctx, rule, op, found)
+	following, cannotFollow := l.follow(ctx, rule, op, found)
 	if following.Replay != nil {
 		return following
 	}
 	d := inProgress(found.Lease)
 	record, err := DecodeRecord(found.Data)
-	d.barred = barred
+	d.cannotFollow = cannotFollow
 	d.Holder, d.SameRequest = found.Token, err == nil && record.Matches(op.Fingerprint)
 	return d
 }
@@ -176,22 +181,22 @@ func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op Opera
 	}
 }
 
-// inProgress is the decision about a key whose claim has this lease; 0 if that has ended, and the store
-// is still to be told how the claim did.
+// inProgress returns the decision for a key whose claim has the given remaining lease. The lease is
+// 0 if it has expired while the claim's result is still being written.
 func inProgress(lease time.Duration) Decision {
-	r := policy.Reject(policy.ReasonInProgress, "A request with this idempotency key is being processed; retry shortly to get its response.")
+	r := policy.Reject(policy.ReasonInProgress, "A request with this idempotency key is in progress. Retry shortly to get its response.")
 	r.RetryAfter = min(time.Second, cmp.Or(lease, time.Second))
 	return Decision{Rejection: r}
 }
 
-// unavailable is the decision when the store gave no response that can be used.
+// unavailable returns the decision for a store error.
 func unavailable(err error) Decision {
 	if errors.Is(err, driver.ErrUnreadable) {
-		r := policy.Reject(policy.ReasonRecordUnreadable, "What is recorded for this idempotency key can't be read; nothing was sent on.")
+		r := policy.Reject(policy.ReasonRecordUnreadable, "The record for this idempotency key cannot be read. The request was not forwarded.")
 		r.Err, r.RetryAfter = err, time.Second
 		return Decision{Rejection: r}
 	}
-	r := policy.Reject(policy.ReasonStoreUnavailable, "The record of idempotency keys can't be reached; nothing was sent on. Retry with the same key.")
+	r := policy.Reject(policy.ReasonStoreUnavailable, "The idempotency store is unavailable. The request was not forwarded. Retry with the same key.")
 	r.Err, r.RetryAfter = err, time.Second
 	return Decision{Rejection: r}
 }
@@ -202,14 +207,14 @@ func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decisi
 	case record.Status == 0:
 		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
-		if op.KeyLocation != "" { // its client may know nothing of keys
-			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This request takes its key from %s, and another request had the same there; send a new one for a new request.", op.KeyLocation)}
+		if op.KeyLocation != "" { // the client may not know that keys are derived
+			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "The idempotency key comes from %s, and that value was already used for a different request. Use a new value for each new request.", op.KeyLocation)}
 		}
-		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key was used for another request; use a new key for a new request.")}
+		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key was already used for a different request. Use a new key for each new request.")}
 	case !record.inReplayScope(op.ReplayScope):
 		return Decision{Rejection: otherCredentials()}
 	case record.NotStored:
-		return Decision{Rejection: record.refusal()}
+		return Decision{Rejection: record.notStoredRejection()}
 	case record.Parts.Count > 0:
 		return Decision{Replay: record, Recording: l.recording(op.ID, found.Token, record), Holder: found.Token, TTL: found.TTL}
 	default:
@@ -222,12 +227,12 @@ func outcomeUnknown() *policy.Rejection {
 }
 
 func otherCredentials() *policy.Rejection {
-	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with other credentials; its response is given only to those.")
+	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with different credentials. Its response is replayed only to requests with the original credentials.")
 }
 
-// refusal is the response in the place of one that was not kept.
-func (r *Record) refusal() *policy.Rejection {
-	return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key was executed and answered with status %d; its response was not kept (%s), and it is not executed again.", r.Status, r.Cause)
+// notStoredRejection returns the rejection for a retry whose response was not stored.
+func (r *Record) notStoredRejection() *policy.Rejection {
+	return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key completed with status %d, but its response was not stored (%s). The request will not be executed again.", r.Status, r.Cause)
 }
 
 // InProgress reports whether another request with the key is running.
@@ -235,12 +240,12 @@ func (d *Decision) InProgress() bool {
 	return d.Rejection != nil && d.Rejection.Reason == policy.ReasonInProgress
 }
 
-// RevealsResponse reports whether the decision tells something of a recorded response.
+// RevealsResponse reports whether the decision discloses any part of a recorded response.
 func (d *Decision) RevealsResponse() bool {
 	return d.Replay != nil || d.Rejection != nil && d.Rejection.Reason == policy.ReasonResponseNotStored
 }
 
-// Err is why the store could not be asked, if it could not.
+// Err returns the store error that caused the rejection, if any.
 func (d *Decision) Err() error {
 	if d.Rejection == nil {
 		return nil
@@ -248,34 +253,35 @@ func (d *Decision) Err() error {
 	return d.Rejection.Err
 }
 
-var errProbeLost = errors.New("the store has lost or changed it")
+var errProbeLost = errors.New("the store lost or modified the entry")
 
-// Probe claims, completes, reads back and removes an ID of its own, as requests do.
+// Probe checks that the store works by claiming, completing, reading and removing a temporary
+// entry, as a request would.
 func (l *Ledger) Probe(ctx context.Context) error {
 	const ttl = 10 * time.Second
 	id, token := driver.ID(".probe."+driver.NewToken()), driver.NewToken()
 	for _, step := range []struct {
-		what       string
+		name       string
 		seen, next driver.Entry
 	}{
 		{"claim", driver.Entry{}, driver.Entry{State: driver.Claimed, Token: token, Lease: ttl, TTL: ttl, Data: []byte("probe")}},
 		{"complete", driver.Entry{Token: token, State: driver.Claimed}, driver.Entry{State: driver.Recorded, TTL: ttl, Data: []byte("probe")}},
 		{"remove", driver.Entry{Token: token, State: driver.Recorded}, driver.Entry{}},
 	} {
-		if step.what == "remove" {
+		if step.name == "remove" {
 			switch e, err := l.store.Get(ctx, id); {
 			case err != nil:
-				return fmt.Errorf("read back a probe: %w", err)
+				return fmt.Errorf("read probe entry: %w", err)
 			case e.State != driver.Recorded || string(e.Data) != "probe":
-				return fmt.Errorf("read back a probe: %w", errProbeLost)
+				return fmt.Errorf("read probe entry: %w", errProbeLost)
 			}
 		}
 		_, swapped, err := l.store.Swap(ctx, id, step.seen.Version(), step.next)
 		if err != nil {
-			return fmt.Errorf("%s a probe: %w", step.what, err)
+			return fmt.Errorf("%s probe entry: %w", step.name, err)
 		}
 		if !swapped {
-			return fmt.Errorf("%s a probe: %w", step.what, errProbeLost)
+			return fmt.Errorf("%s probe entry: %w", step.name, errProbeLost)
 		}
 	}
 	if checker, ok := l.store.(driver.Checker); ok {

@@ -16,7 +16,6 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
-	"idemproxy/internal/store/memstore"
 )
 
 const (
@@ -24,75 +23,31 @@ const (
 	ttl   = 100*time.Second + 500*time.Millisecond
 )
 
-// brief is a rule of this file's durations.
-func brief(t testing.TB) *policy.Rule {
-	return rule(t, func(r *policy.Rule) { r.Lease, r.TTL = lease, ttl })
-}
-
-// operation is what a request with a key asks for.
-func operation(t testing.TB, r *policy.Rule, key, body string) dedup.Operation {
-	t.Helper()
-	none := func(string) []string { return nil }
-	scope, rejection := r.Scope(none, nil)
-	if rejection != nil {
-		t.Fatal(rejection)
-	}
-	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Header: none, Body: []byte(body)})
-	if rejection != nil {
-		t.Fatal(rejection)
-	}
-	return dedup.Operation{Operation: op}
-}
-
-// bubble runs a test in which time costs nothing, with a store in memory.
-func bubble(t *testing.T, run func(t *testing.T, store driver.Store)) {
-	synctest.Test(t, func(t *testing.T) {
-		store := memstore.Open(memstore.DefaultConfig())
-		defer store.Close()
-		run(t, store)
-	})
-}
-
-// said is a decision in a word.
-func said(d dedup.Decision) string {
-	switch {
-	case d.Claim != nil && d.TakenOver:
-		return "taken over"
-	case d.Claim != nil:
-		return "claimed"
-	case d.Replay != nil:
-		return "replayed"
-	default:
-		return string(d.Rejection.Reason)
-	}
-}
-
-// A life is a key with two replicas, and what must be true of it. The model is a few lines; all
-// sequences of events up to a length are tried.
-type life struct {
+// A keyModel drives one key through two ledgers and tracks the state that the key should be in.
+type keyModel struct {
 	ledgers [2]*dedup.Ledger
 	rule    *policy.Rule
 	op      dedup.Operation
 	claims  [2]*dedup.Claim
 
 	state   string    // free, claimed, unknown or recorded
-	holder  int       // of a claim
-	since   time.Time // when it was claimed
-	dead    bool      // the holder renews it no more
-	marked  bool      // an unknown outcome that the holder has marked so
-	expires time.Time // but not before a living claim
+	holder  int       // index of the ledger that holds the claim
+	since   time.Time // time of the claim
+	dead    bool      // the holder has stopped renewing
+	marked  bool      // the holder reported the unknown outcome itself
+	expires time.Time // ignored while the claim is being renewed
 }
 
 const maxEvents = 6
 
-// leaseEnd is when the lease of a claim ends that is renewed no more from now on.
-func (l *life) leaseEnd() time.Time {
+// leaseEnd returns when the lease expires if renewals stop now.
+func (l *keyModel) leaseEnd() time.Time {
 	return l.since.Add(time.Since(l.since).Truncate(lease / 3)).Add(lease)
 }
 
-// pass lets time pass.
-func (l *life) pass(d time.Duration) {
-	time.Sleep(d) // longer than a lease
+// advance moves the clock forward by d and updates the model.
+func (l *keyModel) advance(d time.Duration) {
+	time.Sleep(d) // d always exceeds the lease
 	if l.state == "claimed" && l.dead {
 		l.state = "unknown"
 	}
@@ -101,20 +56,20 @@ func (l *life) pass(d time.Duration) {
 	}
 }
 
-// stop makes the claim one that is renewed no more.
-func (l *life) stop() {
+// stop models the end of lease renewals.
+func (l *keyModel) stop() {
 	if !l.dead {
 		l.expires = l.leaseEnd().Add(ttl)
 	}
 	l.dead = true
 }
 
-// events are what can happen now.
-func (l *life) events() []string {
-	all := []string{"claim 0", "claim 1", "lease passes", "ttl passes"}
+// events returns the events that are possible in the current state.
+func (l *keyModel) events() []string {
+	all := []string{"claim 0", "claim 1", "lease elapses", "ttl elapses"}
 	for i, c := range l.claims {
 		if c != nil {
-			for _, verb := range []string{"complete", "unknown", "release", "die"} {
+			for _, verb := range []string{"complete", "unknown", "release", "crash"} {
 				all = append(all, fmt.Sprintf("%s %d", verb, i))
 			}
 		}
@@ -122,19 +77,19 @@ func (l *life) events() []string {
 	return all
 }
 
-// play lets an event happen. It returns what the ledger did and what the model wants.
-func (l *life) play(ctx context.Context, event string) (got, want string) {
+// play applies an event, and returns the ledger's result and the model's expectation.
+func (l *keyModel) play(ctx context.Context, event string) (got, want string) {
 	var i int
 	verb, number, _ := strings.Cut(event, " ")
 	_, _ = fmt.Sscan(number, &i)
 	mine := l.holder == i && (l.state == "claimed" || l.state == "unknown" && !l.marked)
 	switch verb {
 	case "lease":
-		l.pass(lease + time.Second)
+		l.advance(lease + time.Second)
 	case "ttl":
-		l.pass(ttl)
-	case "die":
-		l.claims[i].Die()
+		l.advance(ttl)
+	case "crash":
+		l.claims[i].Crash()
 		if mine {
 			l.stop()
 		}
@@ -146,19 +101,19 @@ func (l *life) play(ctx context.Context, event string) (got, want string) {
 		}
 		if want == "claimed" || want == "taken over" {
 			if l.claims[i] != nil {
-				l.claims[i].Die() // it has lost the key; nobody ends it any more
+				l.claims[i].Crash() // the old claim is lost and will never be ended
 			}
 			l.claims[i], l.state, l.holder, l.dead, l.marked = d.Claim, "claimed", i, false, false
 			l.since, l.expires = time.Now(), time.Now().Add(ttl)
 		}
-		return said(d), want
+		return outcome(d), want
 	default:
 		return l.end(ctx, verb, i, mine)
 	}
 	return "", ""
 }
 
-func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, want string) {
+func (l *keyModel) end(ctx context.Context, verb string, i int, mine bool) (got, want string) {
 	c, err := l.claims[i], error(nil)
 	l.claims[i] = nil
 	releases := verb == "release" || verb == "unknown" && l.rule.OnUnknownOutcome == policy.UnknownRelease
@@ -177,7 +132,7 @@ func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, wan
 	case mine && verb == "unknown":
 		l.stop()
 		l.state, l.marked, l.expires = "unknown", true, time.Now().Add(ttl)
-	case verb == "complete" && (mine || wasFree): // a response is not lost, though its claim is gone
+	case verb == "complete" && (mine || wasFree): // a response is recorded even if its claim is gone
 		l.state, l.expires = "recorded", time.Now().Add(ttl)
 	case wasFree && releases:
 	default:
@@ -186,30 +141,30 @@ func (l *life) end(ctx context.Context, verb string, i int, mine bool) (got, wan
 	return fmt.Sprint(err), "<nil>"
 }
 
-// TestLifeOfAKey tries every sequence of events: what two replicas are told of a key is what
-// contract and model say.
-func TestLifeOfAKey(t *testing.T) {
+// TestKeyLifecycle checks two ledgers against keyModel for every sequence of up to maxEvents
+// events.
+func TestKeyLifecycle(t *testing.T) {
 	for _, policy := range []policy.UnknownOutcome{policy.UnknownHold, policy.UnknownRelease} {
 		t.Run(string(policy), func(t *testing.T) {
 			t.Parallel()
-			bubble(t, func(t *testing.T, store driver.Store) {
-				r := brief(t)
+			withStore(t, func(t *testing.T, store driver.Store) {
+				r := shortRule(t)
 				r.OnUnknownOutcome = policy
 				ledgers := [2]*dedup.Ledger{dedup.NewLedger(store, "a"), dedup.NewLedger(store, "b")}
-				lives := 0
+				sequences := 0
 				var try func(events []string)
 				try = func(events []string) {
-					lives++
-					l := &life{ledgers: ledgers, rule: r, state: "free", op: operation(t, r, fmt.Sprint("key-", lives), "")}
+					sequences++
+					l := &keyModel{ledgers: ledgers, rule: r, state: "free", op: newOperation(t, r, fmt.Sprint("key-", sequences), "")}
 					for _, event := range events {
 						if got, want := l.play(t.Context(), event); got != want {
-							t.Fatalf("%s: the last is %q, want %q", strings.Join(events, ", "), got, want)
+							t.Fatalf("%s: last event: got %q, want %q", strings.Join(events, ", "), got, want)
 						}
 					}
 					next := l.events()
 					for _, c := range l.claims {
 						if c != nil {
-							c.Die()
+							c.Crash()
 						}
 					}
 					if len(events) < maxEvents {
@@ -219,67 +174,68 @@ func TestLifeOfAKey(t *testing.T) {
 					}
 				}
 				try([]string{"claim 0"})
-				t.Logf("%d lives", lives)
+				t.Logf("checked %d sequences", sequences)
 			})
 		})
 	}
 }
 
-// A faulty store does what it is told and loses the reply, or fails first.
-type faulty struct {
+// A faultyStore injects failures into a store.
+type faultyStore struct {
 	driver.Store
-	lose, fail atomic.Int64
-	calls      atomic.Int64
-	late       func() // does what failed
-	slow       time.Duration
-	room       int // for Data; 0: no bound
-	forgets    bool
+	// lose and fail count the upcoming swaps that lose their reply or fail without being applied.
+	lose, fail  atomic.Int64
+	calls       atomic.Int64
+	applyLate   func() // applies the most recent failed swap
+	slow        time.Duration
+	capacity    int // maximum length of Data; 0 means no limit
+	losesWrites bool
 
 	mu      sync.Mutex
 	hanging bool
-	sent    []func() // while it hangs
+	backlog []func() // swaps received while hanging
 }
 
-func (f *faulty) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	if f.forgets {
+func (f *faultyStore) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	if f.losesWrites {
 		return driver.Entry{}, nil
 	}
 	return f.Store.Get(ctx, id)
 }
 
-// hang keeps the store from responding. When it goes on it does all that it was sent meanwhile, one
-// half a little later.
-func (f *faulty) hang(on bool) {
+// hang starts or stops a hang. When the hang stops, the store applies its backlog, delaying every
+// second swap by 500ms.
+func (f *faultyStore) hang(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.hanging = on
-	for i, do := range f.sent {
+	for i, do := range f.backlog {
 		time.AfterFunc(time.Duration(i%2)*time.Second/2, do)
 	}
-	f.sent = nil
+	f.backlog = nil
 }
 
-// hangs reports whether the store hangs, and keeps what it was sent.
-func (f *faulty) hangs(do func()) bool {
+// enqueueIfHanging adds do to the backlog and returns true if the store is hanging.
+func (f *faultyStore) enqueueIfHanging(do func()) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.hanging {
-		f.sent = append(f.sent, do)
+		f.backlog = append(f.backlog, do)
 	}
 	return f.hanging
 }
 
-func (f *faulty) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (f *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	f.calls.Add(1)
-	if f.hangs(func() { _, _, _ = f.Store.Swap(context.Background(), id, seen, next) }) {
+	if f.enqueueIfHanging(func() { _, _, _ = f.Store.Swap(context.Background(), id, seen, next) }) {
 		return driver.Entry{}, false, context.DeadlineExceeded
 	}
 	time.Sleep(f.slow)
-	if f.room > 0 && len(next.Data) > f.room {
+	if f.capacity > 0 && len(next.Data) > f.capacity {
 		return driver.Entry{}, false, fmt.Errorf("%w: %w", driver.ErrNotApplied, driver.ErrFull)
 	}
 	if f.fail.Add(-1) >= 0 {
-		f.late = func() { _, _, _ = f.Store.Swap(context.WithoutCancel(ctx), id, seen, next) }
+		f.applyLate = func() { _, _, _ = f.Store.Swap(context.WithoutCancel(ctx), id, seen, next) }
 		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	found, swapped, err := f.Store.Swap(ctx, id, seen, next)
@@ -289,20 +245,20 @@ func (f *faulty) Swap(ctx context.Context, id driver.ID, seen driver.Version, ne
 	return found, swapped, err
 }
 
-// TestClaimsInDoubt: a store hangs. When it goes on it takes all claims that it was sent, some of
-// them later than their first release. All keys can be used again, but for those beyond a bound,
-// which are told.
-func TestClaimsInDoubt(t *testing.T) {
-	const keys, room = 1100, 1000
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
-		ledger, other, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), brief(t)
+// A store that resumes after a hang applies its backlog of claims, some of them after their first
+// rollback. All keys must become free, except those that overflowed the rollback queue and were
+// reported as stuck.
+func TestClaimsInDoubtAreRolledBack(t *testing.T) {
+	const keys, capacity = 1100, 1000
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
+		ledger, other, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), shortRule(t)
 		op := func(i int) dedup.Operation { return dedup.Operation{ID: driver.ID(fmt.Sprint("key-", i)), TTL: ttl} }
-		ledger.BoundWithdrawals(room)
+		ledger.SetRollbackCapacity(capacity)
 		f.hang(true)
 		for i := range keys {
-			if d := ledger.Claim(t.Context(), r, op(i)); said(d) != "store_unavailable" || d.Stuck != (i >= room) {
-				t.Fatalf("claim %d without a reply: %s, stuck: %v", i, said(d), d.Stuck)
+			if d := ledger.Claim(t.Context(), r, op(i)); outcome(d) != "store_unavailable" || d.Stuck != (i >= capacity) {
+				t.Fatalf("claim %d: got %s with Stuck = %v, want store_unavailable with Stuck set only above the capacity", i, outcome(d), d.Stuck)
 			}
 		}
 		time.Sleep(time.Minute)
@@ -310,214 +266,216 @@ func TestClaimsInDoubt(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		for i := range keys {
 			want := "claimed"
-			if i >= room {
+			if i >= capacity {
 				want = "in_progress"
 			}
 			d := other.Claim(t.Context(), r, op(i))
-			if said(d) != want {
-				t.Fatalf("key %d is %s, want %s", i, said(d), want)
+			if outcome(d) != want {
+				t.Fatalf("key %d: got %s, want %s", i, outcome(d), want)
 			}
 			if d.Claim != nil {
-				d.Claim.Die()
+				d.Claim.Crash()
 			}
 		}
 	})
 }
 
-// TestAClaimThatComesLate is withdrawn, also if another had the key when it was to be.
-func TestAClaimThatComesLate(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
-		ledger, r := dedup.NewLedger(f, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// A delayed claim is rolled back even if another request held the key during the first rollback
+// attempt.
+func TestDelayedClaimIsRolledBack(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
+		ledger, r := dedup.NewLedger(f, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		f.fail.Store(1)
 		ledger.Claim(t.Context(), r, op)
 		other := ledger.Claim(t.Context(), r, op).Claim
-		synctest.Wait() // for the first attempt to withdraw it
+		synctest.Wait() // let the first rollback attempt run
 		if err := other.Release(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		f.late()
+		f.applyLate()
 		time.Sleep(2 * time.Second)
-		if d := ledger.Claim(t.Context(), r, op); said(d) != "claimed" {
-			t.Errorf("the retry is told %s", said(d))
+		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "claimed" {
+			t.Errorf("retry: got %s, want claimed", outcome(d))
 		}
 	})
 }
 
-// TestAClaimThatComesAMinuteLate is withdrawn. One that comes much later is not.
-func TestAClaimThatComesAMinuteLate(t *testing.T) {
+// A claim that reaches the store up to a minute late is rolled back. A much later one is not.
+func TestRollbackPeriod(t *testing.T) {
 	for late, want := range map[time.Duration]string{
 		2 * time.Second: "claimed", 25 * time.Second: "claimed", 32 * time.Second: "claimed", time.Minute: "claimed",
 		2 * time.Minute: "outcome_unknown",
 	} {
-		bubble(t, func(t *testing.T, store driver.Store) {
-			f := &faulty{Store: store}
-			r := brief(t)
-			op := operation(t, r, "key", "")
+		withStore(t, func(t *testing.T, store driver.Store) {
+			f := &faultyStore{Store: store}
+			r := shortRule(t)
+			op := newOperation(t, r, "key", "")
 			f.fail.Store(1)
 			dedup.NewLedger(f, "a").Claim(t.Context(), r, op)
 			time.Sleep(late)
-			f.late()
+			f.applyLate()
 			time.Sleep(lease)
-			if d := dedup.NewLedger(store, "b").Claim(t.Context(), r, op); said(d) != want {
-				t.Errorf("%v late: the retry is told %s, want %s", late, said(d), want)
+			if d := dedup.NewLedger(store, "b").Claim(t.Context(), r, op); outcome(d) != want {
+				t.Errorf("claim delayed by %v: got %s, want %s", late, outcome(d), want)
 			}
 		})
 	}
 }
 
-// noReleases is a store that no release reaches, while failing is set.
-type noReleases struct {
+// A releaseFailingStore fails every release while failing is set.
+type releaseFailingStore struct {
 	driver.Store
 	failing atomic.Bool
 }
 
-func (s *noReleases) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *releaseFailingStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.State == driver.Free && s.failing.Load() {
 		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
-// TestAClaimThatIsBeingWithdrawn is in progress after its lease too: its replica knows that nothing was executed.
-func TestAClaimThatIsBeingWithdrawn(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
-		s := &noReleases{Store: f}
-		ledger, r := dedup.NewLedger(s, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// A claim that awaits rollback stays in progress after its lease expires, because its instance
+// knows that the request was never forwarded.
+func TestKeyIsInProgressDuringRollback(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
+		s := &releaseFailingStore{Store: f}
+		ledger, r := dedup.NewLedger(s, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		f.lose.Store(1)
 		s.failing.Store(true)
 		ledger.Claim(t.Context(), r, op)
 		for _, want := range []string{"in_progress", "claimed"} {
 			time.Sleep(2 * lease)
-			if d := ledger.Claim(t.Context(), r, op); said(d) != want {
-				t.Errorf("the retry is told %s, want %s", said(d), want)
+			if d := ledger.Claim(t.Context(), r, op); outcome(d) != want {
+				t.Errorf("retry: got %s, want %s", outcome(d), want)
 			}
 			s.failing.Store(false)
 		}
 	})
 }
 
-// TestASmallResponseWaitsForRoom: a store that is full for a moment does not cost a client its response.
-func TestASmallResponseWaitsForRoom(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store, room: 500}
-		ledger, r := dedup.NewLedger(f, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// A small response can still be recorded after the store was briefly full.
+func TestSmallResponseIsRetriedWhenStoreIsFull(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store, capacity: 500}
+		ledger, r := dedup.NewLedger(f, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		c, record := ledger.Claim(t.Context(), r, op).Claim, &dedup.Record{Status: 201, Body: make([]byte, 10_000)}
 		if err := c.Complete(t.Context(), record); !errors.Is(err, driver.ErrFull) {
-			t.Fatalf("without room: %v", err)
+			t.Fatalf("Complete with a full store: got %v, want ErrFull", err)
 		}
-		f.room = 0
+		f.capacity = 0
 		if err := c.Complete(t.Context(), record); err != nil {
 			t.Fatal(err)
 		}
 		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil || len(d.Replay.Body) != 10_000 {
-			t.Errorf("the retry is told %s", said(d))
+			t.Errorf("retry: got %s, want a replay of the whole body", outcome(d))
 		}
 	})
 }
 
-// TestARecordIsPersisted: a store that fails at the end of a request gets the record later, also
-// after the lease.
-func TestARecordIsPersisted(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
-		ledger, r := dedup.NewLedger(f, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// If the store fails when a request completes, Persist writes the record later, even after the
+// lease has expired.
+func TestPersistRecord(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
+		ledger, r := dedup.NewLedger(f, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
-		f.fail.Store(100) // most of a minute
+		f.fail.Store(100) // enough failures to outlast the lease
 		record := &dedup.Record{Status: 201, Body: []byte("paid")}
 		end := func(ctx context.Context) error { return c.Complete(ctx, record) }
 		if err := end(t.Context()); err == nil {
-			t.Fatal("the store failed, and Complete did not")
+			t.Fatal("Complete succeeded, want a store error")
 		}
 		began := time.Now()
 		if err := c.Persist(t.Context(), end); err != nil {
 			t.Fatal(err)
 		}
 		if time.Since(began) < lease {
-			t.Fatalf("it took %v: less than a lease", time.Since(began))
+			t.Fatalf("Persist took %v, want longer than the lease", time.Since(began))
 		}
 		if d := ledger.Claim(t.Context(), r, op); d.Replay == nil || string(d.Replay.Body) != "paid" || d.Replay.Status != 201 {
-			t.Fatalf("the retry is told %s", said(d))
+			t.Fatalf("retry: got %s, want a replay", outcome(d))
 		}
 	})
 }
 
-// TestAnUnknownOutcomeIsPersisted: until the store takes it the key is in progress, also after the
-// lease, and then its outcome is unknown at once.
-func TestAnUnknownOutcomeIsPersisted(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// While Persist runs, the key is in progress even though its lease has expired. Once the write
+// succeeds, the outcome is unknown immediately.
+func TestPersistUnknownOutcome(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
-		c.Die()
+		c.Crash()
 		time.Sleep(2 * lease)
 		err := c.Persist(t.Context(), func(ctx context.Context) error {
 			if d := ledger.Claim(ctx, r, op); !d.InProgress() || d.Rejection.RetryAfter != time.Second {
-				t.Errorf("before, the retry is told %s, and to come back after %v", said(d), d.Rejection.RetryAfter)
+				t.Errorf("retry during Persist: got %s with RetryAfter %v, want in_progress with 1s", outcome(d), d.Rejection.RetryAfter)
 			}
 			return c.Unknown(ctx, "timeout")
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if d := ledger.Claim(t.Context(), r, op); said(d) != "outcome_unknown" {
-			t.Errorf("afterwards the retry is told %s", said(d))
+		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "outcome_unknown" {
+			t.Errorf("retry after Persist: got %s, want outcome_unknown", outcome(d))
 		}
 	})
 }
 
-// TestALateClaim: who learns of its claim after the lease does not execute.
-func TestALateClaim(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		r := brief(t)
-		op := operation(t, r, "key", "")
-		d := dedup.NewLedger(&faulty{Store: store, slow: lease + time.Second}, "a").Claim(t.Context(), r, op)
-		if said(d) != "store_unavailable" || d.Stuck {
-			t.Errorf("it is %s", said(d))
+// A request must not execute if the store confirms its claim only after the lease has expired.
+func TestClaimConfirmedAfterLeaseIsRejected(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		r := shortRule(t)
+		op := newOperation(t, r, "key", "")
+		d := dedup.NewLedger(&faultyStore{Store: store, slow: lease + time.Second}, "a").Claim(t.Context(), r, op)
+		if outcome(d) != "store_unavailable" || d.Stuck {
+			t.Errorf("got %s, want store_unavailable without Stuck", outcome(d))
 		}
-		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
-		time.Sleep(3 * lease)       // until it has been withdrawn
+		defer time.Sleep(time.Hour) // let the repeated rollbacks finish
+		time.Sleep(3 * lease)       // wait for the rollback
 		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != driver.Free {
-			t.Errorf("afterwards there is state %d, %v", e.State, err)
+			t.Errorf("got state %d, error %v; want a free key", e.State, err)
 		}
 	})
 }
 
-// TestARecordThatDoesNotFit, as on a full disk, is replaced by a small one, so that the key never
-// runs again.
-func TestARecordThatDoesNotFit(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(&faulty{Store: store, room: 500}, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// A large response that does not fit in the store is replaced by a small record, so that the
+// operation is not executed again.
+func TestLargeResponseIsDroppedWhenStoreIsFull(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(&faultyStore{Store: store, capacity: 500}, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		record := &dedup.Record{Status: 201, Body: make([]byte, 100_000)}
 		if err := ledger.Claim(t.Context(), r, op).Claim.Complete(t.Context(), record); err != nil || !record.NotStored {
-			t.Fatalf("%v, not stored: %v", err, record.NotStored)
+			t.Fatalf("Complete: got error %v, NotStored = %v; want nil, true", err, record.NotStored)
 		}
-		if d := ledger.Claim(t.Context(), r, op); said(d) != "response_not_stored" {
-			t.Errorf("the retry is told %s", said(d))
+		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "response_not_stored" {
+			t.Errorf("retry: got %s, want response_not_stored", outcome(d))
 		}
 	})
 }
 
-// TestWait: however many wait for a key, the store is asked a few times a second, and all get
-// the response.
+// Any number of waiters poll the store only a few times per second in total, and all get the
+// response.
 func TestWait(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
-		here, elsewhere, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), brief(t)
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
+		here, elsewhere, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), shortRule(t)
 		for _, holder := range []*dedup.Ledger{here, elsewhere} {
-			op := operation(t, r, fmt.Sprintf("key-%p", holder), "")
+			op := newOperation(t, r, fmt.Sprintf("key-%p", holder), "")
 			c := holder.Claim(t.Context(), r, op).Claim
 			f.calls.Store(0)
-			var all sync.WaitGroup
+			var wg sync.WaitGroup
 			var replays atomic.Int64
 			for range 500 {
-				all.Go(func() {
+				wg.Go(func() {
 					if d := here.Wait(t.Context(), r, op); d.Replay != nil {
 						replays.Add(1)
 					}
@@ -529,35 +487,35 @@ func TestWait(t *testing.T) {
 			if err := c.Complete(t.Context(), &dedup.Record{Status: 200}); err != nil {
 				t.Fatal(err)
 			}
-			all.Wait()
+			wg.Wait()
 			if waited := time.Since(began); replays.Load() != 500 || calls > 50 || holder == here && waited > 0 || waited > 250*time.Millisecond {
-				t.Errorf("%d replays, %d calls in 10 s, and %v after the end", replays.Load(), calls, waited)
+				t.Errorf("got %d replays, %d store calls in 10s and a delay of %v; want 500, at most 50, and at most 250ms (0 on the same instance)", replays.Load(), calls, waited)
 			}
 		}
 	})
 }
 
-// TestWaitTakesAFreeKey: when the running request provably did not happen, one of those who wait
-// executes, and the others go on waiting. One whose client leaves holds nothing.
-func TestWaitTakesAFreeKey(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// When the running request releases its key, one waiter executes and the others keep waiting.
+// Canceled waiters never claim the key.
+func TestWaiterClaimsReleasedKey(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
-		gone, leave := context.WithCancel(t.Context())
+		canceled, cancel := context.WithCancel(t.Context())
 		decisions := make(chan dedup.Decision, 10)
 		for i := range 10 {
 			ctx := t.Context()
 			if i%2 == 0 {
-				ctx = gone
+				ctx = canceled
 			}
 			go func() { decisions <- ledger.Wait(ctx, r, op) }()
 		}
 		time.Sleep(time.Second)
-		leave()
+		cancel()
 		for range 5 {
-			if d := <-decisions; said(d) != "in_progress" {
-				t.Errorf("who left is told %s", said(d))
+			if d := <-decisions; outcome(d) != "in_progress" {
+				t.Errorf("canceled waiter: got %s, want in_progress", outcome(d))
 			}
 		}
 		if err := c.Release(t.Context()); err != nil {
@@ -565,45 +523,46 @@ func TestWaitTakesAFreeKey(t *testing.T) {
 		}
 		d := <-decisions
 		if d.Claim == nil {
-			t.Fatalf("the first is told %s", said(d))
+			t.Fatalf("first waiter: got %s, want claimed", outcome(d))
 		}
 		if err := d.Claim.Complete(t.Context(), &dedup.Record{Status: 200}); err != nil {
 			t.Fatal(err)
 		}
 		for range 4 {
 			if d := <-decisions; d.Replay == nil {
-				t.Errorf("another is told %s", said(d))
+				t.Errorf("remaining waiter: got %s, want a replay", outcome(d))
 			}
 		}
 	})
 }
 
-// TestWhoLeavesDuringItsClaim executes nothing, and the key is free again.
-func TestWhoLeavesDuringItsClaim(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		r := brief(t)
-		op := operation(t, r, "key", "")
+// A waiter that is canceled while its claim is in flight does not execute, and the claim is rolled
+// back.
+func TestCanceledWaiterRollsBackClaim(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		r := shortRule(t)
+		op := newOperation(t, r, "key", "")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if d := dedup.NewLedger(&faulty{Store: store, slow: 2 * time.Second}, "a").Wait(ctx, r, op); said(d) != "in_progress" {
-			t.Errorf("who left is told %s", said(d))
+		if d := dedup.NewLedger(&faultyStore{Store: store, slow: 2 * time.Second}, "a").Wait(ctx, r, op); outcome(d) != "in_progress" {
+			t.Errorf("canceled waiter: got %s, want in_progress", outcome(d))
 		}
-		defer time.Sleep(time.Hour) // until it has been withdrawn for the last time
-		time.Sleep(lease / 2)       // until it has been withdrawn
+		defer time.Sleep(time.Hour) // let the repeated rollbacks finish
+		time.Sleep(lease / 2)       // wait for the rollback
 		if e, err := store.Get(t.Context(), op.ID); err != nil || e.State != driver.Free {
-			t.Errorf("afterwards there is state %d, %v", e.State, err)
+			t.Errorf("got state %d, error %v; want a free key", e.State, err)
 		}
 	})
 }
 
-// TestTheStoresClockGoesBack: a claim whose lease is much longer than its holder made it is
-// given the right one, so that the key of a dead replica is not in progress for an hour.
-func TestTheStoresClockGoesBack(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		op := operation(t, r, "key", "")
+// A lease that is far longer than its holder requested is shortened, so that the key of a crashed
+// instance does not stay in progress for an hour.
+func TestStoreClockJumpsBack(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "")
 		c := ledger.Claim(t.Context(), r, op).Claim
-		c.Die()
+		c.Crash()
 		e, err := store.Get(t.Context(), op.ID)
 		if err != nil {
 			t.Fatal(err)
@@ -612,29 +571,29 @@ func TestTheStoresClockGoesBack(t *testing.T) {
 			t.Fatal(swapped, err)
 		}
 		for _, want := range []string{"in_progress", "in_progress", "outcome_unknown"} {
-			if d := ledger.Claim(t.Context(), r, op); said(d) != want {
-				t.Errorf("told %s, want %s", said(d), want)
+			if d := ledger.Claim(t.Context(), r, op); outcome(d) != want {
+				t.Errorf("got %s, want %s", outcome(d), want)
 			}
 			time.Sleep(lease/2 + time.Second)
 		}
 	})
 }
 
-// TestTheStoresClockGoesForward: what docs/guarantees.md says that doesn't hold then.
-func TestTheStoresClockGoesForward(t *testing.T) {
+// TestStoreClockJumpsForward pins down the exceptions that docs/guarantees.md lists for this case.
+func TestStoreClockJumpsForward(t *testing.T) {
 	for _, tc := range []struct {
 		policy   policy.UnknownOutcome
 		step     time.Duration
-		at, then string // once the holder has renewed its lease
+		at, then string // outcomes right after the jump and after the next renewal
 	}{
 		{policy.UnknownHold, lease + 1, "outcome_unknown", "in_progress"},
 		{policy.UnknownRelease, lease + 1, "taken over", "in_progress"},
 		{policy.UnknownHold, lease + ttl + 1, "claimed", "in_progress"},
 	} {
-		bubble(t, func(t *testing.T, store driver.Store) {
-			r := brief(t)
+		withStore(t, func(t *testing.T, store driver.Store) {
+			r := shortRule(t)
 			r.OnUnknownOutcome = tc.policy
-			op := operation(t, r, "key", "")
+			op := newOperation(t, r, "key", "")
 			holder, other := dedup.NewLedger(store, "a"), dedup.NewLedger(store, "b")
 			running := holder.Claim(t.Context(), r, op).Claim
 			e, err := store.Get(t.Context(), op.ID)
@@ -649,22 +608,22 @@ func TestTheStoresClockGoesForward(t *testing.T) {
 			second := other.Claim(t.Context(), r, op)
 			time.Sleep(lease / 2)
 			third := other.Claim(t.Context(), r, op)
-			if said(second) != tc.at || said(third) != tc.then {
-				t.Errorf("%s, by %v: told %s, then %s; want %s, then %s", tc.policy, tc.step, said(second), said(third), tc.at, tc.then)
+			if outcome(second) != tc.at || outcome(third) != tc.then {
+				t.Errorf("%s, jump of %v: got %s, then %s; want %s, then %s", tc.policy, tc.step, outcome(second), outcome(third), tc.at, tc.then)
 			}
-			running.Die()
+			running.Crash()
 			if second.Claim != nil {
-				second.Claim.Die()
+				second.Claim.Crash()
 			}
 		})
 	}
 }
 
-// TestReplay: who gets a record, and who does not.
-func TestReplay(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(store, "a"), brief(t)
-		op := operation(t, r, "key", "pay")
+// TestReplayConditions covers the cases in which a completed key is not replayed.
+func TestReplayConditions(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
+		op := newOperation(t, r, "key", "pay")
 		c := ledger.Claim(t.Context(), r, op).Claim
 		if err := c.Complete(t.Context(), &dedup.Record{Status: 200, NotStored: true}); err != nil {
 			t.Fatal(err)
@@ -675,44 +634,44 @@ func TestReplay(t *testing.T) {
 		for _, tc := range []struct {
 			op   dedup.Operation
 			want string
-		}{{op, "response_not_stored"}, {operation(t, r, "key", "pay more"), "key_reuse"}, {other, "replay_scope"}, {operation(t, &observing, "key", "pay"), "claimed"}} {
-			if d := ledger.Claim(t.Context(), r, tc.op); said(d) != tc.want {
-				t.Errorf("told %s, want %s", said(d), tc.want)
+		}{{op, "response_not_stored"}, {newOperation(t, r, "key", "pay more"), "key_reuse"}, {other, "replay_scope"}, {newOperation(t, &observing, "key", "pay"), "claimed"}} {
+			if d := ledger.Claim(t.Context(), r, tc.op); outcome(d) != tc.want {
+				t.Errorf("got %s, want %s", outcome(d), tc.want)
 			}
 		}
 	})
 }
 
-// TestAClaimIsNoResponse: whoever can write to the store can say that a claim was a response.
-func TestAClaimIsNoResponse(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		r := brief(t)
-		op := operation(t, r, "key", "")
+// Anyone with write access to the store can mark a claim as completed. Such an entry must not be
+// replayed.
+func TestClaimIsNeverReplayed(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		r := shortRule(t)
+		op := newOperation(t, r, "key", "")
 		claim := dedup.Record{Fingerprint: op.Fingerprint, Lease: lease}
 		if _, swapped, err := store.Swap(t.Context(), op.ID, driver.Version{}, driver.Entry{State: driver.Recorded, TTL: ttl, Data: claim.Encode()}); err != nil || !swapped {
 			t.Fatal(swapped, err)
 		}
-		if d := dedup.NewLedger(store, "a").Claim(t.Context(), r, op); said(d) != "record_unreadable" {
-			t.Errorf("told %s", said(d))
+		if d := dedup.NewLedger(store, "a").Claim(t.Context(), r, op); outcome(d) != "record_unreadable" {
+			t.Errorf("got %s, want record_unreadable", outcome(d))
 		}
 	})
 }
 
-// TestProbe: readiness is a whole life of an entry.
 func TestProbe(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
-		f := &faulty{Store: store}
+	withStore(t, func(t *testing.T, store driver.Store) {
+		f := &faultyStore{Store: store}
 		ledger := dedup.NewLedger(f, "a")
 		if err := ledger.Probe(t.Context()); err != nil {
 			t.Error(err)
 		}
 		f.fail.Store(1)
 		if err := ledger.Probe(t.Context()); !errors.Is(err, io.ErrUnexpectedEOF) {
-			t.Errorf("a probe of a store that fails: %v", err)
+			t.Errorf("failing store: got %v, want io.ErrUnexpectedEOF", err)
 		}
-		f.forgets = true
-		if err := ledger.Probe(t.Context()); err == nil || err.Error() != "read back a probe: the store has lost or changed it" {
-			t.Errorf("a probe of a store that forgets: %v", err)
+		f.losesWrites = true
+		if err := ledger.Probe(t.Context()); err == nil || err.Error() != "read probe entry: the store lost or modified the entry" {
+			t.Errorf("store that loses writes: got %v, want a read error", err)
 		}
 	})
 }

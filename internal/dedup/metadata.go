@@ -8,14 +8,13 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Metadata is the ledger's own bookkeeping in a Record. All fields are zero in
-// a record written by version 0.1.0.
+// metadata is the ledger's internal bookkeeping in a Record. All fields are zero in a record
+// written by version 0.1.0.
 //
-// That version rejects any change to the record layout, so each item is encoded
-// as a header field that is named ":key=value" and has no values. No real field
-// name starts with a colon, and net/http writes nothing for a field without
-// values, so 0.1.0 replays such a record unchanged.
-type Metadata struct {
+// That version rejects any change to the record layout, so each item is encoded as a header field
+// that is named ":key=value" and has no values. No real field name starts with a colon, and
+// net/http writes nothing for a field without values, so 0.1.0 replays such a record unchanged.
+type metadata struct {
 	hold     time.Duration // the Operation's Hold; set only in claims
 	slot     quotaSlot
 	redirect redirectLink
@@ -24,7 +23,7 @@ type Metadata struct {
 const metadataPrefix = ":"
 
 // appendNames appends the field names that encode m.
-func (m *Metadata) appendNames(names []string) []string {
+func (m *metadata) appendNames(names []string) []string {
 	add := func(key, value string) {
 		if value != "" && value != "0" {
 			names = append(names, metadataPrefix+key+"="+value)
@@ -40,7 +39,7 @@ func (m *Metadata) appendNames(names []string) []string {
 
 // parseName reports whether a field name encodes metadata, and if so stores the
 // item in m. Unknown keys are ignored so that later versions can add their own.
-func (m *Metadata) parseName(name string) bool {
+func (m *metadata) parseName(name string) bool {
 	item, ok := strings.CutPrefix(name, metadataPrefix)
 	if !ok {
 		return false

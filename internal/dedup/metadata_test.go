@@ -9,15 +9,15 @@ import (
 // Version 0.1.0 shares stores with this one and rejects any change to the record layout. A record with
 // metadata must therefore be byte for byte a plain record that has header fields without values.
 func TestMetadataIsEncodedAsEmptyHeaderFields(t *testing.T) {
-	metadata := Metadata{hold: time.Minute, slot: quotaSlot{".live.q", 7}, redirect: redirectLink{"a", "b"}}
-	got := (&Record{Status: 307, Header: Fields{"Location": {"/b"}}, Metadata: metadata}).Encode()
+	meta := metadata{hold: time.Minute, slot: quotaSlot{".live.q", 7}, redirect: redirectLink{"a", "b"}}
+	got := (&Record{Status: 307, Header: Fields{"Location": {"/b"}}, metadata: meta}).Encode()
 	plain := (&Record{Status: 307, Header: Fields{
 		"Location": {"/b"}, ":hold=60000": nil, ":quota=.live.q": nil, ":bucket=7": nil, ":from=a": nil, ":to=b": nil,
 	}}).Encode()
 	if !bytes.Equal(got, plain) {
 		t.Errorf("encoded as\n%q, want\n%q", got, plain)
 	}
-	if r, err := DecodeRecord(got); err != nil || r.Metadata != metadata || len(r.Header) != 1 {
-		t.Errorf("decoded as %+v, %v", r, err)
+	if r, err := DecodeRecord(got); err != nil || r.metadata != meta || len(r.Header) != 1 {
+		t.Errorf("DecodeRecord = %+v, %v; want the original metadata and one header", r, err)
 	}
 }

@@ -13,11 +13,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-const (
-	// bucketsPerTTL is the resolution of a quota: a key is counted for at most
-	// TTL/bucketsPerTTL after it has expired.
-	bucketsPerTTL = 64
-)
+// bucketsPerTTL is the resolution of a quota: a key is counted for at most
+// TTL/bucketsPerTTL after it has expired.
+const bucketsPerTTL = 64
 
 // quotaUsage is the Data of a quota entry, sorted by expiry.
 type quotaUsage []quotaBucket
@@ -28,7 +26,8 @@ type quotaBucket struct {
 	Keys  int   `json:"keys"`
 }
 
-// A quotaSlot says where a key is counted. It is zero for a key without a quota.
+// A quotaSlot identifies the bucket in which a key is counted. It is zero for a key without a
+// quota.
 type quotaSlot struct {
 	quota  driver.ID
 	bucket int64 // the bucket's Until
@@ -44,8 +43,8 @@ func newSlot(op *Operation) quotaSlot {
 	return quotaSlot{op.QuotaID, (expiry + width - 1) / width * width}
 }
 
-// prune removes empty and expired buckets. It also removes buckets that end well
-// after the entry's own TTL, so that a writer with a wrong clock locks no one out.
+// prune removes empty and expired buckets. It also removes buckets that end well after the entry's
+// own TTL, so that an instance with a skewed clock cannot lock clients out.
 func (u quotaUsage) prune(now time.Time, ttl time.Duration) quotaUsage {
 	last := now.Add(ttl + time.Minute).UnixMilli()
 	return slices.DeleteFunc(u, func(b quotaBucket) bool { return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0 })
@@ -108,8 +107,8 @@ func writeQuota(ctx context.Context, store driver.Store, quota driver.ID, change
 	})
 }
 
-// A quotaWriter batches changes. It has at most one write in flight per quota,
-// and the changes that arrive meanwhile share the next write.
+// A quotaWriter batches changes. It has at most one write in flight per quota, and changes that
+// arrive during a write are combined into the next one.
 type quotaWriter struct {
 	store driver.Store
 

@@ -13,52 +13,51 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Record is what is stored of an operation: who executes it and, once it has ended, its
-// response. It is the Data of an Entry; the entry's State says which of the two it is.
+// A Record is the stored form of an operation: its claim while it runs, and its response after it
+// completes. An encoded Record is the Data of a driver.Entry, whose State distinguishes the two.
 type Record struct {
 	Fingerprint policy.Fingerprint
 	ReplayScope policy.ReplayScope
 	Route       string // the rule's name
-	Replica     string // the name of the replica that executes it; may be empty
-	// Time is when the key was claimed or, of a response, when that was complete: by the
-	// replica's clock, to the millisecond.
+	Replica     string // name of the executing instance; may be empty
+	// Time is when the key was claimed or, for a response, when it was completed. It comes from the
+	// executing instance's clock and has millisecond precision.
 	Time  time.Time
-	Lease time.Duration // of a claim: how long its lease lives from each renewal
-	Cause string        // of an unknown outcome, or of a response that was not kept: why, for people
-	Metadata
+	Lease time.Duration // lease duration; set only in claims
+	Cause string        // human-readable reason for an unknown outcome or for NotStored
+	metadata
 
-	// The response. It begins with a status.
+	// The remaining fields describe the response. Status is 0 in a claim.
 	Status int
-	// NotStored says that the response was not kept. Header, Trailer and Body are then empty.
+	// NotStored reports that the response was not stored. Header, Trailer and Body are then empty.
 	NotStored bool
 	Trace     TraceID
 	Header    Fields // end-to-end headers only
 	Trailer   Fields
-	Body      []byte // empty if it is in parts
+	Body      []byte // empty if the body is stored in parts
 	Parts     Parts
 }
 
-// Fields are header fields: the values of each name in their order. The order of the names
-// is not kept, since net/http doesn't know it.
+// Fields maps header field names to their values, like http.Header. The order of values is
+// preserved, but the order of names is not.
 type Fields map[string][]string
 
-// A TraceID names the span of an execution: 16 bytes of its trace and 8 of its own, as W3C
-// Trace Context has them. Zeros mean that it was not traced.
+// A TraceID identifies the span of an execution: a 16-byte W3C Trace Context trace ID followed by
+// an 8-byte span ID. It is zero if the request was not traced.
 type TraceID [24]byte
 
-// The layout of a record. Numbers are unsigned varints (encoding/binary), strings have
-// their length in front, and names are sorted:
+// Records are encoded as follows. Numbers are unsigned varints (encoding/binary), strings are
+// length-prefixed, and field names are sorted:
 //
 //	'I' 'D' 'R'  recordVersion  policy.FingerprintVersion  flags
 //	fingerprint (32 bytes)  replay scope (32 bytes)
-//	time (ms since 1970)  lease (ms)  route  replica  cause
-//	status  trace (24 bytes, if a flag says so)  header  trailer  body
-//	number of parts, their length, their CRC-32C (if a flag says so)
-//	CRC-32C of all before (4 bytes, big endian)
+//	time (Unix ms)  lease (ms)  route  replica  cause
+//	status  trace (24 bytes, only with flagTraced)  header  trailer  body
+//	part count, total length, CRC-32C (only with flagInParts)
+//	CRC-32C of all preceding bytes (4 bytes, big-endian)
 //
-// where header and trailer are the number of names, then each name, the number of its
-// values, and the values. No byte of a value is changed or interpreted. The header also
-// carries the Metadata.
+// The header and the trailer each consist of the number of names, followed by each name, its number
+// of values, and the values. Values are stored verbatim. The header also carries the metadata.
 const (
 	recordMagic   = "IDR"
 	recordVersion = 3 // 1 and 2 were never released
@@ -71,7 +70,7 @@ const (
 	recordMin    = recordPrefix + len(policy.Fingerprint{}) + len(policy.ReplayScope{}) + crc32.Size
 )
 
-// Encode returns the record's bytes. Equal records have equal bytes.
+// Encode returns the binary encoding of r. The encoding is deterministic.
 func (r *Record) Encode() []byte {
 	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Replica)+r.Header.size()+r.Trailer.size()+len(r.Body))
 	flags := byte(0)
@@ -97,8 +96,8 @@ func (r *Record) Encode() []byte {
 	if flags&flagTraced != 0 {
 		b = append(b, r.Trace[:]...)
 	}
-	b = r.Header.appendTo(b, &r.Metadata)
-	b = r.Trailer.appendTo(b, &Metadata{})
+	b = r.Header.appendTo(b, &r.metadata)
+	b = r.Trailer.appendTo(b, &metadata{})
 	b = binary.AppendUvarint(b, uint64(len(r.Body)))
 	b = append(b, r.Body...)
 	if r.Parts.Count > 0 {
@@ -109,20 +108,21 @@ func (r *Record) Encode() []byte {
 	return binary.BigEndian.AppendUint32(b, checksum(b))
 }
 
-// DecodeRecord reads a record's bytes. What is no whole record of this version is
-// driver.ErrUnreadable. Body is a part of b.
+// DecodeRecord decodes the output of Encode. If b is corrupt or has an unsupported version, the
+// error wraps driver.ErrUnreadable. The record shares memory with b, which must not be modified
+// afterward.
 func DecodeRecord(b []byte) (*Record, error) {
 	switch {
 	case len(b) < recordMin || string(b[:len(recordMagic)]) != recordMagic:
 		return nil, fmt.Errorf("decode record of %d bytes: not a record: %w", len(b), driver.ErrUnreadable)
 	case b[3] != recordVersion:
-		return nil, fmt.Errorf("decode record: its version is %d, and this program knows %d: %w", b[3], recordVersion, driver.ErrUnreadable)
+		return nil, fmt.Errorf("decode record: unsupported version %d (want %d): %w", b[3], recordVersion, driver.ErrUnreadable)
 	case b[4] != policy.FingerprintVersion:
-		return nil, fmt.Errorf("decode record: the version of its fingerprint is %d, and this program knows %d: %w", b[4], policy.FingerprintVersion, driver.ErrUnreadable)
+		return nil, fmt.Errorf("decode record: unsupported fingerprint version %d (want %d): %w", b[4], policy.FingerprintVersion, driver.ErrUnreadable)
 	case b[5]&^(flagNotStored|flagTraced|flagInParts) != 0:
 		return nil, fmt.Errorf("decode record: unknown flags %#x: %w", b[5], driver.ErrUnreadable)
 	case binary.BigEndian.Uint32(b[len(b)-crc32.Size:]) != checksum(b[:len(b)-crc32.Size]):
-		return nil, fmt.Errorf("decode record: its checksum differs: %w", driver.ErrUnreadable)
+		return nil, fmt.Errorf("decode record: checksum mismatch: %w", driver.ErrUnreadable)
 	}
 	r := &Record{NotStored: b[5]&flagNotStored != 0}
 	d := decoder{rest: b[recordPrefix : len(b)-crc32.Size]}
@@ -144,13 +144,13 @@ func DecodeRecord(b []byte) (*Record, error) {
 		d.failed = d.failed || r.Parts.Count <= 0 || r.Parts.Length <= 0
 	}
 	if d.failed || len(d.rest) > 0 || status > 999 {
-		return nil, fmt.Errorf("decode record: its contents don't add up: %w", driver.ErrUnreadable)
+		return nil, fmt.Errorf("decode record: malformed contents: %w", driver.ErrUnreadable)
 	}
 	r.Status = int(status)
 	return r, nil
 }
 
-// size is at least the number of bytes that appendTo appends, but for very many fields.
+// size estimates the encoded length of f, for preallocation.
 func (f Fields) size() int {
 	n := 8
 	for name, values := range f {
@@ -162,7 +162,7 @@ func (f Fields) size() int {
 	return n
 }
 
-// Names returns the names, sorted.
+// Names returns the field names in sorted order.
 func (f Fields) Names() []string {
 	names := make([]string, 0, len(f))
 	for name := range f {
@@ -172,7 +172,7 @@ func (f Fields) Names() []string {
 	return names
 }
 
-func (f Fields) appendTo(b []byte, m *Metadata) []byte {
+func (f Fields) appendTo(b []byte, m *metadata) []byte {
 	names := m.appendNames(make([]string, 0, 16))
 	for name := range f {
 		names = append(names, name)
@@ -189,7 +189,7 @@ func (f Fields) appendTo(b []byte, m *Metadata) []byte {
 	return b
 }
 
-// A decoder reads from the front of rest. Once it has failed it only returns zeros.
+// A decoder consumes bytes from the front of rest. After a failure, all methods return zero values.
 type decoder struct {
 	rest   []byte
 	failed bool
@@ -215,10 +215,10 @@ func (d *decoder) number() uint64 {
 	return n
 }
 
-// text shares the record's bytes, which nobody changes.
+// text reads a length-prefixed string without copying it.
 func (d *decoder) text() string {
 	b := d.take(d.number())
-	return unsafe.String(unsafe.SliceData(b), len(b)) //nolint:gosec // see Store
+	return unsafe.String(unsafe.SliceData(b), len(b)) //nolint:gosec // store entries are never modified
 }
 
 func (d *decoder) fields() Fields {
@@ -226,31 +226,31 @@ func (d *decoder) fields() Fields {
 	if n == 0 {
 		return nil
 	}
-	f := make(Fields, min(n, 64)) // n is only what the bytes say
-	var room []string             // for values: most names have one
+	f := make(Fields, min(n, 64)) // n is untrusted, so cap the size hint
+	var buf []string              // shared backing array; most names have a single value
 	for last := ""; n > 0; n-- {
 		name := d.text()
-		if len(f) > 0 && name <= last { // unsorted or twice: nothing that Encode writes
+		if len(f) > 0 && name <= last { // Encode never writes unsorted or duplicate names
 			d.failed = true
 		}
 		count := d.count()
-		if count > len(room) {
-			room = make([]string, max(count, min(n, 64)))
+		if count > len(buf) {
+			buf = make([]string, max(count, min(n, 64)))
 		}
-		values := room[:count:count]
+		values := buf[:count:count]
 		for i := range values {
 			values[i] = d.text()
 		}
 		if d.failed {
 			return nil
 		}
-		f[name], last, room = values, name, room[count:]
+		f[name], last, buf = values, name, buf[count:]
 	}
 	return f
 }
 
-// count reads how many things follow. Each takes a byte at least, so that a count beyond
-// the bytes that are left is none.
+// count reads the length of a list. Each element takes at least one byte, so a count that exceeds
+// the remaining bytes is invalid.
 func (d *decoder) count() int {
 	n := d.number()
 	if n > uint64(len(d.rest)) {
@@ -266,7 +266,7 @@ func updateChecksum(sum uint32, b []byte) uint32 {
 	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b)
 }
 
-// notStored is the record without the response.
+// notStored returns a copy of r without its headers, trailers and body, marked as not stored.
 func (r *Record) notStored(cause string) *Record {
 	small := *r
 	small.NotStored, small.Cause = true, cause
@@ -274,8 +274,8 @@ func (r *Record) notStored(cause string) *Record {
 	return &small
 }
 
-// Matches reports whether a request is the one that was recorded. A rule that compares no
-// fingerprints takes every request for it.
+// Matches reports whether f is the fingerprint of the recorded request. The zero fingerprint, from
+// a rule that disables fingerprinting, matches any other.
 func (r *Record) Matches(f policy.Fingerprint) bool {
 	return f == r.Fingerprint || f == policy.Fingerprint{} || r.Fingerprint == policy.Fingerprint{}
 }

@@ -19,8 +19,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// goldenRecords are the files testdata/record-*.bin, as a program in another language wrote them
-// from the layout in record.go. What a released version has written, every later one must read.
+// goldenRecords returns the contents of testdata/record-*.bin. The files were written by an
+// independent implementation of the layout in record.go. Every future version must be able to read
+// them.
 func goldenRecords() map[string]*dedup.Record {
 	at := time.Date(2026, 3, 1, 12, 34, 56, 789e6, time.UTC)
 	full := &dedup.Record{
@@ -65,7 +66,7 @@ func golden(t testing.TB, name string) []byte {
 	return b
 }
 
-// equalRecords compares all that a record means; an absent list and an empty one are one.
+// equalRecords reports whether two records are equivalent. Nil and empty slices are equal.
 func equalRecords(a, b *dedup.Record) bool {
 	fields := func(a, b dedup.Fields) bool { return maps.EqualFunc(a, b, slices.Equal) }
 	return a.NotStored == b.NotStored && a.Fingerprint == b.Fingerprint && a.ReplayScope == b.ReplayScope &&
@@ -86,16 +87,16 @@ func TestRecordIsGolden(t *testing.T) {
 			t.Errorf("%s decodes to\n%+v, want\n%+v", name, got, want)
 		}
 		if encoded := want.Encode(); !bytes.Equal(encoded, b) {
-			t.Errorf("%s: encoded are\n%q, want\n%q", name, encoded, b)
+			t.Errorf("%s: encodes to\n%q, want\n%q", name, encoded, b)
 		}
 	}
 	files, err := filepath.Glob(filepath.Join("testdata", "record-*.bin"))
 	if err != nil || len(files) != len(goldenRecords()) {
-		t.Errorf("files %v (%v), want all of them tested", files, err)
+		t.Errorf("found golden files %v (error %v), want exactly those in goldenRecords", files, err)
 	}
 }
 
-// wantUnreadable decodes what is no record.
+// wantUnreadable checks that decoding b fails with ErrUnreadable.
 func wantUnreadable(t *testing.T, what string, b []byte) {
 	t.Helper()
 	if r, err := dedup.DecodeRecord(b); !errors.Is(err, driver.ErrUnreadable) || r != nil {
@@ -103,11 +104,11 @@ func wantUnreadable(t *testing.T, what string, b []byte) {
 	}
 }
 
-func TestRecordDamaged(t *testing.T) {
+func TestDecodeCorruptRecord(t *testing.T) {
 	for name := range goldenRecords() {
 		whole := golden(t, name)
 		for n := range whole {
-			wantUnreadable(t, name+" cut", bytes.Clone(whole[:n]))
+			wantUnreadable(t, name+" truncated", bytes.Clone(whole[:n]))
 			wantUnreadable(t, name+" without its beginning", bytes.Clone(whole[n+1:]))
 			for bit := range 8 {
 				b := bytes.Clone(whole)
@@ -115,7 +116,7 @@ func TestRecordDamaged(t *testing.T) {
 				wantUnreadable(t, name+" with one bit flipped", b)
 			}
 		}
-		wantUnreadable(t, name+" and a byte", append(bytes.Clone(whole), 0))
+		wantUnreadable(t, name+" with a trailing byte", append(bytes.Clone(whole), 0))
 		wantUnreadable(t, name+" twice", append(bytes.Clone(whole), whole...))
 	}
 	wantUnreadable(t, "nil", nil)
@@ -124,75 +125,75 @@ func TestRecordDamaged(t *testing.T) {
 	}
 }
 
-// sealed makes a record of the bytes after its head, whatever they are, with a checksum
-// that is right: what only a faulty or hostile writer makes.
-func sealed(head, rest string) []byte {
+// withChecksum builds a record from arbitrary bytes and appends a valid checksum, as a buggy or
+// malicious writer could.
+func withChecksum(head, rest string) []byte {
 	b := []byte(head + strings.Repeat("\x11", 64) + rest)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-func TestRecordMadeWrong(t *testing.T) {
+func TestDecodeMalformedRecord(t *testing.T) {
 	const (
-		head  = "IDR\x03\x01\x00"
-		start = "\x00\x00\x00\x00\x00\xc8\x01"             // time, lease, route, replica, cause, status 200
-		good  = start + "\x00\x00\x02ok"                   // no header, no trailer, a body
-		most  = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01" // 2^64-1
+		head      = "IDR\x03\x01\x00"
+		start     = "\x00\x00\x00\x00\x00\xc8\x01"             // time, lease, route, replica, cause, status 200
+		good      = start + "\x00\x00\x02ok"                   // no header, no trailer, body "ok"
+		maxUint64 = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01" // 2^64-1
 	)
-	if r, err := dedup.DecodeRecord(sealed(head, good)); err != nil || string(r.Body) != "ok" || r.Status != 200 {
-		t.Fatalf("the good one decodes to %+v, %v", r, err)
+	if r, err := dedup.DecodeRecord(withChecksum(head, good)); err != nil || string(r.Body) != "ok" || r.Status != 200 {
+		t.Fatalf("valid record: got %+v, %v; want status 200 and body ok", r, err)
 	}
 	for name, b := range map[string][]byte{
-		"another magic":           sealed("IDX\x03\x01\x00", good),
-		"another version":         sealed("IDR\x04\x01\x00", good),
-		"another fingerprint":     sealed("IDR\x03\x02\x00", good),
-		"flag 4":                  sealed("IDR\x03\x01\x04", good),
-		"a route of 2^64-1":       sealed(head, "\x00\x00"+most+"\x00\x00\x00\x00"),
-		"a trace that is cut":     sealed("IDR\x03\x01\x02", start+strings.Repeat("t", 23)),
-		"status 1000":             sealed(head, "\x00\x00\x00\x00\x00\xe8\x07\x00\x00\x00"),
-		"a byte after the body":   sealed(head, good+"\x00"),
-		"nothing after the head":  sealed(head, ""),
-		"a body that is cut":      sealed(head, start+"\x00\x00\x03ok"),
-		"a body of 2^64-1":        sealed(head, start+"\x00\x00"+most+"ok"),
-		"a number without an end": sealed(head, strings.Repeat("\xff", 5)),
-		"a number of 11 bytes":    sealed(head, strings.Repeat("\xff", 10)+"\x01"+good[1:]),
-		"2^64-1 names":            sealed(head, start+most),
-		"a name of 2^64-1 values": sealed(head, start+"\x01\x01n"+most+"\x00\x00"),
-		"more names than there":   sealed(head, start+"\x03\x01n\x00"),
-		"more values than there":  sealed(head, start+"\x01\x01n\x03\x01v"),
-		"a name twice":            sealed(head, start+"\x02\x01n\x01\x01a\x01n\x01\x01b\x00\x00"),
-		"names out of order":      sealed(head, start+"\x02\x01n\x00\x01m\x00\x00\x00"),
+		"wrong magic":                     withChecksum("IDX\x03\x01\x00", good),
+		"unsupported version":             withChecksum("IDR\x04\x01\x00", good),
+		"unsupported fingerprint version": withChecksum("IDR\x03\x02\x00", good),
+		"flag 4":                          withChecksum("IDR\x03\x01\x04", good),
+		"a route of 2^64-1":               withChecksum(head, "\x00\x00"+maxUint64+"\x00\x00\x00\x00"),
+		"truncated trace":                 withChecksum("IDR\x03\x01\x02", start+strings.Repeat("t", 23)),
+		"status 1000":                     withChecksum(head, "\x00\x00\x00\x00\x00\xe8\x07\x00\x00\x00"),
+		"a byte after the body":           withChecksum(head, good+"\x00"),
+		"nothing after the prefix":        withChecksum(head, ""),
+		"truncated body":                  withChecksum(head, start+"\x00\x00\x03ok"),
+		"a body of 2^64-1":                withChecksum(head, start+"\x00\x00"+maxUint64+"ok"),
+		"unterminated varint":             withChecksum(head, strings.Repeat("\xff", 5)),
+		"varint of 11 bytes":              withChecksum(head, strings.Repeat("\xff", 10)+"\x01"+good[1:]),
+		"2^64-1 names":                    withChecksum(head, start+maxUint64),
+		"a name of 2^64-1 values":         withChecksum(head, start+"\x01\x01n"+maxUint64+"\x00\x00"),
+		"name count too high":             withChecksum(head, start+"\x03\x01n\x00"),
+		"value count too high":            withChecksum(head, start+"\x01\x01n\x03\x01v"),
+		"duplicate name":                  withChecksum(head, start+"\x02\x01n\x01\x01a\x01n\x01\x01b\x00\x00"),
+		"names out of order":              withChecksum(head, start+"\x02\x01n\x00\x01m\x00\x00\x00"),
 	} {
 		t.Run(name, func(t *testing.T) { wantUnreadable(t, name, b) })
 	}
 }
 
-// TestRecordCountsAllocateNothing: a count is no promise. What a record makes us allocate
-// is bounded by its own length, whatever it says.
-func TestRecordCountsAllocateNothing(t *testing.T) {
+// DecodeRecord's allocations must be proportional to the input length, regardless of the counts
+// that the input declares.
+func TestDecodeRecordLimitsAllocations(t *testing.T) {
 	const start = "\x00\x00\x00\x00\x00\xc8\x01"
 	filler := strings.Repeat("\x00", 1<<20)
 	for name, rest := range map[string]string{
-		"a small one, many names":  start + "\xff\xff\xff\xff\x0f",
-		"a small one, many values": start + "\x01\x01n\xff\xff\xff\xff\x0f",
+		"short input, many names":  start + "\xff\xff\xff\xff\x0f",
+		"short input, many values": start + "\x01\x01n\xff\xff\xff\xff\x0f",
 		"many names":               start + "\xff\xff\x3f" + filler,
 		"many values":              start + "\x01\x01n\xff\xff\x3f" + filler,
 	} {
-		b := sealed("IDR\x03\x01\x00", rest)
+		b := withChecksum("IDR\x03\x01\x00", rest)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		if _, err := dedup.DecodeRecord(b); !errors.Is(err, driver.ErrUnreadable) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrUnreadable", name, err)
 		}
 		runtime.ReadMemStats(&after)
-		if got, bound := after.TotalAlloc-before.TotalAlloc, uint64(32*len(b)+64<<10); got > bound {
-			t.Errorf("%s: a record of %d bytes made us allocate %d, more than %d", name, len(b), got, bound)
+		if got, limit := after.TotalAlloc-before.TotalAlloc, uint64(32*len(b)+64<<10); got > limit {
+			t.Errorf("%s: decoding %d bytes allocated %d bytes, want at most %d", name, len(b), got, limit)
 		}
 	}
 }
 
-// TestRecordBodyIsLentNotCopied: the body is a part of the bytes, and can't grow into what
-// follows it.
-func TestRecordBodyIsLentNotCopied(t *testing.T) {
+// The decoded body shares memory with the input, so appending to it must not overwrite the bytes
+// that follow.
+func TestAppendToDecodedBodyIsSafe(t *testing.T) {
 	b := golden(t, "record-full.bin")
 	r, err := dedup.DecodeRecord(b)
 	if err != nil {
@@ -200,22 +201,22 @@ func TestRecordBodyIsLentNotCopied(t *testing.T) {
 	}
 	before := bytes.Clone(b)
 	if r.Body = append(r.Body, "more"...); !bytes.Equal(b, before) {
-		t.Error("appending to the body changes the record's bytes")
+		t.Error("appending to the body modified the encoded record")
 	}
 }
 
-func TestRecordEncodesTheSameEveryTime(t *testing.T) {
+func TestRecordEncodingIsDeterministic(t *testing.T) {
 	r := goldenRecords()["record-full.bin"]
 	first := r.Encode()
 	for range 50 {
 		if !bytes.Equal(r.Encode(), first) {
-			t.Fatal("equal records have different bytes")
+			t.Fatal("Encode returned different bytes for the same record")
 		}
 	}
 }
 
-// FuzzRecord: bytes never make DecodeRecord panic, what it accepts is encoded to the same
-// record again, and what is encoded decodes to itself.
+// FuzzRecord checks that DecodeRecord never panics, and that both decoded and generated records
+// survive a round trip.
 func FuzzRecord(f *testing.F) {
 	for name := range goldenRecords() {
 		b := golden(f, name)
@@ -224,11 +225,11 @@ func FuzzRecord(f *testing.F) {
 	f.Add([]byte("IDR"), []byte("\x00\x00\x00\x00\x00\xc8\x01\x02\x01n\x01\x01a\x01n\x01\x01b\x00\x00"), uint16(100), int64(-1), "", "", []byte(nil))
 	f.Add([]byte{}, []byte("\x80\x00\xc8\x01\x00\x00\x00"), uint16(999), int64(1<<62), "\x00", "\xff", allBytes())
 	f.Fuzz(func(t *testing.T, raw, rest []byte, status uint16, at int64, name, value string, body []byte) {
-		for _, b := range [][]byte{raw, sealed("IDR\x03\x01\x00", string(rest)), sealed("IDR\x03\x01\x01", string(rest)), sealed("IDR\x03\x01\x02", string(rest))} {
+		for _, b := range [][]byte{raw, withChecksum("IDR\x03\x01\x00", string(rest)), withChecksum("IDR\x03\x01\x01", string(rest)), withChecksum("IDR\x03\x01\x02", string(rest))} {
 			r, err := dedup.DecodeRecord(b)
 			if err != nil {
 				if !errors.Is(err, driver.ErrUnreadable) {
-					t.Errorf("%v is not ErrUnreadable", err)
+					t.Errorf("got %v, want ErrUnreadable", err)
 				}
 				continue
 			}
@@ -252,6 +253,6 @@ func wantRoundTrip(t *testing.T, r *dedup.Record) {
 		return
 	}
 	if second := again.Encode(); !bytes.Equal(first, second) {
-		t.Errorf("%q is encoded again to %q", first, second)
+		t.Errorf("%q was re-encoded as %q", first, second)
 	}
 }

@@ -22,8 +22,8 @@ import (
 const (
 	// PartSize is the maximum size of a part. Parts of 256 KiB would use 25% more memory in Redis.
 	PartSize = 240 << 10
-	// PartsAtOnce is the number of parts that are read or removed concurrently.
-	PartsAtOnce = 4
+	// partConcurrency is the number of parts that are read or removed concurrently.
+	partConcurrency = 4
 	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so that
 	// the first part lives at least as long as the record.
 	MaxRecordingTime = time.Hour
@@ -102,14 +102,15 @@ func (c *Claim) UnpinParts(ctx context.Context) {
 }
 
 // LoadPart reads part n back from the store; a missing part is empty. It retries store errors until
-// retryFor has passed or ctx ends. A read in flight is not canceled, which would cost a store connection.
+// retryFor has passed or ctx is done. A read in flight is not canceled, because that would cost a
+// store connection.
 func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]byte, error) {
 	for began := time.Now(); ; {
 		part, err := c.ledger.store.Get(context.WithoutCancel(ctx), partID(c.token, n))
 		if err == nil {
 			return part.Data, nil
 		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !pause(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !waitForPoll(ctx) {
 			return nil, fmt.Errorf("load part of response: %w", err)
 		}
 	}
@@ -146,9 +147,9 @@ func (c *Claim) Reopen(ctx context.Context) error {
 
 func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last int) {
 	var failed atomic.Bool
-	for n := 0; n <= last && !failed.Load(); n += PartsAtOnce {
+	for n := 0; n <= last && !failed.Load(); n += partConcurrency {
 		var wg sync.WaitGroup
-		for i := n; i <= min(last, n+PartsAtOnce-1); i++ {
+		for i := n; i <= min(last, n+partConcurrency-1); i++ {
 			wg.Go(func() {
 				if _, _, err := s.Swap(ctx, partID(holder, i), driver.Version{Token: holder, State: driver.Recorded}, driver.Entry{}); err != nil {
 					failed.Store(true)
@@ -162,7 +163,7 @@ func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last 
 // A Recording reads a body that is stored in parts, even while it is still being recorded.
 // It is not safe for concurrent use.
 type Recording struct {
-	Live   bool    // the response has not ended yet
+	Live   bool    // the response is still being recorded
 	Record *Record // part 0 while Live, then the final record
 
 	ledger   *Ledger
@@ -178,7 +179,7 @@ type Recording struct {
 const causeMissing = "a part of it is missing in the store"
 
 // ErrTruncated reports that a response was truncated or cannot be replayed to its end.
-var ErrTruncated = errors.New("the recorded response has no end")
+var ErrTruncated = errors.New("recorded response is truncated")
 
 func (l *Ledger) recording(id driver.ID, holder driver.Token, r *Record) *Recording {
 	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, holder: holder, complete: r.Parts, ahead: 1}
@@ -195,7 +196,7 @@ func (r *Recording) Begin(ctx context.Context) *policy.Rejection {
 	case err == nil:
 		return nil
 	case errors.Is(err, ErrTruncated):
-		return r.Record.notStored(causeMissing).refusal()
+		return r.Record.notStored(causeMissing).notStoredRejection()
 	default:
 		return unavailable(err).Rejection
 	}
@@ -206,7 +207,7 @@ func (r *Recording) BufferSize() int64 {
 	if r.caughtUp {
 		return PartSize
 	}
-	return PartsAtOnce * PartSize
+	return partConcurrency * PartSize
 }
 
 // Clone returns an independent reader at the same position.
@@ -221,7 +222,7 @@ func (r *Recording) Clone() *Recording {
 func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	for len(r.ready) == 0 {
 		if r.isDamaged() {
-			return nil, r.forget(ctx)
+			return nil, r.invalidate(ctx)
 		}
 		if !r.Live && r.read == r.complete {
 			return nil, io.EOF
@@ -234,7 +235,7 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	r.ready[0], r.ready = nil, r.ready[1:] // let the part be garbage collected
 	r.read.Add(next)
 	if r.isDamaged() { // check first: with a Content-Length, these bytes would complete the response
-		return nil, r.forget(ctx)
+		return nil, r.invalidate(ctx)
 	}
 	return next, nil
 }
@@ -248,7 +249,7 @@ func (r *Recording) isDamaged() bool {
 // or invalidates a completed one.
 func (r *Recording) readAhead(ctx context.Context) error {
 	if !r.Live && !r.caughtUp {
-		r.ahead = min(PartsAtOnce, r.complete.Count-r.read.Count)
+		r.ahead = min(partConcurrency, r.complete.Count-r.read.Count)
 	}
 	parts, err := r.get(ctx)
 	if err != nil {
@@ -262,15 +263,15 @@ func (r *Recording) readAhead(ctx context.Context) error {
 	}
 	switch {
 	case len(r.ready) == r.ahead && !r.caughtUp:
-		r.ahead = min(2*r.ahead, PartsAtOnce)
+		r.ahead = min(2*r.ahead, partConcurrency)
 	case len(r.ready) > 0:
 		r.ahead = 1
 	case r.Live && !r.caughtUp:
 		r.ahead, r.caughtUp = 1, true
 	case r.Live:
-		return r.lookForEnd(ctx)
+		return r.pollForEnd(ctx)
 	default:
-		return r.forget(ctx)
+		return r.invalidate(ctx)
 	}
 	return nil
 }
@@ -281,21 +282,22 @@ func (r *Recording) get(ctx context.Context) ([]driver.Entry, error) {
 	for since := time.Now(); ; {
 		var wg sync.WaitGroup
 		for i := range parts {
-			wg.Go(func() { parts[i], errs[i] = r.look(partID(r.holder, r.read.Count+1+i)) })
+			wg.Go(func() { parts[i], errs[i] = r.load(partID(r.holder, r.read.Count+1+i)) })
 		}
 		wg.Wait()
 		err := errors.Join(errs...)
 		if err == nil {
 			return parts, nil
 		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !pause(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !waitForPoll(ctx) {
 			return nil, fmt.Errorf("read recorded response: %w", err)
 		}
 	}
 }
 
-// forget marks the response as not stored because a part is missing or corrupt. It returns ErrTruncated.
-func (r *Recording) forget(ctx context.Context) error {
+// invalidate marks the response as not stored because a part is missing or corrupt. It returns
+// ErrTruncated.
+func (r *Recording) invalidate(ctx context.Context) error {
 	s := r.ledger.store
 	e, err := s.Get(ctx, r.id)
 	if err != nil || e.State != driver.Recorded || e.Token != r.holder {
@@ -310,12 +312,12 @@ func (r *Recording) forget(ctx context.Context) error {
 	return ErrTruncated
 }
 
-// pause sleeps for one polling interval. It returns false if ctx ends first.
-func pause(ctx context.Context) bool {
+// waitForPoll sleeps for one polling interval. It returns false if ctx is done first.
+func waitForPoll(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(lookAgain):
+	case <-time.After(pollInterval):
 		return true
 	}
 }

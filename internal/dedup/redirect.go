@@ -71,8 +71,8 @@ func hopID(root driver.ID, target string) driver.ID {
 	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
-// RedirectsTo notes that the response is a 307 or 308 to target, a path and query.
-// It must be called before Complete.
+// RedirectsTo marks the response as a 307 or 308 redirect to target, a path and query. It must be
+// called before Complete.
 func (c *Claim) RedirectsTo(target string) {
 	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
@@ -146,7 +146,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
 	link := record.redirect
-	ambiguous := link.from == "" || link.from == id && link.to == id // the target does not tell root and hop apart
+	ambiguous := link.from == "" || link.from == id && link.to == id // the target does not distinguish the root from the hop
 	if ambiguous && record.Matches(op.Fingerprint) || !ambiguous && link.from == id {
 		return l.replayRedirect(ctx, op, root, record)
 	}
@@ -233,8 +233,8 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	return nil
 }
 
-// challengeID names the marker that says that the upstream rejected these
-// credentials on a hop in root's chain.
+// challengeID returns the ID of the marker that is stored when the upstream rejects credentials on
+// a hop in root's chain.
 func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	sum := sha256.Sum256(append([]byte(root.Token), credentials[:]...))
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))

@@ -15,7 +15,7 @@ import (
 // claimAt claims one fixed key for a request to target.
 func claimAt(t *testing.T, ledger *dedup.Ledger, target string) dedup.Decision {
 	t.Helper()
-	r := brief(t)
+	r := shortRule(t)
 	op, _ := r.Operation(policy.Scope{}, "key", policy.Request{Method: "POST", Target: target, Header: headers()})
 	return ledger.Claim(t.Context(), r, dedup.Operation{Operation: op})
 }
@@ -28,13 +28,13 @@ func recordRedirect(t *testing.T, ledger *dedup.Ledger) {
 
 func TestAncestorsOutliveHop(t *testing.T) {
 	for _, runtime := range []time.Duration{0, 29 * time.Minute, 5 * time.Hour} {
-		bubble(t, func(t *testing.T, store driver.Store) {
+		withStore(t, func(t *testing.T, store driver.Store) {
 			ledger := dedup.NewLedger(store, "a")
 			recordRedirect(t, ledger)
 			time.Sleep(ttl - time.Second)
 			hop := claimAt(t, ledger, "/new")
 			time.Sleep(runtime)
-			hop.Claim.Die()
+			hop.Claim.Crash()
 			time.Sleep(ttl)
 			_, err := keyadmin.Admin{Store: store}.Resolve(t.Context(), keyadmin.Resolution{
 				Keys: []keyadmin.KeyRef{{ID: hop.Operation.ID}}, Response: &keyadmin.ManualResponse{Status: 201},
@@ -42,7 +42,7 @@ func TestAncestorsOutliveHop(t *testing.T) {
 			must(t, err)
 			time.Sleep(ttl - time.Second)
 			if d := claimAt(t, ledger, "/new"); d.Replay == nil || d.Replay.Status != 201 {
-				t.Errorf("hop that ran for %v: %s, want a replay", runtime, said(d))
+				t.Errorf("hop that ran for %v: %s, want a replay", runtime, outcome(d))
 			}
 		})
 	}
@@ -62,7 +62,7 @@ func (s hookedStore) Swap(ctx context.Context, id driver.ID, seen driver.Version
 }
 
 func TestHopBecomesRootWhenRootExpires(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
+	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger := dedup.NewLedger(hookedStore{store, func(_ driver.ID, seen driver.Version) error {
 			if seen.State == driver.Recorded {
 				time.Sleep(ttl)
@@ -71,14 +71,14 @@ func TestHopBecomesRootWhenRootExpires(t *testing.T) {
 		}}, "a")
 		recordRedirect(t, ledger)
 		must(t, claimAt(t, ledger, "/new").Claim.Complete(t.Context(), &dedup.Record{Status: 201}))
-		if got := said(claimAt(t, ledger, "/new")); got != "replayed" {
+		if got := outcome(claimAt(t, ledger, "/new")); got != "replayed" {
 			t.Errorf("got %s, want a replay", got)
 		}
 	})
 }
 
 func TestUnauthenticatedHopIsReleasedInFullStore(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
+	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger := dedup.NewLedger(hookedStore{store, func(id driver.ID, _ driver.Version) error {
 			if id[0] == '.' {
 				return driver.ErrFull
@@ -93,7 +93,7 @@ func TestUnauthenticatedHopIsReleasedInFullStore(t *testing.T) {
 }
 
 func TestHopIsNotClaimedUnlessAncestorsAreExtended(t *testing.T) {
-	bubble(t, func(t *testing.T, store driver.Store) {
+	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger := dedup.NewLedger(hookedStore{store, func(_ driver.ID, seen driver.Version) error {
 			if seen.State == driver.Recorded {
 				return io.ErrUnexpectedEOF
@@ -101,7 +101,7 @@ func TestHopIsNotClaimedUnlessAncestorsAreExtended(t *testing.T) {
 			return nil
 		}}, "a")
 		recordRedirect(t, ledger)
-		if got := said(claimAt(t, ledger, "/new")); got != "store_unavailable" {
+		if got := outcome(claimAt(t, ledger, "/new")); got != "store_unavailable" {
 			t.Fatalf("got %s, want store_unavailable", got)
 		}
 		must(t, claimAt(t, dedup.NewLedger(store, "b"), "/new").Claim.Release(t.Context()))

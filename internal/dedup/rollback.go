@@ -116,7 +116,7 @@ func (l *Ledger) attemptRollback(r rollback) bool {
 		time.Sleep(100 * time.Millisecond) // the next attempt would fail too
 		return false
 	}
-	l.waiting.wake(r.id)
+	l.waiters.wake(r.id)
 	// The first release is not enough: it can overtake the claim, and a request may
 	// have read the claim just before it.
 	if r.age > 0 {

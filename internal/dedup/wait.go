@@ -10,53 +10,56 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// The pauses between two questions to the store about a key that requests wait for.
+// Waiting requests poll the store with exponential backoff between these intervals.
 const (
-	firstPause = 25 * time.Millisecond
-	lastPause  = 250 * time.Millisecond
+	minWaitInterval = 25 * time.Millisecond
+	maxWaitInterval = 250 * time.Millisecond
 )
 
-// waiting has the requests that wait in this process for others with their keys.
-type waiting struct {
+// waiters tracks the requests in this process that wait for a key in progress.
+type waiters struct {
 	mu     sync.Mutex
-	queues map[driver.ID]*queue
+	queues map[driver.ID]*waitQueue
 }
 
-// A queue is the requests that wait for one key. One of them at a time asks the store for all.
-type queue struct {
-	length  int           // guarded by waiting.mu
-	turn    chan struct{} // has a value while one of them asks
-	ended   chan struct{} // has a value when the running request has ended in this process
-	decided chan struct{} // closed when found and err are for all of them
+// A waitQueue holds the requests that wait for one key. One request at a time polls the store and
+// shares the result with the others.
+type waitQueue struct {
+	length  int           // guarded by waiters.mu
+	turn    chan struct{} // semaphore held by the polling request
+	ended   chan struct{} // signaled when the running request finishes in this process
+	decided chan struct{} // closed when found and err are set
 	found   driver.Entry
 	err     error
 }
 
-// Wait decides about an operation that Claim found in progress. It waits until the running
-// request has ended, or its response has begun and can be followed. Then it replays that, takes the
-// key if it is free, or refuses for another reason. When ctx ends first, it refuses as Claim did.
+// Wait decides an operation that Claim found in progress. It blocks until the running request
+// finishes or its response can be followed, and then replays the response, claims the key if it is
+// free, or rejects the request. If ctx is done first, it returns an in_progress rejection.
 func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Decision {
-	for place := op.ID; ; {
-		q, c := l.waiting.join(place), l.newClaim(rule, op)
-		d := c.finish(l.wait(ctx, c, q, place))
-		l.waiting.leave(place, q)
+	for queueID := op.ID; ; {
+		q, c := l.waiters.join(queueID), l.newClaim(rule, op)
+		d := c.finish(l.wait(ctx, c, q, queueID))
+		l.waiters.leave(queueID, q)
 		if !d.InProgress() || ctx.Err() != nil {
 			return d
 		}
 		if d.Operation.ID != op.ID { // the request follows a redirect, and that hop is running
-			op, place = d.Operation, d.Operation.ID
+			op, queueID = d.Operation, d.Operation.ID
 		}
-		if d.barred { // the others follow the running response, and this one must wait for its end
-			place = op.ID + atEnd
+		if d.cannotFollow { // wait in a separate queue that ignores the partial response
+			queueID = op.ID + endQueueSuffix
 		}
 	}
 }
 
-// atEnd follows an ID in the name of the queue of those who can't follow the running response.
-const atEnd = ".end"
+// endQueueSuffix is appended to an ID to name the queue of requests that cannot follow the running
+// response and must wait for it to finish.
+const endQueueSuffix = ".end"
 
-// wait waits until the store has something new for the requests of the queue, and decides about this one.
-func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place driver.ID) Decision {
+// wait blocks until the key's state changes, and returns the decision for c. It polls the store
+// only while it holds q.turn.
+func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID driver.ID) Decision {
 	select {
 	case <-ctx.Done():
 		return inProgress(c.rule.Lease)
@@ -64,7 +67,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place driver.ID) 
 		defer func() { <-q.turn }()
 	case <-q.decided:
 	}
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for delay := minWaitInterval; ; delay = min(2*delay, maxWaitInterval) {
 		select {
 		case <-q.decided:
 			return l.decide(context.WithoutCancel(ctx), c, q.found, q.err)
@@ -72,35 +75,35 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *queue, place driver.ID) 
 		}
 		select {
 		case <-q.ended:
-		case <-time.After(min(pause, c.op.TTL/2)): // a record must not come and expire between two questions
+		case <-time.After(min(delay, c.op.TTL/2)): // poll often enough to see a record before it expires
 		case <-ctx.Done():
 			return inProgress(c.rule.Lease)
 		}
-		found, err := c.take(context.WithoutCancel(ctx))
+		found, err := c.acquire(context.WithoutCancel(ctx))
 		switch {
 		case err == nil && found.State == driver.Free:
-			if ctx.Err() != nil { // nobody is there any more to execute it
+			if ctx.Err() != nil { // the caller has stopped waiting, so roll the claim back
 				c.inDoubt = true
 				return inProgress(c.rule.Lease)
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
-		case err == nil && found.State == driver.Claimed && (place != c.op.ID || l.firstPart(ctx, found.Token).State != driver.Recorded):
-		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may be back in time
+		case err == nil && found.State == driver.Claimed && (queueID != c.op.ID || l.firstPart(ctx, found.Token).State != driver.Recorded):
+		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may recover before the timeout
 			c.reset()
 		default:
-			l.waiting.share(place, q, found, err)
+			l.waiters.share(queueID, q, found, err)
 		}
 	}
 }
 
-func (w *waiting) join(id driver.ID) *queue {
+func (w *waiters) join(id driver.ID) *waitQueue {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q := w.queues[id]
 	if q == nil {
-		q = &queue{turn: make(chan struct{}, 1), ended: make(chan struct{}, 1), decided: make(chan struct{})}
+		q = &waitQueue{turn: make(chan struct{}, 1), ended: make(chan struct{}, 1), decided: make(chan struct{})}
 		if w.queues == nil {
-			w.queues = map[driver.ID]*queue{}
+			w.queues = map[driver.ID]*waitQueue{}
 		}
 		w.queues[id] = q
 	}
@@ -108,7 +111,7 @@ func (w *waiting) join(id driver.ID) *queue {
 	return q
 }
 
-func (w *waiting) leave(id driver.ID, q *queue) {
+func (w *waiters) leave(id driver.ID, q *waitQueue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if q.length--; q.length == 0 && w.queues[id] == q {
@@ -116,8 +119,8 @@ func (w *waiting) leave(id driver.ID, q *queue) {
 	}
 }
 
-// share lets all requests of a queue go on with what was found. A later one waits anew.
-func (w *waiting) share(id driver.ID, q *queue, found driver.Entry, err error) {
+// share publishes a poll result to all requests in q. Later requests start a new queue.
+func (w *waiters) share(id driver.ID, q *waitQueue, found driver.Entry, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q.found, q.err = found, err
@@ -125,12 +128,12 @@ func (w *waiting) share(id driver.ID, q *queue, found driver.Entry, err error) {
 	delete(w.queues, id)
 }
 
-// wake says that a request has ended in this process.
-func (w *waiting) wake(id driver.ID) {
+// wake triggers an immediate poll for id, whose request has just finished in this process.
+func (w *waiters) wake(id driver.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, place := range [...]driver.ID{id, id + atEnd} {
-		if q := w.queues[place]; q != nil {
+	for _, queueID := range [...]driver.ID{id, id + endQueueSuffix} {
+		if q := w.queues[queueID]; q != nil {
 			select {
 			case q.ended <- struct{}{}:
 			default:

@@ -12,36 +12,36 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// What operators do to keys.
+// Values of Action.Action.
 const (
 	ActionResolve = "resolve"
 	ActionPurge   = "purge"
 )
 
-// An Action is an entry of the audit log: what an operator changed.
+// An Action is an audit log entry that describes a change made by an operator.
 type Action struct {
-	Number int            `json:"number"` // counts all actions, from 1
+	Number int            `json:"number"` // sequence number, starting at 1
 	Action string         `json:"action"` // ActionResolve or ActionPurge
-	At     time.Time      `json:"at"`     // by the clock of who acted
+	At     time.Time      `json:"at"`     // by the clock of the process that made the change
 	By     string         `json:"by,omitempty"`
-	Keys   int            `json:"keys"`               // how many
-	ID     driver.ID      `json:"key_hash,omitempty"` // of one that was named
-	State  dedup.KeyState `json:"state,omitempty"`    // which all were in
-	Route  string         `json:"route,omitempty"`    // likewise
-	Status int            `json:"status,omitempty"`   // of the response that was recorded
+	Keys   int            `json:"keys"`               // number of keys changed
+	ID     driver.ID      `json:"key_hash,omitempty"` // set if a single, explicitly named key was changed
+	State  dedup.KeyState `json:"state,omitempty"`    // previous state, if the same for all keys
+	Route  string         `json:"route,omitempty"`    // route, if the same for all keys
+	Status int            `json:"status,omitempty"`   // status code of a manually recorded response
 }
 
-// add counts a key.
-func (a *Action) add(was KeyDetails) {
+// add includes a changed key in the action.
+func (a *Action) add(old KeyDetails) {
 	if a.Keys++; a.Keys == 1 {
-		a.ID, a.State, a.Route = was.ID, was.State, was.Route
+		a.ID, a.State, a.Route = old.ID, old.State, old.Route
 		return
 	}
 	a.ID = ""
-	if a.State != was.State {
+	if a.State != old.State {
 		a.State = ""
 	}
-	if a.Route != was.Route {
+	if a.Route != old.Route {
 		a.Route = ""
 	}
 }
@@ -49,23 +49,24 @@ func (a *Action) add(was KeyDetails) {
 const (
 	auditID     driver.ID = ".audit"
 	auditLength           = 100
-	auditTTL              = 30 * 24 * time.Hour // after the last action
+	auditTTL              = 30 * 24 * time.Hour // restarts with each action
 )
 
-// audit writes what was done to several keys into the audit log. err is why that is not all that was asked for.
+// audit logs a batch action unless it changed no keys. err is the error that interrupted the batch,
+// if any, and takes precedence over an error from the audit log.
 func (k Admin) audit(ctx context.Context, done Action, err error) error {
 	if done.Keys == 0 {
 		return err
 	}
-	unwritten := k.appendAudit(ctx, done)
-	if err != nil && unwritten != nil { // ErrNotAudited would say that all is done
-		return fmt.Errorf("%w; what was done before that is not in the audit log", err)
+	auditErr := k.appendAudit(ctx, done)
+	if err != nil && auditErr != nil { // ErrNotAudited would imply that the whole batch succeeded
+		return fmt.Errorf("%w; the changes made before this error are not in the audit log", err)
 	}
-	return cmp.Or(err, unwritten)
+	return cmp.Or(err, auditErr)
 }
 
-// appendAudit writes an action into the audit log, also for an operator who has left by now: it
-// is done already.
+// appendAudit appends a to the audit log. It ignores the cancellation of ctx, because the change
+// has already been made.
 func (k Admin) appendAudit(ctx context.Context, a Action) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
@@ -83,7 +84,7 @@ func (k Admin) appendAudit(ctx context.Context, a Action) error {
 	return nil
 }
 
-// Actions returns the last actions of operators, the oldest first.
+// Actions returns the most recent audit log entries, oldest first.
 func (k Admin) Actions(ctx context.Context) ([]Action, error) {
 	e, err := k.Store.Get(ctx, auditID)
 	if err != nil {
@@ -92,8 +93,8 @@ func (k Admin) Actions(ctx context.Context) ([]Action, error) {
 	return decodeActions(e.Data), nil
 }
 
-// decodeActions reads an audit log. One that can't be read counts as empty: it must keep no
-// operator from acting.
+// decodeActions decodes the audit log. A corrupt log is treated as empty, so that it never blocks
+// an operator.
 func decodeActions(data []byte) []Action {
 	var actions []Action
 	if json.Unmarshal(data, &actions) != nil {

@@ -11,21 +11,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// KeyDetails is what operators may learn of a key. Nothing of it was chosen by a client, but for
-// Response.
+// KeyDetails describes a key to operators. Only Response can contain client-controlled data.
 type KeyDetails struct {
 	ID        driver.ID      `json:"key_hash"`
 	State     dedup.KeyState `json:"state"`
 	Route     string         `json:"route,omitempty"`
-	Replica   string         `json:"replica,omitempty"` // which executes it, or did
-	Since     time.Time      `json:"since,omitzero"`    // claimed or, of a record, completed, by its clock
-	Cause     string         `json:"cause,omitempty"`   // of an unknown outcome that was marked so, or of NotStored
+	Replica   string         `json:"replica,omitempty"` // instance that claimed the key
+	Since     time.Time      `json:"since,omitzero"`    // claim or completion time, by that instance's clock
+	Cause     string         `json:"cause,omitempty"`   // reason for an unknown outcome or for NotStored
 	LeaseLeft Seconds        `json:"lease_left_seconds,omitempty"`
 	TTLLeft   Seconds        `json:"ttl_left_seconds,omitempty"`
-	Status    int            `json:"status,omitempty"`              // of the recorded response
-	NotStored bool           `json:"response_not_stored,omitempty"` // it was not kept
-	Size      int            `json:"size_bytes"`                    // as the store keeps it; parts count with their length
-	Response  *Response      `json:"response,omitempty"`            // only where it is asked for
+	Status    int            `json:"status,omitempty"`              // status code of the recorded response
+	NotStored bool           `json:"response_not_stored,omitempty"` // the response was not stored
+	Size      int            `json:"size_bytes"`                    // size in the store, plus the length of any parts
+	Response  *Response      `json:"response,omitempty"`            // set only on request
 }
 
 // A Response is a recorded response.
@@ -33,12 +32,13 @@ type Response struct {
 	Header  dedup.Fields `json:"header,omitempty"`
 	Trailer dedup.Fields `json:"trailer,omitempty"`
 	Body    []byte       `json:"body"` // base64 in JSON
-	// NotShown is the length of a body that is recorded in parts. Clients get it, and operators don't.
+	// NotShown is the length of a body that is stored in parts. Such a body is replayed to clients
+	// but omitted here.
 	NotShown int64 `json:"not_shown_bytes,omitempty"`
 }
 
-// details returns what an entry says.
-func details(e driver.Entry, response bool) KeyDetails {
+// details decodes e. It includes the recorded response if withResponse is set.
+func details(e driver.Entry, withResponse bool) KeyDetails {
 	k := KeyDetails{ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: Seconds(e.Lease), TTLLeft: Seconds(e.TTL)}
 	if e.State == driver.Free {
 		return k
@@ -53,13 +53,13 @@ func details(e driver.Entry, response bool) KeyDetails {
 	k.Route, k.Replica, k.Since, k.Cause = r.Route, r.Replica, r.Time, r.Cause
 	k.Status, k.NotStored = r.Status, r.NotStored
 	k.Size += int(r.Parts.Length)
-	if response && e.State == driver.Recorded && !r.NotStored {
+	if withResponse && e.State == driver.Recorded && !r.NotStored {
 		k.Response = &Response{Header: r.Header, Trailer: r.Trailer, Body: r.Body, NotShown: r.Parts.Length}
 	}
 	return k
 }
 
-// Seconds is a duration that is seconds in JSON, to the millisecond.
+// Seconds is a duration that is encoded in JSON as a number of seconds, with millisecond precision.
 type Seconds time.Duration
 
 // MarshalJSON implements json.Marshaler.
@@ -77,10 +77,10 @@ func (s *Seconds) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// ParseKeyHash reads the ID of an operation, which people know as its key_hash.
+// ParseKeyHash validates a key_hash, the public name of an operation's ID.
 func ParseKeyHash(s string) (driver.ID, error) {
 	if b, err := base64.RawURLEncoding.DecodeString(s); err != nil || len(b) != 32 {
-		return "", errors.New("this is no key_hash: 43 characters of A-Z a-z 0-9 - _")
+		return "", errors.New("invalid key_hash: must be 43 base64url characters (A-Z a-z 0-9 - _)")
 	}
 	return driver.ID(s), nil
 }

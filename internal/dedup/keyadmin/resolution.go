@@ -17,97 +17,98 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Resolution is what an operator found out about requests whose outcome is unknown: that they
-// were not executed, or the response that one of them should have got.
+// A Resolution is an operator's decision about unknown outcomes: either the requests were not
+// executed, or a single request was executed and had the given response.
 type Resolution struct {
 	Keys        []KeyRef        `json:"keys"`
-	NotExecuted bool            `json:"not_executed,omitempty"` // free the keys: their next requests are executed
-	Response    *ManualResponse `json:"response,omitempty"`     // of the one key: record it for its next request
-	Force       bool            `json:"force,omitempty"`        // also keys whose requests are running
+	NotExecuted bool            `json:"not_executed,omitempty"` // free the keys, so that a retry is executed
+	Response    *ManualResponse `json:"response,omitempty"`     // record this response for the single key in Keys
+	Force       bool            `json:"force,omitempty"`        // also resolve keys that are in progress
 }
 
-// A KeyRef is a key as an operator saw it.
+// A KeyRef identifies a key and, optionally, the version of it that the operator inspected.
 type KeyRef struct {
 	ID    driver.ID `json:"key_hash"`
-	Since time.Time `json:"since,omitzero"` // as KeyDetails had it; zero: whatever is there
+	Since time.Time `json:"since,omitzero"` // KeyDetails.Since of that version; zero matches any version
 }
 
-// changed reports whether something else is under the key by now.
+// changed reports whether the key has changed since the operator inspected it.
 func (k KeyRef) changed(now KeyDetails) bool { return !k.Since.IsZero() && !k.Since.Equal(now.Since) }
 
-// A ManualResponse is a response that an operator knows of.
+// A ManualResponse is a response supplied by an operator.
 type ManualResponse struct {
 	Status int          `json:"status"`
 	Header dedup.Fields `json:"header,omitempty"`
 	Body   []byte       `json:"body,omitempty"` // base64 in JSON
 }
 
-// ResolveResult is what became of the keys of a Resolution.
+// A ResolveResult is the result of applying a Resolution.
 type ResolveResult struct {
-	Resolved int          `json:"resolved"` // how many
-	Kept     []SkippedKey `json:"kept"`     // the others, which stay as they are
+	Resolved int          `json:"resolved"` // number of keys resolved
+	Kept     []SkippedKey `json:"kept"`     // keys left unchanged
 }
 
-// A SkippedKey is one that stays as it is.
+// A SkippedKey is a key that Resolve left unchanged, with the reason.
 type SkippedKey struct {
 	ID   driver.ID `json:"key_hash"`
-	Code KeyError  `json:"code"` // why
+	Code KeyError  `json:"code"`
 }
 
-// maxKnownBody is the most bytes of a ManualResponse's body, the default of max_response_body.
-const maxKnownBody = setting.MiB
+// maxManualBody limits the body of a ManualResponse. It equals the default of max_response_body.
+const maxManualBody = setting.MiB
 
-// Validate says everything that is wrong with a resolution, by the paths of its JSON.
+// Validate returns an error that lists all problems in r by their JSON paths, or nil.
 func (r *Resolution) Validate() error {
-	var f setting.Errors
-	f.Require(len(r.Keys) > 0, "keys", "name a key at least")
-	named := map[driver.ID]bool{}
+	var errs setting.Errors
+	errs.Require(len(r.Keys) > 0, "keys", "must contain at least one key")
+	seen := map[driver.ID]bool{}
 	for i, k := range r.Keys {
-		f.Require(!named[k.ID], fmt.Sprintf("keys[%d].key_hash", i), "is named before")
-		named[k.ID] = true
+		errs.Require(!seen[k.ID], fmt.Sprintf("keys[%d].key_hash", i), "is listed twice")
+		seen[k.ID] = true
 		if _, err := ParseKeyHash(string(k.ID)); err != nil {
-			f.Add(fmt.Sprintf("keys[%d].key_hash", i), "%v", err)
+			errs.Add(fmt.Sprintf("keys[%d].key_hash", i), "%v", err)
 		}
 	}
-	f.Require(r.NotExecuted != (r.Response != nil), "not_executed", "say either this or the response")
-	f.Require(r.Response == nil || len(r.Keys) <= 1, "response", "is that of one key, and several are named")
+	errs.Require(r.NotExecuted != (r.Response != nil), "not_executed", "set exactly one of not_executed and response")
+	errs.Require(r.Response == nil || len(r.Keys) <= 1, "response", "requires exactly one key")
 	if r.Response != nil {
-		f.Nest("response", r.Response.faults())
+		errs.Nest("response", r.Response.validate())
 	}
-	return f.Err()
+	return errs.Err()
 }
 
-// Validate says everything that is wrong with a response.
-func (r *ManualResponse) Validate() error { return r.faults().Err() }
+// Validate returns an error that lists all problems in r, or nil.
+func (r *ManualResponse) Validate() error { return r.validate().Err() }
 
-func (r *ManualResponse) faults() setting.Errors {
-	var f setting.Errors
-	f.Require(r.Status >= 200 && r.Status <= 599, "status", "must be from 200 to 599")
-	if usual := policy.DefaultRule(); usual.Releases(r.Status) || usual.Unknown(r.Status) {
-		f.Add("status", "%d makes clients try again, and they would get it again until the record's ttl ends: if the request was not executed, free its key", r.Status)
+func (r *ManualResponse) validate() setting.Errors {
+	var errs setting.Errors
+	errs.Require(r.Status >= 200 && r.Status <= 599, "status", "must be between 200 and 599")
+	if defaults := policy.DefaultRule(); defaults.Releases(r.Status) || defaults.Unknown(r.Status) {
+		errs.Add("status", "%d makes clients retry, and every retry would get the same response until the record expires; if the request was not executed, free its key instead", r.Status)
 	}
-	f.Require(len(r.Body) == 0 || r.Status != 204 && r.Status != 304, "body", "a response of status %d has none", r.Status)
-	f.Require(setting.Size(len(r.Body)) <= maxKnownBody, "body", "must have at most %v", maxKnownBody)
-	grpc, ended := false, false
+	errs.Require(len(r.Body) == 0 || r.Status != 204 && r.Status != 304, "body", "must be empty for status %d", r.Status)
+	errs.Require(setting.Size(len(r.Body)) <= maxManualBody, "body", "must be at most %v", maxManualBody)
+	grpc, hasStatus := false, false
 	for name, values := range r.Header {
 		switch textproto.CanonicalMIMEHeaderKey(name) {
 		case "Content-Type":
 			grpc = slices.ContainsFunc(values, isGRPC)
 		case "Grpc-Status":
-			ended = true
+			hasStatus = true
 		}
 		switch {
 		case !httpguts.ValidHeaderFieldName(name) || !allOf(values, httpguts.ValidHeaderFieldValue):
-			f.Add("header", "has a name or a value that HTTP forbids")
+			errs.Add("header", "contains an invalid name or value")
 		case policy.HopByHop(name) || textproto.CanonicalMIMEHeaderKey(name) == "Content-Length":
-			f.Add("header", "%s belongs to the connection or the length of the body, and is set by itself", textproto.CanonicalMIMEHeaderKey(name))
+			errs.Add("header", "%s is managed by the proxy; remove it", textproto.CanonicalMIMEHeaderKey(name))
 		}
 	}
-	f.Require(!grpc || ended && len(r.Body) == 0, "header", "a gRPC response with a message ends with trailers, which can't be recorded by hand: record an error, with Grpc-Status and without a body")
-	return f
+	errs.Require(!grpc || hasStatus && len(r.Body) == 0, "header", "a gRPC response with a message needs trailers, which cannot be recorded manually; record an error with a Grpc-Status header and no body")
+	return errs
 }
 
-// isGRPC reports whether a media type is that of gRPC. That of gRPC-Web has its trailers in the body.
+// isGRPC reports whether mediaType is a gRPC content type. It excludes gRPC-Web, which carries its
+// trailers in the body.
 func isGRPC(mediaType string) bool {
 	mediaType = strings.ToLower(mediaType)
 	return strings.HasPrefix(mediaType, "application/grpc") && !strings.HasPrefix(mediaType, "application/grpc-web")
@@ -117,14 +118,15 @@ func allOf(values []string, ok func(string) bool) bool {
 	return !slices.ContainsFunc(values, func(v string) bool { return !ok(v) })
 }
 
-// record is the response in the place of the request's claim, which says what the client's retry must be like.
+// record converts r to a Record. The fields that identify the operation are left for
+// dedup.ResolvedEntry to fill in.
 func (r *ManualResponse) record(now time.Time) *dedup.Record {
 	header := dedup.Fields{}
 	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
 		canonical := textproto.CanonicalMIMEHeaderKey(name)
 		header[canonical] = append(header[canonical], r.Header[name]...)
 	}
-	if len(header["Date"]) == 0 { // all replays have the same
+	if len(header["Date"]) == 0 { // give all replays the same Date
 		header["Date"] = []string{now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")}
 	}
 	if r.Status != 204 && r.Status != 304 {

@@ -8,58 +8,60 @@ import (
 	"time"
 )
 
-// A DerivedKey is what stands for the key of a request whose client sent none: a value
-// that was found in it, and where. Unlike a Key it may hold any bytes.
-type DerivedKey struct {
-	kind, name string // of the source
+// A derivedKey is an idempotency key extracted from a request whose client did not send one. Unlike
+// a Key, it may contain any bytes.
+type derivedKey struct {
+	kind, name string // identify the source
 	value      string
-	place      string // for people
-	// TTL is how long the key counts; 0 means the rule's TTL.
+	location   string // human-readable description of the source
+	// TTL overrides the rule's TTL if it is nonzero.
 	TTL time.Duration
 }
 
-// derive asks the sources in turn. The zero DerivedKey means that the request may pass without a key.
-func (r *Rule) derive(req Request, fingerprint Fingerprint) (DerivedKey, *Rejection) {
+// derive tries the key_from sources in order. A zero derivedKey without a rejection means that the
+// request passes through unguarded.
+func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
-		if source.Pass && r.KeyInBody() && unreadable(req) {
-			return DerivedKey{}, Reject(ReasonInvalidKey, "This request may have its key in its body, which can't be read: send valid JSON, without a Content-Encoding.")
+		if source.Pass && r.KeyInBody() && hasOpaqueBody(req) {
+			return derivedKey{}, Reject(ReasonInvalidKey, "The request body may contain the idempotency key but cannot be parsed. Send valid JSON without a Content-Encoding.")
 		}
 		if source.Pass {
-			return DerivedKey{}, nil
+			return derivedKey{}, nil
 		}
 		if source.Fingerprint != 0 {
-			return DerivedKey{kind: "fingerprint", value: string(fingerprint[:]), TTL: source.Fingerprint}, nil
+			return derivedKey{kind: "fingerprint", value: string(fingerprint[:]), TTL: source.Fingerprint}, nil
 		}
 		found := source.find(req)
 		switch {
-		case found.several:
-			return DerivedKey{}, Reject(ReasonInvalidKey, "This request takes its key from %s, and has several there, or one that can't be read.", found.place)
+		case found.ambiguous:
+			return derivedKey{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
 		case found.length > r.MaxKeyLength:
-			return DerivedKey{}, Reject(ReasonInvalidKey, "This request takes its key from %s, and what is there is longer than %d bytes.", found.place, r.MaxKeyLength)
+			return derivedKey{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is longer than %d bytes.", found.location, r.MaxKeyLength)
 		case found.length > 0:
-			return DerivedKey{kind: found.kind, name: found.name, value: found.value, place: found.place}, nil
+			return derivedKey{kind: found.kind, name: found.name, value: found.value, location: found.location}, nil
 		}
-		tried = append(tried, found.place)
+		tried = append(tried, found.location)
 	}
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
 	}
-	return DerivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key in %s.", strings.Join(tried, ", "))
+	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key in %s.", strings.Join(tried, ", "))
 }
 
-// unreadable reports whether a body may have members or fields that nobody finds.
-func unreadable(req Request) bool {
+// hasOpaqueBody reports whether the body could hide a key, because it has a content encoding or is
+// invalid JSON.
+func hasOpaqueBody(req Request) bool {
 	has := func(name, text string) bool {
 		return strings.Contains(strings.ToLower(strings.Join(req.Header(name), ",")), text)
 	}
 	encoded := len(req.Header("Content-Encoding")) > 0 && !has("Content-Encoding", "identity")
-	json := has("Content-Type", "/json") || has("Content-Type", "+json") // x-ndjson has none
+	json := has("Content-Type", "/json") || has("Content-Type", "+json") // excludes application/x-ndjson
 	return len(req.Body) > 0 && (encoded || json && !isJSON(req.Body))
 }
 
-// knowsClient reports whether a request has something that tells its client from others: an
-// identity, or a header or cookie that the fingerprint names.
+// knowsClient reports whether a request has anything that distinguishes its client from others: an
+// identity, or a header or cookie that the fingerprint covers.
 func (r *Rule) knowsClient(scope Scope, header Header) bool {
 	given := func(values []string) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return v != "" })
@@ -69,7 +71,7 @@ func (r *Rule) knowsClient(scope Scope, header Header) bool {
 		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool { return given(cookies(header, name)) })
 }
 
-// clientParts names what knowsClient looks for.
+// clientParts describes the values that knowsClient checks, for use in messages.
 func (r *Rule) clientParts() (parts []string) {
 	if r.Identity.JWT.Claim != "" {
 		parts = append(parts, "bearer token")
@@ -83,78 +85,79 @@ func (r *Rule) clientParts() (parts []string) {
 	return parts
 }
 
-// A finding is what a request has in one place.
-type finding struct {
+// A keyMatch is the result of looking up a key source in a request.
+type keyMatch struct {
 	kind, name string
-	place      string // for people
+	location   string // human-readable description of the source
 	value      string
-	length     int  // of the key, in bytes; 0 if there is none
-	several    bool // or one that can't be read
+	length     int  // key length in bytes; 0 if there is no key
+	ambiguous  bool // the value is repeated or malformed
 }
 
-// find looks for a key, or for all the parts of one.
-func (s *KeySource) find(req Request) finding {
+// find looks up the source in req. For an "all" source, it combines the values of all selectors.
+func (s *KeySource) find(req Request) keyMatch {
 	if len(s.All) == 0 {
-		return s.place().find(req)
+		return s.selector().find(req)
 	}
-	all := finding{kind: "all"}
+	all := keyMatch{kind: "all"}
 	var places []string
 	var value []byte
 	missing := false
 	for _, place := range s.All {
 		f := place.find(req)
-		places = append(places, f.place)
+		places = append(places, f.location)
 		value = appendPart(appendPart(appendPart(value, f.kind), f.name), f.value)
 		all.length += f.length
-		all.several = all.several || f.several
+		all.ambiguous = all.ambiguous || f.ambiguous
 		missing = missing || f.length == 0
 	}
-	all.place, all.value = strings.Join(places, " and "), string(value)
+	all.location, all.value = strings.Join(places, " and "), string(value)
 	if missing {
 		all.length = 0
 	}
 	return all
 }
 
-// find looks for a key. What is absent, empty, or of a type that names nothing is none.
-func (s Selector) find(req Request) finding {
+// find looks up the selector in req. A value that is absent, empty, or JSON other than a string or
+// number does not count as a key.
+func (s Selector) find(req Request) keyMatch {
 	switch {
 	case s.Header != "":
-		f := finding{kind: "header", name: strings.ToLower(s.Header), place: "the header " + s.Header}
-		return f.with(req.Header(s.Header))
+		f := keyMatch{kind: "header", name: strings.ToLower(s.Header), location: "the header " + s.Header}
+		return f.withValues(req.Header(s.Header))
 	case s.JSON != "":
-		f := finding{kind: "json", name: s.JSON, place: s.JSON + " of a JSON body"}
-		f.value, f.several = jsonAt(req.Body, s.JSON)
+		f := keyMatch{kind: "json", name: s.JSON, location: s.JSON + " of a JSON body"}
+		f.value, f.ambiguous = jsonAt(req.Body, s.JSON)
 		f.length = len(strings.TrimPrefix(f.value, `"`))
 		return f
 	case s.Query != "":
-		f := finding{kind: "query", name: s.Query, place: fmt.Sprintf("the query parameter %q", s.Query)}
+		f := keyMatch{kind: "query", name: s.Query, location: fmt.Sprintf("the query parameter %q", s.Query)}
 		_, query, _ := strings.Cut(req.Target, "?")
-		return f.in(query, s.Query)
+		return f.fromQuery(query, s.Query)
 	default:
-		f := finding{kind: "form", name: s.Form, place: fmt.Sprintf("the form field %q", s.Form)}
+		f := keyMatch{kind: "form", name: s.Form, location: fmt.Sprintf("the form field %q", s.Form)}
 		switch media, boundary := formType(req.Header); media {
 		case typeURLEncoded:
-			return f.in(string(req.Body), s.Form)
+			return f.fromQuery(string(req.Body), s.Form)
 		case typeMultipart:
-			return f.with(fieldsOf(req.Body, boundary, s.Form))
+			return f.withValues(multipartValues(req.Body, boundary, s.Form))
 		default:
 			return f
 		}
 	}
 }
 
-// with is the finding of these values.
-func (f finding) with(values []string) finding {
-	f.several = len(values) > 1
+// withValues returns f with its value set. More than one value is ambiguous.
+func (f keyMatch) withValues(values []string) keyMatch {
+	f.ambiguous = len(values) > 1
 	if len(values) == 1 {
 		f.value, f.length = values[0], len(values[0])
 	}
 	return f
 }
 
-// in is the finding of the values of a parameter of a query.
-func (f finding) in(query, name string) finding {
+// fromQuery returns f with the value of the named parameter in a URL-encoded query.
+func (f keyMatch) fromQuery(query, name string) keyMatch {
 	var values []string
 	for piece := range strings.SplitSeq(query, "&") {
 		rawName, rawValue, _ := strings.Cut(piece, "=")
@@ -163,16 +166,16 @@ func (f finding) in(query, name string) finding {
 		}
 		value, err := url.QueryUnescape(rawValue)
 		if err != nil || strings.Contains(rawValue, ";") {
-			f.several = true
+			f.ambiguous = true
 			return f
 		}
 		values = append(values, value)
 	}
-	return f.with(values)
+	return f.withValues(values)
 }
 
-// fieldsOf returns the values of a field of a multipart form; files are no fields.
-func fieldsOf(body []byte, boundary, name string) (values []string) {
+// multipartValues returns the values of the named field in a multipart form, ignoring files.
+func multipartValues(body []byte, boundary, name string) (values []string) {
 	parts, _ := multipartForm(body, boundary)
 	for _, p := range parts {
 		if p.name == name && !p.file {

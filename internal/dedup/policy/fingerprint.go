@@ -11,48 +11,48 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Fingerprint tells whether two requests with one key are the same request. The zero
-// Fingerprint stands for a rule that compares none.
+// A Fingerprint is a digest that shows whether two requests with the same key are the same request.
+// It is zero if the rule disables fingerprinting.
 type Fingerprint [sha256.Size]byte
 
-// FingerprintVersion is how fingerprints are made. Records carry it, so that a later
-// version doesn't take every live key for reused.
+// FingerprintVersion identifies the fingerprint algorithm. It is stored in records, so that a later
+// algorithm does not mistake retries for key reuse.
 const FingerprintVersion = 1
 
-// MethodOverrides are the headers that many services take for the method of a request.
-// Names are in net/http's canonical form.
+// MethodOverrides lists the headers that many frameworks use to override the request method, in
+// canonical form.
 var MethodOverrides = []string{"X-Http-Method-Override", "X-Http-Method", "X-Method-Override"}
 
-// meaningful are the other headers that say what a request does, or to what.
-var meaningful = []string{
+// semanticHeaders lists other headers that select the action or the target of a request.
+var semanticHeaders = []string{
 	"Soapaction", "Content-Range", "Upload-Offset", "Destination", "X-Amz-Copy-Source",
 	"X-Amz-Copy-Source-Range", "X-Goog-Copy-Source", "X-Ms-Copy-Source",
 }
 
-// A Request is what a fingerprint is made of.
+// A Request holds the parts of an HTTP request that keys and fingerprints are computed from.
 type Request struct {
 	Method string
-	Target string // path and query as they are forwarded, byte for byte
-	Header Header // nil: none
+	Target string // path and query exactly as forwarded
+	Header Header // may be nil
 	Body   []byte
 }
 
-// The tags of the parts, so that no part is taken for another.
+// Each hashed part is prefixed with a tag, so that parts of different kinds cannot collide.
 const (
 	tagMethod = 'm'
 	tagPath   = 'p'
 	tagQuery  = 'q'
-	tagRaw    = 'r' // a query that is compared as it stands
+	tagRaw    = 'r' // query that is compared verbatim
 	tagHeader = 'h'
 	tagCookie = 'c'
 	tagBody   = 'b'
-	tagJSON   = 'j' // a body that is compared by the value of its JSON
-	tagForm   = 'f' // one that is compared by the fields of its form
-	tagParts  = 'd' // one that is compared by the fields and files of its multipart form
+	tagJSON   = 'j' // body compared as canonical JSON
+	tagForm   = 'f' // body compared as a URL-encoded form
+	tagParts  = 'd' // body compared as a multipart form
 )
 
-// Of returns the fingerprint of a request: SHA-256 over the parts that the rule names,
-// each with its tag and its length before it.
+// Of returns the fingerprint of req: the SHA-256 digest of the configured parts, each prefixed with
+// its tag and length.
 func (f *FingerprintRule) Of(req Request) Fingerprint {
 	if !f.Enabled {
 		return Fingerprint{}
@@ -83,14 +83,14 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 	if slices.Contains(f.Parts, PartBody) {
 		f.writeBody(h, req)
 	}
-	return Fingerprint(h.Sum(b[:0])) // b has room, and is not needed any more
+	return Fingerprint(h.Sum(b[:0])) // reuse b's buffer
 }
 
-// CoveredHeaders returns the names of the headers that count: those of the rule, and those that say
-// what a request means, where it has them.
+// CoveredHeaders returns the names of the headers that the fingerprint covers: the configured ones,
+// plus any method override or semantic headers that the request has.
 func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 	names := slices.Clip(f.Headers)
-	for _, list := range [][]string{MethodOverrides, meaningful} {
+	for _, list := range [][]string{MethodOverrides, semanticHeaders} {
 		for _, name := range list {
 			if len(header(name)) > 0 {
 				names = append(names, name)
@@ -100,7 +100,7 @@ func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 	return names
 }
 
-// cookies returns the values of a cookie (RFC 6265, 4.2).
+// cookies returns the values of the named cookie (RFC 6265, section 4.2).
 func cookies(header Header, name string) (values []string) {
 	for _, line := range header("Cookie") {
 		for pair := range strings.SplitSeq(line, ";") {
@@ -112,8 +112,9 @@ func cookies(header Header, name string) (values []string) {
 	return values
 }
 
-// withoutSession cuts the session out of a path (/order;jsessionid=…) if there is a cookie with it.
-// Java's servers write it into the first page of a session, and take that of the cookie.
+// withoutSession removes the session ID from a path such as /order;jsessionid=1 if the request also
+// has a JSESSIONID cookie. Java servlet containers add the ID to URLs on the first page of a
+// session, but prefer the cookie.
 func withoutSession(path string, header Header) string {
 	before, after, found := strings.Cut(path, ";jsessionid=")
 	if !found || len(cookies(header, "JSESSIONID")) == 0 {
@@ -122,8 +123,8 @@ func withoutSession(path string, header Header) string {
 	return before + strings.TrimLeftFunc(after, func(c rune) bool { return c != ';' && c != '/' })
 }
 
-// writeBody writes what is compared of a body. One that isn't what the rule takes it for
-// is compared byte by byte, and equals none that is.
+// writeBody hashes the body according to f.Body. A body that cannot be parsed as JSON or as a form
+// is hashed verbatim, under a different tag.
 func (f *FingerprintRule) writeBody(h hash.Hash, req Request) {
 	if f.Body == BodyJSON {
 		if value, ok := canonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {
@@ -136,13 +137,13 @@ func (f *FingerprintRule) writeBody(h hash.Hash, req Request) {
 	}
 }
 
-// writeBytes writes bytes with a tag and their length before them.
+// writeBytes hashes b, prefixed with tag and its length.
 func writeBytes(h hash.Hash, tag byte, b []byte) {
 	h.Write(binary.AppendUvarint([]byte{tag}, uint64(len(b))))
 	h.Write(b)
 }
 
-// appendHeader appends a header's name and all its values in order. Names have no case.
+// appendHeader appends a header's lowercased name and its values in order.
 func appendHeader(b []byte, name string, values []string) []byte {
 	return appendValues(appendPart(b, strings.ToLower(name)), values)
 }
@@ -155,12 +156,11 @@ func appendValues(b []byte, values []string) []byte {
 	return b
 }
 
-// appendQuery appends the canonical query: parameters sorted by name, those of one name
-// in the order they were sent, each byte for byte. A query that net/url can't parse
-// whole (a semicolon, a broken escape) is appended as it stands: nobody knows in which
-// order, or how, the upstream reads it.
+// appendQuery appends the normalized query. Parameters are stably sorted by name and otherwise
+// unchanged. A query that net/url cannot fully parse, because of a semicolon or an invalid escape,
+// is appended verbatim, since the upstream's interpretation of it is unknown.
 func appendQuery(b []byte, query string) []byte {
-	if strings.IndexByte(query, '&') < 0 { // one parameter has only one order
+	if strings.IndexByte(query, '&') < 0 { // a single parameter needs no sorting
 		return appendPart(append(b, tagQuery, 1), query)
 	}
 	parameters, ok := sortedQuery(query)
@@ -174,7 +174,7 @@ func appendQuery(b []byte, query string) []byte {
 	return b
 }
 
-// A parameter is a piece of a query.
+// A parameter is one name=value pair of a query, with its decoded name.
 type parameter struct{ name, raw string }
 
 // sortedQuery returns the parameters of a query, sorted by name, and reports whether
@@ -193,14 +193,14 @@ func sortedQuery(query string) ([]parameter, bool) {
 	return parameters, true
 }
 
-// A ReplayScope is the digest of the request headers that must be the same for a response
-// to be replayed. The zero ReplayScope stands for a rule that binds responses to none.
+// A ReplayScope is the digest of the request headers that must match for a response to be replayed.
+// It is zero if the rule has no replay_scope_headers.
 type ReplayScope [sha256.Size]byte
 
-// ReplayScope returns the digest of the rule's replay_scope_headers. It is bound to the
-// operation's ID, so that equal credentials can't be recognised across records. Of a
-// verified token only the subject counts, which is part of the ID: a token that was
-// renewed between two tries is another one of the same client.
+// ReplayScope returns the digest of the rule's replay_scope_headers. The digest includes id, so
+// that credentials cannot be correlated across records. If subject is not nil, the Authorization
+// header is skipped: the subject is already part of id, and the client may refresh its token
+// between attempts.
 func (r *Rule) ReplayScope(id driver.ID, header Header, subject *Subject) ReplayScope {
 	if len(r.ReplayScopeHeaders) == 0 {
 		return ReplayScope{}

@@ -10,7 +10,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// allBytes is every byte value once.
+// allBytes returns all 256 byte values in order.
 func allBytes() []byte {
 	b := make([]byte, 256)
 	for i := range b {
@@ -19,10 +19,9 @@ func allBytes() []byte {
 	return b
 }
 
-// TestFingerprintIsGolden keeps fingerprints as they are: another one for the same request turns
-// every live key into a reused one at an upgrade. Whoever changes them on purpose changes
-// policy.FingerprintVersion with them. The values were computed by a program of its own in
-// another language.
+// If fingerprints changed, retries would be rejected as key reuse after an upgrade. A deliberate
+// change must increment policy.FingerprintVersion. The expected values come from an independent
+// implementation.
 func TestFingerprintIsGolden(t *testing.T) {
 	with := policy.DefaultRule().Fingerprint
 	with.Headers = []string{"X-Account", "Accept"}
@@ -65,52 +64,52 @@ func TestFingerprintIsGolden(t *testing.T) {
 	}
 }
 
-// TestFingerprintOfQuery compares requests that differ in their query only.
+// TestFingerprintOfQuery compares requests that differ only in their query.
 func TestFingerprintOfQuery(t *testing.T) {
 	for name, tc := range map[string]struct {
 		a, b string
 		same bool
 	}{
-		"order of names":                    {"?a=1&b=2", "?b=2&a=1", true},
-		"order of values":                   {"?t=a&t=b", "?t=b&t=a", false},
-		"order of values among others":      {"?t=a&x=1&t=b", "?x=1&t=a&t=b", true},
-		"order of values swapped":           {"?t=a&x=1&t=b", "?x=1&t=b&t=a", false},
-		"sorted by the whole name":          {"?a=1&ab=2&b=3", "?b=3&ab=2&a=1", true},
-		"name and = are not sorted as text": {"?a-=1&a=2", "?a=2&a-=1", true},
-		"one parameter":                     {"?a=1", "?a=1", true},
-		"another value":                     {"?a=1", "?a=2", false},
-		"another name":                      {"?a=1", "?b=1", false},
-		"case of a name":                    {"?a=1&b=2", "?A=1&b=2", false},
-		"value and name swapped":            {"?a=b&c=d", "?b=a&c=d", false},
-		"values swapped":                    {"?a=1&b=2", "?a=2&b=1", false},
-		"shifted":                           {"?a=1&b=2", "?a=1%26b=2", false},
-		"escaped name alone":                {"?%74=a", "?t=a", false},
-		"escaped name sorts as it reads":    {"?%74=a&s=1&t=b", "?s=1&%74=a&t=b", true},
-		"escaped name keeps its place":      {"?%74=a&t=b", "?t=b&%74=a", false},
-		"escape in two cases":               {"?%7a=1&b=2", "?%7A=1&b=2", false},
-		"plus as a name":                    {"?a+b=1&a%20b=2", "?a%20b=2&a+b=1", false},
-		"no value and an empty one":         {"?a&b=1", "?a=&b=1", false},
-		"no value, order of names":          {"?a&b", "?b&a", true},
-		"no query and an empty one":         {"", "?", false},
-		"an empty piece":                    {"?a=1", "?a=1&", false},
-		"two empty pieces":                  {"?a=1&", "?a=1&&", false},
-		"an empty piece is a name too":      {"?&a=1", "?a=1&", true},
-		"only pieces":                       {"?&", "?", false},
-		"empty name":                        {"?=1&a=2", "?a=2&=1", true},
-		"empty names keep their order":      {"?=1&", "?&=1", false},
-		"a second question mark":            {"?a=1?b=2", "?b=2?a=1", false},
-		"a second question mark, in names":  {"?a?=1&b=2", "?b=2&a?=1", true},
-		"semicolon":                         {"?a=1;b=2", "?b=2;a=1", false},
-		"semicolon, order of names":         {"?a=1;x&b=2", "?b=2&a=1;x", false},
-		"semicolon, the same":               {"?b=2&a=1;x", "?b=2&a=1;x", true},
-		"semicolon that is escaped":         {"?a=1%3Bx&b=2", "?b=2&a=1%3Bx", true},
-		"bad escape in a value":             {"?a=%zz&b=2", "?b=2&a=%zz", false},
-		"bad escape in a name":              {"?%=1&b=2", "?b=2&%=1", false},
-		"bad escape, the same":              {"?b=2&a=%zz", "?b=2&a=%zz", true},
-		"cut escape":                        {"?b=2&a=%4", "?a=%4&b=2", false},
-		"bad escape alone":                  {"?a=%zz", "?a=%zy", false},
-		"raw and sorted":                    {"?a=1&b=%zz", "?a=1&b=2", false},
-		"duplicates count":                  {"?a=1&a=1", "?a=1", false},
+		"order of names":                     {"?a=1&b=2", "?b=2&a=1", true},
+		"order of values":                    {"?t=a&t=b", "?t=b&t=a", false},
+		"order of values among others":       {"?t=a&x=1&t=b", "?x=1&t=a&t=b", true},
+		"order of values swapped":            {"?t=a&x=1&t=b", "?x=1&t=b&t=a", false},
+		"sorted by the whole name":           {"?a=1&ab=2&b=3", "?b=3&ab=2&a=1", true},
+		"name and = are not sorted as text":  {"?a-=1&a=2", "?a=2&a-=1", true},
+		"one parameter":                      {"?a=1", "?a=1", true},
+		"another value":                      {"?a=1", "?a=2", false},
+		"another name":                       {"?a=1", "?b=1", false},
+		"case of a name":                     {"?a=1&b=2", "?A=1&b=2", false},
+		"value and name swapped":             {"?a=b&c=d", "?b=a&c=d", false},
+		"values swapped":                     {"?a=1&b=2", "?a=2&b=1", false},
+		"shifted":                            {"?a=1&b=2", "?a=1%26b=2", false},
+		"escaped name alone":                 {"?%74=a", "?t=a", false},
+		"escaped name sorts by decoded name": {"?%74=a&s=1&t=b", "?s=1&%74=a&t=b", true},
+		"escaped name keeps its place":       {"?%74=a&t=b", "?t=b&%74=a", false},
+		"escape in two cases":                {"?%7a=1&b=2", "?%7A=1&b=2", false},
+		"plus as a name":                     {"?a+b=1&a%20b=2", "?a%20b=2&a+b=1", false},
+		"no value and an empty one":          {"?a&b=1", "?a=&b=1", false},
+		"no value, order of names":           {"?a&b", "?b&a", true},
+		"no query and an empty one":          {"", "?", false},
+		"empty parameter":                    {"?a=1", "?a=1&", false},
+		"two empty parameters":               {"?a=1&", "?a=1&&", false},
+		"empty parameter is sorted":          {"?&a=1", "?a=1&", true},
+		"only separators":                    {"?&", "?", false},
+		"empty name":                         {"?=1&a=2", "?a=2&=1", true},
+		"empty names keep their order":       {"?=1&", "?&=1", false},
+		"a second question mark":             {"?a=1?b=2", "?b=2?a=1", false},
+		"a second question mark, in names":   {"?a?=1&b=2", "?b=2&a?=1", true},
+		"semicolon":                          {"?a=1;b=2", "?b=2;a=1", false},
+		"semicolon, order of names":          {"?a=1;x&b=2", "?b=2&a=1;x", false},
+		"semicolon, the same":                {"?b=2&a=1;x", "?b=2&a=1;x", true},
+		"semicolon that is escaped":          {"?a=1%3Bx&b=2", "?b=2&a=1%3Bx", true},
+		"bad escape in a value":              {"?a=%zz&b=2", "?b=2&a=%zz", false},
+		"bad escape in a name":               {"?%=1&b=2", "?b=2&%=1", false},
+		"bad escape, the same":               {"?b=2&a=%zz", "?b=2&a=%zz", true},
+		"truncated escape":                   {"?b=2&a=%4", "?a=%4&b=2", false},
+		"bad escape alone":                   {"?a=%zz", "?a=%zy", false},
+		"raw and sorted":                     {"?a=1&b=%zz", "?a=1&b=2", false},
+		"duplicates count":                   {"?a=1&a=1", "?a=1", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := policy.DefaultRule().Fingerprint
@@ -119,14 +118,14 @@ func TestFingerprintOfQuery(t *testing.T) {
 				t.Errorf("%q and %q: same %v, want %v", tc.a, tc.b, a == b, tc.same)
 			}
 			if slow := sameQuery("/x"+tc.a, "/x"+tc.b); slow != tc.same {
-				t.Errorf("%q and %q: the definition below says %v", tc.a, tc.b, slow)
+				t.Errorf("%q and %q: sameQuery = %v, want %v", tc.a, tc.b, slow, tc.same)
 			}
 		})
 	}
 }
 
-// TestFingerprintOfALongQuery: a sort that is stable for a few parameters only is not.
-func TestFingerprintOfALongQuery(t *testing.T) {
+// An unstable sort can behave stably on short inputs, so this test uses 300 parameters.
+func TestFingerprintOfLongQuery(t *testing.T) {
 	var mixed, sorted, swapped []string
 	for i := range 100 {
 		mixed = append(mixed, fmt.Sprintf("t=%d", i), fmt.Sprintf("a=%d", i), fmt.Sprintf("%%74=%d", i))
@@ -140,14 +139,14 @@ func TestFingerprintOfALongQuery(t *testing.T) {
 		return new(policy.DefaultRule().Fingerprint).Of(policy.Request{Method: "POST", Target: "/x?" + strings.Join(pieces, "&")})
 	}
 	if of(mixed) != of(sorted) {
-		t.Error("the order of names counts")
+		t.Error("reordering different parameters changed the fingerprint")
 	}
 	if of(mixed) == of(swapped) {
-		t.Error("the order of the values of a name does not count")
+		t.Error("reordering the values of one parameter did not change the fingerprint")
 	}
 }
 
-// TestFingerprintIsUnambiguous lists requests that a careless join takes for one another.
+// TestFingerprintIsUnambiguous uses requests that would collide under naive concatenation.
 func TestFingerprintIsUnambiguous(t *testing.T) {
 	f := policy.DefaultRule().Fingerprint
 	f.Headers = []string{"X-A", "X-B"}
@@ -194,13 +193,13 @@ func TestFingerprintIsUnambiguous(t *testing.T) {
 			t.Errorf("requests %d and %d share a fingerprint", first, i)
 		}
 		if got == (policy.Fingerprint{}) {
-			t.Errorf("request %d has none", i)
+			t.Errorf("request %d has a zero fingerprint", i)
 		}
 		seen[got] = i
 	}
 }
 
-// TestFingerprintParts: a part that is not named doesn't count, one that is does.
+// Only the configured parts affect the fingerprint.
 func TestFingerprintParts(t *testing.T) {
 	base := policy.Request{Method: "POST", Target: "/x?a=1", Body: []byte("b"), Header: headers("X-A: 1", "User-Agent: go", "Date: now", "X-Forwarded-For: ::1", "Traceparent: 00")}
 	others := map[policy.Part]policy.Request{
@@ -215,28 +214,28 @@ func TestFingerprintParts(t *testing.T) {
 		f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{part}, Body: policy.BodyExact}
 		for changed, req := range others {
 			if differs := f.Of(req) != f.Of(base); differs != (changed == part) {
-				t.Errorf("parts [%s]: a request with another %s differs: %v", part, changed, differs)
+				t.Errorf("parts [%s]: changing the %s: differs = %v, want %v", part, changed, differs, !differs)
 			}
 		}
 		if f.Of(noHeader) != f.Of(base) {
-			t.Errorf("parts [%s]: headers count", part)
+			t.Errorf("parts [%s]: unlisted headers changed the fingerprint", part)
 		}
 		f.Headers = []string{"x-a"}
 		if f.Of(noHeader) == f.Of(base) {
-			t.Errorf("parts [%s], headers [x-a]: it doesn't count", part)
+			t.Errorf("parts [%s], headers [x-a]: the header did not change the fingerprint", part)
 		}
 	}
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartQuery}}
 	if f.Of(policy.Request{Target: "/x"}) == f.Of(policy.Request{Target: "/x?"}) {
-		t.Error("no query and an empty one are the same")
+		t.Error("a missing and an empty query have the same fingerprint")
 	}
 	if reversed := (policy.FingerprintRule{Enabled: true, Parts: []policy.Part{"body", "query", "path", "method"}}); reversed.Of(base) != new(policy.DefaultRule().Fingerprint).Of(base) {
-		t.Error("the order of parts in the configuration counts")
+		t.Error("the order of fingerprint.parts changed the fingerprint")
 	}
 }
 
-// TestFingerprintOfMeaning: headers that say what a request means count, whatever the parts.
-func TestFingerprintOfMeaning(t *testing.T) {
+// Headers that change the meaning of a request are covered regardless of the configured parts.
+func TestFingerprintCoversSemanticHeaders(t *testing.T) {
 	for _, parts := range [][]policy.Part{{"path"}, {"method", "path", "query", "body"}} {
 		f := policy.FingerprintRule{Enabled: true, Parts: parts, Body: policy.BodyAuto}
 		seen := map[policy.Fingerprint]string{}
@@ -254,32 +253,32 @@ func TestFingerprintOfMeaning(t *testing.T) {
 	}
 }
 
-func TestFingerprintOff(t *testing.T) {
+func TestFingerprintDisabled(t *testing.T) {
 	off := policy.FingerprintRule{Parts: []policy.Part{policy.PartBody}, Headers: []string{"X-A"}}
 	none := off.Of(policy.Request{Method: "POST", Target: "/x", Body: []byte("b"), Header: headers("X-A: 1")})
 	if none != (policy.Fingerprint{}) {
-		t.Errorf("enabled: false makes %x", none)
+		t.Errorf("disabled fingerprint = %x, want zero", none)
 	}
 	some := new(policy.DefaultRule().Fingerprint).Of(policy.Request{Method: "POST", Target: "/x"})
 	for _, tc := range []struct {
-		recorded, asked policy.Fingerprint
-		want            bool
+		recorded, requested policy.Fingerprint
+		want                bool
 	}{{some, some, true}, {some, policy.Fingerprint{1}, false}, {none, some, true}, {some, none, true}, {none, none, true}} {
-		if got := (&dedup.Record{Fingerprint: tc.recorded}).Matches(tc.asked); got != tc.want {
-			t.Errorf("a record of %x matches %x: %v, want %v", tc.recorded[:4], tc.asked[:4], got, tc.want)
+		if got := (&dedup.Record{Fingerprint: tc.recorded}).Matches(tc.requested); got != tc.want {
+			t.Errorf("record %x: Matches(%x) = %v, want %v", tc.recorded[:4], tc.requested[:4], got, tc.want)
 		}
 	}
 }
 
 func TestReplayScope(t *testing.T) {
-	r := rule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = []string{"Authorization", "Cookie"} })
-	golden := rule(t, nil).ReplayScope("id-1", headers("authorization: Bearer x"), nil)
+	r := newRule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = []string{"Authorization", "Cookie"} })
+	golden := newRule(t, nil).ReplayScope("id-1", headers("authorization: Bearer x"), nil)
 	if got := hex.EncodeToString(golden[:]); got != "82445294a342f6cf4a15ba842fdddcf07b3951e3c9702d75f9f359807d6124a9" {
-		t.Errorf("replay scope is %s: every live response would be refused after an upgrade", got)
+		t.Errorf("replay scope changed to %s; retries would be rejected after an upgrade", got)
 	}
 	golden = r.ReplayScope("id-1", headers("Cookie: a=1", "Cookie: b=2"), nil)
 	if got := hex.EncodeToString(golden[:]); got != "11a51854adc338e5e5cf23de39ff5283fb896f9cce888c0b42081347ee1b0ee9" {
-		t.Errorf("replay scope is %s: every live response would be refused after an upgrade", got)
+		t.Errorf("replay scope changed to %s; retries would be rejected after an upgrade", got)
 	}
 	seen := map[policy.ReplayScope]string{}
 	for _, lines := range []string{
@@ -297,44 +296,44 @@ func TestReplayScope(t *testing.T) {
 		}
 		seen[got] = lines
 		if other := r.ReplayScope("id-2", headers(list...), nil); other == got {
-			t.Errorf("%q can be recognised across IDs", lines)
+			t.Errorf("%q has the same replay scope under two IDs", lines)
 		}
 	}
 	renewed := func(lines ...string) policy.ReplayScope {
 		return r.ReplayScope("id-1", headers(lines...), &policy.Subject{Claim: "sub", Value: "a"})
 	}
 	if renewed("Authorization: Bearer x") != renewed("Authorization: Bearer y") {
-		t.Error("a renewed token of the same client is another replay scope")
+		t.Error("refreshing a verified token changed the replay scope")
 	}
 	if renewed("Cookie: a") == renewed("Cookie: b") {
-		t.Error("beside a verified token other headers don't count")
+		t.Error("Cookie did not affect the replay scope of a request with a verified token")
 	}
-	off := rule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = nil })
+	off := newRule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = nil })
 	if got := off.ReplayScope("id-1", headers("Authorization: a"), nil); got != (policy.ReplayScope{}) {
-		t.Errorf("without headers the replay scope is %x", got)
+		t.Errorf("replay scope without headers = %x, want zero", got)
 	}
 }
 
 func TestFingerprintOfCookies(t *testing.T) {
 	f := policy.DefaultRule().Fingerprint
 	f.Cookies = []string{"JSESSIONID"}
-	first := posted("/order;jsessionid=1;v=2/x", "", "Cookie: JSESSIONID=1")
+	first := post("/order;jsessionid=1;v=2/x", "", "Cookie: JSESSIONID=1")
 	for name, tc := range map[string]struct {
 		other policy.Request
 		same  bool
 	}{
-		"another cookie changes":             {posted(first.Target, "", "Cookie: a=b; JSESSIONID=1"), true},
-		"another session":                    {posted(first.Target, "", "Cookie: JSESSIONID=2"), false},
-		"no session":                         {posted(first.Target, ""), false},
-		"two":                                {posted(first.Target, "", "Cookie: JSESSIONID=1; JSESSIONID=1"), false},
-		"the session is no more in the path": {posted("/order;v=2/x", "", "Cookie: JSESSIONID=1"), true},
-		"another parameter of the path":      {posted("/order;v=3/x", "", "Cookie: JSESSIONID=1"), false},
+		"another cookie changes":        {post(first.Target, "", "Cookie: a=b; JSESSIONID=1"), true},
+		"another session":               {post(first.Target, "", "Cookie: JSESSIONID=2"), false},
+		"no session":                    {post(first.Target, ""), false},
+		"two":                           {post(first.Target, "", "Cookie: JSESSIONID=1; JSESSIONID=1"), false},
+		"session removed from the path": {post("/order;v=2/x", "", "Cookie: JSESSIONID=1"), true},
+		"another parameter of the path": {post("/order;v=3/x", "", "Cookie: JSESSIONID=1"), false},
 	} {
 		if got := f.Of(first) == f.Of(tc.other); got != tc.same {
 			t.Errorf("%s: same %v, want %v", name, got, tc.same)
 		}
 	}
-	if f.Of(posted("/order;jsessionid=1", "")) == f.Of(posted("/order;jsessionid=2", "")) {
-		t.Error("without a cookie, the path has the session")
+	if f.Of(post("/order;jsessionid=1", "")) == f.Of(post("/order;jsessionid=2", "")) {
+		t.Error("the session ID in the path was ignored although there is no cookie")
 	}
 }

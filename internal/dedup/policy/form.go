@@ -11,27 +11,27 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// maxFields is how many fields an urlencoded form may have to be compared by them: each
-// takes more memory than its two bytes.
+// maxFields limits the fields of a URL-encoded form that is compared by field. A field can be as
+// short as two bytes, but takes much more memory once parsed.
 const maxFields = 10_000
 
-// maxDisposition is how long the line may be that names a part, for a form to be read: it
-// takes much longer to parse than any other byte of a body.
+// maxDisposition limits the length of a part's Content-Disposition header, which is much slower to
+// parse than the rest of the body.
 const maxDisposition = 8 << 10
 
-// The types of a form, as HTML sends it.
+// Media types of HTML forms.
 const (
 	typeURLEncoded = "application/x-www-form-urlencoded"
 	typeMultipart  = "multipart/form-data"
 )
 
-// writeForm writes the fields and files of a form that aren't ignored, sorted by name, those
-// of one name in their order, each byte for byte. It reports false, and has written nothing,
-// when the body is no form that all its readers understand in the same way.
+// writeForm hashes the fields and files of a form, except ignored ones, stably sorted by name. It
+// returns false and writes nothing if the body is not a form, or if parsers could disagree about
+// it.
 func (f *FingerprintRule) writeForm(h hash.Hash, req Request) bool {
 	switch media, boundary := formType(req.Header); media {
 	case typeURLEncoded:
-		// A quote or an angle bracket is JSON or XML under the type that curl sends by default.
+		// A quote or angle bracket indicates JSON or XML sent with curl's default content type.
 		if bytes.Count(req.Body, []byte("&")) >= maxFields || bytes.ContainsAny(req.Body, `"<`) {
 			return false
 		}
@@ -63,7 +63,7 @@ func (f *FingerprintRule) writeForm(h hash.Hash, req Request) bool {
 	}
 }
 
-// ignores reports whether a field of a form doesn't count.
+// ignores reports whether a form field is excluded from the fingerprint.
 func (f *FingerprintRule) ignores(field string) bool {
 	return slices.ContainsFunc(f.Ignore, func(name string) bool {
 		end, anyBefore := strings.CutPrefix(name, "*")
@@ -71,11 +71,12 @@ func (f *FingerprintRule) ignores(field string) bool {
 	})
 }
 
-// isField reports whether what is ignored is a field of a form, not a JSON pointer.
+// isField reports whether an entry of fingerprint.ignore is a form field name rather than a JSON
+// pointer.
 func isField(ignored string) bool { return !strings.HasPrefix(ignored, "/") }
 
-// formType returns the type of a form and, of a multipart one, its boundary; "" if the
-// request says that it is something else, or says it twice.
+// formType returns the request's media type and multipart boundary. Both are empty if Content-Type
+// is missing, repeated or malformed.
 func formType(header Header) (media, boundary string) {
 	values := header("Content-Type")
 	if len(values) != 1 {
@@ -98,13 +99,12 @@ type formPart struct {
 	content []byte
 }
 
-// A headerLine is a line of the header of a part, its name in lower case.
+// A headerLine is a header field of a formPart. The name is lowercase.
 type headerLine struct{ name, value string }
 
-// multipartForm returns the parts of a multipart form in their order. It is strict where
-// readers are known to differ: there may be nothing before the first boundary and after
-// the last, no other end of a line than CRLF, and no folded line. Whoever sends forms
-// sends them so.
+// multipartForm returns the parts of a multipart form in order. It rejects constructs on which
+// parsers are known to disagree and that real clients do not send: a preamble, an epilogue, line
+// endings other than CRLF, and folded header lines.
 func multipartForm(body []byte, boundary string) ([]formPart, bool) {
 	delimiter := []byte("\r\n--" + boundary)
 	rest, ok := bytes.CutPrefix(body, delimiter[2:])
@@ -164,7 +164,7 @@ func parsePart(raw []byte) (p formPart, ok bool) {
 	return p, dispositions == 1
 }
 
-// canonicalHeader has the lines of the header sorted by name, those of one name in their order.
+// canonicalHeader encodes the part's header fields, stably sorted by name.
 func (p *formPart) canonicalHeader() []byte {
 	slices.SortStableFunc(p.header, func(a, b headerLine) int { return strings.Compare(a.name, b.name) })
 	b := binary.AppendUvarint([]byte{tagHeader}, uint64(len(p.header)))

@@ -12,8 +12,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// byFields is the fingerprint of a form.
-func byFields(contentType, body string) policy.Fingerprint {
+// formFingerprint returns the fingerprint of a body in auto mode. Each line of contentType becomes
+// a Content-Type header.
+func formFingerprint(contentType, body string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyAuto}
 	var lines []string
 	for line := range strings.SplitSeq(contentType, "\n") {
@@ -32,57 +33,58 @@ func TestFingerprintOfURLEncodedForm(t *testing.T) {
 		typeA, a, typeB, b string
 		same               bool
 	}{
-		"order of names":     {urlencoded, "a=1&b=2", urlencoded, "b=2&a=1", true},
-		"order of values":    {urlencoded, "a=1&a=2", urlencoded, "a=2&a=1", false},
-		"other value":        {urlencoded, "a=1&b=2", urlencoded, "a=1&b=3", false},
-		"one value less":     {urlencoded, "a=1&a=1", urlencoded, "a=1", false},
-		"character set":      {urlencoded, "a=1&b=2", "Application/X-WWW-form-urlencoded; charset=utf-8", "b=2&a=1", true},
-		"broken escape":      {urlencoded, "a=%zz&b=2", urlencoded, "b=2&a=%zz", false},
-		"JSON by that type":  {urlencoded, `{"a":"1&x=&y=&2"}`, urlencoded, `{"a":"1&y=&x=&2"}`, false},
-		"semicolon":          {urlencoded, "a=1;c&b=2", urlencoded, "b=2&a=1;c", false},
-		"another type":       {"text/plain", "a=1&b=2", "text/plain", "b=2&a=1", false},
-		"form or text":       {"text/plain", "a=1", urlencoded, "a=1", false},
-		"no type":            {"", "a=1&b=2", "", "b=2&a=1", false},
-		"two types":          {urlencoded + "\n" + urlencoded, "a=1&b=2", urlencoded + "\n" + urlencoded, "b=2&a=1", false},
-		"a broken type":      {urlencoded + "; x", "a=1&b=2", urlencoded + "; x", "b=2&a=1", false},
-		"nothing":            {urlencoded, "", urlencoded, "", true},
-		"many":               {urlencoded, "b=1&" + many[4:len(many)-1], urlencoded, many[4:] + "b=1", true},
-		"too many":           {urlencoded, "b=1&" + many, urlencoded, many + "b=1", false},
-		"too many, the same": {urlencoded, many, urlencoded, many, true},
+		"order of names":      {urlencoded, "a=1&b=2", urlencoded, "b=2&a=1", true},
+		"order of values":     {urlencoded, "a=1&a=2", urlencoded, "a=2&a=1", false},
+		"other value":         {urlencoded, "a=1&b=2", urlencoded, "a=1&b=3", false},
+		"one value fewer":     {urlencoded, "a=1&a=1", urlencoded, "a=1", false},
+		"character set":       {urlencoded, "a=1&b=2", "Application/X-WWW-form-urlencoded; charset=utf-8", "b=2&a=1", true},
+		"broken escape":       {urlencoded, "a=%zz&b=2", urlencoded, "b=2&a=%zz", false},
+		"JSON sent as a form": {urlencoded, `{"a":"1&x=&y=&2"}`, urlencoded, `{"a":"1&y=&x=&2"}`, false},
+		"semicolon":           {urlencoded, "a=1;c&b=2", urlencoded, "b=2&a=1;c", false},
+		"another type":        {"text/plain", "a=1&b=2", "text/plain", "b=2&a=1", false},
+		"form or text":        {"text/plain", "a=1", urlencoded, "a=1", false},
+		"no type":             {"", "a=1&b=2", "", "b=2&a=1", false},
+		"two types":           {urlencoded + "\n" + urlencoded, "a=1&b=2", urlencoded + "\n" + urlencoded, "b=2&a=1", false},
+		"a broken type":       {urlencoded + "; x", "a=1&b=2", urlencoded + "; x", "b=2&a=1", false},
+		"nothing":             {urlencoded, "", urlencoded, "", true},
+		"many":                {urlencoded, "b=1&" + many[4:len(many)-1], urlencoded, many[4:] + "b=1", true},
+		"too many":            {urlencoded, "b=1&" + many, urlencoded, many + "b=1", false},
+		"too many, the same":  {urlencoded, many, urlencoded, many, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := byFields(tc.typeA, tc.a) == byFields(tc.typeB, tc.b); got != tc.same {
+			if got := formFingerprint(tc.typeA, tc.a) == formFingerprint(tc.typeB, tc.b); got != tc.same {
 				t.Errorf("%.100q and %.100q: same %v, want %v", tc.a, tc.b, got, tc.same)
 			}
 		})
 	}
 }
 
-func TestFingerprintWithoutFields(t *testing.T) {
-	r := rule(t, func(r *policy.Rule) { r.Fingerprint.Ignore = []string{"x", "*.y"} })
+func TestFingerprintIgnoresFormFields(t *testing.T) {
+	r := newRule(t, func(r *policy.Rule) { r.Fingerprint.Ignore = []string{"x", "*.y"} })
 	of := func(contentType, body string) policy.Fingerprint {
-		return r.Fingerprint.Of(posted("/x", body, "Content-Type: "+contentType))
+		return r.Fingerprint.Of(post("/x", body, "Content-Type: "+contentType))
 	}
 	multi := func(name string) policy.Fingerprint {
 		return of(form(t, "B", field{"item", "", "", "tea"}, field{name, "", "", "1"}))
 	}
 	for name, ignored := range map[string]bool{"x": true, "buy.y": true, "X": false, "y": false, "buy.x": false, "x.y.z": false} {
 		if got := of(urlencoded, "item=tea&"+name+"=1") == of(urlencoded, name+"=2&item=tea&"+name+"=3"); got != ignored {
-			t.Errorf("%s is ignored: %v", name, got)
+			t.Errorf("field %s: ignored = %v, want %v", name, got, ignored)
 		}
 		if got := multi(name) == multi("x"); got != ignored {
-			t.Errorf("%s of a multipart form is ignored: %v", name, got)
+			t.Errorf("multipart field %s: ignored = %v, want %v", name, got, ignored)
 		}
 	}
 	if of(urlencoded, "%78=1") != of(urlencoded, "x=2") || of("text/plain", "x=1") == of("text/plain", "x=2") {
-		t.Error("a field is not told by its name")
+		t.Error("want fields ignored by their decoded name, and only in forms")
 	}
 }
 
-// A field is a part of a form: name, file name ("" for none), content type, content.
+// A field is a part of a multipart form. file is the file name, if any, and kind is the content
+// type.
 type field struct{ name, file, kind, content string }
 
-// form writes fields as mime/multipart does.
+// form encodes fields with mime/multipart.
 func form(t testing.TB, boundary string, fields ...field) (contentType, body string) {
 	t.Helper()
 	var b bytes.Buffer
@@ -120,8 +122,8 @@ func TestFingerprintOfMultipartForm(t *testing.T) {
 	}{
 		"the same":                 {base, true},
 		"order of names":           {[]field{base[2], base[1], base[0]}, true},
-		"a field less":             {base[:2], false},
-		"a field more":             {append([]field{{"c", "", "", ""}}, base...), false},
+		"missing field":            {base[:2], false},
+		"extra field":              {append([]field{{"c", "", "", ""}}, base...), false},
 		"another name":             {[]field{{"A", "", "", "1"}, base[1], base[2]}, false},
 		"another content":          {[]field{{"a", "", "", "2"}, base[1], base[2]}, false},
 		"another file name":        {[]field{base[0], {"f", "y.png", "image/png", base[1].content}, base[2]}, false},
@@ -132,86 +134,85 @@ func TestFingerprintOfMultipartForm(t *testing.T) {
 		"content in another field": {[]field{{"a", "", "", ""}, base[1], {"b", "", "", "1"}}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			first := byFields(form(t, "----one", base...))
-			if got := first == byFields(form(t, "----another", tc.other...)); got != tc.same {
+			first := formFingerprint(form(t, "----one", base...))
+			if got := first == formFingerprint(form(t, "----another", tc.other...)); got != tc.same {
 				t.Errorf("same %v, want %v", got, tc.same)
 			}
 		})
 	}
 	ab, ba := []field{{"a", "", "", "1"}, {"a", "", "", "2"}}, []field{{"a", "", "", "2"}, {"a", "", "", "1"}}
-	if byFields(form(t, "x", ab...)) == byFields(form(t, "x", ba...)) {
-		t.Error("the order of the values of a name does not count")
+	if formFingerprint(form(t, "x", ab...)) == formFingerprint(form(t, "x", ba...)) {
+		t.Error("reordering the values of one field did not change the fingerprint")
 	}
 }
 
-// TestFingerprintOfStrangeMultipart: whatever readers might take for something else is
-// compared byte by byte, boundary included.
-func TestFingerprintOfStrangeMultipart(t *testing.T) {
+// A multipart body on which parsers could disagree is compared byte by byte, including its
+// boundary.
+func TestFingerprintOfAmbiguousMultipart(t *testing.T) {
 	part := "Content-Disposition: form-data; name=\"a\"\r\n\r\n1"
 	for name, tc := range map[string]struct {
-		body  string // B stands for the boundary
+		body  string // B is a placeholder for the boundary
 		plain bool
 	}{
-		"plain":                  {"--B\r\n" + part + "\r\n--B--\r\n", true},
-		"no last line end":       {"--B\r\n" + part + "\r\n--B--", true},
-		"lower case":             {"--B\r\ncontent-disposition:form-data; name=a\r\n\r\n1\r\n--B--", true},
-		"no parts":               {"--B--\r\n", true},
-		"further headers":        {"--B\r\nX-Y: z\r\n" + part + "\r\n--B--", true},
-		"nothing":                {"", false},
-		"text before":            {"hello\r\n--B\r\n" + part + "\r\n--B--", false},
-		"a line end before":      {"\r\n--B\r\n" + part + "\r\n--B--", false},
-		"text after":             {"--B\r\n" + part + "\r\n--B--\r\nbye", false},
-		"cut":                    {"--B\r\n" + part, false},
-		"cut in the boundary":    {"--B\r\n" + part + "\r\n--B-", false},
-		"no last boundary":       {"--B\r\n" + part + "\r\n--B\r\n", false},
-		"line feeds alone":       {"--B\n" + strings.ReplaceAll(part, "\r", "") + "\n--B--", false},
-		"line feeds in the head": {"--B\r\nX: 1\n" + part + "\r\n--B--", false},
-		"a space at a boundary":  {"--B \r\n" + part + "\r\n--B--", false},
-		"a longer boundary":      {"--B\r\n" + part + "\r\n--B1\r\nx\r\n--B--", false},
-		"a folded line":          {"--B\r\nX: 1\r\n 2\r\n" + part + "\r\n--B--", false},
-		"no disposition":         {"--B\r\nContent-Type: text/plain\r\n\r\n1\r\n--B--", false},
-		"two dispositions":       {"--B\r\nContent-Disposition: form-data; name=\"b\"\r\n" + part + "\r\n--B--", false},
-		"no name":                {"--B\r\nContent-Disposition: form-data\r\n\r\n1\r\n--B--", false},
-		"two names":              {"--B\r\nContent-Disposition: form-data; name=a; name=b\r\n\r\n1\r\n--B--", false},
-		"another disposition":    {"--B\r\nContent-Disposition: attachment; name=a\r\n\r\n1\r\n--B--", false},
-		"no head":                {"--B\r\n\r\n1\r\n--B--", false},
-		"a long disposition":     {"--B\r\nContent-Disposition: form-data; name=" + strings.Repeat("a", 8000) + "\r\n\r\n1\r\n--B--", true},
-		"one that is too long":   {"--B\r\nContent-Disposition: form-data; name=" + strings.Repeat("a", 8200) + "\r\n\r\n1\r\n--B--", false},
-		"a tab in the head":      {"--B\r\nX:\t1\t2\r\n" + part + "\r\n--B--", true},
-		"a control character":    {"--B\r\nContent-Disposition: form-data; name=\"\x1d\"\r\n\r\n1\r\n--B--", false},
-		"a delete character":     {"--B\r\nX: \x7f\r\n" + part + "\r\n--B--", false},
-		"no colon":               {"--B\r\nX\r\n" + part + "\r\n--B--", false},
+		"plain":                    {"--B\r\n" + part + "\r\n--B--\r\n", true},
+		"no final line break":      {"--B\r\n" + part + "\r\n--B--", true},
+		"lower case":               {"--B\r\ncontent-disposition:form-data; name=a\r\n\r\n1\r\n--B--", true},
+		"no parts":                 {"--B--\r\n", true},
+		"further headers":          {"--B\r\nX-Y: z\r\n" + part + "\r\n--B--", true},
+		"nothing":                  {"", false},
+		"preamble":                 {"hello\r\n--B\r\n" + part + "\r\n--B--", false},
+		"leading line break":       {"\r\n--B\r\n" + part + "\r\n--B--", false},
+		"epilogue":                 {"--B\r\n" + part + "\r\n--B--\r\nbye", false},
+		"truncated":                {"--B\r\n" + part, false},
+		"truncated boundary":       {"--B\r\n" + part + "\r\n--B-", false},
+		"no last boundary":         {"--B\r\n" + part + "\r\n--B\r\n", false},
+		"line feeds alone":         {"--B\n" + strings.ReplaceAll(part, "\r", "") + "\n--B--", false},
+		"line feeds in the header": {"--B\r\nX: 1\n" + part + "\r\n--B--", false},
+		"a space at a boundary":    {"--B \r\n" + part + "\r\n--B--", false},
+		"a longer boundary":        {"--B\r\n" + part + "\r\n--B1\r\nx\r\n--B--", false},
+		"a folded line":            {"--B\r\nX: 1\r\n 2\r\n" + part + "\r\n--B--", false},
+		"no disposition":           {"--B\r\nContent-Type: text/plain\r\n\r\n1\r\n--B--", false},
+		"two dispositions":         {"--B\r\nContent-Disposition: form-data; name=\"b\"\r\n" + part + "\r\n--B--", false},
+		"no name":                  {"--B\r\nContent-Disposition: form-data\r\n\r\n1\r\n--B--", false},
+		"two names":                {"--B\r\nContent-Disposition: form-data; name=a; name=b\r\n\r\n1\r\n--B--", false},
+		"another disposition":      {"--B\r\nContent-Disposition: attachment; name=a\r\n\r\n1\r\n--B--", false},
+		"no header":                {"--B\r\n\r\n1\r\n--B--", false},
+		"a long disposition":       {"--B\r\nContent-Disposition: form-data; name=" + strings.Repeat("a", 8000) + "\r\n\r\n1\r\n--B--", true},
+		"disposition too long":     {"--B\r\nContent-Disposition: form-data; name=" + strings.Repeat("a", 8200) + "\r\n\r\n1\r\n--B--", false},
+		"a tab in the header":      {"--B\r\nX:\t1\t2\r\n" + part + "\r\n--B--", true},
+		"a control character":      {"--B\r\nContent-Disposition: form-data; name=\"\x1d\"\r\n\r\n1\r\n--B--", false},
+		"a delete character":       {"--B\r\nX: \x7f\r\n" + part + "\r\n--B--", false},
+		"no colon":                 {"--B\r\nX\r\n" + part + "\r\n--B--", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			with := func(boundary string) policy.Fingerprint {
-				return byFields("multipart/form-data; boundary="+boundary, strings.ReplaceAll(tc.body, "B", boundary))
+				return formFingerprint("multipart/form-data; boundary="+boundary, strings.ReplaceAll(tc.body, "B", boundary))
 			}
 			if tc.body == "" {
-				if with("b1") != exactly("") {
-					t.Error("it is not compared byte by byte")
+				if with("b1") != exactFingerprint("") {
+					t.Error("empty body is not compared byte by byte")
 				}
 			} else if got := with("b1") == with("b2"); got != tc.plain {
-				t.Errorf("read as a form: %v, want %v", got, tc.plain)
+				t.Errorf("parsed as a form = %v, want %v", got, tc.plain)
 			}
 		})
 	}
 	body := "--B\r\n" + part + "\r\n--B--\r\n"
 	for _, contentType := range []string{"", "multipart/form-data", "multipart/mixed; boundary=B", "multipart/form-data; boundary=C", "multipart/form-data; boundary=B\nmultipart/form-data; boundary=B", `multipart/form-data; boundary=""`} {
-		if byFields(contentType, body) != exactly(body) {
+		if formFingerprint(contentType, body) != exactFingerprint(body) {
 			t.Errorf("%q is not compared byte by byte", contentType)
 		}
 	}
 }
 
-// TestFingerprintOfFormsIsGolden keeps the canonical form; see TestFingerprintIsGolden. The
-// values were computed by a program of its own in another language.
+// See TestFingerprintIsGolden. The expected values come from an independent implementation.
 func TestFingerprintOfFormsIsGolden(t *testing.T) {
-	got := byFields(urlencoded, "b=2&a=1&b=1")
+	got := formFingerprint(urlencoded, "b=2&a=1&b=1")
 	if got := hex.EncodeToString(got[:]); got != "0b3d60c7f8a08dde339026ae040ee06a9ec33ed08ae9a72747dfc3abd33e1c36" {
-		t.Errorf("fingerprint %s: every live key would be a reused one after an upgrade", got)
+		t.Errorf("fingerprint changed to %s; retries would be rejected after an upgrade", got)
 	}
-	got = byFields(form(t, "x", field{"b", "", "", "1"}, field{"a", "f.txt", "text/plain", "hello"}))
+	got = formFingerprint(form(t, "x", field{"b", "", "", "1"}, field{"a", "f.txt", "text/plain", "hello"}))
 	if got := hex.EncodeToString(got[:]); got != "7228cd95f60fa913eb89f2ffaac43f8500b934aed686ffa9a456ba920643f6c3" {
-		t.Errorf("fingerprint %s: every live key would be a reused one after an upgrade", got)
+		t.Errorf("fingerprint changed to %s; retries would be rejected after an upgrade", got)
 	}
 }

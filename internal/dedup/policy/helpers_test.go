@@ -7,8 +7,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// headers makes a dedup.Header of "Name: value" lines, as net/http would: names have no
-// case, the values of one name keep their order.
+// headers builds a policy.Header from "Name: value" lines. As in net/http, names are
+// case-insensitive and values keep their order.
 func headers(lines ...string) policy.Header {
 	h := map[string][]string{}
 	for _, line := range lines {
@@ -18,8 +18,8 @@ func headers(lines ...string) policy.Header {
 	return func(name string) []string { return h[strings.ToLower(name)] }
 }
 
-// rule is the default rule as changed, and valid.
-func rule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
+// newRule returns the default rule with change applied, and fails the test if it is invalid.
+func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
 	r := policy.DefaultRule()
 	r.Name, r.Path = "payments", "/payments"
@@ -27,21 +27,21 @@ func rule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 		change(&r)
 	}
 	for _, f := range r.Validate() {
-		t.Errorf("the rule of this test is wrong: %s: %s", f.Path, f.Message)
+		t.Errorf("invalid test rule: %s: %s", f.Path, f.Message)
 	}
 	return &r
 }
 
-// wantRejection checks a rejection's reason and that its detail contains a fragment; an
-// empty reason wants none.
+// wantRejection checks that got has the given reason and that its detail contains fragment. An
+// empty reason expects no rejection.
 func wantRejection(t testing.TB, got *policy.Rejection, reason policy.Reason, fragment string) {
 	t.Helper()
 	switch {
 	case got == nil && reason == "":
 	case got == nil:
-		t.Errorf("not rejected, want %s", reason)
+		t.Errorf("got no rejection, want %s", reason)
 	case got.Reason != reason:
-		t.Errorf("rejected: %v, want reason %q", got, reason)
+		t.Errorf("got rejection %v, want reason %q", got, reason)
 	case !strings.Contains(got.Detail, fragment):
 		t.Errorf("detail %q does not contain %q", got.Detail, fragment)
 	}

@@ -8,27 +8,26 @@ import (
 	"strings"
 )
 
-// maxJSONDepth is how deep a JSON text may be nested to be compared by value. To sort the
-// members of an object moves all that is in it, once for each level.
+// maxJSONDepth limits the nesting of JSON that is compared by value. Sorting an object's members
+// copies their contents, so the cost grows with the depth.
 const maxJSONDepth = 200
 
-// canonicalJSON returns a JSON text with its members sorted, without white space, and
-// without what the pointers name. Numbers keep their digits. It reports false for what is
-// no JSON, too deep, or read differently by different programs: a name twice in an object,
-// broken UTF-8.
+// canonicalJSON returns text with sorted object members, without whitespace, and without the values
+// at the JSON pointers in ignore. Numbers keep their original digits. It returns false if text is
+// invalid, nested too deeply, or ambiguous because of duplicate names or invalid UTF-8.
 func canonicalJSON(text []byte, ignore []string) ([]byte, bool) {
 	if tooDeep(text) {
 		return nil, false
 	}
-	value := jsontext.Value(bytes.Clone(withoutMark(text))) // Canonicalize writes into it
+	value := jsontext.Value(bytes.Clone(trimBOM(text))) // Canonicalize works in place
 	if value.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) != nil {
 		return nil, false
 	}
-	return without(value, ignore), true
+	return removePointers(value, ignore), true
 }
 
-// withoutMark cuts off a byte order mark, which parsers may ignore (RFC 8259, 8.1).
-func withoutMark(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff")) }
+// trimBOM removes a byte order mark, which parsers may ignore (RFC 8259, section 8.1).
+func trimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff")) }
 
 func tooDeep(text []byte) bool {
 	depth, quoted := 0, false
@@ -47,15 +46,15 @@ func tooDeep(text []byte) bool {
 	return depth > maxJSONDepth
 }
 
-// without returns a canonical value without what the pointers name.
-func without(value jsontext.Value, pointers []string) jsontext.Value {
+// removePointers returns a canonical JSON value without the values at the given JSON pointers.
+func removePointers(value jsontext.Value, pointers []string) jsontext.Value {
 	kind := value.Kind()
 	if len(pointers) == 0 || kind != '{' && kind != '[' {
 		return value
 	}
 	out := append(make(jsontext.Value, 0, len(value)), byte(kind))
 	for step, inner := range entries(value) {
-		named, below := follow(pointers, step)
+		named, below := descend(pointers, step)
 		if named {
 			continue
 		}
@@ -63,17 +62,17 @@ func without(value jsontext.Value, pointers []string) jsontext.Value {
 			out = append(out, ',')
 		}
 		if kind == '{' {
-			out, _ = jsontext.AppendQuote(out, step) // it was valid when it was read
+			out, _ = jsontext.AppendQuote(out, step) // cannot fail: the name was already validated
 			out = append(out, ':')
 		}
-		out = append(out, without(inner, below)...)
+		out = append(out, removePointers(inner, below)...)
 	}
 	return append(out, value[len(value)-1])
 }
 
-// follow takes one step along JSON pointers (RFC 6901). It reports whether one of them
-// ends there, and returns the rest of the others that lead there.
-func follow(pointers []string, step string) (named bool, below []string) {
+// descend advances JSON pointers (RFC 6901) by one reference token. It reports whether any pointer
+// ends at step, and returns the remainders of those that continue below it.
+func descend(pointers []string, step string) (named bool, below []string) {
 	for _, p := range pointers {
 		first, rest := p, ""
 		if i := strings.IndexByte(p[1:], '/') + 1; i > 0 {
@@ -90,14 +89,14 @@ func follow(pointers []string, step string) (named bool, below []string) {
 	return named, below
 }
 
-// entries yields the names and values of an object, or the indexes and elements of an
-// array. The value must be valid, and what is yielded is overwritten by the next one.
+// entries yields the names and values of an object, or the indexes and elements of an array. The
+// input must be valid JSON. Each yielded value is valid only until the next iteration.
 func entries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 	return func(yield func(string, jsontext.Value) bool) {
 		d := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 		open, err := d.ReadToken()
 		kind := open.Kind()
-		for i := 0; err == nil && d.PeekKind() != kind+2; i++ { // } is { + 2, and so with brackets
+		for i := 0; err == nil && d.PeekKind() != kind+2; i++ { // in ASCII, '{'+2 is '}' and '['+2 is ']'
 			step := strconv.Itoa(i)
 			if kind == '{' {
 				name, _ := d.ReadToken()
@@ -112,14 +111,15 @@ func entries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 }
 
 func isJSON(text []byte) bool {
-	return jsontext.Value(withoutMark(text)).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	return jsontext.Value(trimBOM(text)).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
-// jsonAt returns the string or number that a pointer names: a number by its digits, a
-// string with a quote before it. Several are there if a name on the way stands twice, or if
-// programs read the string differently; the rest of the text may be as ambiguous as it likes.
-func jsonAt(text []byte, pointer string) (found string, several bool) {
-	value := jsontext.Value(withoutMark(text))
+// jsonAt returns the string or number at a JSON pointer. A number is returned as written, and a
+// string is unescaped and prefixed with a quote to distinguish the two. The result is ambiguous if
+// a name along the path is duplicated or the string is not valid Unicode. Ambiguity elsewhere in
+// text is ignored.
+func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
+	value := jsontext.Value(trimBOM(text))
 	if !isJSON(text) {
 		return "", false
 	}
@@ -127,7 +127,7 @@ func jsonAt(text []byte, pointer string) (found string, several bool) {
 		var next jsontext.Value
 		for step, inner := range entries(value) {
 			if step == token {
-				several = several || next != nil
+				ambiguous = ambiguous || next != nil
 				next = inner.Clone()
 			}
 		}
@@ -135,11 +135,11 @@ func jsonAt(text []byte, pointer string) (found string, several bool) {
 	}
 	switch value.Kind() {
 	case '0':
-		return string(bytes.TrimSpace(value)), several
+		return string(bytes.TrimSpace(value)), ambiguous
 	case '"':
 		text, err := jsontext.AppendUnquote([]byte{'"'}, value)
-		return string(text), several || err != nil
+		return string(text), ambiguous || err != nil
 	default:
-		return "", several
+		return "", ambiguous
 	}
 }

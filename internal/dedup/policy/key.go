@@ -5,22 +5,22 @@ import (
 	"strings"
 )
 
-// A Key is what a client calls one operation: an opaque string of printable ASCII
-// without spaces (0x21 to 0x7E).
+// A Key is a client-supplied idempotency key: an opaque string of printable ASCII without spaces
+// (0x21 to 0x7E).
 type Key string
 
-// Header gives the values of a request header, in their order; nil when it is absent.
-// net/http's Header.Values is one.
+// A Header returns the values of a request header in order, or nil if it is absent. The method
+// value http.Header.Values is a Header.
 type Header func(name string) []string
 
-// Key reads the key of a request from the rule's headers. It returns "" when none of
-// them is there, and a *Rejection (invalid_key) when what is there is no key: empty,
-// sent more than once, too long, not printable ASCII, or an unfinished String.
+// Key reads the idempotency key from the rule's key headers. It returns "" if none is present, and
+// an invalid_key rejection if the key is empty, repeated, too long, not printable ASCII, or
+// incorrectly quoted.
 //
-// A value in double quotes is a String of RFC 9651, 3.3.3, as
-// draft-ietf-httpapi-idempotency-key-header writes it; its key is the string inside.
+// A value in double quotes is parsed as a Structured Field String (RFC 9651, section 3.3.3), as
+// specified by draft-ietf-httpapi-idempotency-key-header.
 func (r *Rule) Key(header Header) (Key, *Rejection) {
-	found := make([]string, 0, 4) // on the stack
+	found := make([]string, 0, 4) // constant capacity avoids a heap allocation
 	for _, name := range r.HeaderName {
 		found = append(found, header(name)...)
 	}
@@ -30,7 +30,7 @@ func (r *Rule) Key(header Header) (Key, *Rejection) {
 	case 1:
 		return parseKey(found[0], r.MaxKeyLength)
 	default:
-		return "", Reject(ReasonInvalidKey, "The idempotency key was sent %d times; send it once, in one header.", len(found))
+		return "", Reject(ReasonInvalidKey, "The idempotency key was sent %d times. Send it once, in one header.", len(found))
 	}
 }
 
@@ -42,7 +42,7 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 	if value[0] == '"' {
 		inner, at, ok := unquote(value)
 		if !ok {
-			return "", Reject(ReasonInvalidKey, "The idempotency key begins with a double quote but is not a whole quoted string (RFC 9651); the fault is at byte %d.", at)
+			return "", Reject(ReasonInvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651). The error is at byte %d.", at)
 		}
 		if inner == "" {
 			return "", Reject(ReasonInvalidKey, "The idempotency key is empty.")
@@ -53,14 +53,14 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 		return "", Reject(ReasonInvalidKey, "The idempotency key is longer than %d characters.", maxLength)
 	}
 	if strings.IndexFunc(value, notPrintable) >= 0 {
-		at := strings.IndexFunc(raw, notPrintable) // the byte the client can find in what it sent
+		at := strings.IndexFunc(raw, notPrintable) // report the index in the value as sent, including quotes
 		return "", Reject(ReasonInvalidKey, "The idempotency key has a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
 	}
 	return Key(value), nil
 }
 
-// unquote reads a String of RFC 9651, 4.2.5, that fills all of s. When it is none, at
-// is the index of the first byte that can't be.
+// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, at is
+// the index of the first invalid byte.
 func unquote(s string) (inner string, at int, ok bool) {
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {
@@ -82,12 +82,12 @@ func unquote(s string) (inner string, at int, ok bool) {
 	return "", len(s), false
 }
 
-// notPrintable reports a character outside printable ASCII without the space. In bytes
-// that are no UTF-8, which range as U+FFFD, it reports the first such byte.
+// notPrintable reports whether c is a space or outside printable ASCII. That includes U+FFFD, which
+// stands in for invalid UTF-8.
 func notPrintable(c rune) bool { return c < 0x21 || c > 0x7E }
 
-// HopByHop reports whether a header is about a connection (RFC 9110, 7.6.1), so that it is neither
-// forwarded nor recorded.
+// HopByHop reports whether a header applies only to a single connection (RFC 9110, section 7.6.1).
+// Such headers are neither forwarded nor recorded.
 func HopByHop(name string) bool {
 	switch textproto.CanonicalMIMEHeaderKey(name) {
 	case "Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade":

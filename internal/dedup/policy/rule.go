@@ -11,114 +11,125 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// A Rule is the idempotency policy of a route: which requests it guards, what makes
-// two of them the same operation, and what is done with their responses. The yaml tags
-// are the names of the configuration; DefaultRule has the defaults, Validate the checks.
+// A Rule is the idempotency policy of a route: which requests it guards, when two requests are the
+// same operation, and how their responses are recorded and replayed.
 type Rule struct {
-	// Name labels the rule in metrics, logs and `explain`.
+	// Name identifies the route in metrics, logs and `explain`.
 	Name string `yaml:"name"`
-	// Methods are the request methods the rule applies to.
+	// Methods lists the request methods that the route matches.
 	Methods []string `yaml:"methods"`
-	// Host limits the rule to requests for this host; empty means every host.
+	// Host restricts the route to one host name. If empty, the route matches every host.
 	Host string `yaml:"host"`
-	// Path is a pattern of net/http (ServeMux), matched on the cleaned path.
+	// Path is a Go net/http ServeMux pattern, such as /orders/{id}. It is matched against the
+	// normalized path.
 	Path string `yaml:"path"`
-	// Query limits the rule to requests with these parameters, in the query or as fields of a form.
+	// Query restricts the route to requests with these query parameters or form fields.
 	Query map[string]string `yaml:"query"`
-	// Headers limits the rule to requests with these headers.
+	// Headers restricts the route to requests with these header values.
 	Headers map[string]string `yaml:"headers"`
-	// Mode is what the rule does.
+	// Mode selects whether matching requests are guarded, only observed, or passed through.
 	Mode Mode `yaml:"mode"`
 
-	// HeaderName are the request headers that carry the key, each an alias of the others; none if all keys are derived.
+	// HeaderName lists the request headers that can carry the idempotency key. It may be empty if
+	// all keys are derived.
 	HeaderName Names `yaml:"header_name"`
-	// TTL is how long a record is kept after its completion, and how long a key is held after its outcome
-	// became unknown.
+	// TTL is how long a response is kept after the request completes, and how long a key is held
+	// after its outcome becomes unknown.
 	TTL time.Duration `yaml:"ttl"`
-	// Lease is how long a claim lives without renewal; after that the outcome is unknown. The proxy renews it at
-	// a third of this time while the request runs. If nobody sets it and the ttl is below 1m, it is half of the
-	// ttl.
+	// Lease is how long a claim lasts without renewal before its outcome becomes unknown. While the
+	// request runs, the proxy renews the lease after each third of this time. If ttl is below 1m,
+	// the default is half of ttl.
 	Lease time.Duration `yaml:"lease"`
 	// ResponseTimeout overrides upstream.response_timeout for this route; 0 means no override.
 	ResponseTimeout time.Duration `yaml:"response_timeout"`
-	// MissingHeader is what becomes of a request without a key.
+	// MissingHeader selects how to handle a request without an idempotency key.
 	MissingHeader MissingHeader `yaml:"missing_header"`
-	// KeyFrom says where the keys of clients that send none come from, tried in order.
+	// KeyFrom lists the sources from which a key is derived if the client sends none. They are
+	// tried in order.
 	KeyFrom []KeySource `yaml:"key_from"`
-	// MaxKeyLength bounds a key, in bytes.
+	// MaxKeyLength is the maximum length of a key, in bytes.
 	MaxKeyLength int `yaml:"max_key_length"`
-	// MaxScopeLength bounds each identity and tenant value, in bytes.
+	// MaxScopeLength is the maximum length of each identity or tenant value, in bytes.
 	MaxScopeLength int `yaml:"max_scope_length"`
 
-	// Version is part of the store key: changing it forgets all earlier records.
+	// Version is part of every store key. Changing it discards all earlier records of the route.
 	Version string `yaml:"version"`
-	// TenantHeader names the header with the client's tenant; empty means no tenants.
+	// TenantHeader is the request header that identifies the tenant. If empty, keys are not scoped
+	// by tenant.
 	TenantHeader string `yaml:"tenant_header"`
-	// RequireTenant refuses a request without its tenant; not set means yes.
+	// RequireTenant rejects requests without the tenant header. It defaults to true if
+	// tenant_header is set.
 	RequireTenant *bool `yaml:"require_tenant"`
-	// IdentityHeader is short for identity.headers with this one.
+	// IdentityHeader is shorthand for identity.headers with a single header.
 	IdentityHeader string `yaml:"identity_header"`
-	// Identity says who a client is: one key of two clients is two operations.
+	// Identity configures how clients are identified. Each client has its own key namespace.
 	Identity Identity `yaml:"identity"`
-	// ScopeByRoute makes one key on two routes two operations.
+	// ScopeByRoute gives the route its own key namespace instead of sharing one with other routes.
 	ScopeByRoute bool `yaml:"scope_by_route"`
-	// MaxLiveKeysPerScope bounds the claims and records that one scope has at a time;
-	// 0 means no bound.
+	// MaxLiveKeysPerScope is the key quota: the maximum number of unexpired keys in one scope. 0
+	// means no limit.
 	MaxLiveKeysPerScope int `yaml:"max_live_keys_per_scope"`
 
-	// Fingerprint says what makes two requests with one key the same request.
+	// Fingerprint configures how requests with the same key are compared to detect key reuse.
 	Fingerprint FingerprintRule `yaml:"fingerprint"`
-	// MismatchStatus is the status for a key that was used for another request.
+	// MismatchStatus is the response status, 422 or 409, for a key that is reused with a different
+	// request.
 	MismatchStatus int `yaml:"mismatch_status"`
-	// ReplayScopeHeaders are request headers whose values must be those of the first
-	// request for its response to be replayed.
+	// ReplayScopeHeaders lists the request headers that must match the original request for its
+	// response to be replayed.
 	ReplayScopeHeaders []string `yaml:"replay_scope_headers"`
-	// ReplayAuth asks a service whether a client may still have a response.
+	// ReplayAuth configures an external authorization check before each replay.
 	ReplayAuth ReplayAuth `yaml:"replay_auth"`
-	// InFlight is what becomes of a request whose key is being executed.
+	// InFlight selects how to handle a request whose key is already in progress.
 	InFlight InFlight `yaml:"in_flight"`
-	// WaitTimeout is how long a request waits for the response of the one that is being
-	// executed, with in_flight: wait.
+	// WaitTimeout is how long a duplicate request waits for the original's response when in_flight
+	// is wait.
 	WaitTimeout time.Duration `yaml:"wait_timeout"`
-	// OnUnknownOutcome is what becomes of a key whose request may have been executed.
+	// OnUnknownOutcome selects how to handle a key whose request may or may not have been executed.
 	OnUnknownOutcome UnknownOutcome `yaml:"on_unknown_outcome"`
-	// ReleaseStatuses are the responses that mean "not processed": the key is freed.
+	// ReleaseStatuses lists the response statuses that mean the request was not processed. They
+	// release the key.
 	ReleaseStatuses []StatusSet `yaml:"release_statuses"`
-	// ReleaseRedirects are paths such as /login. A redirect to exactly one of them, on any host and with any
-	// query, means "not processed", and the key is freed. Don't set it if the service also redirects there after
-	// it has acted, as many do after a registration, a new password or a guest's order: these would run twice.
+	// ReleaseRedirects lists paths such as /login. A redirect to exactly one of them, on any host
+	// and with any query, means that the request was not processed, and releases the key. Don't
+	// list a path that the upstream also redirects to after a successful action, such as a
+	// registration, a password reset or a guest checkout: that action could run twice.
 	ReleaseRedirects []string `yaml:"release_redirects"`
-	// UnknownStatuses are the responses of a gateway that got none from the service. They are delivered, and the
-	// outcome is unknown.
+	// UnknownStatuses lists the statuses that a gateway returns when its backend did not respond.
+	// Such a response is delivered to the client and leaves the outcome unknown.
 	UnknownStatuses []StatusSet `yaml:"unknown_statuses"`
-	// OnStoreFailure is what becomes of a request while the store can't be used.
+	// OnStoreFailure selects how to handle a request while the store is unavailable.
 	OnStoreFailure StoreFailure `yaml:"on_store_failure"`
 
-	// DocsURL is linked from the proxy's own responses.
+	// DocsURL is a documentation URL that the proxy links to in its error responses.
 	DocsURL string `yaml:"docs_url"`
-	// Errors says what the proxy's own responses look like.
+	// Errors configures the proxy's error responses.
 	Errors Errors `yaml:"errors"`
-	// CORS lets pages of other origins use the route.
+	// CORS allows cross-origin browser requests to the route.
 	CORS CORS `yaml:"cors"`
-	// ExposeExpiry tells clients until when a response is kept, and a replay's first time.
+	// ExposeExpiry adds response headers that report when the record expires and, on a replay, when
+	// the original request completed.
 	ExposeExpiry bool `yaml:"expose_expiry"`
-	// ReplayHeader marks replays with the value "true"; empty means no mark.
+	// ReplayHeader is the response header that is set to "true" on replays. If empty, replays are
+	// not marked.
 	ReplayHeader string `yaml:"replay_header"`
-	// ForwardKey lets the upstream see the key.
+	// ForwardKey forwards the idempotency key header to the upstream.
 	ForwardKey bool `yaml:"forward_key"`
-	// EventIDs gives the events of a text/event-stream an id if they have none. A browser that lost its
-	// connection then gets the events after the last one that it has seen.
+	// EventIDs adds an id to Server-Sent Events (SSE) that have none, so that a browser that
+	// reconnects resumes after the last event it received.
 	EventIDs bool `yaml:"event_ids"`
-	// MaxRequestBody bounds the body of a guarded request.
+	// MaxRequestBody is the maximum body size of a guarded request.
 	MaxRequestBody setting.Size `yaml:"max_request_body"`
-	// MaxResponseBody bounds a recorded response; larger ones pass and are not kept. Above 1MiB a response
-	// is recorded while it is delivered, and takes little memory.
+	// MaxResponseBody is the maximum size of a recorded response body. A larger response is
+	// delivered but not stored. Responses above 1MiB are recorded while they are delivered, and use
+	// little memory.
 	MaxResponseBody setting.Size `yaml:"max_response_body"`
-	// DropResponseHeaders are delivered, but left out of the record.
+	// DropResponseHeaders lists response headers that are delivered to the original request but not
+	// recorded.
 	DropResponseHeaders []string `yaml:"drop_response_headers"`
 }
 
-// DefaultRule is the rule that a configuration starts from.
+// DefaultRule returns a rule with the default settings. It is valid once Name and Path are set.
 func DefaultRule() Rule {
 	return Rule{
 		Methods:            []string{"POST", "PUT", "PATCH", "DELETE"},
@@ -148,8 +159,8 @@ func DefaultRule() Rule {
 	}
 }
 
-// Excludes returns the settings that are a fault beside this one: it says the same in another way, or
-// switches them off. A route that sets it doesn't take them from defaults.
+// Excludes returns the settings that conflict with the given one, because it replaces or disables
+// them. A route that specifies the setting does not inherit those from the defaults section.
 func (r *Rule) Excludes(setting string) []string {
 	const jwt = "identity.jwt."
 	keys := []string{jwt + "jwks_url", jwt + "jwks_file", jwt + "secret_file"}
@@ -174,7 +185,8 @@ func (r *Rule) Excludes(setting string) []string {
 	return nil
 }
 
-// IdentityHeaders are the headers that name the client, whichever way they were given.
+// IdentityHeaders returns the headers that identify the client, from either identity_header or
+// identity.headers.
 func (r *Rule) IdentityHeaders() []string {
 	if r.IdentityHeader != "" {
 		return []string{r.IdentityHeader}
@@ -182,17 +194,17 @@ func (r *Rule) IdentityHeaders() []string {
 	return r.Identity.Headers
 }
 
-// TenantRequired reports whether a request without a tenant is refused.
+// TenantRequired reports whether requests without a tenant are rejected.
 func (r *Rule) TenantRequired() bool {
 	return r.TenantHeader != "" && (r.RequireTenant == nil || *r.RequireTenant)
 }
 
-// ReadsBody reports whether bodies are read for more than their bytes.
+// ReadsBody reports whether the rule may parse request bodies, rather than only hash them.
 func (r *Rule) ReadsBody() bool {
 	return r.Fingerprint.Body != BodyExact || r.KeyInBody()
 }
 
-// KeyInBody reports whether a key may be in the body.
+// KeyInBody reports whether the rule may derive a key from the request body.
 func (r *Rule) KeyInBody() bool {
 	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.JSON != "" || s.Form != "" || len(s.All) > 0 })
 }
@@ -201,8 +213,8 @@ func (r *Rule) KeyInBody() bool {
 // processed.
 func (r *Rule) Releases(status int) bool { return hasStatus(r.ReleaseStatuses, status) }
 
-// ReleasesRedirect reports whether a redirect means that the request was not processed. A location is
-// relative to the URL of the request.
+// ReleasesRedirect reports whether a redirect means that the request was not processed. A relative
+// location is resolved against the request URL.
 func (r *Rule) ReleasesRedirect(request *url.URL, status int, location string) bool {
 	if len(r.ReleaseRedirects) == 0 || status/100 != 3 || location == "" {
 		return false
@@ -211,15 +223,20 @@ func (r *Rule) ReleasesRedirect(request *url.URL, status int, location string) b
 	if err != nil {
 		return false
 	}
-	path, _, _ := strings.Cut(to.Path, ";jsessionid=") // Java's servers write it for clients without a cookie
+	path, _, _ := strings.Cut(to.Path, ";jsessionid=") // Java servlet containers add this for clients without a cookie
 	return slices.Contains(r.ReleaseRedirects, path)
 }
 
-// Unknown reports whether a response of this status doesn't tell if the request was executed.
+// Unknown reports whether a response with this status leaves the outcome unknown.
 func (r *Rule) Unknown(status int) bool {
 	return hasStatus(r.UnknownStatuses, status) && !r.Releases(status)
 }
 
 func hasStatus(sets []StatusSet, status int) bool {
 	return slices.ContainsFunc(sets, func(s StatusSet) bool { return s.Has(status) })
+}
+
+// IdentifiesClients reports whether the rule scopes keys by client identity or tenant.
+func (r *Rule) IdentifiesClients() bool {
+	return len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "" || r.TenantHeader != ""
 }

@@ -15,19 +15,19 @@ func TestDefaultRule(t *testing.T) {
 		paths = append(paths, f.Path)
 	}
 	if want := []string{"name", "path"}; !slices.Equal(paths, want) {
-		t.Errorf("faults of the default rule at %v, want %v: only those have no default", paths, want)
+		t.Errorf("got errors at %v, want %v", paths, want)
 	}
-	rule(t, nil) // with both it is clean
+	newRule(t, nil) // valid once the name and path are set
 
 	one, two := policy.DefaultRule(), policy.DefaultRule()
 	one.Methods[0], one.HeaderName[0], one.ReleaseStatuses[0], one.Fingerprint.Parts[0], one.ReplayScopeHeaders[0] = "X", "X", "X", "X", "X"
 	if two.Methods[0] != "POST" || two.HeaderName[0] != "Idempotency-Key" || two.ReleaseStatuses[0] != "401" || two.Fingerprint.Parts[0] != "method" || two.ReplayScopeHeaders[0] != "Authorization" {
-		t.Error("two default rules share a list")
+		t.Error("two default rules share a slice")
 	}
 }
 
-// TestRuleDefaultsAreTheContract is contract §5.
-func TestRuleDefaultsAreTheContract(t *testing.T) {
+// The defaults are documented, so changing one is a breaking change.
+func TestDefaultRuleValues(t *testing.T) {
 	r := policy.DefaultRule()
 	for name, ok := range map[string]bool{
 		"methods":              slices.Equal(r.Methods, []string{"POST", "PUT", "PATCH", "DELETE"}),
@@ -58,7 +58,7 @@ func TestRuleDefaultsAreTheContract(t *testing.T) {
 		"drop_response_header": len(r.DropResponseHeaders) == 0,
 	} {
 		if !ok {
-			t.Errorf("the default of %s is not the contract's", name)
+			t.Errorf("the default of %s has changed", name)
 		}
 	}
 }
@@ -67,10 +67,10 @@ func TestRuleHeaders(t *testing.T) {
 	short := policy.Rule{IdentityHeader: "X-Account"}
 	long := policy.Rule{Identity: policy.Identity{Headers: []string{"X-Account", "X-User"}}}
 	if got := short.IdentityHeaders(); !slices.Equal(got, []string{"X-Account"}) {
-		t.Errorf("identity_header: %v", got)
+		t.Errorf("identity_header: got %v, want [X-Account]", got)
 	}
 	if got := long.IdentityHeaders(); !slices.Equal(got, []string{"X-Account", "X-User"}) {
-		t.Errorf("identity.headers: %v", got)
+		t.Errorf("identity.headers: got %v, want [X-Account X-User]", got)
 	}
 	for _, tc := range []struct {
 		header  string
@@ -112,27 +112,27 @@ func TestStatusSet(t *testing.T) {
 		{" 29", nil, []int{229}, false},
 		{"-29", nil, []int{229}, false},
 	} {
-		r := rule(t, nil)
+		r := newRule(t, nil)
 		r.ReleaseStatuses = []policy.StatusSet{"418", tc.set}
-		faults := r.Validate()
-		if good := len(faults) == 0; good != tc.good || !good && faults[0].Path != "release_statuses[1]" {
-			t.Errorf("%q: faults %v, want none: %v", tc.set, faults, tc.good)
+		errs := r.Validate()
+		if good := len(errs) == 0; good != tc.good || !good && errs[0].Path != "release_statuses[1]" {
+			t.Errorf("%q: got errors %v, want valid = %v", tc.set, errs, tc.good)
 		}
 		for _, status := range tc.in {
 			if !tc.set.Has(status) || !r.Releases(status) {
-				t.Errorf("%q has not %d", tc.set, status)
+				t.Errorf("%q does not contain %d", tc.set, status)
 			}
 		}
 		for _, status := range tc.out {
 			if tc.good && (tc.set.Has(status) || r.Releases(status)) {
-				t.Errorf("%q has %d", tc.set, status)
+				t.Errorf("%q unexpectedly contains %d", tc.set, status)
 			}
 		}
 		if !r.Releases(418) {
-			t.Errorf("only the last set counts")
+			t.Errorf("Releases ignores the first status set")
 		}
 	}
 	if none := (policy.Rule{}); none.Releases(429) {
-		t.Error("no set has 429")
+		t.Error("a rule without release_statuses releases 429")
 	}
 }

@@ -9,27 +9,26 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Scope is the space in which a key counts: the same key in two scopes is two
-// operations.
+// A Scope is a key namespace. The same key in two scopes identifies two different operations.
 type Scope struct {
 	Version    string    // the rule's version
-	Tenant     *string   // nil: the rule knows no tenants, or this one may be missing and is
-	Principals []*string // what names the client, in the rule's order; nil: missing, and may be
+	Tenant     *string   // nil if the rule has no tenants, or an optional tenant is missing
+	Principals []*string // client identity values in the rule's order; nil if optional and missing
 	Route      string    // the rule's name if the rule is scoped by route, otherwise ""
 
-	Subject *Subject // of the token that was verified; it is among Principals
+	Subject *Subject // subject of the verified token, if any; also encoded in Principals
 }
 
-// A Subject is the client that a verified token names: the value of a claim, which is
-// unique within the token's issuer.
+// A Subject is the client identified by a verified token. The claim's value is unique only within
+// the token's issuer.
 type Subject struct {
-	Issuer string // the token's iss; "" if it has none
+	Issuer string // the iss claim; may be empty
 	Claim  string // the name of the claim
 	Value  string
 }
 
-// principal joins the parts. It begins with a byte that no header has, so that a client
-// can't name another's subject in a header.
+// principal encodes s as an identity value. It starts with a NUL byte, which identity headers
+// cannot contain, so that a client cannot impersonate a subject through a header.
 func (s *Subject) principal() *string {
 	b := []byte("\x00token")
 	b = appendPart(b, s.Issuer)
@@ -38,10 +37,10 @@ func (s *Subject) principal() *string {
 	return new(string(b))
 }
 
-// Scope reads the scope of a request from the rule's tenant and identity headers, and
-// from the subject of its token, which was verified before; nil stands for none. It
-// returns a *Rejection when one is missing and may not be (missing_identity), or is
-// sent more than once, too long, or not printable ASCII (invalid_identity).
+// Scope builds the scope of a request from the rule's tenant and identity headers and from subject,
+// which must already be verified and is nil without a token. It rejects the request with
+// missing_identity if a required value is absent, and with invalid_identity if a value is repeated,
+// too long, or not printable ASCII.
 func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
 	s := Scope{Version: r.Version}
 	if r.ScopeByRoute {
@@ -70,11 +69,11 @@ func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
 	return s, nil
 }
 
-// subject is the principal of a token; nil stands for a missing one.
+// subject returns the principal for a token's subject, or nil if there is no token.
 func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 	switch {
 	case s == nil && r.Identity.OnMissing == IdentityReject:
-		return nil, Reject(ReasonMissingIdentity, "This request needs a valid bearer token in the header Authorization, which says who the client is.")
+		return nil, Reject(ReasonMissingIdentity, "This request requires a valid bearer token in the Authorization header to identify the client.")
 	case s == nil:
 		return nil, nil
 	case len(s.Value) > r.MaxScopeLength:
@@ -83,23 +82,23 @@ func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 	return s.principal(), nil
 }
 
-// principal reads one identity header; nil stands for a missing one. Its rejections
-// name the header, which the configuration chose, never the value.
+// principal reads one identity header, and returns nil if it is optional and missing. Rejections
+// mention the header's name, which comes from the configuration, but never its value.
 func (r *Rule) principal(header Header, name string, required bool) (*string, *Rejection) {
 	values := header(name)
 	switch {
 	case len(values) == 0 || len(values) == 1 && values[0] == "":
 		if required {
-			return nil, Reject(ReasonMissingIdentity, "The header %s, which says who the client is, is missing.", name)
+			return nil, Reject(ReasonMissingIdentity, "The header %s is required to identify the client.", name)
 		}
 		return nil, nil
 	case len(values) > 1:
-		return nil, Reject(ReasonInvalidIdentity, "The header %s was sent %d times; send it once.", name, len(values))
+		return nil, Reject(ReasonInvalidIdentity, "The header %s was sent %d times. Send it once.", name, len(values))
 	case len(values[0]) > r.MaxScopeLength:
 		return nil, Reject(ReasonInvalidIdentity, "The header %s is longer than %d characters.", name, r.MaxScopeLength)
 	}
 	bad := notPrintable
-	if strings.EqualFold(name, "Authorization") { // a scheme, a space, and credentials (RFC 9110, 11.4)
+	if strings.EqualFold(name, "Authorization") { // a space separates the scheme from the credentials (RFC 9110, section 11.4)
 		bad = func(c rune) bool { return c != ' ' && notPrintable(c) }
 	}
 	if at := strings.IndexFunc(values[0], bad); at >= 0 {
@@ -108,28 +107,28 @@ func (r *Rule) principal(header Header, name string, required bool) (*string, *R
 	return &values[0], nil
 }
 
-// ID names the operation of a key in this scope. Every part is hashed with its length
-// before it, so that no two operations share an ID by shifting bytes between parts, and
-// nothing of a part can be read from it.
+// ID returns the store ID of key in this scope. It is a SHA-256 digest, so it reveals neither the
+// key nor the identity. Each component is length-prefixed, so that moving bytes between components
+// cannot produce the same ID.
 func (s Scope) ID(key Key) driver.ID { return driver.ID(s.hash("idemproxy id 1", string(key))) }
 
-// DerivedID names the operation of a derived key. It equals that of no key that was sent,
-// and of no key that another source gave.
-func (s Scope) DerivedID(key DerivedKey) driver.ID {
+// derivedID returns the store ID of a derived key. It cannot collide with the ID of a
+// client-supplied key or of a key from another source.
+func (s Scope) derivedID(key derivedKey) driver.ID {
 	return driver.ID(s.hash("idemproxy derived id 1", key.kind, key.name, key.value))
 }
 
 // quotaPrefix starts the ID of the entry that counts a scope's keys.
 const quotaPrefix = ".live."
 
-// quotaID names the entry that counts the live keys of this scope.
+// quotaID returns the ID of the entry that counts this scope's keys.
 func (s Scope) quotaID() driver.ID { return quotaPrefix + driver.ID(s.hash("idemproxy scope 1")) }
 
-// hash is what the scope and more parts have in common with nothing else; what says of
-// which kind it is.
-func (s Scope) hash(what string, more ...string) string {
+// hash returns the base64url-encoded digest of the scope and any further parts. The domain string
+// separates different kinds of IDs.
+func (s Scope) hash(domain string, more ...string) string {
 	b := make([]byte, 0, 512)
-	b = appendPart(b, what)
+	b = appendPart(b, domain)
 	b = appendPart(b, s.Version)
 	b = appendPart(b, s.Route)
 	b = appendOptional(b, s.Tenant)
@@ -141,17 +140,17 @@ func (s Scope) hash(what string, more ...string) string {
 		b = appendPart(b, part)
 	}
 	sum := sha256.Sum256(b)
-	return string(base64.RawURLEncoding.AppendEncode(b[:0], sum[:])) // b has room, and is not needed any more
+	return string(base64.RawURLEncoding.AppendEncode(b[:0], sum[:])) // reuse b's buffer
 }
 
-// appendPart appends a string with its length before it.
+// appendPart appends a length-prefixed string.
 func appendPart(b []byte, s string) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s)))
 	return append(b, s...)
 }
 
-// appendOptional appends a string that may be missing; a missing one differs from every
-// string.
+// appendOptional appends an optional string. The encoding of nil differs from that of every string,
+// including the empty one.
 func appendOptional(b []byte, s *string) []byte {
 	if s == nil {
 		return append(b, 0)

@@ -10,9 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// TestScopeIDIsGolden keeps the IDs of this version: another ID for the same operation
-// forgets every live key at an upgrade. The values were computed by a program of its own
-// in another language from the layout in Scope.ID's comment.
+// If IDs changed, an upgrade would lose all stored keys. The expected values come from an
+// independent implementation.
 func TestScopeIDIsGolden(t *testing.T) {
 	for _, tc := range []struct {
 		scope policy.Scope
@@ -29,7 +28,7 @@ func TestScopeIDIsGolden(t *testing.T) {
 	}
 }
 
-// TestScopeIDIsUnambiguous lists operations that a careless join takes for one another.
+// TestScopeIDIsUnambiguous uses operations that would collide under naive concatenation.
 func TestScopeIDIsUnambiguous(t *testing.T) {
 	principals := func(names ...string) policy.Scope {
 		var s policy.Scope
@@ -86,10 +85,10 @@ func TestScopeIDIsUnambiguous(t *testing.T) {
 		}
 		seen[id] = i
 		if op.scope.ID(op.key) != id {
-			t.Errorf("operation %d has two IDs", i)
+			t.Errorf("operation %d has a nondeterministic ID", i)
 		}
 		if !regexp.MustCompile(`^[A-Za-z0-9_-]{43}$`).MatchString(string(id)) {
-			t.Errorf("ID %q is not what dedup.ID promises", id)
+			t.Errorf("got ID %q, want 43 base64url characters", id)
 		}
 	}
 }
@@ -108,7 +107,7 @@ func TestScope(t *testing.T) {
 		reason policy.Reason
 		detail string
 	}{
-		"no identity asked":              {lines: []string{"X-Account: a"}, want: policy.Scope{}},
+		"no identity configured":         {lines: []string{"X-Account: a"}, want: policy.Scope{}},
 		"version":                        {rule: func(r *policy.Rule) { r.Version = "v2" }, want: policy.Scope{Version: "v2"}},
 		"by route":                       {rule: func(r *policy.Rule) { r.ScopeByRoute = true }, want: policy.Scope{Route: "payments"}},
 		"identity":                       {rule: account, lines: []string{"x-account: a"}, want: policy.Scope{Principals: []*string{new("a")}}},
@@ -117,44 +116,44 @@ func TestScope(t *testing.T) {
 		"identity twice":                 {rule: account, lines: []string{"X-Account: a", "X-Account: b"}, reason: "invalid_identity", detail: "X-Account was sent 2 times"},
 		"identity twice, equal":          {rule: account, lines: []string{"X-Account: a", "X-Account: a"}, reason: "invalid_identity", detail: "2 times"},
 		"identity twice, empty":          {rule: account, lines: []string{"X-Account: ", "X-Account: a"}, reason: "invalid_identity", detail: "2 times"},
-		"identity at the bound":          {rule: short, lines: []string{"X-Account: abc"}, want: policy.Scope{Principals: []*string{new("abc")}}},
-		"identity past the bound":        {rule: short, lines: []string{"X-Account: abcd"}, reason: "invalid_identity", detail: "longer than 3"},
+		"identity at the limit":          {rule: short, lines: []string{"X-Account: abc"}, want: policy.Scope{Principals: []*string{new("abc")}}},
+		"identity over the limit":        {rule: short, lines: []string{"X-Account: abcd"}, reason: "invalid_identity", detail: "longer than 3"},
 		"identity with a space":          {rule: account, lines: []string{"X-Account: ab c"}, reason: "invalid_identity", detail: "at index 2."},
 		"identity above ASCII":           {rule: account, lines: []string{"X-Account: abcä"}, reason: "invalid_identity", detail: "at index 3."},
-		"identity of a broken byte":      {rule: account, lines: []string{"X-Account: \xff"}, reason: "invalid_identity", detail: "at index 0."},
-		"identity in quotes is as it is": {rule: account, lines: []string{`X-Account: "a"`}, want: policy.Scope{Principals: []*string{new(`"a"`)}}},
+		"identity with invalid UTF-8":    {rule: account, lines: []string{"X-Account: \xff"}, reason: "invalid_identity", detail: "at index 0."},
+		"identity keeps its quotes":      {rule: account, lines: []string{`X-Account: "a"`}, want: policy.Scope{Principals: []*string{new(`"a"`)}}},
 		"two in the rule's order":        {rule: two, lines: []string{"X-User: u", "X-Account: a"}, want: policy.Scope{Principals: []*string{new("a"), new("u")}}},
 		"second missing":                 {rule: two, lines: []string{"X-Account: a"}, reason: "missing_identity", detail: "X-User"},
 		"anonymous":                      {rule: anonymous, want: policy.Scope{Principals: []*string{nil, nil}}},
-		"anonymous by an empty one":      {rule: anonymous, lines: []string{"X-Account: ", "X-User: u"}, want: policy.Scope{Principals: []*string{nil, new("u")}}},
+		"anonymous with an empty header": {rule: anonymous, lines: []string{"X-Account: ", "X-User: u"}, want: policy.Scope{Principals: []*string{nil, new("u")}}},
 		"anonymous but invalid":          {rule: anonymous, lines: []string{"X-Account: a b"}, reason: "invalid_identity", detail: "X-Account"},
 		"anonymous but twice":            {rule: anonymous, lines: []string{"X-User: ", "X-User: "}, reason: "invalid_identity", detail: "X-User"},
 		"tenant":                         {rule: tenant, lines: []string{"X-Tenant: t"}, want: policy.Scope{Tenant: new("t")}},
 		"tenant missing":                 {rule: tenant, reason: "missing_identity", detail: "X-Tenant"},
 		"tenant empty":                   {rule: tenant, lines: []string{"X-Tenant: "}, reason: "missing_identity", detail: "X-Tenant"},
-		"tenant required by word":        {rule: func(r *policy.Rule) { tenant(r); r.RequireTenant = new(true) }, reason: "missing_identity", detail: "X-Tenant"},
+		"tenant explicitly required":     {rule: func(r *policy.Rule) { tenant(r); r.RequireTenant = new(true) }, reason: "missing_identity", detail: "X-Tenant"},
 		"tenant not required":            {rule: optional, want: policy.Scope{}},
 		"tenant not required, empty":     {rule: optional, lines: []string{"X-Tenant: "}, want: policy.Scope{}},
-		"tenant not required, there":     {rule: optional, lines: []string{"X-Tenant: t"}, want: policy.Scope{Tenant: new("t")}},
+		"tenant not required, present":   {rule: optional, lines: []string{"X-Tenant: t"}, want: policy.Scope{Tenant: new("t")}},
 		"tenant not required, invalid":   {rule: optional, lines: []string{"X-Tenant: \t"}, reason: "invalid_identity", detail: "X-Tenant"},
-		"tenant past the bound":          {rule: short, lines: []string{"X-Tenant: abcd", "X-Account: a"}, reason: "invalid_identity", detail: "X-Tenant is longer than 3"},
-		"the anonymous still need a tenant": {
+		"tenant over the limit":          {rule: short, lines: []string{"X-Tenant: abcd", "X-Account: a"}, reason: "invalid_identity", detail: "X-Tenant is longer than 3"},
+		"anonymous clients still need a tenant": {
 			rule:   func(r *policy.Rule) { anonymous(r); tenant(r) },
 			reason: "missing_identity", detail: "X-Tenant",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, rejection := rule(t, tc.rule).Scope(headers(tc.lines...), nil)
+			got, rejection := newRule(t, tc.rule).Scope(headers(tc.lines...), nil)
 			wantRejection(t, rejection, tc.reason, tc.detail)
 			if !equalScopes(got, tc.want) {
-				t.Errorf("scope %s, want %s", got.ID("k"), tc.want.ID("k"))
+				t.Errorf("got scope %s, want %s", got.ID("k"), tc.want.ID("k"))
 			}
 		})
 	}
 }
 
-// TestScopeOfSubjects: clients that tokens name differ from each other and from all that
-// headers name.
+// Clients identified by token must not collide with each other or with clients identified by
+// header.
 func TestScopeOfSubjects(t *testing.T) {
 	token := func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = "sub", "/secret" }
 	anonymous := func(r *policy.Rule) { token(r); r.Identity.OnMissing = policy.IdentityAnonymous }
@@ -183,32 +182,33 @@ func TestScopeOfSubjects(t *testing.T) {
 		{both, subject("i", "sub", "x"), []string{"X-Account: y"}},
 		{token, subject("i", "sub", "x y\x00é"), nil},
 	} {
-		scope, rejection := rule(t, tc.rule).Scope(headers(tc.lines...), tc.subject)
+		scope, rejection := newRule(t, tc.rule).Scope(headers(tc.lines...), tc.subject)
 		if rejection != nil {
 			t.Fatalf("client %d: %v", i, rejection)
 		}
 		id := scope.ID("k")
 		if first, ok := seen[id]; ok {
-			t.Errorf("clients %d and %d are one", first, i)
+			t.Errorf("clients %d and %d share a scope", first, i)
 		}
 		seen[id] = i
 	}
-	// Lengths above 0x20 are printable, too: only the first byte tells a subject from what a header may have.
+	// Length prefixes above 0x20 are printable, so only the leading NUL keeps a header from
+	// imitating this subject.
 	long := strings.Repeat("x", 40)
-	scope, rejection := rule(t, token).Scope(headers(), subject(long, long, long))
+	scope, rejection := newRule(t, token).Scope(headers(), subject(long, long, long))
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	_, rejection = rule(t, account).Scope(headers("X-Account: "+*scope.Principals[0]), nil)
+	_, rejection = newRule(t, account).Scope(headers("X-Account: "+*scope.Principals[0]), nil)
 	wantRejection(t, rejection, "invalid_identity", "at index 0")
-	_, rejection = rule(t, token).Scope(headers("X-Account: x"), nil)
+	_, rejection = newRule(t, token).Scope(headers("X-Account: x"), nil)
 	wantRejection(t, rejection, "missing_identity", "bearer token")
-	_, rejection = rule(t, both).Scope(headers(), subject("i", "sub", "x"))
+	_, rejection = newRule(t, both).Scope(headers(), subject("i", "sub", "x"))
 	wantRejection(t, rejection, "missing_identity", "X-Account")
-	_, rejection = rule(t, token).Scope(headers(), subject("i", "sub", strings.Repeat("x", 256)))
+	_, rejection = newRule(t, token).Scope(headers(), subject("i", "sub", strings.Repeat("x", 256)))
 	wantRejection(t, rejection, "invalid_identity", "longer than 255")
-	if _, rejection := rule(t, nil).Scope(headers(), subject("i", "sub", "x")); rejection != nil {
-		t.Errorf("a rule without tokens refuses: %v", rejection)
+	if _, rejection := newRule(t, nil).Scope(headers(), subject("i", "sub", "x")); rejection != nil {
+		t.Errorf("rule without identity.jwt: got %v, want no rejection", rejection)
 	}
 }
 
@@ -217,8 +217,8 @@ func equalScopes(a, b policy.Scope) bool {
 	return a.Version == b.Version && a.Route == b.Route && equal(a.Tenant, b.Tenant) && slices.EqualFunc(a.Principals, b.Principals, equal)
 }
 
-func TestIdentityIsNeverRepeated(t *testing.T) {
-	r := rule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account"; r.TenantHeader = "X-Tenant" })
+func TestRejectionDoesNotEchoIdentity(t *testing.T) {
+	r := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account"; r.TenantHeader = "X-Tenant" })
 	for _, value := range []string{"SEKRIT x", "SEKRIT\x00", "äSEKRIT", strings.Repeat("SEKRIT", 50)} {
 		for _, lines := range [][]string{
 			{"X-Tenant: t", "X-Account: " + value},
@@ -227,32 +227,31 @@ func TestIdentityIsNeverRepeated(t *testing.T) {
 		} {
 			_, rejection := r.Scope(headers(lines...), nil)
 			if rejection == nil {
-				t.Errorf("%q is accepted", lines)
+				t.Errorf("%q was accepted, want a rejection", lines)
 			} else if strings.Contains(rejection.Error()+rejection.Detail, "SEKRIT") {
-				t.Errorf("the rejection of %q repeats it: %v", lines, rejection)
+				t.Errorf("the rejection of %q echoes the value: %v", lines, rejection)
 			}
 		}
 	}
 }
 
-// TestTokens: a token is what dedup.Token promises, and no two are the same.
-func TestTokens(t *testing.T) {
+func TestNewToken(t *testing.T) {
 	seen := map[driver.Token]bool{}
 	for range 1000 {
 		token := driver.NewToken()
 		if !regexp.MustCompile(`^[A-Za-z0-9_-]{22}$`).MatchString(string(token)) || len(token) != driver.TokenLength {
-			t.Fatalf("token %q", token)
+			t.Fatalf("got token %q, want 22 base64url characters", token)
 		}
 		if seen[token] {
-			t.Fatalf("token %q twice", token)
+			t.Fatalf("duplicate token %q", token)
 		}
 		seen[token] = true
 	}
 }
 
-// TestScopeOfCredentials: a client may be who its credentials say, and those have a space.
+// Authorization can serve as the identity header, although its value contains a space.
 func TestScopeOfCredentials(t *testing.T) {
-	r := rule(t, func(r *policy.Rule) { r.IdentityHeader = "authorization" })
+	r := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "authorization" })
 	id := func(value string) driver.ID {
 		s, rejection := r.Scope(func(string) []string { return []string{value} }, nil)
 		if rejection != nil {
@@ -261,26 +260,25 @@ func TestScopeOfCredentials(t *testing.T) {
 		return s.ID("k")
 	}
 	if id("Bearer abc") == id("Bearer abd") || id("Bearer a") == id("Basic a") {
-		t.Error("two credentials are one client")
+		t.Error("different credentials share a scope")
 	}
 	if _, rejection := r.Scope(func(string) []string { return []string{"Bearer\tabc"} }, nil); rejection == nil {
-		t.Error("a tab is no part of credentials")
+		t.Error("credentials with a tab were accepted")
 	}
-	other := rule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account" })
+	other := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account" })
 	if _, rejection := other.Scope(func(string) []string { return []string{"a b"} }, nil); rejection == nil {
-		t.Error("another identity has no spaces")
+		t.Error("a space was accepted in an identity header other than Authorization")
 	}
 }
 
-// TestObservedIDsAreOthers: what is kept under one is found under no ID that enforce uses.
-func TestObservedIDsAreOthers(t *testing.T) {
+func TestObserveModeUsesSeparateIDs(t *testing.T) {
 	seen := map[driver.ID]bool{}
 	for _, mode := range []policy.Mode{policy.ModeEnforce, policy.ModeObserve} {
-		r := rule(t, func(r *policy.Rule) { r.Mode = mode })
+		r := newRule(t, func(r *policy.Rule) { r.Mode = mode })
 		for _, key := range []policy.Key{"a", "b"} {
 			id := r.ID(policy.Scope{}, key)
 			if seen[id] || len(id) != 43 || r.ID(policy.Scope{}, key) != id {
-				t.Errorf("%s of %s", id, key)
+				t.Errorf("ID %s of key %s is duplicated, malformed or nondeterministic", id, key)
 			}
 			seen[id] = true
 		}

@@ -9,26 +9,27 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// KeyState is what a key is to people.
+// A KeyState is the state of a key as shown to clients and operators.
 type KeyState string
 
-// States of a key.
+// The states of a key.
 const (
 	KeyFree       KeyState = "free"
 	KeyInProgress KeyState = "in-progress"
-	KeyUnknown    KeyState = "unknown" // marked so, or a claim whose lease has ended
+	KeyUnknown    KeyState = "unknown" // marked as unknown, or a claim whose lease has expired
 	KeyCompleted  KeyState = "completed"
-	// KeyUnreadable: a record that can't be read, for lack of an encryption key or of another
-	// version's knowledge.
+	// KeyUnreadable is the state of a record that cannot be decoded, for example because its
+	// encryption key is missing or a newer version wrote it.
 	KeyUnreadable KeyState = "unreadable"
 )
 
-// KeyStates returns the states that keys can be listed by.
+// KeyStates returns the states by which a key listing can be filtered.
 func KeyStates() []KeyState {
 	return []KeyState{KeyInProgress, KeyUnknown, KeyCompleted, KeyUnreadable}
 }
 
-// EntryState is the state of the entries that a key in this state has; Free stands for all.
+// EntryState returns the store state that corresponds to s. For any state not in KeyStates it
+// returns driver.Free, which matches all entries in a listing.
 func (s KeyState) EntryState() driver.State {
 	switch s {
 	case KeyInProgress:
@@ -42,17 +43,18 @@ func (s KeyState) EntryState() driver.State {
 	}
 }
 
-// KeyStateOf is what an entry in this state is to people.
+// KeyStateOf returns the KeyState that corresponds to a store state.
 func KeyStateOf(s driver.State) KeyState {
 	return [...]KeyState{driver.Free: KeyFree, driver.Claimed: KeyInProgress, driver.Unknown: KeyUnknown, driver.Recorded: KeyCompleted}[s]
 }
 
-// A KeyStatus is what a client may learn of a key of its own without sending the request again.
+// A KeyStatus is the information that a client can query about one of its keys without repeating
+// the request.
 type KeyStatus struct {
 	State     KeyState  `json:"state"`                         // KeyFree, KeyInProgress, KeyUnknown or KeyCompleted
-	Status    int       `json:"status,omitempty"`              // of the recorded response
-	Completed time.Time `json:"completed_at,omitzero"`         // when that was complete, by the replica's clock
-	NotStored bool      `json:"response_not_stored,omitempty"` // it was not kept, and won't be replayed
+	Status    int       `json:"status,omitempty"`              // status code of the recorded response
+	Completed time.Time `json:"completed_at,omitzero"`         // completion time, by the executing instance's clock
+	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored and cannot be replayed
 }
 
 // Status returns the state of a key, following its redirects to the last hop.

@@ -13,19 +13,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Admin is what operators see of keys and do to them by hand. The command line and the control
-// listener share it. What it removes it writes into the audit log.
+// An Admin inspects and changes keys on behalf of an operator. It backs both the command line and
+// the control API, and records its changes in the audit log. It is safe for concurrent use.
 //
-// An ID that holds a recorded redirect stands for the last hop of its chain.
+// If an ID holds a recorded redirect, methods act on the last hop of its chain.
 type Admin struct {
 	Store driver.Store
-	By    string // who acts, for the audit log
+	By    string // operator name for the audit log
 }
 
-// A KeyError is why a key stays as it is. Programs rely on its code.
+// A KeyError is the reason why a key was left unchanged. Its value is a stable, machine-readable
+// code.
 type KeyError string
 
-// Why a key stays as it is.
+// Reasons for leaving a key unchanged.
 const (
 	ErrKeyFree      KeyError = "key_free"
 	ErrKeyLive      KeyError = "key_live"
@@ -39,62 +40,64 @@ func (e KeyError) Error() string {
 	case ErrKeyFree:
 		return "the key is free"
 	case ErrKeyLive:
-		return "a request with the key is running"
+		return "a request with this key is in progress"
 	case ErrKeyCompleted:
 		return "the key has a recorded response"
 	case ErrKeyChanged:
-		return "the key changed meanwhile; look at it again"
+		return "the key has changed since it was read; inspect it again"
 	default:
 		return string(e)
 	}
 }
 
-// ErrNotAudited is returned beside its cause.
-var ErrNotAudited = errors.New("it is done, but the audit log could not be written")
+// ErrNotAudited reports that a change succeeded but could not be logged. It is wrapped together
+// with the underlying error.
+var ErrNotAudited = errors.New("the change was applied, but the audit log could not be written")
 
-// A Filter says which keys are meant. Its zero value means all.
+// A Filter selects keys. A zero field matches all keys.
 type Filter struct {
-	State     dedup.KeyState // empty: every state
-	Route     string         // empty: every route
-	Cause     string         // of an unknown outcome, or NoCause; empty: any
-	OlderThan time.Duration  // claimed or completed longer ago, by this replica's clock; 0: any
-	Since     time.Duration  // claimed or completed not longer ago, likewise
+	State     dedup.KeyState
+	Route     string
+	Cause     string        // cause of an unknown outcome, or NoCause
+	OlderThan time.Duration // minimum time since the claim or completion, by the local clock
+	Since     time.Duration // maximum time since the claim or completion, by the local clock
 }
 
-// NoCause stands for the cause of an unknown outcome that nobody marked: the replica that sent the request died.
+// NoCause is the Filter.Cause that matches unknown outcomes without a recorded cause. They result
+// from an expired lease, typically after an instance crashed.
 const NoCause = "none"
 
-func (f Filter) has(k *KeyDetails) bool {
+func (f Filter) matches(k *KeyDetails) bool {
 	return (f.State == "" || f.State == k.State) && (f.Route == "" || f.Route == k.Route) &&
 		(f.Cause == "" || f.Cause == k.Cause || f.Cause == NoCause && k.State == dedup.KeyUnknown && k.Cause == "") &&
 		(f.OlderThan == 0 || !k.Since.IsZero() && time.Since(k.Since) > f.OlderThan) &&
 		(f.Since == 0 || time.Since(k.Since) <= f.Since)
 }
 
-// A KeyPage is a part of a listing.
+// A KeyPage is one page of a key listing.
 type KeyPage struct {
 	Keys []KeyDetails `json:"keys"`
-	Next string       `json:"next,omitempty"` // the cursor of the next page; empty after the last one
+	Next string       `json:"next,omitempty"` // cursor of the next page; empty on the last page
 }
 
-// A PurgeResult is a part of a purge.
+// A PurgeResult is the result of purging one page of keys.
 type PurgeResult struct {
 	Removed int    `json:"removed"`
 	Next    string `json:"next,omitempty"`
 }
 
-// Show returns what is known of a key, with the recorded response if that is asked for. A free
-// key is no error.
-func (k Admin) Show(ctx context.Context, id driver.ID, response bool) (KeyDetails, error) {
+// Show returns the details of a key, including the recorded response if withResponse is set. A free
+// key is not an error.
+func (k Admin) Show(ctx context.Context, id driver.ID, withResponse bool) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("show key: %w", err)
 	}
-	return details(e, response), nil
+	return details(e, withResponse), nil
 }
 
-// List returns a page of the keys that are meant, from the cursor on. See Store.List for what
-// a listing promises.
+// List returns a page of the keys that match f, starting at cursor. See driver.Store.List for the
+// consistency guarantees.
 func (k Admin) List(ctx context.Context, f Filter, cursor string, limit int) (KeyPage, error) {
 	_, page, err := k.list(ctx, f, cursor, limit)
 	return page, err
@@ -116,17 +119,18 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 			e.ID = id
 		}
 		if e.State == driver.Free {
-			continue // gone meanwhile
+			continue // expired or removed since it was listed
 		}
-		if known := details(e, false); f.has(&known) {
-			page.Keys, entries = append(page.Keys, known), append(entries, e)
+		if current := details(e, false); f.matches(&current) {
+			page.Keys, entries = append(page.Keys, current), append(entries, e)
 		}
 	}
 	return entries, page, nil
 }
 
-// Resolve settles unknown outcomes with what an operator found out. r must be valid. A key that
-// stays as it is is no error, unless it is the only one.
+// Resolve applies r, which must be valid, to keys with unknown outcomes. Keys that cannot be
+// resolved are listed in the result. If r names a single key, its KeyError is also returned as the
+// error.
 func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error) {
 	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve}
 	if r.Response != nil {
@@ -134,14 +138,14 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 	}
 	var err error
 	for _, seen := range r.Keys {
-		var was KeyDetails
-		was, err = k.replace(ctx, seen.ID, func(e driver.Entry, known KeyDetails) (driver.Entry, error) { return r.settle(seen, e, known) })
+		var old KeyDetails
+		old, err = k.replace(ctx, seen.ID, func(e driver.Entry, current KeyDetails) (driver.Entry, error) { return r.replacement(seen, e, current) })
 		if err == nil {
 			done.Resolved++
-			action.add(was)
+			action.add(old)
 			continue
 		}
-		if code, stays := errors.AsType[KeyError](err); stays {
+		if code, skipped := errors.AsType[KeyError](err); skipped {
 			if done.Kept = append(done.Kept, SkippedKey{seen.ID, code}); len(r.Keys) > 1 {
 				err = nil
 			}
@@ -153,12 +157,12 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 	return done, k.audit(ctx, action, err)
 }
 
-// settle returns what comes in the place of an unknown outcome, or why that stays.
-func (r *Resolution) settle(seen KeyRef, e driver.Entry, known KeyDetails) (driver.Entry, error) {
+// replacement returns the entry that replaces e, or a KeyError if e must not be changed.
+func (r *Resolution) replacement(seen KeyRef, e driver.Entry, current KeyDetails) (driver.Entry, error) {
 	switch {
 	case e.State == driver.Recorded:
 		return driver.Entry{}, ErrKeyCompleted
-	case seen.changed(known):
+	case seen.changed(current):
 		return driver.Entry{}, ErrKeyChanged
 	case e.State == driver.Claimed && !r.Force:
 		return driver.Entry{}, ErrKeyLive
@@ -168,12 +172,12 @@ func (r *Resolution) settle(seen KeyRef, e driver.Entry, known KeyDetails) (driv
 	return dedup.ResolvedEntry(e, r.Response.record(time.Now()))
 }
 
-// Remove forgets a recorded response, or an unknown outcome: the next request with the key is
-// executed. It returns what it removed, or would not remove.
+// Remove deletes a recorded response or an unknown outcome, so that the next request with the key
+// is executed. It returns the key's previous details, also with a KeyError.
 func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
-	was, err := k.replace(ctx, seen.ID, func(e driver.Entry, known KeyDetails) (driver.Entry, error) {
+	old, err := k.replace(ctx, seen.ID, func(e driver.Entry, current KeyDetails) (driver.Entry, error) {
 		switch {
-		case seen.changed(known):
+		case seen.changed(current):
 			return driver.Entry{}, ErrKeyChanged
 		case e.State == driver.Claimed:
 			return driver.Entry{}, ErrKeyLive
@@ -181,43 +185,43 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 		return driver.Entry{}, nil
 	})
 	if err != nil {
-		return was, err
+		return old, err
 	}
 	action := Action{Action: ActionPurge}
-	action.add(was)
-	return was, k.appendAudit(ctx, action)
+	action.add(old)
+	return old, k.appendAudit(ctx, action)
 }
 
-// replace puts what next returns in the place of what is under a key, as long as that stays what it
-// was. It returns what was there.
+// replace swaps the entry at id for the result of next, and returns the details of the old entry.
+// It returns ErrKeyChanged if the entry changes concurrently.
 func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)
 	}
-	known := details(e, false)
+	current := details(e, false)
 	if e.State == driver.Free {
-		return known, ErrKeyFree
+		return current, ErrKeyFree
 	}
-	entry, err := next(e, known)
+	entry, err := next(e, current)
 	if err != nil {
-		return known, err
+		return current, err
 	}
 	_, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), entry)
 	switch {
 	case err != nil:
-		return known, fmt.Errorf("change key: %w", err)
+		return current, fmt.Errorf("change key: %w", err)
 	case !swapped:
-		return known, ErrKeyChanged
+		return current, ErrKeyChanged
 	}
 	if entry.State == driver.Free {
 		dedup.CleanUp(ctx, k.Store, e)
 	}
-	return known, nil
+	return current, nil
 }
 
-// Purge removes the recorded responses and unknown outcomes that are meant, of about limit keys
-// from the cursor on. Claims of running requests stay, and so does what changes meanwhile.
+// Purge removes the recorded responses and unknown outcomes that match f from one page of about
+// limit keys, starting at cursor. It skips keys that are in progress or change concurrently.
 func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (PurgeResult, error) {
 	entries, page, err := k.list(ctx, f, cursor, limit)
 	if err != nil {
@@ -234,15 +238,15 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 	return done, k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
 }
 
-// purgeChain removes first and the hops after it, last hop first, and adds their
-// IDs to removed. It stops at a hop that must stay, which needs its ancestors.
+// purgeChain removes first and the hops after it, last hop first, and adds their IDs to removed. It
+// stops at a hop that must be kept, because that hop needs its ancestors.
 func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, removed map[driver.ID]bool) error {
 	chain, err := dedup.ReadChain(ctx, k.Store, first)
 	if err != nil {
 		return err
 	}
 	for _, e := range slices.Backward(chain) {
-		if known := details(e, false); e.State == driver.Claimed || removed[e.ID] || !f.has(&known) {
+		if current := details(e, false); e.State == driver.Claimed || removed[e.ID] || !f.matches(&current) {
 			return nil
 		}
 		if _, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), driver.Entry{}); err != nil || !swapped {

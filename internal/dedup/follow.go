@@ -3,6 +3,7 @@ package dedup
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"idemproxy/internal/dedup/policy"
@@ -12,12 +13,13 @@ import (
 // A follower is a retry that receives a response while it is still being recorded. It replays the stored
 // parts, then polls for new ones until the final record appears.
 
-// lookAgain is the interval at which followers poll the store.
-const lookAgain = 200 * time.Millisecond
+// pollInterval is the interval at which followers poll the store.
+const pollInterval = 200 * time.Millisecond
 
-// follow decides whether a request can follow the response of a running one. The decision is empty if there
-// is nothing to follow yet. barred reports that the request is not entitled to a replay of that response.
-func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, barred bool) {
+// follow decides whether op can follow the response of a running request. The decision is empty if
+// there is nothing to follow yet. cannotFollow reports that op is not entitled to a replay of that
+// response.
+func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, cannotFollow bool) {
 	if rule.InFlight != policy.InFlightWait {
 		return Decision{}, false
 	}
@@ -45,45 +47,37 @@ func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entr
 	return first
 }
 
-// A reply is the result of a store read that is shared by the followers in this process.
-type reply struct {
-	driver.Entry
-	err  error
-	done chan struct{} // closed when Entry and err are set
-}
-
-// look reads a store entry. Followers of a live recording share one read. The read ignores the client's
-// context, because canceling it would cost a store connection.
-func (r *Recording) look(id driver.ID) (driver.Entry, error) {
+// load reads a store entry. Followers of a live recording share one read, and reuse a miss for half
+// a polling interval, so that the load on the store does not grow with their number. The read
+// ignores the client's context, because canceling it would cost a store connection.
+func (r *Recording) load(id driver.ID) (driver.Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
 	}
-	mine, key := &reply{done: make(chan struct{})}, replyKey{r.holder, id}
-	if other, asked := r.ledger.replies.LoadOrStore(key, mine); asked {
-		others := other.(*reply)
-		<-others.done
-		return others.Entry, others.err
-	}
-	defer close(mine.done)
-	mine.Entry, mine.err = r.ledger.store.Get(context.Background(), id)
-	if mine.State == driver.Recorded { // too large to cache
-		r.ledger.replies.Delete(key)
-	} else {
-		time.AfterFunc(lookAgain/2, func() { r.ledger.replies.Delete(key) })
-	}
-	return mine.Entry, mine.err
+	key := readKey{r.holder, id}
+	read, _ := r.ledger.reads.LoadOrStore(key, sync.OnceValues(func() (driver.Entry, error) {
+		e, err := r.ledger.store.Get(context.Background(), id)
+		if e.State == driver.Recorded { // too large to cache
+			r.ledger.reads.Delete(key)
+		} else {
+			time.AfterFunc(pollInterval/2, func() { r.ledger.reads.Delete(key) })
+		}
+		return e, err
+	}))
+	return read.(func() (driver.Entry, error))()
 }
 
-// A replyKey identifies a shared read. It includes the token, so that a reply about an earlier claim
+// A readKey identifies a shared read. It includes the token, so that a result from an earlier claim
 // of the same key is never reused.
-type replyKey struct {
+type readKey struct {
 	holder driver.Token
 	id     driver.ID
 }
 
-// lookForEnd checks whether the followed request has ended, and sleeps for one interval if it has not.
-func (r *Recording) lookForEnd(ctx context.Context) error {
-	e, err := r.look(r.id)
+// pollForEnd checks whether the followed request has finished, and sleeps for one interval if it
+// has not.
+func (r *Recording) pollForEnd(ctx context.Context) error {
+	e, err := r.load(r.id)
 	switch {
 	case errors.Is(err, driver.ErrUnreadable):
 		return err
@@ -96,7 +90,7 @@ func (r *Recording) lookForEnd(ctx context.Context) error {
 	default:
 		return r.end(e)
 	}
-	if !pause(ctx) {
+	if !waitForPoll(ctx) {
 		return ctx.Err()
 	}
 	return nil

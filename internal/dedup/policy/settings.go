@@ -1,0 +1,261 @@
+package policy
+
+import (
+	"strings"
+	"time"
+)
+
+// Identity configures how clients are identified: by headers, by a verified token, or both.
+type Identity struct {
+	// Headers lists the request headers that together identify the client. Their order matters.
+	Headers []string `yaml:"headers"`
+	// OnMissing selects how to handle a request that lacks one of the headers or the token.
+	OnMissing MissingIdentity `yaml:"on_missing"`
+	// JWT identifies the client by a verified bearer token.
+	JWT JWT `yaml:"jwt"`
+}
+
+// JWT configures the verification of a JSON Web Token (RFC 7519) sent as a bearer token (RFC 6750)
+// in the Authorization header. Exactly one source of verification keys must be set.
+type JWT struct {
+	// Claim is the token claim that identifies the client, such as sub. If empty, tokens are not
+	// read.
+	Claim string `yaml:"claim"`
+	// JWKSURL is the URL of the issuer's public keys, as a JWK Set (RFC 7517).
+	JWKSURL URL `yaml:"jwks_url"`
+	// JWKSFile is the path of a file that contains a JWK Set.
+	JWKSFile string `yaml:"jwks_file"`
+	// SecretFile is the path of a file that contains an HMAC secret of at least 32 bytes.
+	SecretFile string `yaml:"secret_file"`
+	// Issuer is the required value of the iss claim. If empty, any issuer is accepted.
+	Issuer string `yaml:"issuer"`
+	// Audience is a value that the aud claim must contain. If empty, any audience is accepted.
+	Audience string `yaml:"audience"`
+	// OnInvalid selects how to handle a request with an invalid token.
+	OnInvalid InvalidToken `yaml:"on_invalid"`
+}
+
+// A KeySource is a part of a request from which a key is derived. Exactly one field must be set.
+type KeySource struct {
+	// Header is the name of a request header.
+	Header string `yaml:"header"`
+	// JSON is a JSON pointer (RFC 6901) into the body.
+	JSON string `yaml:"json"`
+	// Query is the name of a query parameter.
+	Query string `yaml:"query"`
+	// Form is the name of a form field in the body.
+	Form string `yaml:"form"`
+	// All combines several values into one key. The source matches only if all of them are present.
+	All []Selector `yaml:"all"`
+	// Fingerprint uses the request's fingerprint as the key, so that identical requests within this
+	// time window are duplicates.
+	Fingerprint time.Duration `yaml:"fingerprint"`
+	// Pass forwards the request unguarded if no earlier source matched. It can be written as the
+	// plain string pass.
+	Pass bool `yaml:"pass"`
+}
+
+// A Selector selects one component of a combined key. Exactly one field must be set.
+type Selector struct {
+	// Header is the name of a request header.
+	Header string `yaml:"header"`
+	// JSON is a JSON pointer (RFC 6901) into the body.
+	JSON string `yaml:"json"`
+	// Query is the name of a query parameter.
+	Query string `yaml:"query"`
+	// Form is the name of a form field in the body.
+	Form string `yaml:"form"`
+}
+
+func (s *KeySource) selector() Selector { return Selector{s.Header, s.JSON, s.Query, s.Form} }
+
+// ReplayAuth configures an authorization service that is called with the client's headers before a
+// response is replayed.
+type ReplayAuth struct {
+	// URL is the endpoint of the authorization service. If empty, the check is disabled.
+	URL URL `yaml:"url"`
+	// Timeout limits the duration of the authorization request.
+	Timeout time.Duration `yaml:"timeout"`
+}
+
+// Errors configures the error responses that the proxy generates.
+type Errors struct {
+	// Format selects the format of the response body.
+	Format ErrorFormat `yaml:"format"`
+	// Codes maps built-in error codes to custom ones, such as key_reuse to IDEMPOTENCY_CONFLICT.
+	Codes map[Reason]string `yaml:"codes"`
+}
+
+// CORS configures Cross-Origin Resource Sharing for a route, as defined by the Fetch standard.
+type CORS struct {
+	// Origins lists the allowed origins, such as https://shop.example. If empty, CORS is left to
+	// the upstream.
+	Origins []string `yaml:"origins"`
+	// Credentials allows cross-origin requests to include cookies.
+	Credentials bool `yaml:"credentials"`
+}
+
+// FingerprintRule configures which parts of a request its fingerprint covers.
+type FingerprintRule struct {
+	// Enabled turns on fingerprint comparison. If false, all requests with the same key count as
+	// the same request.
+	Enabled bool `yaml:"enabled"`
+	// Parts lists the request parts to compare: method, path, query and body. Headers that change
+	// the meaning of a request, such as Content-Range and X-HTTP-Method-Override, are always
+	// compared; docs/rules.md lists them.
+	Parts []Part `yaml:"parts"`
+	// Body selects how bodies are compared. auto compares forms by their fields and files, and
+	// other bodies byte by byte. json additionally compares JSON by value. exact compares all
+	// bodies byte by byte.
+	Body BodyMode `yaml:"body"`
+	// Headers lists additional request headers to compare.
+	Headers []string `yaml:"headers"`
+	// Cookies lists cookies to compare, such as the session cookie.
+	Cookies []string `yaml:"cookies"`
+	// Ignore lists the parts of a body to exclude from the comparison: form field names, such as
+	// token or *.x, and JSON pointers (RFC 6901).
+	Ignore []string `yaml:"ignore"`
+}
+
+// Mode selects what a rule does with matching requests.
+type Mode string
+
+// The modes of a rule.
+const (
+	ModeEnforce Mode = "enforce" // guard requests
+	ModeObserve Mode = "observe" // pass requests through, and report what enforce would have done
+	ModeOff     Mode = "off"     // pass requests through, even if a less specific rule matches
+)
+
+// UnmarshalText implements encoding.TextUnmarshaler. It accepts "false" for ModeOff, because YAML
+// 1.1 tools convert an unquoted off to false.
+func (m *Mode) UnmarshalText(text []byte) error {
+	*m = Mode(text)
+	if *m == "false" {
+		*m = ModeOff
+	}
+	return nil
+}
+
+// MissingHeader selects how to handle a matching request that has no key.
+type MissingHeader string
+
+// The policies for a missing key.
+const (
+	MissingReject      MissingHeader = "reject"       // respond with 400 missing_key
+	MissingPassThrough MissingHeader = "pass-through" // forward the request unguarded
+	MissingDerive      MissingHeader = "derive"       // derive a key from Rule.KeyFrom
+)
+
+// MissingIdentity selects how to handle a request without a client identity.
+type MissingIdentity string
+
+// The policies for a missing identity.
+const (
+	IdentityReject    MissingIdentity = "reject"    // respond with 400 missing_identity
+	IdentityAnonymous MissingIdentity = "anonymous" // all unidentified clients share one scope
+)
+
+// UnknownOutcome selects how to handle a key whose request may or may not have been executed.
+type UnknownOutcome string
+
+// The policies for an unknown outcome.
+const (
+	UnknownHold    UnknownOutcome = "hold"    // at most once: reject retries until the key expires or is resolved
+	UnknownRelease UnknownOutcome = "release" // at least once: execute the next retry
+)
+
+// StoreFailure selects how to handle a request while the store is unavailable.
+type StoreFailure string
+
+// The policies for a store failure.
+const (
+	StoreReject      StoreFailure = "reject"       // respond with 503 store_unavailable
+	StorePassThrough StoreFailure = "pass-through" // forward the request unguarded
+)
+
+// A Part is a component of a request that a fingerprint can cover.
+type Part string
+
+// The parts of a fingerprint.
+const (
+	PartMethod Part = "method"
+	PartPath   Part = "path"
+	PartQuery  Part = "query"
+	PartBody   Part = "body"
+)
+
+// BodyMode selects how request bodies are compared.
+type BodyMode string
+
+// The body comparison modes.
+const (
+	BodyAuto  BodyMode = "auto"  // compare forms by field, and other bodies byte by byte
+	BodyExact BodyMode = "exact" // compare byte by byte
+	BodyJSON  BodyMode = "json"  // like BodyAuto, but compare JSON by value
+)
+
+// InFlight selects how to handle a request whose key is in progress.
+type InFlight string
+
+// The policies for a key in progress.
+const (
+	InFlightReject InFlight = "reject" // respond with 409 in_progress
+	InFlightWait   InFlight = "wait"   // wait for the original request's response
+)
+
+// InvalidToken selects how to handle a request with an invalid token.
+type InvalidToken string
+
+// The policies for an invalid token.
+const (
+	InvalidReject  InvalidToken = "reject"  // respond with 401 invalid_token
+	InvalidMissing InvalidToken = "missing" // treat the token as missing; see Identity.OnMissing
+)
+
+// ErrorFormat selects the body format of the proxy's error responses.
+type ErrorFormat string
+
+// The error response formats.
+const (
+	ErrorsProblem ErrorFormat = "problem" // application/problem+json, RFC 9457
+	ErrorsSimple  ErrorFormat = "simple"  // {"error": …, "code": …} as application/json
+)
+
+// A URL is the address of an external service. Its query may contain a secret, and is redacted when
+// the URL is printed or marshaled.
+type URL string
+
+// String returns the URL with its query replaced by [hidden].
+func (u URL) String() string {
+	if address, query, _ := strings.Cut(string(u), "?"); query != "" {
+		return address + "?[hidden]"
+	}
+	return string(u)
+}
+
+// MarshalText implements encoding.TextMarshaler. It redacts the query, like String.
+func (u URL) MarshalText() ([]byte, error) { return []byte(u.String()), nil }
+
+// Names is a list of names that can also be written as a single string.
+type Names []string
+
+// A StatusSet is one status code ("429") or a class of them ("5xx").
+type StatusSet string
+
+// Has reports whether the set contains status.
+func (s StatusSet) Has(status int) bool {
+	if len(s) != 3 || status < 100 || status > 999 || int(s[0]-'0') != status/100 {
+		return false
+	}
+	return s[1:] == "xx" || int(s[1]-'0')*10+int(s[2]-'0') == status%100
+}
+
+// valid reports whether the set is a final status code or a class of them.
+func (s StatusSet) valid() bool {
+	if len(s) != 3 || s[0] < '2' || s[0] > '5' {
+		return false
+	}
+	digit := func(c byte) bool { return c >= '0' && c <= '9' }
+	return s[1:] == "xx" || digit(s[1]) && digit(s[2])
+}

@@ -1,0 +1,396 @@
+package policy
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http/httpguts"
+
+	"idemproxy/internal/config/setting"
+)
+
+// Validate returns all validation errors of the rule, with paths relative to it.
+func (r *Rule) Validate() setting.Errors {
+	var errs setting.Errors
+	r.checkMatch(&errs)
+	r.checkLimits(&errs)
+	r.checkHeaders(&errs)
+	r.checkPolicies(&errs)
+	r.checkFingerprint(&errs)
+	r.checkKeyFrom(&errs)
+	r.checkJWT(&errs)
+	r.checkErrors(&errs)
+	r.checkCORS(&errs)
+	return errs
+}
+
+// checkMatch validates the settings that select requests.
+func (r *Rule) checkMatch(errs *setting.Errors) {
+	errs.Require(r.Name != "", "name", "is required; it identifies the route in metrics and logs")
+	errs.Require(len(r.Methods) > 0, "methods", "must list at least one method, such as [POST]")
+	for i, m := range r.Methods {
+		at := fmt.Sprintf("methods[%d]", i)
+		if slices.Contains([]string{"*", "ANY", "ALL"}, strings.ToUpper(m)) {
+			errs.Add(at, "wildcards are not supported; omit methods to match POST, PUT, PATCH and DELETE")
+			continue
+		}
+		errs.Require(!slices.Contains([]string{"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}, strings.ToUpper(m)), at,
+			"%s cannot be guarded; list only methods that change state, such as POST (RFC 9110, section 9.2.1)", strings.ToUpper(m))
+		errs.Require(httpguts.ValidHeaderFieldName(m) && strings.ToUpper(m) == m, at, "must be an uppercase method name, such as POST")
+		errs.Require(slices.Index(r.Methods, m) == i, at, "%s is listed twice", m)
+	}
+	r.checkPath(errs)
+	r.checkHost(errs)
+	oneOf(errs, "mode", r.Mode, ModeEnforce, ModeObserve, ModeOff)
+	_, unnamed := r.Query[""]
+	errs.Require(!unnamed, "query", "parameter name is empty; use a name and a value, such as route: checkout/confirm")
+	for _, name := range slices.Sorted(maps.Keys(r.Query)) {
+		errs.Require(!strings.Contains(r.Query[name], "*"), "query."+name, noWildcard)
+		plain, err := url.PathUnescape(r.Query[name])
+		errs.Require(err != nil || plain == r.Query[name], "query."+name, "must not be percent-encoded; use %s", plain)
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
+		checkHeader(errs, "headers."+name, name)
+		errs.Require(name != "", "headers", "header name is empty; use a name such as SOAPAction")
+		conditional := strings.HasPrefix(strings.ToLower(name), "if-") // * is a literal value here, as in If-None-Match: *
+		errs.Require(conditional || !strings.Contains(r.Headers[name], "*"), "headers."+name, noWildcard)
+	}
+}
+
+// checkPath rejects paths that net/http would match literally although they were probably meant as
+// something else. The router checks the rest of the pattern syntax, and conflicts between routes.
+func (r *Rule) checkPath(errs *setting.Errors) {
+	if r.Path == "" {
+		errs.Add("path", "is required; use a pattern such as /api/payments or /api/{rest...}")
+		return
+	}
+	valid := r.Path[0] == '/' && !foreignPath.MatchString(r.Path)
+	for segment := range strings.SplitSeq(r.Path, "/") {
+		valid = valid && (wildcardSegment.MatchString(segment) || !foreignSegment.MatchString(segment))
+	}
+	errs.Require(valid, "path", "must be a single path pattern such as /orders/{id}/{rest...}, without a query, :name, * or regular expression")
+}
+
+// checkHost rejects values that can never match a Host header.
+func (r *Rule) checkHost(errs *setting.Errors) {
+	_, err := netip.ParseAddr(strings.Trim(r.Host, "[]"))
+	if r.Host == "" || err == nil {
+		return
+	}
+	ascii, err := httpguts.PunycodeHostPort(r.Host)
+	switch {
+	case strings.ContainsAny(r.Host, "/: \t"):
+		errs.Add("host", "must be a single host name without a scheme, port or path")
+	case err == nil && ascii != r.Host:
+		errs.Add("host", "must be in Punycode; use %s", ascii)
+	default:
+		errs.Require(hostName.MatchString(r.Host), "host", "must be a single host name without wildcards; add a route for each host, or omit host to match all")
+	}
+}
+
+var (
+	hostName        = regexp.MustCompile(`^[A-Za-z0-9][\w.-]*$`)
+	wildcardSegment = regexp.MustCompile(`^\{([A-Za-z_]\w*(\.\.\.)?|\$)\}$`)
+	// foreignPath matches URLs, lists of paths, queries, fragments and stray trailing punctuation.
+	foreignPath = regexp.MustCompile(`://|[(,\s]/|[^/]\||[?#]|[ \t"',;]$`)
+	// foreignSegment matches regular expressions and the wildcards of other routers.
+	foreignSegment = regexp.MustCompile(`^[:(]|[.-]:|[*<>{}\[\]\\^…]|\.\+|\$$|^\+$|^\.\.\.$`)
+)
+
+func (r *Rule) checkLimits(errs *setting.Errors) {
+	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms, such as 24h")
+	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms, such as 30s")
+	errs.Require(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v); the lease covers a running request, and ttl is how long its response is kept", r.TTL)
+	errs.Require(r.ResponseTimeout >= 0, "response_timeout", "must not be negative; omit it to use upstream.response_timeout")
+	errs.Require(r.MaxKeyLength > 0, "max_key_length", "must be at least 1")
+	errs.Require(r.MaxScopeLength > 0, "max_scope_length", "must be at least 1")
+	errs.Require(r.WaitTimeout > 0, "wait_timeout", "must be positive, such as 10s")
+	errs.Require(r.ReplayAuth.Timeout > 0, "replay_auth.timeout", "must be positive, such as 5s")
+	errs.Require(r.MaxLiveKeysPerScope >= 0, "max_live_keys_per_scope", "must not be negative; 0 means no limit")
+	errs.Require(r.MaxRequestBody >= 0, "max_request_body", "must not be negative")
+	errs.Require(r.MaxResponseBody >= 0, "max_response_body", "must not be negative")
+}
+
+// checkHeaders validates all header names, and checks that no header is used for two purposes.
+func (r *Rule) checkHeaders(errs *setting.Errors) {
+	errs.Require(len(r.HeaderName) > 0 || r.MissingHeader == MissingDerive, "header_name", "is required unless missing_header is derive; use a header name such as Idempotency-Key")
+	checkNames(errs, "header_name", r.HeaderName)
+	checkHeader(errs, "tenant_header", r.TenantHeader)
+	checkHeader(errs, "identity_header", r.IdentityHeader)
+	checkHeader(errs, "replay_header", r.ReplayHeader)
+	errs.Require(r.TenantHeader != "" || r.RequireTenant == nil, "require_tenant", "has no effect without tenant_header")
+	errs.Require(r.IdentityHeader == "" || len(r.Identity.Headers) == 0, "identity_header", "is shorthand for identity.headers; set only one of them")
+	checkNames(errs, "identity.headers", r.Identity.Headers)
+	oneOf(errs, "identity.on_missing", r.Identity.OnMissing, IdentityReject, IdentityAnonymous)
+	checkNames(errs, "fingerprint.headers", r.Fingerprint.Headers)
+	checkNames(errs, "replay_scope_headers", r.ReplayScopeHeaders)
+	checkNames(errs, "drop_response_headers", r.DropResponseHeaders)
+
+	for i, h := range r.IdentityHeaders() {
+		at := "identity_header"
+		if r.IdentityHeader == "" {
+			at = fmt.Sprintf("identity.headers[%d]", i)
+		}
+		errs.Require(!hasName(r.HeaderName, h), at, "must differ from header_name")
+		errs.Require(!strings.EqualFold(h, r.TenantHeader), at, "must differ from tenant_header")
+	}
+	errs.Require(!hasName(r.HeaderName, r.TenantHeader), "tenant_header", "must differ from header_name")
+}
+
+func (r *Rule) checkPolicies(errs *setting.Errors) {
+	oneOf(errs, "missing_header", r.MissingHeader, MissingReject, MissingPassThrough, MissingDerive)
+	oneOf(errs, "in_flight", r.InFlight, InFlightReject, InFlightWait)
+	oneOf(errs, "on_unknown_outcome", r.OnUnknownOutcome, UnknownHold, UnknownRelease)
+	oneOf(errs, "on_store_failure", r.OnStoreFailure, StoreReject, StorePassThrough)
+	errs.Require(r.MismatchStatus == 422 || r.MismatchStatus == 409, "mismatch_status", "must be 422 or 409")
+	checkStatuses(errs, "release_statuses", r.ReleaseStatuses)
+	checkStatuses(errs, "unknown_statuses", r.UnknownStatuses)
+	for i, p := range r.ReleaseRedirects {
+		u, err := url.Parse(p)
+		errs.Require(err == nil && u.Path == p && path.Clean(p) == "/"+strings.Trim(p, "/") && !strings.ContainsAny(p, "*{"), fmt.Sprintf("release_redirects[%d]", i), "must be a plain path without a host, query or wildcard, such as /login")
+	}
+	errs.Require(r.DocsURL == "" || isURL(r.DocsURL), "docs_url", "must be an absolute URL, such as https://example.com/docs/idempotency")
+	errs.Require(r.ReplayAuth.URL == "" || isHTTP(r.ReplayAuth.URL), "replay_auth.url", "must be an http:// or https:// URL without credentials, such as http://auth:9000/check")
+}
+
+func (r *Rule) checkFingerprint(errs *setting.Errors) {
+	f := r.Fingerprint
+	oneOf(errs, "fingerprint.body", f.Body, BodyAuto, BodyExact, BodyJSON)
+	for i, p := range f.Parts {
+		oneOf(errs, fmt.Sprintf("fingerprint.parts[%d]", i), p, PartMethod, PartPath, PartQuery, PartBody)
+		errs.Require(slices.Index(f.Parts, p) == i, fmt.Sprintf("fingerprint.parts[%d]", i), "is listed twice")
+	}
+	for i, name := range f.Cookies {
+		errs.Require(httpguts.ValidHeaderFieldName(name) && !strings.Contains(name, "*"), fmt.Sprintf("fingerprint.cookies[%d]", i), "must be a cookie name, such as PHPSESSID")
+		errs.Require(slices.Index(f.Cookies, name) == i, fmt.Sprintf("fingerprint.cookies[%d]", i), "is listed twice")
+	}
+	for i, ignored := range f.Ignore {
+		at := fmt.Sprintf("fingerprint.ignore[%d]", i)
+		if isField(ignored) && !strings.HasPrefix(ignored, "$.") { // "$." is JSONPath; report it as an invalid JSON pointer
+			errs.Require(strings.Trim(ignored, "*") != "" && strings.LastIndex(ignored, "*") <= 0, at, "must be a form field name; * is allowed only at the start, as in *.x")
+			errs.Require(f.Body != BodyExact, at, "is a form field, which has no effect while fingerprint.body is exact")
+		} else {
+			errs.Require(isPointer(ignored), at, notAPointer)
+			errs.Require(f.Body == BodyJSON || !isPointer(ignored), at, "is a JSON pointer, which has no effect unless fingerprint.body is json")
+		}
+	}
+	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so headers, cookies and ignore have no effect; remove them")
+	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled: false")
+}
+
+func checkStatuses(errs *setting.Errors, path string, sets []StatusSet) {
+	for i, s := range sets {
+		errs.Require(s.valid(), fmt.Sprintf("%s[%d]", path, i), `must be a status code from 200 to 599, such as 429, or a class, such as "5xx"`)
+	}
+}
+
+const (
+	notAHeader = "not a header name; use a plain name of letters, digits and hyphens, such as X-Account"
+	noWildcard = "does not support wildcards; add a route for each exact value"
+)
+
+// headerVariable matches variables such as HTTP_X_ACCOUNT and req.headers.x. They are syntactically
+// valid header names, but no client sends them.
+var headerVariable = regexp.MustCompile(`(?i)(^http_|\bheaders?\.)[\w-]+$`)
+
+// checkHeader validates an optional header name.
+func checkHeader(errs *setting.Errors, at, name string) {
+	errs.Require(!strings.EqualFold(name, "Host"), at, "Host cannot be used here; use the route's host setting to distinguish hosts")
+	valid := httpguts.ValidHeaderFieldName(name) && !strings.ContainsAny(name, "$*") && !headerVariable.MatchString(name)
+	errs.Require(name == "" || valid, at, notAHeader)
+}
+
+// checkNames validates a list of header names.
+func checkNames(errs *setting.Errors, path string, names []string) {
+	for i, n := range names {
+		at := path
+		if len(names) > 1 || path != "header_name" {
+			at = fmt.Sprintf("%s[%d]", path, i)
+		}
+		checkHeader(errs, at, n)
+		errs.Require(n != "", at, notAHeader)
+		errs.Require(slices.IndexFunc(names, func(m string) bool { return strings.EqualFold(m, n) }) == i, at, "is listed twice")
+	}
+}
+
+// oneOf adds a validation error unless got is one of the known values.
+func oneOf[T ~string](errs *setting.Errors, path string, got T, known ...T) {
+	words := make([]string, len(known))
+	for i, k := range known {
+		words[i] = string(k)
+	}
+	errs.Require(slices.Contains(known, got), path, "must be %s", strings.Join(words, " or "))
+}
+
+// hasName reports whether names contains header, ignoring case.
+func hasName(names []string, header string) bool {
+	return header != "" && slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, header) })
+}
+
+// checkKeyFrom validates the sources of derived keys.
+func (r *Rule) checkKeyFrom(errs *setting.Errors) {
+	derives := r.MissingHeader == MissingDerive
+	errs.Require(derives || len(r.KeyFrom) == 0, "key_from", "has no effect unless missing_header is derive")
+	errs.Require(!derives || len(r.KeyFrom) > 0, "key_from", "is required when missing_header is derive; list the key sources, such as [{header: X-GitHub-Delivery}]")
+	anonymous := len(r.IdentityHeaders())+len(r.Fingerprint.Headers)+len(r.Fingerprint.Cookies) == 0 && r.Identity.JWT.Claim == ""
+	for i, s := range r.KeyFrom {
+		at := fmt.Sprintf("key_from[%d]", i)
+		errs.Require(r.checkSelector(errs, at, s.selector())+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of header, json, query, form, all, fingerprint and pass")
+		for j, place := range s.All {
+			in := fmt.Sprintf("%s.all[%d]", at, j)
+			errs.Require(r.checkSelector(errs, in, place) == 1, in, "set exactly one of header, json, query and form")
+		}
+		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "pass must be the last source, because later sources are never tried")
+		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms, such as 10s")
+		errs.Require(s.Fingerprint == 0 || r.Fingerprint.Enabled, at+".fingerprint", "requires fingerprint.enabled to be true")
+		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; add the session cookie, such as fingerprint: {cookies: [PHPSESSID]}, or set identity_header")
+		errs.Require(s.Fingerprint == 0 || i == len(r.KeyFrom)-1, at+".fingerprint", "must be the last source, because it matches every request")
+	}
+}
+
+// checkSelector validates p and returns the number of its fields that are set.
+func (r *Rule) checkSelector(errs *setting.Errors, at string, p Selector) int {
+	checkHeader(errs, at+".header", p.Header)
+	errs.Require(p.Header == "" || !hasName(r.HeaderName, p.Header), at+".header", "must differ from header_name, because key_from applies only to requests without that header")
+	errs.Require(p.JSON == "" || isPointer(p.JSON), at+".json", notAPointer)
+	return countSet(p.Header, p.JSON, p.Query, p.Form)
+}
+
+// countSet returns the number of nonzero settings.
+func countSet[T comparable](settings ...T) (n int) {
+	var zero T
+	for _, s := range settings {
+		if s != zero {
+			n++
+		}
+	}
+	return n
+}
+
+// checkJWT validates identity.jwt.
+func (r *Rule) checkJWT(errs *setting.Errors) {
+	t := r.Identity.JWT
+	oneOf(errs, "identity.jwt.on_invalid", t.OnInvalid, InvalidReject, InvalidMissing)
+	keys := countSet(string(t.JWKSURL), t.JWKSFile, t.SecretFile)
+	if t.Claim == "" {
+		errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without claim, such as claim: sub")
+		return
+	}
+	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file and secret_file, so that tokens can be verified")
+	errs.Require(t.JWKSURL == "" || isHTTP(t.JWKSURL), "identity.jwt.jwks_url", "must be an http:// or https:// URL without credentials, such as https://id.example.com/.well-known/jwks.json")
+	errs.Require(r.IdentityHeader == "", "identity_header", "cannot be combined with identity.jwt; list the header in identity.headers instead")
+	errs.Require(!hasName(r.Identity.Headers, "Authorization"), "identity.headers", "must not include Authorization when identity.jwt is set; a refreshed token would count as a different client")
+	errs.Require(!hasName(r.HeaderName, "Authorization"), "header_name", "must not be Authorization, which carries the token for identity.jwt")
+}
+
+// checkErrors validates the format and custom codes of error responses.
+func (r *Rule) checkErrors(errs *setting.Errors) {
+	oneOf(errs, "errors.format", r.Errors.Format, ErrorsProblem, ErrorsSimple)
+	for _, reason := range slices.Sorted(maps.Keys(r.Errors.Codes)) {
+		at := "errors.codes." + string(reason)
+		errs.Require(slices.Contains(Reasons(), reason), at, "unknown error code; see the table of responses in docs/rules.md")
+		code := r.Errors.Codes[reason]
+		errs.Require(code != "" && strings.IndexFunc(code, notPrintable) < 0, at, "must be printable ASCII without spaces, such as IDEMPOTENCY_CONFLICT")
+	}
+}
+
+// checkCORS checks that each origin is written the way browsers send it.
+func (r *Rule) checkCORS(errs *setting.Errors) {
+	for i, o := range r.CORS.Origins {
+		at, origin := fmt.Sprintf("cors.origins[%d]", i), originOf(o)
+		errs.Require(origin != "", at, "must be an origin such as https://shop.example; wildcards are not supported")
+		errs.Require(origin == "" || origin == o, at, "must match the Origin header exactly; use %s", origin)
+	}
+}
+
+// originOf returns the origin of the URL s as browsers serialize it, or "" if s has none. The
+// scheme defaults to https.
+func originOf(s string) string {
+	if !strings.Contains(s, "://") {
+		s = "https://" + s
+	}
+	u, err := url.Parse(s)
+	if err != nil || u.Host == "" || u.Host == "null" || strings.ContainsFunc(u.Host, func(c rune) bool { return c == '*' || c > '~' }) {
+		return ""
+	}
+	host := strings.ToLower(u.Host)
+	if port := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]; port != "" {
+		host = strings.TrimSuffix(host, port)
+	}
+	return u.Scheme + "://" + host
+}
+
+const notAPointer = "not a JSON pointer (RFC 6901); use a path such as /id or /event/id, and select array elements by index, not with *"
+
+// isPointer reports whether s is a nonempty JSON pointer without * segments.
+func isPointer(s string) bool {
+	if !strings.HasPrefix(s, "/") || strings.Contains(s+"/", "/*/") {
+		return false
+	}
+	plain := strings.NewReplacer("~0", "", "~1", "").Replace(s)
+	return !strings.Contains(plain, "~")
+}
+
+// isURL reports whether s is an absolute URL that is safe to use in a Link header.
+func isURL(s string) bool {
+	u, err := url.Parse(s)
+	return err == nil && u.Host != "" && !strings.ContainsAny(s, "<> \"")
+}
+
+// isHTTP reports whether s is an http or https URL without credentials.
+func isHTTP(s URL) bool {
+	u, err := url.Parse(string(s))
+	return err == nil && u.Host != "" && u.User == nil && (u.Scheme == "http" || u.Scheme == "https")
+}
+
+// Warnings returns the settings that are valid but probably unintended, with paths relative to the
+// rule.
+func (r *Rule) Warnings() setting.Errors {
+	var errs setting.Errors
+	if r.Mode != ModeEnforce {
+		return nil
+	}
+	errs.Require(r.IdentifiesClients() || len(r.ReplayScopeHeaders) > 0, "replay_scope_headers",
+		"is empty and clients are not identified, so anyone who sends the same key and request gets the recorded response; set identity_header, or list the header that carries the client's credentials here")
+	byFingerprint := slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
+	errs.Require(!byFingerprint || !hasName(r.Fingerprint.Headers, "Cookie"), "fingerprint.headers",
+		"includes Cookie, so a duplicate request is executed again if any cookie has changed; list only the session cookie in fingerprint.cookies")
+	for i, m := range r.Methods {
+		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
+	}
+	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, and a later retry executes the operation again; set it well above your clients' longest retry period, such as 24h", r.TTL)
+	return errs
+}
+
+// knownMethods lists the state-changing methods of HTTP, WebDAV and CalDAV.
+var knownMethods = []string{
+	"POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE", "MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
+}
+
+// IneffectiveSettings returns the non-default settings that have no effect because a setting they
+// depend on is not enabled. Paths are relative to the rule.
+func (r *Rule) IneffectiveSettings() setting.Errors {
+	var errs setting.Errors
+	defaults := DefaultRule()
+	errs.Require(r.WaitTimeout == defaults.WaitTimeout || r.InFlight == InFlightWait, "wait_timeout", "has no effect unless in_flight is wait")
+	errs.Require(r.ReplayAuth.Timeout == defaults.ReplayAuth.Timeout || r.ReplayAuth.URL != "", "replay_auth.timeout", "has no effect without replay_auth.url")
+	errs.Require(r.Identity.OnMissing == defaults.Identity.OnMissing || len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "", "identity.on_missing", "has no effect without an identity: set identity.headers or identity.jwt")
+	errs.Require(r.Identity.JWT.OnInvalid == defaults.Identity.JWT.OnInvalid || r.Identity.JWT.Claim != "", "identity.jwt.on_invalid", "has no effect without identity.jwt.claim")
+	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect without an identity or a tenant")
+
+	errs.Require(!r.CORS.Credentials || len(r.CORS.Origins) > 0, "cors.credentials", "has no effect without cors.origins")
+
+	f := r.Fingerprint
+	compares := f.Enabled && slices.Contains(f.Parts, PartBody)
+	errs.Require(f.Body == defaults.Fingerprint.Body || compares, "fingerprint.body", "has no effect because the fingerprint does not cover the body")
+	errs.Require(f.Enabled || slices.Equal(f.Parts, defaults.Fingerprint.Parts), "fingerprint.parts", "has no effect while fingerprint.enabled is false")
+	errs.Require(f.Enabled || r.MismatchStatus == defaults.MismatchStatus, "mismatch_status", "has no effect while fingerprint.enabled is false, because key reuse is not detected")
+	return errs
+}
