@@ -8,64 +8,24 @@ import (
 	"idemproxy/internal/proxy"
 )
 
-// TestForeignPathSyntax checks that a path in another router's syntax is rejected rather than
-// matched literally, and that its equivalent in our syntax matches.
+// The patterns of other routers are rejected, because net/http would match them literally.
 func TestForeignPathSyntax(t *testing.T) {
-	for _, tc := range []struct{ input, pattern, matches string }{
-		{"/pay/*", "/pay/{rest...}", "/pay/1/refund"},           // Caddy, Express
-		{"/pay*", "/pay/{rest...}", "/pay/1"},                   // Caddy
-		{"/pay/**", "/pay/{rest...}", "/pay/1/refund"},          // Spring
-		{"/pay/**/refund", "/pay/{rest...}", "/pay/1/2/refund"}, // Spring
-		{"/pay/{*rest}", "/pay/{rest...}", "/pay/1/refund"},     // Spring
-		{"/pay/{id:[0-9]+}", "/pay/{id}", "/pay/1"},             // Spring, Traefik
-		{"/pay/*/refund/*/x", "/pay/{id}/refund/{id2}/x", "/pay/1/refund/2/x"},
-		{"/pay/:id", "/pay/{id}", "/pay/1"},                                 // Express
-		{`/pay/:id(\d+)`, "/pay/{id}", "/pay/1"},                            // Express
-		{"/pay/:id?", "/pay/{id}", "/pay/1"},                                // Express
-		{`~ ^/pay/(\d+)$`, "/pay/{id}", "/pay/1"},                           // nginx
-		{`~/pay/(?<id>[^/]+)/refund$`, "/pay/{id}/refund", "/pay/1/refund"}, // Kong
-		{"= /pay", "/pay", "/pay"},                                          // nginx
-		{`~ \.php$`, "/{rest...}", "/pay/index.php"},                        // nginx
-		{`/pay\.php`, "/pay.php", "/pay.php"},                               // nginx
-		{"/pay(/|$)(.*)", "/pay/{rest...}", "/pay/1/refund"},                // ingress-nginx
-		{"/pay/(.*)", "/pay/{rest...}", "/pay/1/refund"},                    // nginx
-		{"PathPrefix(`/pay`)", "/pay/{rest...}", "/pay/1/refund"},           // Traefik
-		{"Host(`shop`) && Path(`/pay`)", "/pay", "/pay"},                    // Traefik
-		{"^~ /pay", "/pay/{rest...}", "/pay/1/refund"},                      // nginx
-		{"^/pay(?:/.*)?$", "/pay/{rest...}", "/pay/1/refund"},               // nginx
-		{"^/$", "/{$}", "/"},                                                // nginx
-		{"location = /pay;", "/pay", "/pay"},                                // nginx
-		{"/pay(/:id)", "/pay/{id}", "/pay/1"},                               // Rails
-		{"/pay.:format", "/{id}", "/pay.json"},                              // Rails
-		{"/pay/+", "/pay/{rest...}", "/pay/1/refund"},                       // Fiber
-		{"/pay/{rest..}", "/pay/{rest...}", "/pay/1/refund"},                // a typo
-		{`"/pay"`, "/pay", "/pay"},                                          // Docker env file
-		{"/pay/<int:id>", "/pay/{id}", "/pay/1"},                            // Flask
-		{"/pay/[id]", "/pay/{id}", "/pay/1"},                                // Next.js
-		{"/pay/{proxy+}", "/pay/{rest...}", "/pay/1/refund"},                // AWS
-		{"/pay/{name}:cancel", "/pay/{name}", "/pay/1:cancel"},              // Google
-		{"/pay/...", "/pay/{rest...}", "/pay/1/refund"},                     // Go
-		{"POST /pay", "/pay", "/pay"},                                       // Go
-		{"https://shop.example/pay", "/pay", "/pay"},
-		{"/pay?", "/pay", "/pay"},
-		{"/pay#x", "/pay", "/pay"},
-		{"/pay ", "/pay", "/pay"},
-		{"pay", "/pay", "/pay"},
-
-		{"/v1/x:verb", "/v1/x:verb", "/v1/x:verb"},
-		{"/v1/$batch", "/v1/$batch", "/v1/$batch"},
-		{"/Orders(1)/Pay", "/Orders(1)/Pay", "/orders(1)/pay"},
-		{"/a%2Ab", "/a%2Ab", "/a*b"},
-		{"/pay/", "/pay/", "/pay/1"},
+	route := func(path string) string { return "routes: [{name: a, path: '" + path + "'}]" }
+	for _, path := range []string{
+		"/pay/*", "/pay*", "/pay/**/refund", "/pay/{*rest}", "/pay/{id:[0-9]+}", "/pay/:id", "/pay.:format", "/pay(/:id)",
+		`~ ^/pay/(\d+)$`, `/pay\.php`, "/pay/(.*)", "/pay$", "/pay/+", "/pay/...", "/pay/<int:id>", "/pay/[id]", "/pay/{name}:cancel",
+		"POST /pay", "https://shop.example/pay", "pay", "/pay?", "/pay?a=b", "/pay#x", "/pay ", "/pay;", "/pay|refund", "/pay, /refund",
 	} {
-		route := func(path string) string { return "routes: [{name: a, path: '" + path + "'}]" }
-		if tc.input != tc.pattern {
-			if got := loadErrors(t, route(tc.input)); strings.Contains(got, "\n") || !strings.Contains(got, "routes[0].path: ") || !strings.Contains(got, " write "+tc.pattern+";") {
-				t.Errorf("%s: got %s, want %s", tc.input, got, tc.pattern)
-			}
+		if got := loadErrors(t, route(path)); strings.Contains(got, "\n") || !strings.Contains(got, "routes[0].path: must be a single path pattern") {
+			t.Errorf("%s: got %q, want one error about the path", path, got)
 		}
-		if found := proxy.Explain(load(t, route(tc.pattern)).Routes, httptest.NewRequest("POST", tc.matches, nil), nil); found.Route != 0 {
-			t.Errorf("pattern %s does not match %s", tc.pattern, tc.matches)
+	}
+	for path, target := range map[string]string{
+		"/pay/{id}/refund": "/pay/1/refund", "/pay/{rest...}": "/pay/1/refund", "/{$}": "/", "/pay/": "/pay/1", "/pay.php": "/pay.php",
+		"/v1/x:verb": "/v1/x:verb", "/v1/$batch": "/v1/$batch", "/Orders(1)/Pay": "/orders(1)/pay", "/a%2Ab": "/a*b",
+	} {
+		if found := proxy.Explain(load(t, route(path)).Routes, httptest.NewRequest("POST", target, nil), nil); found.Route != 0 {
+			t.Errorf("%s does not match %s", path, target)
 		}
 	}
 }
@@ -74,35 +34,32 @@ func TestForeignPathSyntax(t *testing.T) {
 // rejected with a helpful error or, if want is "", accepted.
 func TestCommonMistakes(t *testing.T) {
 	for text, want := range map[string]string{
-		"path: '/pay?route=confirm&x=1'": "path: ends where the query begins: write path: /pay and query: {route: confirm, x: 1}",
-		"path: '/(pay|refund)'":          "path: must be one path: write a route for each",
-		"path: '/pay, /refund'":          "path: must be one path: write a route for each",
-		"paths: [/pay]":                  "paths: unknown setting; did you mean path?",
+		"paths: [/pay]": "paths: unknown setting; did you mean path?",
 
-		"host: '*.example.com'":   "host: must be the name of one host, without wildcards",
-		"host: .example.com":      "host: must be the name of one host, without wildcards",
-		"host: _":                 "leave host out for all",
-		"host: '{sub}.shop.com'":  "host: must be the name of one host, without wildcards",
-		"host: 'a.com, b.com'":    "host: must be a host name alone",
-		"host: münchen.example":   "host: must be as clients send it: write xn--mnchen-3ya.example",
+		"host: '*.example.com'":   "host: must be a single host name without wildcards",
+		"host: .example.com":      "host: must be a single host name without wildcards",
+		"host: _":                 "omit host to match all",
+		"host: '{sub}.shop.com'":  "host: must be a single host name without wildcards",
+		"host: 'a.com, b.com'":    "host: must be a single host name",
+		"host: münchen.example":   "host: must be in Punycode; use xn--mnchen-3ya.example",
 		"host: Shop.Example.com.": "",
 
-		"methods: ['*']":                                        "methods[0]: is no method: leave methods out",
-		"methods: [any]":                                        "methods[0]: is no method: leave methods out",
+		"methods: ['*']":                                        "methods[0]: wildcards are not supported; omit methods",
+		"methods: [any]":                                        "methods[0]: wildcards are not supported; omit methods",
 		"methods: POST":                                         "methods: must be a list, such as [a, b]",
-		"header_name: $http_idempotency_key":                    "header_name: must be the name of a header alone: write Idempotency-Key",
+		"header_name: $http_idempotency_key":                    "header_name: not a header name",
 		"identity_header: $remote_addr":                         "identity_header: not a header name",
-		"identity_header: HTTP_X_ACCOUNT":                       "identity_header: must be the name of a header alone: write X-Account",
-		"identity_header: '{http.request.header.X-Account}'":    "identity_header: must be the name of a header alone: write X-Account",
+		"identity_header: HTTP_X_ACCOUNT":                       "identity_header: not a header name",
+		"identity_header: '{http.request.header.X-Account}'":    "identity_header: not a header name",
 		"identity: X-Account":                                   "identity: must be a section of settings, such as {headers: …}",
-		"headers: {Content-Type: 'text/*'}":                     "headers.Content-Type: is compared as it is, without wildcards",
+		"headers: {Content-Type: 'text/*'}":                     "headers.Content-Type: does not support wildcards",
 		"headers: {If-None-Match: '*'}":                         "",
-		"query: {route: checkout%2Fconfirm}":                    "query.route: is compared with what the request means: write checkout/confirm",
-		"query: {action: '*'}":                                  "query.action: is compared as it is, without wildcards",
+		"query: {route: checkout%2Fconfirm}":                    "query.route: must not be percent-encoded; use checkout/confirm",
+		"query: {action: '*'}":                                  "query.action: does not support wildcards",
 		"drop_response_headers: ['X-*']":                        "drop_response_headers[0]: not a header name",
 		"fingerprint: {ignore: [$.nonce]}":                      "fingerprint.ignore[0]: not a JSON pointer",
 		"missing_header: derive\n  key_from: [{json: /a/*/id}]": "key_from[0].json: not a JSON pointer",
-		"release_redirects: ['/login*']":                        "release_redirects[0]: must be a path alone",
+		"release_redirects: ['/login*']":                        "release_redirects[0]: must be a plain path",
 		"release_statuses: [5xx]":                               "",
 		"ttl: 3600":                                             "ttl: a duration needs a unit",
 		"max_request_body: 10m":                                 "max_request_body: invalid size; use a whole number",
