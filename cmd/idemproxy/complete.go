@@ -6,59 +6,62 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
 	"idemproxy/internal/metrics"
 )
 
-// What shells offer for a value or an argument.
+// Shell completions for file names.
 var (
 	anyFile   = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
 	yamlFiles = cobra.FixedCompletions([]string{"yaml", "yml"}, cobra.ShellCompDirectiveFilterFileExt)
 )
 
-func only(words ...string) cobra.CompletionFunc {
+func oneOf(words ...string) cobra.CompletionFunc {
 	return cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
 }
 
-// completeValues lets shells complete the values of flags, and the arguments of the commands below cmd.
-func completeValues(cmd *cobra.Command) {
+// registerCompletions sets up shell completion of flag values and arguments for
+// cmd and its subcommands.
+func registerCompletions(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if values := valuesOf(f); values != nil {
-			_ = cmd.RegisterFlagCompletionFunc(f.Name, values) // fails for no flag that is there
+		if values := flagCompletion(f); values != nil {
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, values) // fails only for an unknown or already registered flag
 		}
 	})
 	switch cmd.Name() {
 	case "validate":
 		cmd.ValidArgsFunction = yamlFiles
 	case "explain":
-		cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+		cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
-				return only()(cmd, args, start)
+				return oneOf()(cmd, args, prefix)
 			}
-			return only("POST", "PUT", "PATCH", "DELETE")(cmd, args, start)
+			return oneOf("POST", "PUT", "PATCH", "DELETE")(cmd, args, prefix)
 		}
 	case "pause":
-		cmd.ValidArgsFunction = anyFile // of the command to run
+		cmd.ValidArgsFunction = anyFile // for the command to run and its arguments
 	}
-	for _, below := range cmd.Commands() {
-		completeValues(below)
+	for _, sub := range cmd.Commands() {
+		registerCompletions(sub)
 	}
 }
 
-// valuesOf completes the values of a flag that has known ones, or whose help calls them a `file`; nil is for all
-// others. The flag --state has its own.
-func valuesOf(f *pflag.Flag) cobra.CompletionFunc {
+// flagCompletion returns the completion function for f, or nil if it has none.
+// Flags whose usage names a `file` complete file names. Package keys registers
+// the completion for --state.
+func flagCompletion(f *pflag.Flag) cobra.CompletionFunc {
 	switch f.Name {
 	case "config":
 		return yamlFiles
 	case "route":
 		return routeNames
 	case "cause":
-		return only(metrics.Causes()...)
+		return oneOf(metrics.Causes()...)
 	case "log-level":
-		return only(string(config.LevelDebug), string(config.LevelInfo), string(config.LevelWarn), string(config.LevelError))
+		return oneOf(string(config.LevelDebug), string(config.LevelInfo), string(config.LevelWarn), string(config.LevelError))
 	case "log-format":
-		return only(string(config.FormatJSON), string(config.FormatConsole))
+		return oneOf(string(config.FormatJSON), string(config.FormatConsole))
 	}
 	if value, _ := pflag.UnquoteUsage(f); value == "file" {
 		return anyFile
@@ -66,14 +69,15 @@ func valuesOf(f *pflag.Flag) cobra.CompletionFunc {
 	return nil
 }
 
-// routeNames are those of the configuration that the command line names, also of a wrong one.
+// routeNames completes route names from the configuration file, even if the file
+// has validation errors.
 func routeNames(cmd *cobra.Command, _ []string, _ string) (names []string, _ cobra.ShellCompDirective) {
-	s := settings{file: cmd.Flag("config").Value.String()}
-	cfg, err := s.load()
-	if wrong, ok := errors.AsType[*config.Error](err); ok {
-		cfg = wrong.Partial
+	flags := cli.ConfigFlags{File: cmd.Flag("config").Value.String()}
+	cfg, err := flags.Load()
+	if configErr, ok := errors.AsType[*config.Error](err); ok {
+		cfg = configErr.Partial
 	}
-	if cfg != nil && s.path() != "" {
+	if cfg != nil && flags.Path() != "" {
 		for _, r := range cfg.Routes {
 			names = append(names, r.Name)
 		}

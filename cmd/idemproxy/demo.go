@@ -12,42 +12,44 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/daemon"
+	"idemproxy/cmd/idemproxy/internal/sampleapi"
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup/policy"
-	"idemproxy/internal/metrics"
 )
 
 func newDemo() *cobra.Command {
 	var listen, api string
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "See it work: a sample payments API with the proxy in front of it",
-		Long: `Start a sample payments API, which charges once for every request it sees, and the
-proxy in front of it, and print commands to try. Nothing is left behind. With --api
-only the sample API is started, as something to put behind a proxy of your own.`,
+		Short: "Run the proxy in front of a sample payments API",
+		Long: `Run the proxy in front of a sample payments API, and print commands to try.
+
+The sample API creates a charge for every request it receives. The demo keeps all state
+in memory. With --api, only the sample API runs, as an upstream for your own configuration.`,
 		Args: cobra.NoArgs,
-		RunE: running(func(cmd *cobra.Command, _ []string) error {
-			ctx := untilSignal(cmd.Context())
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx := daemon.SignalContext(cmd.Context())
 			if api != "" {
 				return serveSample(ctx, cmd.OutOrStdout(), api)
 			}
 			return demo(ctx, cmd.OutOrStdout(), cmd.ErrOrStderr(), listen)
-		}),
+		},
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:8080", "`address` of the proxy; if it is taken, a free one is used")
-	cmd.Flags().StringVar(&api, "api", "", "only the sample API, at this `address`")
+	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:8080", "`address` to accept requests on; a free port is used if it is unavailable")
+	cmd.Flags().StringVar(&api, "api", "", "run only the sample API, on this `address`")
 	cmd.MarkFlagsMutuallyExclusive("listen", "api")
 	return cmd
 }
 
-// serveSample serves the sample API alone until ctx ends.
+// serveSample runs the sample API without a proxy until ctx is canceled.
 func serveSample(ctx context.Context, stdout io.Writer, address string) error {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 	if err != nil {
 		return fmt.Errorf("start sample API: %w", err)
 	}
-	api := newSample(stdout)
-	fmt.Fprintf(stdout, "The sample payments API listens on http://%s/payments.\n", l.Addr())
+	api := sampleapi.NewServer(stdout)
+	fmt.Fprintf(stdout, "The sample payments API is listening on http://%s/payments.\n", l.Addr())
 	context.AfterFunc(ctx, func() { api.Close() })
 	if err := api.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve sample API: %w", err)
@@ -55,42 +57,31 @@ func serveSample(ctx context.Context, stdout io.Writer, address string) error {
 	return nil
 }
 
-func newSample(stdout io.Writer) *http.Server {
-	return &http.Server{Handler: (&paymentsAPI{out: stdout}).handler(), ReadHeaderTimeout: 10 * time.Second}
-}
-
-// demo serves the sample API and the proxy until ctx ends.
+// demo runs the sample API and the proxy until ctx is canceled.
 func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	upstream, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return fmt.Errorf("start sample upstream: %w", err)
 	}
-	api := newSample(stdout)
-	go api.Serve(upstream) //nolint:errcheck // it ends by Close only
+	api := sampleapi.NewServer(stdout)
+	go api.Serve(upstream) //nolint:errcheck // Serve returns only after Close
 	defer api.Close()
 
 	cfg := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String())
-	log, _ := newLogger(cfg.Log, stderr)
-	sv, err := wire(ctx, cfg, log, metrics.New(versionText()))
+	err = daemon.Run(ctx, cfg, buildVersion(), stderr, func(addr, adminAddr net.Addr) {
+		if cfg.Server.Listen != listen {
+			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
+		}
+		printInstructions(stdout, addr.String(), adminAddr.String(), upstream.Addr().String())
+	})
 	if err != nil {
-		return err
-	}
-	defer sv.close(log)
-	if err := sv.proxy.Listen(); err != nil {
-		return err
-	}
-	if cfg.Server.Listen != listen {
-		fmt.Fprintf(stdout, "%s is taken or can't be used; the proxy listens on %s instead.\n\n", listen, sv.proxy.Addr())
-	}
-	introduce(stdout, sv.proxy.Addr().String(), sv.proxy.AdminAddr().String(), upstream.Addr().String())
-	if err := sv.proxy.Serve(ctx); err != nil {
 		return err
 	}
 	fmt.Fprintln(stdout, "\nStopped.")
 	return nil
 }
 
-// demoConfig has no file and takes nothing from the environment.
+// demoConfig returns the demo's fixed configuration, ignoring files and the environment.
 func demoConfig(listen, upstream string) *config.Config {
 	cfg := config.Default()
 	cfg.Server.Listen = listen
@@ -107,7 +98,8 @@ func demoConfig(listen, upstream string) *config.Config {
 	return &cfg
 }
 
-// freeAddress is the address itself, or one with a free port if it can't be listened on.
+// freeAddress returns listen if it can be bound, and otherwise a loopback address
+// with an ephemeral port.
 func freeAddress(ctx context.Context, listen string) string {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", listen)
 	if err != nil {
@@ -117,39 +109,39 @@ func freeAddress(ctx context.Context, listen string) string {
 	return listen
 }
 
-// introduce prints what runs and what to try.
-func introduce(w io.Writer, listen, admin, upstream string) {
+func printInstructions(w io.Writer, listen, admin, upstream string) {
 	text := `idemproxy demo
 
-  the proxy        PROXY/payments
-  behind it        UPSTREAM/payments  (a sample payments API that charges for every POST it sees)
-  its admin port   ADMIN  (/metrics, /healthz, /readyz)
+  Proxy      PROXY/payments
+  Upstream   UPSTREAM/payments  (a sample payments API that charges for every POST)
+  Admin      ADMIN  (/metrics, /healthz, /readyz)
 
-Paste these into another terminal:
+Run these commands in another terminal:
 
-  1. Pay. The first response comes from the API: 201, charge_no 1.
+  1. Make a payment. The upstream returns 201 with charge_no 1.
      curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 
-  2. The same line again, as a retry would send it: the same response, byte for byte, with
-     X-Idempotent-Replay: true. The API saw nothing.
+  2. Retry it. The proxy replays the same response, byte for byte, with
+     X-Idempotent-Replay: true. The retry never reaches the upstream.
      curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 
-  3. The same key for another payment: 422 key_reuse.
+  3. Reuse the key for a different payment. The proxy returns 422 key_reuse.
      curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 5}'
 
-  4. A retry while the first is still running: 409 in_progress, then the first one's 201.
+  4. Retry while a request is still running. The retry gets 409 in_progress, and the
+     original request then gets 201.
      curl -s 'PROXY/payments?slow=3s' -H 'Idempotency-Key: order-2' -d '{"amount": 700}' & sleep 1; curl -i 'PROXY/payments?slow=3s' -H 'Idempotency-Key: order-2' -d '{"amount": 700}'; wait
 
-  5. No key: 400 missing_key.
+  5. Omit the key. The proxy returns 400 missing_key.
      curl -i PROXY/payments -d '{"amount": 1}'
 
-  6. Of these six requests the API has charged two:
+  6. Count the charges. Only two of the six requests reached the upstream.
      curl PROXY/payments
 
-  7. Break the connection while a text comes, and see it go on. Open in a browser:
+  7. Interrupt a streaming LLM response and watch it resume. Open this page in a browser:
      PROXY/        (without the proxy: UPSTREAM/)
 
-Ctrl-C ends it.
+Press Ctrl-C to stop.
 
 `
 	urls := strings.NewReplacer("PROXY", "http://"+listen, "UPSTREAM", "http://"+upstream, "ADMIN", "http://"+admin)

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestCommandsInSentences: the commands that documents name within a sentence exist, with
-// these flags and arguments. (What stands in blocks is run: see test/documents.)
-func TestCommandsInSentences(t *testing.T) {
+// TestInlineCommandsInDocs checks that commands in inline code spans exist and
+// accept the flags and arguments shown. Code blocks are run by test/documents.
+func TestInlineCommandsInDocs(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +23,7 @@ func TestCommandsInSentences(t *testing.T) {
 		}
 		for _, m := range regexp.MustCompile("`(?:bin/)?idemproxy ([^`|…]+)`").FindAllStringSubmatch(string(content), -1) {
 			found++
-			args := words(m[1])
+			args := splitArgs(m[1])
 			root := newRoot()
 			root.InitDefaultCompletionCmd()
 			command, rest, err := root.Find(args)
@@ -40,12 +40,12 @@ func TestCommandsInSentences(t *testing.T) {
 		}
 	}
 	if found < 20 {
-		t.Errorf("%d commands: is that still how they are written?", found)
+		t.Errorf("found %d commands, want at least 20; the pattern may be out of date", found)
 	}
 }
 
-// words are the words of a command line, as a shell makes them of words and single quotes.
-func words(line string) []string {
+// splitArgs splits a command line at spaces, honoring single quotes like a shell.
+func splitArgs(line string) []string {
 	var found []string
 	for _, m := range regexp.MustCompile(`'([^']*)'|(\S+)`).FindAllStringSubmatch(line, -1) {
 		found = append(found, m[1]+m[2])

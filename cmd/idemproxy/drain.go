@@ -5,31 +5,34 @@ import (
 	"net/http"
 
 	"github.com/spf13/cobra"
+	"idemproxy/cmd/idemproxy/internal/cli"
 )
 
 func newDrain() *cobra.Command {
 	var listen string
 	cmd := &cobra.Command{
 		Use:   "drain",
-		Short: "Send clients away from the idemproxy of this container, before it ends",
-		Long: `Tell the idemproxy of this container or machine that it will end: it is not ready any
-more, and each response tells its client to leave the connection. It serves on until
-SIGTERM. Kubernetes sends that to a sidecar when the application has ended, so this is what
-the sidecar's preStop runs.
+		Short: "Drain the local instance before shutdown",
+		Long: `Drain the instance that runs in this container or on this host.
 
-It works on Linux, for root and for the user that runs the proxy.`,
-		Example: `  lifecycle: {preStop: {exec: {command: [/idemproxy, drain]}}}`,
-		Args:    cobra.NoArgs,
-		RunE:    running(func(cmd *cobra.Command, _ []string) error { return drain(cmd.Context(), listen) }),
+The instance reports not ready and asks clients to close their connections, but keeps
+serving until it receives SIGTERM. Use this command as the preStop hook of a Kubernetes
+sidecar, which receives SIGTERM only after the application has exited.
+
+This command requires Linux, and must run as root or as the proxy's user.`,
+		Example: `  # In the sidecar's container spec
+  lifecycle: {preStop: {exec: {command: [/idemproxy, drain]}}}`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return drain(cmd.Context(), listen) },
 	}
-	cmd.Flags().StringVar(&listen, "listen", "", "`address` for requests (server.listen) of the proxy that is meant, where there are several")
+	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if several run on this host")
 	return cmd
 }
 
 func drain(ctx context.Context, listen string) error {
-	c, err := newLocalClient(listen)
+	c, err := cli.NewLocalClient(listen)
 	if err != nil {
 		return err
 	}
-	return c.call(ctx, http.MethodPost, "/drain", nil, nil, nil)
+	return c.Call(ctx, http.MethodPost, "/drain", nil, nil, nil)
 }

@@ -2,25 +2,28 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 )
 
-// explained is what explain says; --json prints it as it is.
-type explained struct {
+// An explanation is the output of the explain command, in its --json form.
+type explanation struct {
 	Request     string           `json:"request"`
 	Route       string           `json:"route,omitempty"`
 	DefinedAt   string           `json:"defined_at,omitempty"`
@@ -41,69 +44,71 @@ type otherRoute struct {
 	Close bool   `json:"close"`
 }
 
-var errNoRequest = errors.New("name the request by a method and a path (or a URL), such as POST /api/payments?x=1")
+var errNoRequest = errors.New("expected a method and a path or URL, such as POST /api/payments?x=1")
 
 func newExplain() *cobra.Command {
-	var s settings
+	var flags cli.ConfigFlags
 	var headers []string
 	var body string
 	var asJSON, all bool
 	cmd := &cobra.Command{
 		Use:   "explain METHOD PATH",
-		Short: "Say what the configuration makes of a request",
-		Long: `Say which route guards a request and which others came close, the settings and where each
-was set, the scope, the fingerprint and the key in the store. Nothing is sent and no store is
-opened; no value of a header is printed.`,
-		Example: "  idemproxy explain -c idemproxy.yaml POST /api/payments -H 'Idempotency-Key: k1' -H 'X-Account: a' --body payment.json",
+		Short: "Show how the configuration applies to a request",
+		Long: `Show how the proxy would handle a request: the matching route and near misses, the
+effective settings and their sources, and the request's scope, fingerprint and store key.
+
+The command sends no request, does not connect to the store, and never prints header values.`,
+		Example: `  # Explain a payment request with a body
+  idemproxy explain -c idemproxy.yaml POST /api/payments -H 'Idempotency-Key: k1' -H 'X-Account: a' --body payment.json`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 {
 				return errNoRequest
 			}
 			return nil
 		},
-		RunE: running(func(cmd *cobra.Command, args []string) error {
-			cfg, err := s.load()
+		RunE: func(cmd *cobra.Command, args []string) error {
+			cfg, err := flags.Load()
 			if err != nil {
 				return err
 			}
-			r, content, err := explainable(cmd.Context(), args[0], args[1], headers, body)
+			r, content, err := buildRequest(cmd.Context(), args[0], args[1], headers, body)
 			if err != nil {
 				return err
 			}
 			e := explain(cfg, r, content)
 			if asJSON {
-				return printJSON(cmd.OutOrStdout(), e)
+				return cli.PrintJSON(cmd.OutOrStdout(), e)
 			}
 			return e.print(cmd.OutOrStdout(), all)
-		}),
+		},
 	}
-	s.addConfig(cmd)
-	s.addOverrides(cmd)
-	cmd.Flags().StringArrayVarP(&headers, "header", "H", nil, "a `header` of the request, as 'Name: value'; may be repeated")
-	cmd.Flags().StringVar(&body, "body", "", "`file` with the body of the request, - for standard input")
-	cmd.Flags().BoolVar(&all, "all", false, "also print the settings that have their default")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON, with all settings")
+	flags.Register(cmd)
+	flags.RegisterOverrides(cmd)
+	cmd.Flags().StringArrayVarP(&headers, "header", "H", nil, "request `header`, as 'Name: value' (repeatable)")
+	cmd.Flags().StringVar(&body, "body", "", "`file` containing the request body, or - for standard input")
+	cmd.Flags().BoolVar(&all, "all", false, "include settings that have their default value")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print output as JSON, including all settings")
 	return cmd
 }
 
-// explainable makes the request to explain.
-func explainable(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
-	content, err := readBody(body)
+// buildRequest builds the request from the command line, and also returns its body.
+func buildRequest(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
+	content, err := cli.ReadBody(body)
 	if err != nil {
 		return nil, nil, err
 	}
 	r, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(content))
 	if err == nil {
-		r.URL, err = url.ParseRequestURI(target) // as a server does: //a/b is a path
+		r.URL, err = url.ParseRequestURI(target) // parse like a server, so that //a/b is a path
 	}
 	if err != nil || !strings.HasPrefix(r.URL.Path, "/") {
-		return nil, nil, usageError{errNoRequest}
+		return nil, nil, cli.Usagef("%w", errNoRequest)
 	}
 	r.Host, r.RequestURI = r.URL.Host, target
 	if r.URL.IsAbs() {
 		r.RequestURI = r.URL.RequestURI()
 	}
-	if r.Header, err = headerFlags("--header", headers); err != nil {
+	if r.Header, err = cli.ParseHeaders("--header", headers); err != nil {
 		return nil, nil, err
 	}
 	if host := r.Header.Get("Host"); host != "" {
@@ -113,36 +118,8 @@ func explainable(ctx context.Context, method, target string, headers []string, b
 	return r, content, nil
 }
 
-// readBody reads the file that a flag names: - is standard input, and "" none.
-func readBody(file string) (content []byte, err error) {
-	switch file {
-	case "":
-	case "-":
-		content, err = io.ReadAll(os.Stdin)
-	default:
-		content, err = os.ReadFile(file)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the body: %w", err)
-	}
-	return content, nil
-}
-
-// headerFlags reads the values of a flag for headers.
-func headerFlags(flag string, lines []string) (http.Header, error) {
-	header := http.Header{}
-	for _, line := range lines {
-		name, value, ok := strings.Cut(line, ":")
-		if !ok || name == "" {
-			return nil, usageError{fmt.Errorf("%s: a header is written 'Name: value'", flag)}
-		}
-		header.Add(name, strings.TrimSpace(value))
-	}
-	return header, nil
-}
-
-func explain(cfg *config.Config, r *http.Request, body []byte) explained {
-	e := explained{Request: r.Method + " " + r.URL.Path}
+func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
+	e := explanation{Request: r.Method + " " + r.URL.Path}
 	found := proxy.Explain(cfg.Routes, r, body)
 	for _, o := range found.Others {
 		e.Others = append(e.Others, otherRoute{cfg.Routes[o.Route].Name, o.Why, o.Close})
@@ -150,26 +127,27 @@ func explain(cfg *config.Config, r *http.Request, body []byte) explained {
 	if found.Route < 0 {
 		e.Result = "passes through unguarded"
 		if found.Rejection != nil {
-			e.refused(found.Rejection)
+			e.setRejection(found.Rejection)
 		}
 		return e
 	}
 	rule := &cfg.Routes[found.Route]
 	e.Route, e.DefinedAt = rule.Name, cfg.Origin(fmt.Sprintf("routes[%d]", found.Route))
 	e.Settings = cfg.RouteSettings(found.Route)
-	e.operation(cfg, rule, r, body, found)
+	e.setOperation(cfg, rule, r, body, found)
 	return e
 }
 
-// print writes the explanation for people. What has its default comes last, and only if all is true.
-func (e explained) print(w io.Writer, all bool) error {
+// print writes e in human-readable form. If all is true, settings that have their
+// default value are listed after the others.
+func (e explanation) print(w io.Writer, all bool) error {
 	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	if e.Route == "" {
-		fmt.Fprintf(out, "%s: no route guards it; it %s\n", e.Request, e.Result)
+		fmt.Fprintf(out, "%s: no matching route; the request %s\n", e.Request, e.Result)
 	} else {
 		fmt.Fprintf(out, "%s: route %s (%s)\n", e.Request, e.Route, e.DefinedAt)
 	}
-	heading := "\nOther routes that came close\n"
+	heading := "\nNear misses\n"
 	for _, o := range e.Others {
 		if o.Close {
 			fmt.Fprintf(out, "%s  %s\t%s\n", heading, o.Route, o.Why)
@@ -180,7 +158,7 @@ func (e explained) print(w io.Writer, all bool) error {
 		return out.Flush()
 	}
 	e.printSettings(out, all)
-	fmt.Fprintln(out, "\nThis request")
+	fmt.Fprintln(out, "\nRequest")
 	row := func(name, text string) {
 		if text != "" {
 			fmt.Fprintf(out, "  %s\t%s\n", name, text)
@@ -191,18 +169,18 @@ func (e explained) print(w io.Writer, all bool) error {
 		row("scope", part)
 	}
 	row("fingerprint", e.Fingerprint)
-	row("", "of "+e.Covers)
+	row("", "covers "+e.Covers)
 	row("store key", e.StoreKey)
 	row("key_hash in logs", e.KeyHash)
 	row("result", e.Result)
 	return out.Flush()
 }
 
-func (e explained) printSettings(w io.Writer, all bool) {
+func (e explanation) printSettings(w io.Writer, all bool) {
 	fmt.Fprintln(w, "\nSettings")
 	var defaults []string
 	for _, s := range e.Settings {
-		line := fmt.Sprintf("  %s\t%s\t%s\n", s.Path, value(s.Value), s.From)
+		line := fmt.Sprintf("  %s\t%s\t%s\n", s.Path, formatValue(s.Value), s.From)
 		if s.From == "default" {
 			defaults = append(defaults, line)
 		} else {
@@ -210,13 +188,13 @@ func (e explained) printSettings(w io.Writer, all bool) {
 		}
 	}
 	if !all {
-		defaults = []string{fmt.Sprintf("  and %d that have their default: see --all\n", len(defaults))}
+		defaults = []string{fmt.Sprintf("  and %d settings with default values (use --all to show them)\n", len(defaults))}
 	}
 	fmt.Fprint(w, strings.Join(defaults, ""))
 }
 
-// value is a setting on one line.
-func value(v any) string {
+// formatValue formats a setting's value on a single line.
+func formatValue(v any) string {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return "(" + err.Error() + ")"
@@ -225,4 +203,101 @@ func value(v any) string {
 		return s
 	}
 	return string(text)
+}
+
+// setOperation records the result of validating the request under its rule.
+func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
+	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
+	e.Scope = scopeParts(rule, r)
+	e.Key = "missing"
+	if found.HasKey {
+		e.Key = "present"
+	}
+	switch op := found.Operation; {
+	case found.Rejection != nil:
+		e.setRejection(found.Rejection)
+		if found.Rejection.Reason == policy.ReasonMissingKey && len(body) == 0 && rule.KeyInBody() {
+			e.Result += " Pass the request body with --body FILE."
+		}
+	case op.ID == "":
+		e.Result = "passes through unguarded because " + cmp.Or(op.Unguarded, "it has no key (missing_header: pass-through)")
+	default:
+		if !found.HasKey {
+			e.Key = "derived from key_from"
+		}
+		if op.TTL != rule.TTL {
+			e.Key += fmt.Sprintf("; valid for %v", op.TTL)
+		}
+		e.setStoreKey(cfg, rule, op)
+	}
+	if rule.Mode == policy.ModeObserve {
+		e.Result = "passes through unguarded (mode: observe); with mode: enforce it " + cmp.Or(e.Result, "is guarded")
+	}
+}
+
+func (e *explanation) setStoreKey(cfg *config.Config, rule *policy.Rule, op policy.Operation) {
+	if rule.Identity.JWT.Claim != "" {
+		e.StoreKey = "depends on the client identity in the token, which explain does not verify"
+		return
+	}
+	e.KeyHash, e.StoreKey = string(op.ID), cfg.Store.KeyPrefix+string(op.ID)
+}
+
+func (e *explanation) setFingerprint(rule *policy.Rule, request policy.Request) {
+	e.Fingerprint, e.Covers = "none", "nothing (fingerprinting is disabled)"
+	if rule.Fingerprint.Enabled {
+		sum := rule.FingerprintOf(request)
+		e.Fingerprint, e.Covers = hex.EncodeToString(sum[:]), fingerprintParts(rule.Fingerprint, request)
+	}
+}
+
+func (e *explanation) setRejection(rejection *policy.Rejection) {
+	e.Result = fmt.Sprintf("is rejected: %s. %s", rejection.Reason, rejection.Detail)
+}
+
+// fingerprintParts lists the parts of the request that the fingerprint covers.
+func fingerprintParts(f policy.FingerprintRule, request policy.Request) string {
+	var parts []string
+	for _, p := range f.Parts {
+		part := string(p)
+		if p == policy.PartBody {
+			part = fmt.Sprintf("body (%s, %d bytes)", f.Body, len(request.Body))
+		}
+		parts = append(parts, part)
+	}
+	for _, h := range f.CoveredHeaders(request.Header) {
+		parts = append(parts, "header "+h)
+	}
+	for _, name := range f.Cookies {
+		parts = append(parts, "cookie "+name)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// scopeParts lists the components of the scope and whether each is present in r.
+func scopeParts(rule *policy.Rule, r *http.Request) []string {
+	var parts []string
+	add := func(name string, present bool) {
+		state := "missing"
+		if present {
+			state = "present"
+		}
+		parts = append(parts, name+": "+state)
+	}
+	if rule.Version != "" {
+		add("version "+rule.Version, true)
+	}
+	if rule.ScopeByRoute {
+		add("route "+rule.Name, true)
+	}
+	if rule.TenantHeader != "" {
+		add("tenant "+rule.TenantHeader, r.Header.Get(rule.TenantHeader) != "")
+	}
+	for _, h := range rule.IdentityHeaders() {
+		add("identity "+h, r.Header.Get(h) != "")
+	}
+	if claim := rule.Identity.JWT.Claim; claim != "" {
+		add("token claim "+claim, r.Header.Get("Authorization") != "")
+	}
+	return parts
 }

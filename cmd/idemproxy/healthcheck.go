@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -14,30 +13,33 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
 )
 
 func newHealthcheck() *cobra.Command {
 	var (
-		s       settings
+		flags   cli.ConfigFlags
 		target  string
 		ready   bool
 		timeout time.Duration
 	)
 	cmd := &cobra.Command{
 		Use:   "healthcheck",
-		Short: "Ask a running idemproxy whether it is well, for containers without a shell",
-		Long: `Ask a running idemproxy on its admin port whether it lives (/healthz) or is ready
-(/readyz). The port is that of the configuration (--config, ` + config.FileVariable + `), of
-IDEMPROXY_ADMIN_LISTEN, or the default.
+		Short: "Check the health of a running instance",
+		Long: `Check the liveness (/healthz) or readiness (/readyz) of a running instance. Use this
+command in container images that have no shell or curl.
 
-Exit codes: 0 yes, 1 no.`,
-		Example: "  HEALTHCHECK CMD [\"/idemproxy\", \"healthcheck\"]",
+The admin address comes from IDEMPROXY_ADMIN_LISTEN, the configuration file (--config or
+` + config.FileVariable + `), or the default, in that order.
+
+Exit codes: 0 healthy, 1 unhealthy.`,
+		Example: "  # In a Dockerfile\n  HEALTHCHECK CMD [\"/idemproxy\", \"healthcheck\"]",
 		Args:    cobra.NoArgs,
-		RunE: running(func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			if target == "" {
 				var err error
-				if target, err = probeURL(s.path(), ready); err != nil {
+				if target, err = probeURL(flags.Path(), ready); err != nil {
 					return err
 				}
 			}
@@ -45,69 +47,60 @@ Exit codes: 0 yes, 1 no.`,
 			defer cancel()
 			line, err := probe(ctx, target)
 			if ready && err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), line) // it may be ready, and requests fail all the same
+				fmt.Fprintln(cmd.OutOrStdout(), line) // a ready instance may still report a health condition
 			}
 			return err
-		}),
+		},
 	}
-	s.addConfig(cmd)
-	cmd.Flags().StringVar(&target, "url", "", "`URL` to ask instead of the configured admin port")
-	cmd.Flags().BoolVar(&ready, "ready", false, "ask whether it is ready, not only whether it lives")
+	flags.Register(cmd)
+	cmd.Flags().StringVar(&target, "url", "", "`URL` to check instead of the configured admin address")
+	cmd.Flags().BoolVar(&ready, "ready", false, "check readiness instead of liveness")
 	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for a response")
 	cmd.MarkFlagsMutuallyExclusive("url", "ready")
 	return cmd
 }
 
-// probeURL is where the admin listener of a configuration responds to probes. A listener on
-// all addresses is asked on loopback. Faults elsewhere in the file don't matter: the proxy
-// that refused to load them goes on by what it had, and is well.
+// probeURL returns the URL of the liveness or readiness endpoint. It ignores
+// validation errors outside the admin section, because an instance that rejected
+// the file is still healthy with its previous configuration.
 func probeURL(file string, ready bool) (string, error) {
 	cfg, err := config.Load(config.Sources{File: file})
-	if wrong := (*config.Error)(nil); errors.As(err, &wrong) {
-		for _, f := range wrong.Diagnostics {
-			if f.Path == "" || strings.HasPrefix(f.Path, "admin") {
-				return "", fmt.Errorf("the configuration is wrong, so that the admin port is not known; validate it, or give --url: %s", f)
+	if configErr := (*config.Error)(nil); errors.As(err, &configErr) {
+		for _, d := range configErr.Diagnostics {
+			if d.Path == "" || strings.HasPrefix(d.Path, "admin") {
+				return "", fmt.Errorf("cannot determine the admin address from an invalid configuration; fix it or pass --url: %s", d)
 			}
 		}
-		cfg = wrong.Partial
+		cfg = configErr.Partial
 	} else if err != nil {
 		return "", err
 	}
 	if cfg.Admin.Listen == "" {
-		return "", errors.New("admin.listen is empty: there is nobody to ask")
+		return "", errors.New("the admin listener is disabled: admin.listen is empty")
 	}
-	u := url.URL{Scheme: "http", Host: reachable(cfg.Admin.Listen), Path: "/healthz"}
+	u := url.URL{Scheme: "http", Host: cli.DialAddr(cfg.Admin.Listen), Path: "/healthz"}
 	if ready {
 		u.Path = "/readyz"
 	}
 	return u.String(), nil
 }
 
-// reachable is where a listen address that is valid can be reached from this machine.
-func reachable(listen string) string {
-	host, port, _ := net.SplitHostPort(listen)
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	return net.JoinHostPort(host, port)
-}
-
 // probe returns the first line of the response, and fails unless the status is 200.
 func probe(ctx context.Context, target string) (string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
-		return "", fmt.Errorf("ask for health: %w", err)
+		return "", fmt.Errorf("health check: %w", err)
 	}
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	res, err := client.Do(req)
 	if err != nil {
-		return "", fmt.Errorf("ask for health: %w", err)
+		return "", fmt.Errorf("health check: %w", err)
 	}
 	defer res.Body.Close()
-	line, _ := bufio.NewReader(io.LimitReader(res.Body, 200)).ReadString('\n') // the status alone says enough, too
+	line, _ := bufio.NewReader(io.LimitReader(res.Body, 200)).ReadString('\n') // the body is optional
 	line = strings.TrimSpace(line)
 	if res.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("%s responds with %d: %s", target, res.StatusCode, line)
+		return "", fmt.Errorf("%s returned status %d: %s", target, res.StatusCode, line)
 	}
 	return line, nil
 }

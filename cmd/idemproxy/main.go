@@ -1,6 +1,7 @@
-// Command idemproxy is a reverse proxy that makes HTTP services safe to retry. It holds
-// no logic: each command reads its settings, wires the packages below internal/
-// together, and says how it went by its exit code.
+// Command idemproxy is a reverse proxy that makes HTTP services safe to retry.
+//
+// This package and its internal packages contain only the command-line interface
+// and the wiring. The proxy itself lives in the top-level internal directory.
 package main
 
 import (
@@ -15,23 +16,27 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/cmd/idemproxy/internal/daemon"
+	"idemproxy/cmd/idemproxy/internal/keys"
 	"idemproxy/internal/config"
 )
 
-// version is stamped by the linker: -ldflags "-X main.version=v1.2.3".
+// version is set at build time with -ldflags "-X main.version=v1.2.3".
 var version = ""
 
 // Exit codes.
 const (
-	exitFine    = 0
-	exitFailure = 1 // something went wrong while running
-	exitUsage   = 2 // the command line or the configuration is wrong
+	exitOK      = 0
+	exitFailure = 1 // runtime error
+	exitUsage   = 2 // invalid command line or configuration
 )
 
 func main() {
-	log.SetOutput(io.Discard) // there net/http quotes what upstreams send without being asked
-	// GOMEMLIMIT, if the container's memory is limited. The rest is for the kernel's part, and for what
-	// Go takes beyond its limit when it has little CPU.
+	// net/http writes unsolicited upstream responses, which may be sensitive, to the standard logger.
+	log.SetOutput(io.Discard)
+	// Derive GOMEMLIMIT from the container's memory limit, if any. The headroom covers
+	// kernel memory, and the runtime overshooting its limit when it is short of CPU.
 	_, _ = memlimit.Set(memlimit.WithRatio(0.75))
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -43,10 +48,10 @@ func run(args []string, stdout, stderr io.Writer) int {
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	command, err := root.ExecuteC()
-	stderr = command.ErrOrStderr() // serve has put a logQueue before it
+	stderr = command.ErrOrStderr() // serve replaces stderr with a queue that must be flushed
 	code := report(stderr, command, err)
-	if log, ok := stderr.(*logQueue); ok {
-		log.close()
+	if queue, ok := stderr.(interface{ Flush() }); ok {
+		queue.Flush()
 	}
 	return code
 }
@@ -55,71 +60,67 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "idemproxy",
 		Short: "Make an HTTP service safe to retry",
-		Long: `idemproxy stands in front of an HTTP service and makes it safe to retry: of all
-requests that carry the same Idempotency-Key the service sees one, and every client
-gets that one's response.
+		Long: `idemproxy is a reverse proxy that makes an HTTP service safe to retry. It forwards the
+first request with a given Idempotency-Key to the upstream, records the response, and
+replays that response to every retry.
 
-Try it:    idemproxy demo
-Use it:    idemproxy serve --upstream http://127.0.0.1:3000
+Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
+		Example: `  # Try it with a sample API
+  idemproxy demo
 
-Exit codes: 0 fine, 1 failure while running, 2 wrong command line or configuration.`,
+  # Run it in front of your own service
+  idemproxy serve --upstream http://127.0.0.1:3000`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.AddCommand(newServe(), newDemo(), newValidate(), newExplain(), newHealthcheck(), newDrain(), newPause(), newKeys(), newSchema(), newVersion())
-	versionFlag(root)
+	root.AddCommand(daemon.NewServeCommand(buildVersion()), newDemo(), newValidate(), newExplain(), newHealthcheck(), newDrain(), newPause(), keys.NewCommand(), newSchema(), newVersion())
+	wrapRunErrors(root)
+	addVersionFlag(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
-	completeValues(root)
+	registerCompletions(root)
 	return root
 }
 
-// A failure happened while a command ran; every other error is a wrong command line.
-type failure struct{ error }
+// A runError is a failure of a command that was invoked correctly. Errors that
+// cobra returns itself are not wrapped, and are treated as usage errors.
+type runError struct{ error }
 
-func (f failure) Unwrap() error { return f.error }
+func (e runError) Unwrap() error { return e.error }
 
-// A usage error is found by a command itself.
-type usageError struct{ error }
+// A reportedError is a configuration error that the command has already printed.
+type reportedError struct{ error }
 
-// A told error is a wrong configuration that the command has printed in its own way.
-type toldError struct{ error }
-
-// onlyFlags refuses arguments, for commands that have --config.
-func onlyFlags(_ *cobra.Command, args []string) error {
-	if len(args) > 0 {
-		return fmt.Errorf("unexpected argument %q: this command takes only flags, such as --config FILE", args[0])
-	}
-	return nil
-}
-
-// running makes what a command does into what cobra runs: what goes wrong in it is a
-// failure, unless it says otherwise.
-func running(do func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		err := do(cmd, args)
-		if usage := (usageError{}); err == nil || errors.As(err, &usage) {
-			return err
+// wrapRunErrors makes every subcommand of parent wrap its errors, except usage
+// errors, in a runError.
+func wrapRunErrors(parent *cobra.Command) {
+	for _, sub := range parent.Commands() {
+		run := sub.RunE
+		sub.RunE = func(cmd *cobra.Command, args []string) error {
+			err := run(cmd, args)
+			if err == nil || cli.IsUsage(err) {
+				return err
+			}
+			return runError{err}
 		}
-		return failure{err}
+		wrapRunErrors(sub)
 	}
 }
 
-// report says what went wrong, a line each, and returns the exit code for it.
+// report prints err to stderr and returns the corresponding exit code.
 func report(stderr io.Writer, command *cobra.Command, err error) int {
-	var faults *config.Error
-	var failed failure
+	var configErr *config.Error
 	switch {
 	case err == nil:
-		return exitFine
-	case errors.As(err, new(toldError)):
+		return exitOK
+	case errors.As(err, new(reportedError)):
 		return exitUsage
-	case errors.As(err, &faults):
-		fmt.Fprintln(stderr, faults)
+	case errors.As(err, &configErr):
+		fmt.Fprintln(stderr, configErr)
 		return exitUsage
-	case errors.As(err, &failed):
+	case errors.As(err, new(runError)):
 		fmt.Fprintln(stderr, "idemproxy: "+oneLine(err))
-		if command, ok := errors.AsType[*exec.ExitError](err); ok && command.Exited() { // that of idemproxy pause
-			return command.ExitCode()
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() { // pause propagates the exit code of its command
+			return exit.ExitCode()
 		}
 		return exitFailure
 	default:

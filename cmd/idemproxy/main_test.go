@@ -13,12 +13,13 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/test/testenv"
-
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"idemproxy/cmd/idemproxy/internal/sampleapi"
+	"idemproxy/test/testenv"
 )
 
-// TestMain lets the scripts run the program itself, and some helpers.
+// TestMain registers idemproxy and the helper commands that the scripts run.
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){
 		"idemproxy": main,
@@ -32,8 +33,8 @@ func TestMain(m *testing.M) {
 
 func TestScripts(t *testing.T) { runScripts(t, "testdata", nil) }
 
-// The commands for keys do what they say, on each kind of server, and through the control
-// listener on the stores in the process.
+// TestKeysScripts runs the keys commands against every store: directly for Redis
+// and PostgreSQL, and through the control listener for memory and file.
 func TestKeysScripts(t *testing.T) {
 	control := func(variables map[string]string) map[string]string {
 		variables["IDEMPROXY_CONTROL_LISTEN"], variables["IDEMPROXY_CONTROL_TOKEN_FILE"] = "$CONTROL", "$WORK/control-token"
@@ -67,7 +68,7 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 			return exec.Command("unshare", "--map-root-user", "--net", "true").Run() == nil, nil
 		},
 		Setup: func(env *testscript.Env) error {
-			for _, name := range []string{"PROXY", "ADMIN", "CONTROL", "UPSTREAM", "NOBODY"} {
+			for _, name := range []string{"PROXY", "ADMIN", "CONTROL", "UPSTREAM", "UNUSED"} {
 				env.Setenv(name, testenv.FreeAddr())
 			}
 			if err := os.WriteFile(filepath.Join(env.WorkDir, "control-token"), []byte("token-of-the-control-listener"), 0o600); err != nil {
@@ -77,37 +78,39 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 				env.Setenv(name, os.Expand(value, env.Getenv))
 			}
 			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // for sh, cat and env
-			env.Setenv("GORACE", "atexit_sleep_ms=0")               // the race detector's second at every exit
+			env.Setenv("GORACE", "atexit_sleep_ms=0")               // skip the race detector's one-second delay at exit
 			return nil
 		},
 	})
 }
 
-// exitsMain: exits CODE COMMAND… runs a command and fails unless it exits with CODE.
+// exitsMain implements "exits CODE COMMAND...", which runs COMMAND and fails
+// unless it exits with CODE.
 func exitsMain() {
 	cmd := exec.Command(os.Args[2], os.Args[3:]...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	_ = cmd.Run()
 	if got := strconv.Itoa(cmd.ProcessState.ExitCode()); got != os.Args[1] {
-		fmt.Fprintf(os.Stderr, "exit code %s, want %s\n", got, os.Args[1])
+		fmt.Fprintf(os.Stderr, "got exit code %s, want %s\n", got, os.Args[1])
 		os.Exit(1)
 	}
 }
 
-// awaitMain: await FILE TEXT returns once the text stands in the file.
+// awaitMain implements "await FILE TEXT", which waits until FILE contains TEXT.
 func awaitMain() {
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
 		if text, _ := os.ReadFile(os.Args[1]); strings.Contains(string(text), os.Args[2]) {
 			return
 		}
 	}
-	fmt.Fprintln(os.Stderr, os.Args[1]+" never holds "+os.Args[2])
+	fmt.Fprintln(os.Stderr, "timed out waiting for "+os.Args[1]+" to contain "+os.Args[2])
 	os.Exit(1)
 }
 
-// upstreamMain: upstream ADDRESS serves the sample payments API. With ?status=502 it responds so.
+// upstreamMain implements "upstream ADDRESS", which serves the sample API. A
+// query such as ?status=502 forces an empty response with that status.
 func upstreamMain() {
-	api := (&paymentsAPI{out: os.Stdout}).handler()
+	api := sampleapi.NewServer(os.Stdout).Handler
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status, err := strconv.Atoi(r.URL.Query().Get("status")); err == nil {
 			w.WriteHeader(status)
@@ -120,26 +123,28 @@ func upstreamMain() {
 	os.Exit(1)
 }
 
-// untilMain: until TEXT COMMAND… runs a command again and again until it prints the text.
+// untilMain implements "until TEXT COMMAND...", which reruns COMMAND until its
+// output contains TEXT.
 func untilMain() {
 	var out []byte
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		out, _ = exec.Command(os.Args[2], os.Args[3:]...).CombinedOutput()
 		if strings.Contains(string(out), os.Args[1]) {
 			fmt.Printf("%s", out)
 			return
 		}
 	}
-	fmt.Fprintf(os.Stderr, "it never prints %s, but %s\n", os.Args[1], out)
+	fmt.Fprintf(os.Stderr, "timed out waiting for %q; last output: %s\n", os.Args[1], out)
 	os.Exit(1)
 }
 
-// requestMain: request METHOD URL [KEY [BODY [HEADER…]]] prints status, whether it was a
-// replay, and the body. It waits until somebody listens.
+// requestMain implements "request METHOD URL [KEY [BODY [HEADER...]]]", which
+// prints the response status, replay header and body. It retries until the
+// server accepts the connection.
 func requestMain() {
 	args := slices.Concat(os.Args[1:], []string{"", ""})
 	var err error
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(25 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(25 * time.Millisecond) {
 		var response *http.Response
 		if response, err = request(args[0], args[1], args[2], args[3], os.Args[min(5, len(os.Args)):]); err == nil {
 			fmt.Printf("%d replay=%s ", response.StatusCode, response.Header.Get("X-Idempotent-Replay"))

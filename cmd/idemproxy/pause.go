@@ -11,80 +11,87 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"idemproxy/cmd/idemproxy/internal/cli"
 )
+
+const pauseHelp = `Restart the upstream without failing requests.
+
+The proxy holds new requests, waits for in-flight requests to finish, and resumes once
+COMMAND has run and the upstream is ready. COMMAND is not run if in-flight requests take
+longer than half of --for. The pause also ends when --for elapses or this process exits.
+
+A pause affects one instance. If several instances share the upstream, pause all of them.
+
+On Linux, root and the proxy's user can pause the local instance without any flags. For
+other instances, pass --control and --token-file.
+
+By default, the upstream is ready when a connection to it stays open for one second. With
+--ready, it is ready when that path returns a status other than 404, 502, 503 or 504.
+
+Exit codes: the exit code of COMMAND, or 1 if it was not run or the upstream did not
+become ready.`
 
 func newPause() *cobra.Command {
 	var listen, address, tokenFile, ready string
 	var limit time.Duration
 	cmd := &cobra.Command{
-		Use:   "pause [flags] -- COMMAND [ARGUMENT…]",
-		Short: "Restart the service without a failed request",
-		Long: `Keep new requests waiting, let running ones end, run a command that restarts the service,
-and go on when the service responds. The command is not run if running requests take longer
-than half of --for.
+		Use:   "pause [flags] -- COMMAND [ARG...]",
+		Short: "Hold requests while a command restarts the upstream",
+		Long:  pauseHelp,
+		Example: `  # Restart a local service
+  idemproxy pause -- systemctl restart tomcat10
 
-The pause ends by itself after --for, and at once when this process ends. It is about one
-proxy: where several lead to the service, pause all of them.
-
-It finds the proxy of this machine or container on Linux, for root and for the user that
-runs the proxy. Any other is asked by --control and --token-file.
-
-Exit codes: that of the command; 1 also if it was not run, or the service did not respond.`,
-		Example: `  idemproxy pause -- systemctl restart tomcat10
+  # Restart a container, and wait for its health endpoint
   idemproxy pause --control http://127.0.0.1:9091 --token-file token --ready /health -- docker compose restart shop`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return errors.New("give the command that restarts the service: idemproxy pause -- systemctl restart tomcat10")
+				return errors.New("missing the command that restarts the upstream, for example: idemproxy pause -- systemctl restart tomcat10")
 			}
 			return nil
 		},
-		RunE: running(func(cmd *cobra.Command, args []string) (err error) {
-			var c *controlClient
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			var c *cli.Client
 			if address != "" {
-				c, err = newControlClient(address, tokenFile)
+				c, err = cli.NewClient(address, tokenFile)
 			} else {
-				c, err = newLocalClient(listen)
+				c, err = cli.NewLocalClient(listen)
 			}
 			if err != nil {
 				return err
 			}
-			return pause(cmd.Context(), c, limit, ready, exec.Command(args[0], args[1:]...)) //nolint:gosec,noctx // what the user asks for, and it ends by itself
-		}),
+			return pause(cmd.Context(), c, limit, ready, exec.Command(args[0], args[1:]...)) //nolint:gosec,noctx // the user supplies the command, and it must run to completion
+		},
 	}
-	cmd.Flags().SetInterspersed(false) // what follows COMMAND is its own
-	cmd.Flags().StringVar(&listen, "listen", "", "`address` for requests (server.listen) of the proxy that is meant, where there are several")
-	cmd.Flags().StringVar(&address, "control", "", "`URL` of the proxy's control listener, if the proxy is in a container or on another machine")
-	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` with the control listener's token")
-	cmd.Flags().StringVar(&ready, "ready", "", "`path` to which the service responds with something else than 404, 502, 503 and 504 when it is ready; by default it is when a connection stays open for a second")
-	cmd.Flags().DurationVar(&limit, "for", time.Minute, "the longest `time` that requests wait, up to 5m")
+	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
+	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if several run on this host")
+	cmd.Flags().StringVar(&address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
+	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` containing the control API token")
+	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")
+	cmd.Flags().DurationVar(&limit, "for", time.Minute, "maximum `duration` of the pause, up to 5m")
 	return cmd
 }
 
-// pause runs a command in a pause of the proxy.
-func pause(ctx context.Context, c *controlClient, limit time.Duration, ready string, command *exec.Cmd) error {
+// pause pauses the proxy, runs command, and resumes the proxy.
+func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string, command *exec.Cmd) error {
 	if command.Err != nil {
-		return usageError{command.Err}
+		return cli.Usagef("%w", command.Err)
 	}
 	if ready != "" && ready[0] != '/' {
-		return usageError{errors.New("--ready: must be a path of the service, such as /health")}
+		return cli.Usagef("--ready must be an absolute path, such as /health")
 	}
-	c.http.Timeout = 0 // limit is one
-	held, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil)
-	if err == nil {
-		defer held.Body.Close() // ends the pause
-		err = refusal(held, nil)
-	}
+	hold, err := c.Pause(ctx, limit)
 	if err != nil {
 		return fmt.Errorf("the command was not run: %w", err)
 	}
+	defer hold.Close()
 	command.Stdin, command.Stdout, command.Stderr = os.Stdin, os.Stdout, os.Stderr
-	failed := command.Run()
-	if failed != nil {
-		failed = fmt.Errorf("the command failed: %w", failed)
+	runErr := command.Run()
+	if runErr != nil {
+		runErr = fmt.Errorf("the command failed: %w", runErr)
 	}
 	query := url.Values{}
 	if ready != "" {
 		query.Set("ready", ready)
 	}
-	return errors.Join(failed, c.call(ctx, http.MethodPost, "/resume", query, nil, nil))
+	return errors.Join(runErr, c.Call(ctx, http.MethodPost, "/resume", query, nil, nil))
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/pgstore"
@@ -13,7 +14,7 @@ import (
 func newSchema() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "schema",
-		Short: "Print the schema of the configuration, or of a store's database",
+		Short: "Print the configuration schema or the database schema",
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -24,39 +25,41 @@ func newSchema() *cobra.Command {
 func newSchemaConfig() *cobra.Command {
 	return &cobra.Command{
 		Use:   "config",
-		Short: "Print the JSON Schema of the configuration, for editors",
-		Long: `Print the JSON Schema of the configuration. An editor with a YAML language server uses it
-when the first line of a file names it:
+		Short: "Print the JSON Schema of the configuration",
+		Long: `Print the JSON Schema of the configuration. To get completion and validation in an editor
+with a YAML language server, reference the schema on the first line of the file:
 
   # yaml-language-server: $schema=idemproxy.schema.json`,
 		Example: "  idemproxy schema config >idemproxy.schema.json",
 		Args:    cobra.NoArgs,
-		RunE: running(func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(config.Schema())
 			return err
-		}),
+		},
 	}
 }
 
 func newSchemaPostgres() *cobra.Command {
 	cfg := store.DefaultConfig()
-	cfg.Type, cfg.Postgres.URL = "postgres", "postgres://" // only the table's name counts here
+	cfg.Type, cfg.Postgres.URL = "postgres", "postgres://" // a placeholder URL, so that only the table name can fail validation
 	cmd := &cobra.Command{
 		Use:   "postgres",
-		Short: "Print the SQL that makes the table of the PostgreSQL store",
-		Long: `Print the SQL that makes the table of the PostgreSQL store, for databases in which the
-proxy may not make tables itself (store.postgres.auto_migrate: false). It may be run
-again, also after an update of the proxy: nothing is dropped.`,
+		Short: "Print the SQL that creates the PostgreSQL table",
+		Long: `Print the SQL that creates the table for the PostgreSQL store.
+
+Use this command when the proxy is not allowed to create tables itself
+(store.postgres.auto_migrate: false). The SQL never drops anything, so it is safe to run
+repeatedly, including after an upgrade.`,
 		Example: "  idemproxy schema postgres | psql",
 		Args:    cobra.NoArgs,
-		RunE: running(func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			for _, f := range cfg.Validate() {
-				return usageError{fmt.Errorf("--table: %s", f.Message)}
+				return cli.Usagef("--table: %s", f.Message)
 			}
 			_, err := fmt.Fprint(cmd.OutOrStdout(), pgstore.Schema(cfg.Postgres.Table))
 			return err
-		}),
+		},
 	}
-	cmd.Flags().StringVar(&cfg.Postgres.Table, "table", cfg.Postgres.Table, "schema.name of the table")
+	cmd.Flags().StringVar(&cfg.Postgres.Table, "table", cfg.Postgres.Table, "table to create, as `schema.name`")
 	return cmd
 }

@@ -8,42 +8,48 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
 )
 
-// A verdict is what validate --json prints.
-type verdict struct {
+// A validationResult is the output of validate --json.
+type validationResult struct {
 	File     string              `json:"file"`
 	Valid    bool                `json:"valid"`
 	Routes   int                 `json:"routes"`
-	Faults   []config.Diagnostic `json:"errors"`
+	Errors   []config.Diagnostic `json:"errors"`
 	Warnings []config.Diagnostic `json:"warnings"`
 }
 
 func newValidate() *cobra.Command {
-	var s settings
+	var flags cli.ConfigFlags
 	var asJSON, effective bool
 	cmd := &cobra.Command{
 		Use:   "validate [FILE]",
-		Short: "Check a configuration and say everything that is wrong with it",
-		Long: `Check a configuration as serve would read it, environment variables included, and say
-everything that is wrong with it, each with its place. What is allowed and yet probably not
-meant is a warning, and changes no exit code. Nothing is opened or changed.
+		Short: "Validate a configuration file",
+		Long: `Validate a configuration file, including overrides from environment variables, and
+report all errors with their line and column.
 
-Exit codes: 0 right, 2 something is wrong with it.`,
-		Example: `  idemproxy validate configs/payments.yaml
-  idemproxy validate --print configs/payments.yaml   # every setting with its value, secrets hidden`,
+Settings that are valid but probably unintended produce warnings, which do not affect
+the exit code. The command does not connect to the store or the upstream.
+
+Exit codes: 0 valid, 2 invalid.`,
+		Example: `  # Validate a file
+  idemproxy validate configs/payments.yaml
+
+  # Print the effective configuration, with secrets redacted
+  idemproxy validate --print configs/payments.yaml`,
 		Args: cobra.MaximumNArgs(1),
-		RunE: running(func(cmd *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				if s.file != "" {
-					return usageError{errors.New("name the file once, as an argument or by --config")}
+				if flags.File != "" {
+					return cli.Usagef("specify the file either as an argument or with --config, not both")
 				}
-				s.file = args[0]
+				flags.File = args[0]
 			}
-			file := s.path()
+			file := flags.Path()
 			if file == "" {
-				return usageError{errors.New("name the file to check")}
+				return cli.Usagef("no configuration file specified")
 			}
 			cfg, err := config.Load(config.Sources{File: file})
 			switch {
@@ -59,11 +65,11 @@ Exit codes: 0 right, 2 something is wrong with it.`,
 				return cfg.Print(cmd.OutOrStdout())
 			}
 			return printOK(cmd.OutOrStdout(), file, len(cfg.Routes))
-		}),
+		},
 	}
-	s.addConfig(cmd)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().BoolVar(&effective, "print", false, "print the effective configuration, secrets hidden")
+	flags.Register(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print output as JSON")
+	cmd.Flags().BoolVar(&effective, "print", false, "print the effective configuration, with secrets redacted")
 	cmd.MarkFlagsMutuallyExclusive("json", "print")
 	return cmd
 }
@@ -77,18 +83,19 @@ func printOK(stdout io.Writer, file string, routes int) error {
 	return err
 }
 
-// validateJSON prints what loading a file came to. Faults make it an error that was told.
+// validateJSON prints the result of config.Load as JSON. It returns a
+// reportedError if the configuration is invalid.
 func validateJSON(stdout io.Writer, file string, cfg *config.Config, err error) error {
-	v := verdict{File: file, Faults: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
-	var wrong *config.Error
+	v := validationResult{File: file, Errors: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
+	var configErr *config.Error
 	switch {
-	case errors.As(err, &wrong):
-		v.Faults = wrong.Diagnostics
-		err = toldError{err}
+	case errors.As(err, &configErr):
+		v.Errors = configErr.Diagnostics
+		err = reportedError{err}
 	case err != nil:
 		return err
 	default:
 		v.Valid, v.Routes, v.Warnings = true, len(cfg.Routes), append(v.Warnings, cfg.Warnings(os.Environ())...)
 	}
-	return errors.Join(printJSON(stdout, v), err)
+	return errors.Join(cli.PrintJSON(stdout, v), err)
 }

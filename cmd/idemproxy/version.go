@@ -13,18 +13,18 @@ import (
 func newVersion() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the version of idemproxy and of the Go it was built with",
+		Short: "Print version information",
 		Args:  cobra.NoArgs,
-		RunE:  running(func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) }),
+		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) },
 	}
 }
 
-// versionFlag makes --version and -v of the program itself print what the command prints. Cobra's
-// own flag has another text.
-func versionFlag(root *cobra.Command) {
-	asked := root.Flags().BoolP("version", "v", false, "print the version")
+// addVersionFlag adds --version and -v with the same output as the version
+// command. Cobra's built-in flag uses a different format.
+func addVersionFlag(root *cobra.Command) {
+	requested := root.Flags().BoolP("version", "v", false, "print version information")
 	root.RunE = func(cmd *cobra.Command, _ []string) error {
-		if !*asked {
+		if !*requested {
 			return pflag.ErrHelp
 		}
 		return printVersion(cmd.OutOrStdout())
@@ -32,13 +32,13 @@ func versionFlag(root *cobra.Command) {
 }
 
 func printVersion(out io.Writer) error {
-	_, err := fmt.Fprintf(out, "idemproxy %s (%s, %s/%s)\n", versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	_, err := fmt.Fprintf(out, "idemproxy %s (%s, %s/%s)\n", buildVersion(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 	return err
 }
 
-// versionText is the stamped version, which has the commit if that has no tag, or the version that
-// `go install` knows.
-func versionText() string {
+// buildVersion returns the version set by the linker, which includes the commit
+// for untagged builds. It falls back to the module version, and then to "dev".
+func buildVersion() string {
 	if version != "" {
 		return version
 	}

@@ -31,10 +31,15 @@ const (
 // rows returns a row for every package that is under internal/ or imports from it. Imports point
 // down the layers, never sideways: for example, no store imports another store.
 func rows() map[string]row {
+	const cmd = "cmd/idemproxy/internal/"
 	const core = "dedup dedup/policy store/driver metrics "
 	storeRow := row{imports: "store/driver", tests: "store/storetest", forbids: noHTTP}
 	return map[string]row{
-		"cmd/idemproxy":             {imports: core + "config proxy proxy/control proxy/health proxy/router dedup/keyadmin store store/pgstore", tests: "store/memstore store/storetest"},
+		"cmd/idemproxy":             {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/policy metrics proxy proxy/router store store/pgstore"},
+		cmd + "cli":                 {imports: "config proxy/control"},
+		cmd + "daemon":              {imports: cmd + "cli config dedup/keyadmin metrics proxy proxy/control proxy/health proxy/listener store store/driver"},
+		cmd + "keys":                {imports: cmd + "cli config dedup dedup/keyadmin dedup/policy store store/driver", tests: "proxy/control store/memstore"},
+		cmd + "sampleapi":           {forbids: commandLine},
 		"internal/config":           {imports: "proxy proxy/control proxy/health proxy/limits proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
 		"internal/config/setting":   {forbids: noHTTP},
 		"internal/proxy":            {imports: core + "proxy/bearer proxy/health proxy/limits proxy/listener proxy/livefile proxy/pause proxy/problem proxy/recorder proxy/router proxy/sse proxy/task proxy/tracing proxy/upstream", tests: "store/memstore", forbids: commandLine},

@@ -181,20 +181,20 @@ func TestDemo(t *testing.T) {
 	})
 	b := open(t, "http://"+address, "/", "")
 	for i := range 2 {
-		b.waitText("#response", []string{"word by word", "I go on writing"}[i])
+		b.waitText("#response", []string{"word by word", "I keep generating"}[i])
 		b.click("#button")
 		b.waitText("#broken", fmt.Sprint(i+1))
 		b.screenshot(fmt.Sprint("demo-broken-", i))
 	}
-	b.waitText("#state", "The text is coming.")
+	b.waitText("#state", "Streaming the response.")
 	b.checkAccessibility("demo")
-	b.waitText("#state", "all of it")
+	b.waitText("#state", "is complete")
 	b.screenshot("demo-end")
 	text := strings.ReplaceAll(js[string](b, shown), "connection broken", "")
 	if !strings.HasPrefix(text, "Response no. 1. I write") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
 		t.Errorf("got text %q, want the whole response exactly once", text)
 	}
-	if requests := js[string](b, "document.querySelector('#asked').textContent"); requests != "1" {
+	if requests := js[string](b, "document.querySelector('#requests').textContent"); requests != "1" {
 		t.Errorf("got %s upstream requests, want 1", requests)
 	}
 }

@@ -241,7 +241,7 @@ func TestControlReloads(t *testing.T) {
 		t.Errorf("refused: %+v", refused)
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
-	p.AwaitLog(t, "the new configuration was refused", `"because":"control@`)
+	p.AwaitLog(t, "the new configuration was refused", `"trigger":"control@`)
 }
 
 func TestControlSetsTheLogsLevel(t *testing.T) {

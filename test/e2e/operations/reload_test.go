@@ -35,7 +35,7 @@ func TestReload(t *testing.T) {
 	changed.Defaults = "mismatch_status: 409"
 	p.Reconfigure(t, changed)
 	p.AwaitReloads(t, "ok", 1)
-	p.AwaitLog(t, "configuration loaded again", "the file changed", "routes[0].mismatch_status")
+	p.AwaitLog(t, "configuration loaded again", "file change", "routes[0].mismatch_status")
 	p.Send(t, other).WantRejected(t, 409, "key_reuse")
 	p.Send(t, req).WantReplayOf(t, first) // what was recorded under the old rules is there
 
@@ -366,7 +366,7 @@ func TestRetriesReplayAcrossReloads(t *testing.T) {
 			first := p.Send(t, req).WantFresh(t, 201)
 			s.Routes = tc.after
 			p.Reconfigure(t, s)
-			p.AwaitLog(t, "the file changed")
+			p.AwaitLog(t, "file change")
 			p.Send(t, req).WantReplayOf(t, first)
 			p.AwaitReloads(t, tc.result, 1)
 			up.WantExecutions(t, 1)

@@ -1,4 +1,4 @@
-package main
+package daemon
 
 import (
 	"testing"
@@ -9,16 +9,16 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestWarningsAreRepeatedEachDay(t *testing.T) {
+func TestWarningsAreRepeatedDaily(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		check := storeCheck{log: zap.New(core)}
 		for range 49 {
-			check.tell([]string{"it may evict claims"})
+			check.report([]string{"it may evict claims"})
 			time.Sleep(time.Hour)
 		}
 		if n := logs.Len(); n != 3 {
-			t.Errorf("%d lines in two days, want 3", n)
+			t.Errorf("got %d log entries in two days, want 3", n)
 		}
 	})
 }

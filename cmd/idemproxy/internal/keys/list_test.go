@@ -1,4 +1,4 @@
-package main
+package keys
 
 import (
 	"slices"
@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/dedup/policy"
@@ -15,8 +16,8 @@ import (
 	"idemproxy/internal/store/memstore"
 )
 
-// Of many keys the oldest are returned in their order, and only these are kept. The control listener tells them
-// page by page.
+// oldestKeys pages through the control API and returns the oldest keys in order,
+// without holding all of them in memory.
 func TestOldestKeys(t *testing.T) {
 	m := memstore.Open(memstore.DefaultConfig())
 	defer m.Close()
@@ -25,7 +26,7 @@ func TestOldestKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
-	api, err := newControlClient(server.Addr().String(), "")
+	client, err := cli.NewClient(server.Addr().String(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,46 +39,46 @@ func TestOldestKeys(t *testing.T) {
 		}
 		claimed = append(claimed, id)
 	}
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		filter      keyadmin.Filter
 		limit, want int
-		all         string
+		totals      string
 	}{
-		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
-		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (gateway) of payments, 2500 unknown (none) of orders"},
-		{keyadmin.Filter{Cause: keyadmin.NoCause}, 20, 20, "2500 keys: 2500 unknown (none) of orders"},
+		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (gateway) on payments, 2500 unknown (none) on orders"},
+		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (gateway) on payments, 2500 unknown (none) on orders"},
+		{keyadmin.Filter{Cause: keyadmin.NoCause}, 20, 20, "2500 keys: 2500 unknown (none) on orders"},
 		{keyadmin.Filter{Cause: "reset"}, 20, 0, "0 keys: "},
 	} {
-		keys, all, err := oldestKeys(t.Context(), api, c.filter, c.limit)
-		if err != nil || len(keys) != c.want || all.String() != c.all {
-			t.Errorf("%+v: %d keys of %s (%v), want %d of %s", c.filter, len(keys), all, err, c.want, c.all)
+		keys, counts, err := oldestKeys(t.Context(), remoteAPI{client}, tc.filter, tc.limit)
+		if err != nil || len(keys) != tc.want || counts.String() != tc.totals {
+			t.Errorf("%+v: got %d keys, totals %q, error %v; want %d keys, totals %q", tc.filter, len(keys), counts, err, tc.want, tc.totals)
 		}
 		want := claimed
-		if c.filter.Cause == keyadmin.NoCause {
+		if tc.filter.Cause == keyadmin.NoCause {
 			want = slices.DeleteFunc(slices.Clone(claimed), func(id driver.ID) bool { return slices.Index(claimed[:100], id)%2 == 0 })
 		}
 		for i, k := range keys {
 			if k.ID != want[i] {
-				t.Errorf("%+v: key %d is not the next in age", c.filter, i)
+				t.Errorf("%+v: key %d: got %s, want %s", tc.filter, i, k.ID, want[i])
 				break
 			}
 		}
-		if c.limit > 0 && cap(keys) > 8*keysAtOnce {
-			t.Errorf("%+v: room for %d keys", c.filter, cap(keys))
+		if tc.limit > 0 && cap(keys) > 8*pageSize {
+			t.Errorf("%+v: got capacity %d, want at most %d", tc.filter, cap(keys), 8*pageSize)
 		}
 	}
 }
 
-// A key that a store names twice is listed once; one of unknown age is last.
-func TestInOrder(t *testing.T) {
+// Duplicates are removed, and keys of unknown age sort last.
+func TestSortByAge(t *testing.T) {
 	at := func(id driver.ID, second int64) keyadmin.KeyDetails {
 		return keyadmin.KeyDetails{ID: id, Since: time.Unix(second, 0)}
 	}
 	var got []driver.ID
-	for _, k := range inOrder([]keyadmin.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("c", 3)}) {
+	for _, k := range sortByAge([]keyadmin.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("tc", 3)}) {
 		got = append(got, k.ID)
 	}
-	if want := []driver.ID{"a", "b", "c", "no age"}; !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
+	if want := []driver.ID{"a", "b", "tc", "no age"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

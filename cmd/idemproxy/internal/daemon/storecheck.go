@@ -1,4 +1,4 @@
-package main
+package daemon
 
 import (
 	"context"
@@ -14,23 +14,23 @@ import (
 )
 
 const (
-	// checkInterval is the time between two checks of a store.
+	// checkInterval is how often the store's configuration is checked.
 	checkInterval = 5 * time.Second
-	// repeatInterval is the time after which a warning that still holds is logged again.
+	// repeatInterval is how often a persistent warning is logged.
 	repeatInterval = 24 * time.Hour
 )
 
-// A storeCheck is what was logged of a store.
+// A storeCheck periodically checks the store's configuration and logs warnings.
 type storeCheck struct {
 	store   driver.Store
 	metrics *metrics.Metrics
 	log     *zap.Logger
-	warned  map[string]time.Time
-	evicted int64
+	warned  map[string]time.Time // when each active warning was last logged
+	evicted int64                // evictions reported so far
 }
 
-// checkStore fails if the store's server is known to lose what it acknowledges, and that is not
-// allowed.
+// checkStore runs the initial check. It fails only if the store is known to lose
+// acknowledged writes and the configuration does not allow that.
 func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
 	check := &storeCheck{store: s, metrics: m, log: log}
 	checker, ok := s.(driver.Checker)
@@ -44,12 +44,12 @@ func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *za
 	if err != nil {
 		log.Warn("store configuration could not be verified", zap.Error(err))
 	}
-	check.tell(warnings)
+	check.report(warnings)
 	return check, nil
 }
 
-// repeat goes on checking, until ctx ends.
-func (c *storeCheck) repeat(ctx context.Context, p *proxy.Proxy) {
+// run repeats the check until ctx is canceled.
+func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 	checker, ok := c.store.(driver.Checker)
 	if !ok {
 		return
@@ -63,31 +63,32 @@ func (c *storeCheck) repeat(ctx context.Context, p *proxy.Proxy) {
 		case <-ticker.C:
 			warnings, err := checker.Check(ctx)
 			if err != nil {
-				p.WatchStore() // which logs it
+				p.WatchStore() // the health monitor logs the error
 			}
 			if errors.Is(err, driver.ErrUnsafe) {
 				warnings = append(warnings, err.Error())
 			}
-			c.tell(warnings)
+			c.report(warnings)
 		}
 	}
 }
 
-// tell logs what is new, and each day what still holds.
-func (c *storeCheck) tell(warnings []string) {
+// report logs new evictions and warnings, and repeats persistent warnings daily.
+func (c *storeCheck) report(warnings []string) {
 	if n := store.Evicted(c.store) - c.evicted; n > 0 {
-		c.log.Error("Redis HAS EVICTED KEYS. Requests whose claims or records were among them are executed again when they are retried: set maxmemory-policy noeviction", zap.Int64("keys", n))
+		c.log.Error("Redis evicted keys", zap.Int64("keys", n),
+			zap.String("hint", "retries of the affected requests will execute again; set maxmemory-policy to noeviction"))
 		c.metrics.Evicted(n)
 		c.evicted += n
 	}
-	still := map[string]time.Time{}
+	active := map[string]time.Time{}
 	for _, w := range warnings {
-		last, told := c.warned[w]
-		if !told || time.Since(last) >= repeatInterval {
-			c.log.Warn(w)
+		last, logged := c.warned[w]
+		if !logged || time.Since(last) >= repeatInterval {
+			c.log.Warn("store warning", zap.String("detail", w))
 			last = time.Now()
 		}
-		still[w] = last
+		active[w] = last
 	}
-	c.warned = still
+	c.warned = active
 }

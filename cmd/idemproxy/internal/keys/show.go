@@ -1,7 +1,6 @@
-package main
+package keys
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -9,55 +8,52 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
+	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/store/driver"
 )
 
-func newKeysShow() *cobra.Command {
-	var k keysFlags
+func newShowCommand() *cobra.Command {
+	var k keyFlags
 	var body bool
 	cmd := &cobra.Command{
 		Use:   "show",
-		Short: "Tell what is known of a key",
-		Long: `Tell what is known of a key: its state, its age, who executes it or did, how long its
-lease and its record will last, the status and the size of the recorded response. The
-response itself, headers and body, is printed only with --body.`,
-		Example: `  idemproxy keys show -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'
+		Short: "Show the details of a key",
+		Long: `Show a key's state and age, the instance that claimed it, its remaining lease and TTL,
+and the status and size of its recorded response.
+
+The response headers and body are printed only with --body.`,
+		Example: `  # Show a key as the client sent it
+  idemproxy keys show -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'
+
+  # Show a key by the key_hash from a log entry
   idemproxy keys show -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU`,
-		Args: nothingEmpty,
-		RunE: running(func(cmd *cobra.Command, _ []string) error {
+		Args: noEmptyFlags,
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			return k.withKey(func(api keysAPI, id driver.ID) error {
-				known, err := api.Show(cmd.Context(), id, body)
+				key, err := api.Show(cmd.Context(), id, body)
 				if err != nil {
 					return err
 				}
 				if k.json {
-					return printJSON(cmd.OutOrStdout(), known)
+					return cli.PrintJSON(cmd.OutOrStdout(), key)
 				}
-				return printKnown(cmd.OutOrStdout(), known)
+				return printDetails(cmd.OutOrStdout(), key)
 			})
-		}),
+		},
 	}
 	k.addCommon(cmd, "`name` of the key's route")
 	k.addKey(cmd)
-	cmd.Flags().BoolVar(&body, "body", false, "print the recorded response too, headers and body")
+	cmd.Flags().BoolVar(&body, "body", false, "also print the headers and body of the recorded response")
 	return cmd
 }
 
-func printJSON(w io.Writer, v any) error {
-	out := json.NewEncoder(w)
-	out.SetIndent("", "  ")
-	return out.Encode(v)
-}
-
-// printKnown writes what is known of a key for people.
-func printKnown(w io.Writer, k keyadmin.KeyDetails) error {
+// printDetails writes k in human-readable form.
+func printDetails(w io.Writer, k keyadmin.KeyDetails) error {
 	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	row := func(name, text string) {
 		if text != "" {
@@ -69,19 +65,19 @@ func printKnown(w io.Writer, k keyadmin.KeyDetails) error {
 	if k.State == dedup.KeyFree {
 		return out.Flush()
 	}
-	row("cause", plain(k.Cause))
-	row("route", plain(k.Route))
-	row("replica", plain(k.Replica))
+	row("cause", cli.Sanitize(k.Cause))
+	row("route", cli.Sanitize(k.Route))
+	row("replica", cli.Sanitize(k.Replica))
 	if !k.Since.IsZero() {
 		row("age", age(k)+" (since "+k.Since.Format(time.RFC3339)+")")
 	}
-	row("lease left", left(k.LeaseLeft))
-	row("ttl left", left(k.TTLLeft))
+	row("lease left", remaining(k.LeaseLeft))
+	row("ttl left", remaining(k.TTLLeft))
 	row("status", status(k))
 	if k.NotStored {
-		row("response", "was not kept")
+		row("response", "not stored")
 	}
-	if k.State != dedup.KeyInProgress && k.State != dedup.KeyUnknown { // those have no response
+	if k.State != dedup.KeyInProgress && k.State != dedup.KeyUnknown { // these states have no response
 		row("size", fmt.Sprintf("%d bytes", k.Size))
 	}
 	if err := out.Flush(); err != nil || k.Response == nil {
@@ -90,18 +86,18 @@ func printKnown(w io.Writer, k keyadmin.KeyDetails) error {
 	return printResponse(w, k.Response)
 }
 
-// printResponse writes a recorded response, made harmless where there is a terminal.
+// printResponse writes a recorded response, sanitizing it if w is a terminal.
 func printResponse(w io.Writer, r *keyadmin.Response) error {
 	text := "\n" + fieldLines(r.Header) + "\n" + string(r.Body)
 	if r.NotShown > 0 {
-		text += fmt.Sprintf("(a body of %d bytes is not shown: repeat the request to get it)", r.NotShown)
+		text += fmt.Sprintf("(%d-byte body not shown; retry the request to retrieve it)", r.NotShown)
 	}
 	if !strings.HasSuffix(text, "\n") {
 		text += "\n"
 	}
 	text += fieldLines(r.Trailer)
 	if isTerminal(w) {
-		text = plain(text)
+		text = cli.Sanitize(text)
 	}
 	_, err := io.WriteString(w, text)
 	return err
@@ -117,7 +113,7 @@ func fieldLines(fields dedup.Fields) string {
 	return lines.String()
 }
 
-// age is how long ago a key was claimed or completed.
+// age formats the time since k was claimed or completed, or returns "" if unknown.
 func age(k keyadmin.KeyDetails) string {
 	if k.Since.IsZero() {
 		return ""
@@ -125,7 +121,7 @@ func age(k keyadmin.KeyDetails) string {
 	return max(0, time.Since(k.Since)).Truncate(time.Second).String()
 }
 
-func left(s keyadmin.Seconds) string {
+func remaining(s keyadmin.Seconds) string {
 	switch d := time.Duration(s); {
 	case d <= 0:
 		return ""
@@ -143,28 +139,18 @@ func status(k keyadmin.KeyDetails) string {
 	return fmt.Sprint(k.Status)
 }
 
-// summary is a key in one line, for who has just freed it.
+// summary describes a key's state before a change, in one line.
 func summary(k keyadmin.KeyDetails) string {
-	var more []string
+	var details []string
 	add := func(name, text string) {
 		if text != "" {
-			more = append(more, name+" "+text)
+			details = append(details, name+" "+text)
 		}
 	}
-	add("route", plain(k.Route))
-	add("replica", plain(k.Replica))
+	add("route", cli.Sanitize(k.Route))
+	add("replica", cli.Sanitize(k.Replica))
 	add("age", age(k))
-	add("lease left", left(k.LeaseLeft))
+	add("lease left", remaining(k.LeaseLeft))
 	add("status", status(k))
-	return fmt.Sprintf("%s (it was %s)", k.ID, strings.Join(append([]string{string(k.State)}, more...), ", "))
-}
-
-// plain makes text of a store or a server harmless to a terminal.
-func plain(s string) string {
-	return strings.Map(func(c rune) rune {
-		if c == utf8.RuneError || unicode.IsControl(c) && c != '\n' && c != '\t' {
-			return '?'
-		}
-		return c
-	}, s)
+	return fmt.Sprintf("%s (was %s)", k.ID, strings.Join(append([]string{string(k.State)}, details...), ", "))
 }

@@ -1,4 +1,4 @@
-package main
+package daemon
 
 import (
 	"context"
@@ -11,11 +11,12 @@ import (
 	"idemproxy/internal/proxy"
 )
 
-// auditInterval is the time between two looks at the audit log.
+// auditInterval is how often the audit log is polled.
 const auditInterval = 5 * time.Second
 
-// followAudit logs and counts what operators do to keys by hand, from now on and until ctx ends.
-// Every replica does. Where no request tells it that the store is away, this does.
+// followAudit polls the audit log until ctx is canceled, and logs and counts each
+// new operator action. Every instance does this independently. Polling also
+// detects a store outage on an instance that receives no requests.
 func followAudit(ctx context.Context, keys keyadmin.Admin, p *proxy.Proxy, m *metrics.Metrics, log *zap.Logger) {
 	ticker := time.NewTicker(auditInterval)
 	defer ticker.Stop()
@@ -42,16 +43,16 @@ func followAudit(ctx context.Context, keys keyadmin.Admin, p *proxy.Proxy, m *me
 func logAction(a keyadmin.Action, m *metrics.Metrics, log *zap.Logger) {
 	m.OperatorAction(a.Action, a.Keys)
 	fields := []zap.Field{zap.String("action", a.Action), zap.Int("keys", a.Keys), zap.Time("at", a.At), zap.String("by", a.By)}
-	text := func(key, value string) {
+	addString := func(key, value string) {
 		if value != "" {
 			fields = append(fields, zap.String(key, value))
 		}
 	}
-	text("key_hash", string(a.ID))
-	text("state", string(a.State))
-	text("route", a.Route)
+	addString("key_hash", string(a.ID))
+	addString("state", string(a.State))
+	addString("route", a.Route)
 	if a.Status != 0 {
 		fields = append(fields, zap.Int("status", a.Status))
 	}
-	log.Warn("an operator changed keys", fields...)
+	log.Warn("operator changed keys", fields...)
 }

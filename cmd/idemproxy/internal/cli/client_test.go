@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"net/http"
@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-// Whatever else is at the address is told apart.
-func TestControlClientMeetsSomebodyElse(t *testing.T) {
+// Responses from a server that is not a control listener produce useful errors.
+func TestClientReportsUnexpectedResponses(t *testing.T) {
 	for response, want := range map[string]string{
-		"200 <html>": "is 127.0.0.1", "404 not here": "responds with 404", "403 no": "control.token_file", "302 moved": "responds with 302",
+		"200 <html>": "is 127.0.0.1", "404 not here": "returned status 404", "403 no": "control.token_file", "302 moved": "returned status 302",
 		`503 {"code":"store_unavailable","detail":"down\u001b[2J"}`: "store_unavailable: down?[2J",
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -18,12 +18,12 @@ func TestControlClientMeetsSomebodyElse(t *testing.T) {
 			w.WriteHeader(map[string]int{"200": 200, "404": 404, "403": 403, "302": 302, "503": 503}[response[:3]])
 			_, _ = w.Write([]byte(response[4:]))
 		}))
-		c, err := newControlClient(server.URL, "")
+		c, err := NewClient(server.URL, "")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err = c.Show(t.Context(), "id", false); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %s", response, err, want)
+		if err = c.Call(t.Context(), http.MethodGet, "/api/keys/id", nil, nil, new(struct{})); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("response %q: got error %v, want one containing %q", response, err, want)
 		}
 		server.Close()
 	}

@@ -1,4 +1,7 @@
-package main
+// Package sampleapi implements the upstream for the demo: a payments API and a
+// simulated LLM API. Neither deduplicates requests, and both count the requests
+// that they execute.
+package sampleapi
 
 import (
 	"crypto/rand"
@@ -11,28 +14,33 @@ import (
 	"time"
 )
 
-// paymentsAPI is the sample upstream of the demo: a service that does not deduplicate
-// anything, whose side effects can be counted.
+// NewServer returns a server for both sample APIs. It writes a line to out for
+// every charge.
+func NewServer(out io.Writer) *http.Server {
+	mux := http.NewServeMux()
+	(&paymentsAPI{out: out}).register(mux)
+	(&llmAPI{requests: map[string]int{}}).register(mux)
+	return &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+}
+
+// paymentsAPI creates a charge for every POST request.
 //
-//	POST /payments            charges, and responds with 201 and a new payment
-//	POST /payments?slow=3s    the same, but takes its time
-//	GET  /payments            how many charges were made
-//	GET  /payments/log        the last of them: a line for each, with its Idempotency-Key
+//	POST /payments            creates a charge and returns it with status 201
+//	POST /payments?slow=3s    creates a charge after a delay
+//	GET  /payments            returns the number of charges
+//	GET  /payments/log        lists recent charges with their Idempotency-Key, one per line
 type paymentsAPI struct {
-	out io.Writer // a line for every charge
+	out io.Writer
 
 	mu      sync.Mutex
 	charges int
 	log     []string
 }
 
-func (a *paymentsAPI) handler() http.Handler {
-	mux := http.NewServeMux()
+func (a *paymentsAPI) register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /payments", a.charge)
 	mux.HandleFunc("GET /payments", a.count)
 	mux.HandleFunc("GET /payments/log", a.list)
-	(&modelAPI{asked: map[string]int{}}).register(mux)
-	return mux
 }
 
 func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
@@ -43,7 +51,7 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 		ChargedAt time.Time `json:"charged_at"`
 	}
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20)).Decode(&payment); err != nil {
-		writeJSON(w, http.StatusBadRequest, map[string]string{"error": `send JSON, such as {"amount": 1999}`})
+		writeJSON(w, http.StatusBadRequest, map[string]string{"error": `the body must be JSON, such as {"amount": 1999}`})
 		return
 	}
 	if slow, err := time.ParseDuration(r.URL.Query().Get("slow")); err == nil {
@@ -56,7 +64,7 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 	payment.ChargeNo = a.charges
 	fmt.Fprintf(a.out, "  payments API: charge no. %d, %s, amount %d\n", payment.ChargeNo, payment.ID, payment.Amount)
 	if key := r.Header.Get("Idempotency-Key"); key != "" {
-		line, _ := json.Marshal(payment) // it has nothing that can't be JSON
+		line, _ := json.Marshal(payment) // cannot fail for this type
 		a.log = append(a.log[max(0, len(a.log)-999):], key+" "+string(line))
 	}
 	a.mu.Unlock()
@@ -80,5 +88,5 @@ func (a *paymentsAPI) count(w http.ResponseWriter, _ *http.Request) {
 func writeJSON(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(body) // the client is gone
+	_ = json.NewEncoder(w).Encode(body) // fails only if the client disconnected
 }

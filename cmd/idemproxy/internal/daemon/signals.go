@@ -1,4 +1,4 @@
-package main
+package daemon
 
 import (
 	"context"
@@ -7,9 +7,9 @@ import (
 	"syscall"
 )
 
-// untilSignal returns a context that ends at the first SIGINT or SIGTERM. The second one
-// ends the process.
-func untilSignal(parent context.Context) context.Context {
+// SignalContext returns a context that is canceled by the first SIGINT or
+// SIGTERM. A second signal exits the process with status 1.
+func SignalContext(parent context.Context) context.Context {
 	ctx, cancel := context.WithCancel(parent)
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
@@ -17,7 +17,7 @@ func untilSignal(parent context.Context) context.Context {
 		<-signals
 		cancel()
 		<-signals
-		os.Exit(exitFailure)
+		os.Exit(1)
 	}()
 	return ctx
 }

@@ -1,0 +1,84 @@
+// Package cli provides the building blocks that idemproxy's commands share:
+// usage errors, the configuration flags, input and output helpers, and a
+// client for the control API.
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+)
+
+type usageError struct{ error }
+
+// Usagef returns an error that reports an invalid command line. The program
+// prints it with a pointer to --help and exits with status 2.
+func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
+
+// IsUsage reports whether err, or an error that it wraps, came from [Usagef].
+func IsUsage(err error) bool { return errors.As(err, new(usageError)) }
+
+// FlagsOnly is like [cobra.NoArgs], but its error suggests --config, because a
+// stray argument is usually the name of a configuration file.
+func FlagsOnly(_ *cobra.Command, args []string) error {
+	if len(args) > 0 {
+		return fmt.Errorf("unexpected argument %q: this command accepts only flags, such as --config FILE", args[0])
+	}
+	return nil
+}
+
+// ParseHeaders parses the "Name: value" arguments of the named flag. A
+// malformed argument is a usage error.
+func ParseHeaders(flag string, lines []string) (http.Header, error) {
+	header := http.Header{}
+	for _, line := range lines {
+		name, value, ok := strings.Cut(line, ":")
+		if !ok || name == "" {
+			return nil, Usagef("%s must have the form 'Name: value'", flag)
+		}
+		header.Add(name, strings.TrimSpace(value))
+	}
+	return header, nil
+}
+
+// ReadBody reads an HTTP body from the named file, or from standard input if
+// file is "-". It returns nil if file is empty.
+func ReadBody(file string) (content []byte, err error) {
+	switch file {
+	case "":
+	case "-":
+		content, err = io.ReadAll(os.Stdin)
+	default:
+		content, err = os.ReadFile(file)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read body: %w", err)
+	}
+	return content, nil
+}
+
+// PrintJSON writes v to w as indented JSON.
+func PrintJSON(w io.Writer, v any) error {
+	enc := json.NewEncoder(w)
+	enc.SetIndent("", "  ")
+	return enc.Encode(v)
+}
+
+// Sanitize makes untrusted text safe to print on a terminal. It replaces
+// invalid UTF-8, and control characters other than newline and tab, with '?'.
+func Sanitize(s string) string {
+	return strings.Map(func(c rune) rune {
+		if c == utf8.RuneError || unicode.IsControl(c) && c != '\n' && c != '\t' {
+			return '?'
+		}
+		return c
+	}, s)
+}

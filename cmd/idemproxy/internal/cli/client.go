@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"idemproxy/internal/proxy/control"
+)
+
+const clientTimeout = 30 * time.Second
+
+// A Client calls the control API of a running instance, which is documented in
+// docs/control-api.md. It is not safe for concurrent use.
+type Client struct {
+	name  string // describes the endpoint in errors
+	base  *url.URL
+	token string
+	http  *http.Client
+}
+
+// NewClient returns a client for the control listener at address, a URL or
+// host:port. If tokenFile is not empty, the client authenticates with the
+// token in that file.
+func NewClient(address, tokenFile string) (*Client, error) {
+	if !strings.Contains(address, "://") {
+		address = "http://" + address
+	}
+	base, err := url.Parse(address)
+	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
+		return nil, Usagef("--control must be a URL such as http://127.0.0.1:9091")
+	}
+	c := &Client{name: "control listener (control.listen)", base: base, http: &http.Client{
+		Transport:     &http.Transport{},
+		Timeout:       clientTimeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}}
+	if tokenFile != "" {
+		if c.token, err = control.ReadToken(tokenFile); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+// NewLocalClient returns a client for the local instance whose server.listen
+// address is listen. See [control.LocalClient].
+func NewLocalClient(listen string) (*Client, error) {
+	client, err := control.LocalClient(listen)
+	if err != nil {
+		return nil, err
+	}
+	client.Timeout = clientTimeout
+	return &Client{name: "local instance (requires root or the proxy's user)", base: &url.URL{Scheme: "http", Host: "localhost"}, http: client}, nil
+}
+
+// DialAddr returns the address at which a local client can reach a valid
+// listen address. It replaces a wildcard host with 127.0.0.1.
+func DialAddr(listen string) string {
+	host, port, _ := net.SplitHostPort(listen)
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// Call sends a request and decodes the JSON response into result, unless
+// result is nil. If an error response includes a partial result, Call decodes
+// that too.
+func (c *Client) Call(ctx context.Context, method, path string, query url.Values, body []byte, result any) error {
+	res, err := c.send(ctx, method, path, query, body)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if err := responseError(res, result); err != nil || result == nil {
+		return err
+	}
+	if err := json.NewDecoder(res.Body).Decode(result); err != nil {
+		return fmt.Errorf("decode control API response (is %s an idemproxy control listener?): %w", c.base.Host, err)
+	}
+	return nil
+}
+
+// Pause pauses the instance for at most limit. The pause ends early if the
+// returned Closer is closed or this process exits. Because limit bounds the
+// wait, Pause disables the client's timeout, including for later calls.
+func (c *Client) Pause(ctx context.Context, limit time.Duration) (io.Closer, error) {
+	c.http.Timeout = 0
+	res, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := responseError(res, nil); err != nil {
+		res.Body.Close()
+		return nil, err
+	}
+	return res.Body, nil
+}
+
+// send sends a request and returns the response, regardless of its status.
+func (c *Client) send(ctx context.Context, method, path string, query url.Values, body []byte) (*http.Response, error) {
+	target := c.base.JoinPath(path)
+	target.RawQuery = query.Encode()
+	req, err := http.NewRequestWithContext(ctx, method, target.String(), bytes.NewReader(body))
+	if err != nil {
+		return nil, fmt.Errorf("call %s: %w", c.name, err)
+	}
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
+	res, err := c.http.Do(req)
+	if err != nil {
+		return nil, fmt.Errorf("call %s: %w", c.name, err)
+	}
+	return res, nil
+}
+
+// responseError converts a response other than 200 OK to an error, and decodes
+// any partial result into result.
+func responseError(res *http.Response, result any) error {
+	if res.StatusCode == http.StatusOK {
+		return nil
+	}
+	body, err := io.ReadAll(res.Body)
+	if err != nil {
+		return fmt.Errorf("read control API response: %w", err)
+	}
+	problem := struct {
+		Code, Detail string
+		Result       any
+	}{Result: result}
+	_ = json.Unmarshal(body, &problem) // a response from another server leaves Code empty
+	if err := control.ErrorOf(problem.Code); err != nil {
+		return err
+	}
+	switch status := res.StatusCode; {
+	case status == http.StatusUnauthorized:
+		return errors.New("the control listener rejected the token: check that the proxy's control.token_file exists, and pass the same token with --token-file")
+	case status == http.StatusForbidden && (problem.Code == "" || problem.Code == "read_only"):
+		return errors.New("the control listener requires a token to make changes or show recorded responses: set control.token_file and pass --token-file")
+	case problem.Code != "":
+		return fmt.Errorf("the proxy rejected the request: %s: %s", Sanitize(problem.Code), Sanitize(problem.Detail))
+	default:
+		return fmt.Errorf("the control listener returned status %d; check that the address matches control.listen", status)
+	}
+}

@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"cmp"
+	"os"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"idemproxy/internal/config"
+)
+
+// builtinConfig applies when no file is given. It guards every POST, PUT,
+// PATCH and DELETE request that has an idempotency key.
+const builtinConfig = `routes: [{name: default, path: "/", missing_header: pass-through}]`
+
+// ConfigFlags holds the flags that locate and override the configuration. The
+// zero value is ready to use.
+type ConfigFlags struct {
+	File      string                 // value of --config
+	overrides map[string]*pflag.Flag // keyed by setting path
+}
+
+// Register adds the --config flag to cmd.
+func (c *ConfigFlags) Register(cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&c.File, "config", "c", "", "configuration `file` (default $"+config.FileVariable+")")
+}
+
+// RegisterOverrides adds the flags that override individual settings to cmd.
+func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
+	c.overrides = map[string]*pflag.Flag{}
+	add := func(path, flag, usage string) {
+		cmd.Flags().String(flag, "", usage)
+		c.overrides[path] = cmd.Flags().Lookup(flag)
+	}
+	add("upstream.url", "upstream", "`URL` of the upstream (upstream.url)")
+	add("server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
+	add("admin.listen", "admin-listen", "`address` for health checks and metrics; empty disables them (admin.listen, default :9090)")
+	add("log.level", "log-level", "log `level`: debug, info, warn or error (log.level, default info)")
+	add("log.format", "log-format", "log `format`: json or console (log.format, default json)")
+}
+
+// Path returns the configuration file named by --config or the environment, or
+// "" if there is none.
+func (c *ConfigFlags) Path() string { return cmp.Or(c.File, os.Getenv(config.FileVariable)) }
+
+// Load loads and validates the configuration. Without a file, it uses a single
+// route that matches every path.
+func (c *ConfigFlags) Load() (*config.Config, error) {
+	if file := c.Path(); file != "" {
+		return config.Load(config.Sources{File: file, Flags: c.overrides})
+	}
+	return config.Load(config.Sources{Text: builtinConfig, Flags: c.overrides})
+}

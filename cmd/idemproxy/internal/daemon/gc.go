@@ -1,0 +1,30 @@
+package daemon
+
+import (
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+)
+
+// heapGrowth is the number of bytes by which a small heap may grow before the garbage collector runs.
+const heapGrowth = 16 << 20
+
+// tuneGC makes the garbage collector run less often while the heap is small. By
+// default it runs each time the heap doubles, which is many times per second
+// under load. GOMEMLIMIT still applies, and setting GOGC disables the tuning.
+func tuneGC() {
+	if os.Getenv("GOGC") != "" {
+		return
+	}
+	type sentinel struct{ _ *sentinel }
+	var adjust func(*sentinel)
+	adjust = func(s *sentinel) {
+		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+		metrics.Read(live)
+		percent := heapGrowth * 100 / max(live[0].Value.Uint64(), heapGrowth/4) // 4 MiB is the runtime's minimum heap size
+		debug.SetGCPercent(int(max(percent, 100)))
+		runtime.SetFinalizer(s, adjust) // run again after the next collection
+	}
+	adjust(new(sentinel))
+}

@@ -1,0 +1,156 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"go.uber.org/zap"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/config"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy"
+	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/proxy/health"
+)
+
+// A reloader reloads the configuration at run time and applies the settings that
+// do not require a restart. It implements control.Program.
+type reloader struct {
+	flags   *cli.ConfigFlags
+	level   zap.AtomicLevel
+	log     *zap.Logger
+	metrics *metrics.Metrics
+	*proxy.Proxy
+
+	hangups chan os.Signal
+	changes <-chan struct{} // signals a change to the configuration file
+
+	mu       sync.Mutex
+	initial  *config.Config    // loaded at startup; still active for settings that require a restart
+	current  *config.Config    // most recently accepted configuration
+	rejected *health.Condition // non-nil if the last reload failed
+}
+
+// newReloader starts watching for SIGHUP and file changes immediately, so that
+// none are missed during startup.
+func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
+	r := &reloader{flags: flags, hangups: make(chan os.Signal, 1)}
+	signal.Notify(r.hangups, syscall.SIGHUP)
+	if file := flags.Path(); file != "" && !isPipe(file) {
+		r.changes = config.Watch(ctx, file)
+	}
+	return r
+}
+
+// isPipe reports whether file can be read only once, as with a terminal or the
+// shell's process substitution.
+func isPipe(file string) bool {
+	info, err := os.Stat(file)
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+}
+
+// run reloads on every SIGHUP or file change until ctx is canceled.
+func (r *reloader) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.hangups:
+			r.Reload("SIGHUP")
+		case <-r.changes:
+			r.Reload("file change")
+		}
+	}
+}
+
+// Reload implements control.Program. It logs the result and updates the metrics.
+// If errs is not empty, the active configuration is unchanged.
+func (r *reloader) Reload(trigger string) (result string, errs []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	notifySystemd(r.log, stateReloading())
+	state := stateServing
+	defer func() { notifySystemd(r.log, state) }()
+	result, err := r.apply(trigger)
+	if err == nil {
+		r.rejected = nil
+	} else {
+		state = stateReloadFailed
+		result, errs = metrics.ReloadRejected, strings.Split(err.Error(), "\n")
+		r.log.Error("configuration rejected", zap.String("trigger", trigger), zap.Strings("errors", errs),
+			zap.String("hint", "the previous configuration is still active"))
+		since := time.Now()
+		if r.rejected != nil {
+			since = r.rejected.Since
+		}
+		r.rejected = &health.Condition{Code: "config_rejected", Since: since, Detail: "the new configuration was rejected; the previous one is still active", Errors: errs}
+	}
+	r.metrics.ConfigReload(result)
+	return result, errs
+}
+
+// apply loads the configuration and activates its reloadable settings.
+func (r *reloader) apply(trigger string) (result string, err error) {
+	if isPipe(r.flags.Path()) {
+		return "", errors.New("the configuration was read from a pipe and cannot be reloaded; restart the proxy, or use a regular file")
+	}
+	next, err := r.flags.Load()
+	if err != nil {
+		return "", err
+	}
+	changed := r.current.Changes(next)
+	// A truncated file can still be valid YAML, so removing all routes must be explicit.
+	if len(next.Routes) == 0 && len(r.current.Routes) > 0 && next.Origin("routes") == "default" {
+		return "", errors.New("the new configuration has no routes, so no request would be guarded; if this is intended, set routes: []")
+	}
+	if slices.ContainsFunc(changed, config.Reloadable) {
+		if err := r.Proxy.Reload(proxy.Reloadable{Routes: next.Routes, Limits: next.Limits, AccessLog: next.Log.Access}); err != nil {
+			return "", err
+		}
+	}
+	if slices.Contains(changed, "log.level") { // otherwise keep a level set through the control API
+		r.level.SetLevel(logLevel(next.Log))
+	}
+	r.current = next
+	result = metrics.ReloadUnchanged
+	if len(changed) > 0 {
+		result = metrics.ReloadOK
+	}
+	r.log.Info("configuration reloaded", zap.String("trigger", trigger), zap.String("result", result), zap.Strings("changed", changed), zap.Int("routes", len(next.Routes)))
+	logConfigWarnings(r.log, next)
+	if restart := slices.DeleteFunc(r.initial.Changes(next), config.Reloadable); len(restart) > 0 {
+		r.log.Warn("changed settings require a restart", zap.Strings("settings", restart))
+	}
+	return result, nil
+}
+
+// Conditions implements control.Program.
+func (r *reloader) Conditions() (ready bool, all []health.Condition) {
+	ready, found := r.Proxy.Conditions()
+	all = append([]health.Condition{}, found...) // non-nil, so that it encodes as [] in JSON
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.rejected != nil {
+		all = append(all, *r.rejected)
+	}
+	return ready, all
+}
+
+// Routes implements control.Program.
+func (r *reloader) Routes() []control.Route {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var routes []control.Route
+	for i := range r.current.Routes {
+		routes = append(routes, control.Route{Rule: &r.current.Routes[i], Settings: r.current.RouteSettings(i)})
+	}
+	return routes
+}

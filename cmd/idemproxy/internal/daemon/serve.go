@@ -1,0 +1,124 @@
+// Package daemon runs the proxy process. It connects the store, the proxy and
+// the control listener, and handles logging, signals, configuration reloads
+// and systemd notifications.
+package daemon
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/config"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/proxy/listener"
+)
+
+// NewServeCommand returns the serve command.
+//
+// The command replaces its error writer with an asynchronous one, so that a
+// final error is printed after the log. The caller must call that writer's
+// Flush method before exiting.
+func NewServeCommand(version string) *cobra.Command {
+	var flags cli.ConfigFlags
+	cmd := &cobra.Command{
+		Use:   "serve",
+		Short: "Run the proxy",
+		Long: `Run the proxy in the foreground.
+
+With --upstream and no configuration file, the proxy uses the in-memory store and
+guards every POST, PUT, PATCH and DELETE request that has an Idempotency-Key header.
+
+Every setting also has an environment variable, such as IDEMPROXY_UPSTREAM_URL for
+upstream.url. Flags override the environment, which overrides the file.
+
+On SIGHUP, or when the file changes, the proxy reloads routes, limits, log.level and
+log.access, and logs any other changed settings, which require a restart. If the new
+file is invalid, the previous configuration stays active.
+
+On SIGTERM or SIGINT, the proxy reports not ready, finishes and records in-flight
+requests, and exits with status 0. A second signal terminates it immediately.`,
+		Example: `  # Run with a configuration file
+  idemproxy serve --config /etc/idemproxy.yaml
+
+  # Run in front of a local upstream with the default settings
+  idemproxy serve --upstream http://127.0.0.1:3000`,
+		Args: cli.FlagsOnly,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			signal.Ignore(syscall.SIGPIPE) // keep serving if the log reader exits
+			ctx := SignalContext(cmd.Context())
+			r := newReloader(ctx, &flags)
+			cfg, err := flags.Load()
+			if err != nil {
+				return err
+			}
+			if flags.Path() == "" && cfg.Origin("upstream.url") == "default" {
+				return cli.Usagef("no upstream configured: pass --config FILE or --upstream URL")
+			}
+			r.metrics = metrics.New(version)
+			cmd.SetErr(newLogQueue(cfg.Log, cmd.ErrOrStderr(), r.metrics))
+			r.log, r.level = newLogger(cfg.Log, cmd.ErrOrStderr())
+			r.initial, r.current = cfg, cfg
+			return serve(ctx, cfg, version, r)
+		},
+	}
+	flags.Register(cmd)
+	flags.RegisterOverrides(cmd)
+	return cmd
+}
+
+// serve runs the proxy, the control listener and the background tasks until
+// ctx is canceled.
+func serve(ctx context.Context, cfg *config.Config, version string, r *reloader) error {
+	log := r.log
+	logConfigWarnings(log, cfg)
+	inst, err := newInstance(ctx, cfg, version, log, r.metrics)
+	if err != nil {
+		return err
+	}
+	defer inst.close(log)
+	r.Proxy = inst.proxy
+	if err := inst.proxy.Listen(); errors.Is(err, listener.ErrLoop) {
+		return cli.Usagef("%w", err)
+	} else if err != nil {
+		return err
+	}
+	controlServer, err := control.Start(control.Options{
+		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Store: inst.store, StoreType: cfg.Store.Type, Metrics: r.metrics,
+		Log: log, LogLevel: r.level, Version: version, Replica: instanceName(),
+	})
+	if err != nil {
+		return err
+	}
+	defer controlServer.Close()
+	log.Info("serving", inst.logFields(cfg, version, controlServer.Addr())...)
+	inst.proxy.WatchStore() // connect to the store even if /readyz is never polled
+	go inst.check.run(ctx, inst.proxy)
+	go followAudit(ctx, keyadmin.Admin{Store: inst.store}, inst.proxy, r.metrics, log)
+	notified := make(chan struct{})
+	context.AfterFunc(ctx, func() { notifySystemd(log, stateStopping); close(notified) })
+	go func() {
+		notifySystemd(log, stateServing) // the listeners are already bound, so clients can connect
+		r.run(ctx)
+	}()
+	tuneGC()
+	if err := inst.proxy.Serve(ctx); err != nil {
+		return err
+	}
+	<-notified
+	log.Info("stopped")
+	return nil
+}
+
+func logConfigWarnings(log *zap.Logger, cfg *config.Config) {
+	for _, w := range cfg.Warnings(os.Environ()) {
+		log.Warn("configuration warning", zap.String("detail", w.Message), zap.String("setting", w.Path), zap.Stringer("at", w.Origin))
+	}
+}

@@ -1,0 +1,232 @@
+// Package keys implements the keys commands, which let an operator inspect,
+// resolve and purge idempotency keys.
+package keys
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/user"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/config"
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store"
+	"idemproxy/internal/store/driver"
+)
+
+// keysAPI inspects and modifies keys. It is implemented by keyadmin.Admin, which
+// accesses the store directly, and by remoteAPI.
+type keysAPI interface {
+	Show(ctx context.Context, id driver.ID, response bool) (keyadmin.KeyDetails, error)
+	List(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.KeyPage, error)
+	Resolve(ctx context.Context, r keyadmin.Resolution) (keyadmin.ResolveResult, error)
+	Remove(ctx context.Context, seen keyadmin.KeyRef) (keyadmin.KeyDetails, error)
+	Purge(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.PurgeResult, error)
+}
+
+// NewCommand returns the keys command and its subcommands.
+func NewCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "keys",
+		Short: "Inspect, resolve and purge idempotency keys",
+		Long: `Inspect, resolve and purge idempotency keys.
+
+With Redis and PostgreSQL, these commands connect directly to the configured store.
+With the memory and file stores, they call the control listener of the running proxy,
+using control.listen and control.token_file from the configuration, or --control and
+--token-file.
+
+Every change is written to the store's audit log. Each running instance reports it in
+its own log and metrics.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newShowCommand(), newListCommand(), newResolveCommand(), newPurgeCommand())
+	return cmd
+}
+
+// keyFlags holds the flags that the subcommands share.
+type keyFlags struct {
+	cli.ConfigFlags
+	control, tokenFile string
+	json               bool
+
+	route, key, hash string
+	headers          []string
+}
+
+// noEmptyFlags rejects positional arguments and flags with empty values. Otherwise
+// --key "$KEY" with KEY unset would select every key of the route.
+func noEmptyFlags(cmd *cobra.Command, args []string) (err error) {
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if f.Value.String() == "" {
+			err = fmt.Errorf("--%s must not be empty", f.Name)
+		}
+	})
+	return cmp.Or(err, cli.FlagsOnly(cmd, args))
+}
+
+// addCommon registers the flags that every subcommand accepts.
+func (k *keyFlags) addCommon(cmd *cobra.Command, routeUsage string) {
+	k.Register(cmd)
+	cmd.Flags().StringVar(&k.route, "route", "", routeUsage)
+	cmd.Flags().StringVar(&k.control, "control", "", "`URL` of a control listener to use instead of connecting to the store")
+	cmd.Flags().StringVar(&k.tokenFile, "token-file", "", "`file` containing the control API token")
+	cmd.Flags().BoolVar(&k.json, "json", false, "print output as JSON")
+}
+
+// addKey registers the flags that identify a single key.
+func (k *keyFlags) addKey(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&k.key, "key", "", "idempotency `key` as sent by the client (use --hash for derived keys)")
+	cmd.Flags().StringArrayVarP(&k.headers, "header", "H", nil, "`header` that identifies the client, as 'Name: value' (repeatable)")
+	cmd.Flags().StringVar(&k.hash, "hash", "", "select the key by its `key_hash`, as shown in logs and by keys list")
+	cmd.MarkFlagsMutuallyExclusive("key", "hash")
+	cmd.MarkFlagsMutuallyExclusive("header", "hash")
+}
+
+// withKey is like withAPI, but also passes the ID of the selected key to fn.
+func (k *keyFlags) withKey(fn func(keysAPI, driver.ID) error) error {
+	cfg, err := k.Load()
+	if err != nil {
+		return err
+	}
+	id, err := k.id(cfg)
+	if err != nil {
+		return err
+	}
+	return k.withAPI(cfg, func(api keysAPI) error { return fn(api, id) })
+}
+
+// withAPI connects to the store or the control listener and calls fn.
+func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
+	inProcess := cfg.Store.Type != "redis" && cfg.Store.Type != "postgres"
+	if k.control == "" && inProcess && cfg.Control.Listen != "" {
+		k.control = cli.DialAddr(cfg.Control.Listen)
+		k.tokenFile = cmp.Or(k.tokenFile, cfg.Control.TokenFile)
+	}
+	if k.control != "" {
+		c, err := cli.NewClient(k.control, k.tokenFile)
+		if err != nil {
+			return err
+		}
+		return fn(remoteAPI{c})
+	}
+	if inProcess && k.Path() == "" {
+		return cli.Usagef("no store configured: pass --config FILE, or --control URL (and --token-file) to use a running proxy")
+	}
+	if inProcess {
+		return cli.Usagef("the %s store is only accessible through the running proxy: set control.listen in its configuration (and control.token_file to resolve or purge), or pass --control URL (and --token-file)", cfg.Store.Type)
+	}
+	cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second) // the configured timeout is tuned for the request path
+	if cfg.Store.Type == "postgres" {
+		cfg.Store.Postgres.AutoMigrate = false // only the proxy may create tables
+	}
+	s, err := store.Open(cfg.Store)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	return fn(keyadmin.Admin{Store: s, By: operator()})
+}
+
+// operator returns user@host for the audit log.
+func operator() string {
+	name, host := "unknown", "unknown"
+	if u, err := user.Current(); err == nil {
+		name = u.Username
+	}
+	if h, err := os.Hostname(); err == nil {
+		host = h
+	}
+	return name + "@" + host
+}
+
+// id returns the store ID of the key selected by --key or --hash.
+func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
+	if k.hash != "" {
+		id, err := keyadmin.ParseKeyHash(k.hash)
+		if err != nil {
+			return "", cli.Usagef("--hash: %w", err)
+		}
+		return id, nil
+	}
+	if k.key == "" {
+		return "", cli.Usagef("no key specified: pass --hash, or --key with --route and the client's identity headers")
+	}
+	if k.control != "" && k.Path() == "" { // the built-in route would yield a different hash, so the key would appear free
+		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash: add --config FILE, or use --hash")
+	}
+	rule, err := k.rule(cfg)
+	if err != nil {
+		return "", err
+	}
+	header, err := cli.ParseHeaders("--header", k.headers)
+	if err != nil {
+		return "", err
+	}
+	id, rejection := rule.LookupID(k.key, header.Values)
+	if rejection != nil {
+		return "", cli.Usagef("route %s: %s", rule.Name, rejection.Detail)
+	}
+	return id, nil
+}
+
+// rule returns the rule selected by --route, which is optional if there is only one route.
+func (k *keyFlags) rule(cfg *config.Config) (*policy.Rule, error) {
+	var names []string
+	for i := range cfg.Routes {
+		if r := &cfg.Routes[i]; r.Name == k.route || k.route == "" && len(cfg.Routes) == 1 {
+			return r, nil
+		}
+		names = append(names, cfg.Routes[i].Name)
+	}
+	if k.route == "" {
+		return nil, cli.Usagef("--route is required; available routes: %s", strings.Join(names, ", "))
+	}
+	return nil, cli.Usagef("unknown route; available routes: %s", strings.Join(names, ", "))
+}
+
+// filterFlags holds the flags that select multiple keys.
+type filterFlags struct {
+	state, cause     string
+	olderThan, since time.Duration
+}
+
+func (f *filterFlags) addState(cmd *cobra.Command, states ...dedup.KeyState) {
+	var names []string
+	for _, s := range states {
+		names = append(names, string(s))
+	}
+	cmd.Flags().StringVar(&f.state, "state", "", "filter by `state`: "+strings.Join(names, ", "))
+	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(names, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// add registers the filter flags other than --state.
+func (f *filterFlags) add(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as gateway, reset, or none (the instance crashed)")
+	cmd.Flags().DurationVar(&f.olderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
+	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed within this `duration`, such as 10m")
+}
+
+// filter validates the flags and converts them to a Filter. states lists the
+// values that --state may have.
+func (f *filterFlags) filter(cmd *cobra.Command, route string, states ...dedup.KeyState) (keyadmin.Filter, error) {
+	if cmd.Flags().Changed("older-than") && f.olderThan <= 0 || cmd.Flags().Changed("since") && f.since <= 0 {
+		return keyadmin.Filter{}, cli.Usagef("--older-than and --since must be positive durations, such as 1h")
+	}
+	for _, s := range states {
+		if f.state == "" || f.state == string(s) {
+			return keyadmin.Filter{State: dedup.KeyState(f.state), Route: route, Cause: f.cause, OlderThan: f.olderThan, Since: f.since}, nil
+		}
+	}
+	return keyadmin.Filter{}, cli.Usagef("--state must be one of %v", states)
+}

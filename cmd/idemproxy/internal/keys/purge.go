@@ -1,0 +1,157 @@
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
+)
+
+const purgeHelp = `Remove the recorded response or unknown outcome of one key, or of all matching keys.
+
+The next request with a purged key is executed again. Keys that are in progress are
+not removed, and expired keys are removed automatically.
+
+The command prompts for confirmation. Without a terminal, --yes is required.`
+
+func newPurgeCommand() *cobra.Command {
+	var k keyFlags
+	var f filterFlags
+	var all, yes bool
+	states := []dedup.KeyState{dedup.KeyUnknown, dedup.KeyCompleted, dedup.KeyUnreadable}
+	cmd := &cobra.Command{
+		Use:   "purge",
+		Short: "Remove recorded responses and unknown outcomes before they expire",
+		Long:  purgeHelp,
+		Example: `  # Purge a route's unknown outcomes that are more than two days old
+  idemproxy keys purge -c idemproxy.yaml --state unknown --route payments --older-than 48h
+
+  # Purge a single key
+  idemproxy keys purge -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'`,
+		Args: noEmptyFlags,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			filter, err := f.filter(cmd, k.route, states...)
+			if err != nil {
+				return err
+			}
+			single := k.key != "" || k.hash != ""
+			switch {
+			case single && (all || filter != keyadmin.Filter{Route: k.route}):
+				return cli.Usagef("specify either a single key or filters, not both")
+			case !single && len(k.headers) > 0:
+				return cli.Usagef("--header requires --key")
+			case !single && !all && filter == (keyadmin.Filter{}):
+				return cli.Usagef("no keys selected: pass --key, --hash, --state, --route, --cause, --older-than, --since or --all")
+			case !yes && !canPrompt(cmd):
+				return errNoTerminal
+			}
+			if single {
+				return k.withKey(func(api keysAPI, id driver.ID) error { return k.remove(cmd, api, id, yes) })
+			}
+			cfg, err := k.Load()
+			if err != nil {
+				return err
+			}
+			return k.withAPI(cfg, func(api keysAPI) error { return k.purge(cmd, api, filter, yes) })
+		},
+	}
+	k.addCommon(cmd, "filter by route `name`; with --key, the key's route")
+	k.addKey(cmd)
+	f.addState(cmd, states...)
+	f.add(cmd)
+	cmd.Flags().BoolVar(&all, "all", false, "remove all recorded responses and unknown outcomes")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return cmd
+}
+
+// purge removes all keys that match f, one page at a time.
+func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes bool) error {
+	if !yes && !confirm(cmd, "Remove %s? Retries with these keys will be executed again.", describeFilter(f)) {
+		return errCanceled
+	}
+	var result keyadmin.PurgeResult
+	var err error
+	for cursor := ""; ; {
+		var page keyadmin.PurgeResult
+		page, err = api.Purge(cmd.Context(), f, cursor, pageSize)
+		result.Removed += page.Removed
+		if cursor = page.Next; err != nil || cursor == "" {
+			break
+		}
+	}
+	if k.json {
+		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "purged %s keys\n", formatCount(result.Removed, err))
+	return err
+}
+
+// formatCount formats the number of changed keys. After an error, n is only a lower
+// bound, because a reply may have been lost.
+func formatCount(n int, err error) string {
+	if err != nil {
+		return fmt.Sprint("at least ", n)
+	}
+	return fmt.Sprint(n)
+}
+
+// describeFilter puts f into words for the confirmation prompt.
+func describeFilter(f keyadmin.Filter) string {
+	words := []string{"all recorded responses and unknown outcomes"}
+	switch f.State {
+	case "":
+	case dedup.KeyUnknown:
+		words[0] = "all unknown outcomes"
+	default:
+		words[0] = "all " + string(f.State) + " responses"
+	}
+	if f.Route != "" {
+		words = append(words, "on route "+cli.Sanitize(f.Route))
+	}
+	if f.Cause != "" {
+		words = append(words, "with cause "+cli.Sanitize(f.Cause))
+	}
+	if f.OlderThan > 0 {
+		words = append(words, "older than "+f.OlderThan.String())
+	}
+	if f.Since > 0 {
+		words = append(words, "from the last "+f.Since.String())
+	}
+	return strings.Join(words, " ")
+}
+
+// remove purges a single key.
+func (k *keyFlags) remove(cmd *cobra.Command, api keysAPI, id driver.ID, yes bool) error {
+	ref := keyadmin.KeyRef{ID: id}
+	if !yes {
+		key, err := api.Show(cmd.Context(), id, false)
+		if err != nil {
+			return err
+		}
+		ref.Since = key.Since
+		if key.State == dedup.KeyFree {
+			return keyadmin.ErrKeyFree
+		}
+		if !confirm(cmd, "Remove %s? A retry with this key will be executed again.", summary(key)) {
+			return errCanceled
+		}
+	}
+	key, err := api.Remove(cmd.Context(), ref)
+	if errors.Is(err, keyadmin.ErrKeyLive) {
+		return fmt.Errorf("%w: %s; see `idemproxy keys resolve`", err, summary(key))
+	}
+	if err != nil && !errors.Is(err, keyadmin.ErrNotAudited) {
+		return err
+	}
+	if k.json {
+		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), key))
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "purged %s\n", summary(key))
+	return err
+}

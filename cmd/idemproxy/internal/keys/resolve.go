@@ -1,0 +1,225 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
+)
+
+// resolveFlags holds the flags of the resolve command.
+type resolveFlags struct {
+	keyFlags
+	filterFlags
+	notExecuted, yes bool
+	as               int
+	body             string
+	responseHeaders  []string
+}
+
+func newResolveCommand() *cobra.Command {
+	var f resolveFlags
+	cmd := &cobra.Command{
+		Use:   "resolve",
+		Short: "Resolve unknown outcomes manually",
+		Long: `Resolve unknown outcomes after checking whether the upstream executed the request.
+
+If it did not, use --not-executed to release the key, so that the next retry is executed.
+If it did, use --as STATUS to record the response that the client should have received.
+Retries then get that response until the route's TTL expires.
+
+Select one key with --key or --hash. To release several unknown outcomes, use --route,
+--cause, --older-than or --since instead. The command lists the matching keys and prompts
+for confirmation; without a terminal, --yes is required. Keys that change in the meantime
+are skipped.
+
+Resolving a key that is still in progress requires confirmation on a terminal, and is not
+possible with --yes. The instance running the request loses its claim. After
+--not-executed, it still records its response if the key is free at that point.
+
+Completed keys cannot be resolved; use "idemproxy keys purge" to remove them.
+
+Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or configuration.`,
+		Example: `  # Release a key whose request was not executed
+  idemproxy keys resolve -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a' --not-executed
+
+  # Record the response of a request that was executed
+  idemproxy keys resolve -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU \
+    --as 201 --response-header 'Content-Type: application/json' --body-file payment.json
+
+  # Release all keys left unknown by gateway errors in the last 10 minutes
+  idemproxy keys resolve -c idemproxy.yaml --cause gateway --since 10m --not-executed`,
+		Args: noEmptyFlags,
+		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
+	}
+	f.addCommon(cmd, "filter by route `name`; with --key, the key's route")
+	f.addKey(cmd)
+	f.add(cmd)
+	cmd.Flags().BoolVar(&f.notExecuted, "not-executed", false, "release the key because the upstream did not execute the request")
+	cmd.Flags().IntVar(&f.as, "as", 0, "record a response with this `status`, such as 201, because the upstream executed the request")
+	cmd.Flags().StringVar(&f.body, "body-file", "", "`file` containing the response body to record, or - for standard input")
+	cmd.Flags().StringArrayVar(&f.responseHeaders, "response-header", nil, "response `header` to record, as 'Name: value' (repeatable)")
+	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "skip the confirmation prompt")
+	return cmd
+}
+
+func (f *resolveFlags) run(cmd *cobra.Command) error {
+	filter, err := f.validate(cmd)
+	if err != nil {
+		return err
+	}
+	if f.key == "" && f.hash == "" {
+		cfg, err := f.Load()
+		if err != nil {
+			return err
+		}
+		return f.withAPI(cfg, func(api keysAPI) error { return f.releaseAll(cmd, api, filter) })
+	}
+	r := keyadmin.Resolution{NotExecuted: f.notExecuted}
+	if !f.notExecuted {
+		if r.Response, err = f.response(); err != nil {
+			return err
+		}
+	}
+	return f.withKey(func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
+}
+
+// validate checks the combination of flags and returns the filter they describe.
+func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
+	single := f.key != "" || f.hash != ""
+	f.state = string(dedup.KeyUnknown)
+	filter, err := f.filter(cmd, f.route, dedup.KeyUnknown)
+	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
+	switch {
+	case err != nil:
+		return filter, err
+	case f.notExecuted == cmd.Flags().Changed("as"):
+		return filter, cli.Usagef("specify exactly one of --not-executed and --as STATUS")
+	case f.notExecuted && (f.body != "" || len(f.responseHeaders) > 0):
+		return filter, cli.Usagef("--body-file and --response-header require --as")
+	case single && filtered:
+		return filter, cli.Usagef("specify either a single key or filters, not both")
+	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
+		return filter, cli.Usagef("no keys selected: pass --key or --hash, or filter with --route, --cause, --older-than or --since")
+	case !single && !f.notExecuted:
+		return filter, cli.Usagef("--as applies to a single key: pass --key or --hash")
+	case !single && !f.yes && !canPrompt(cmd):
+		return filter, errNoTerminal
+	}
+	return filter, nil
+}
+
+// response builds the response to record from the flags.
+func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
+	body, err := cli.ReadBody(f.body)
+	if err != nil {
+		return nil, err
+	}
+	if f.body != "" && len(body) == 0 { // the command that produced the file probably failed
+		return nil, cli.Usagef("--body-file names an empty file; omit the flag if the response has no body")
+	}
+	header, err := cli.ParseHeaders("--response-header", f.responseHeaders)
+	if err != nil {
+		return nil, err
+	}
+	r := &keyadmin.ManualResponse{Status: f.as, Header: dedup.Fields(header), Body: body}
+	if err := r.Validate(); err != nil {
+		return nil, cli.Usagef("%s", strings.NewReplacer("status:", "--as:", "header:", "--response-header:", "body:", "--body-file:").Replace(err.Error()))
+	}
+	return r, nil
+}
+
+// resolve resolves a single key.
+func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r keyadmin.Resolution) error {
+	key, err := api.Show(cmd.Context(), id, false)
+	if err != nil {
+		return err
+	}
+	if key.State == dedup.KeyFree { // stop here, or a request arriving now could be resolved without the operator's review
+		return keyadmin.ErrKeyFree
+	}
+	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}
+	if key.State == dedup.KeyInProgress && !f.yes && canPrompt(cmd) {
+		risk := "A retry may be executed concurrently with it."
+		if r.Response != nil {
+			risk = "It may still complete with a different response."
+		}
+		if !confirm(cmd, "A request with this key is in progress: %s.\n%s Continue?", summary(key), risk) {
+			return errCanceled
+		}
+		r.Force = true
+	}
+	result, err := api.Resolve(cmd.Context(), r)
+	switch {
+	case errors.Is(err, keyadmin.ErrKeyLive):
+		return fmt.Errorf("%w: %s; to resolve it anyway, run this command on a terminal without --yes", err, summary(key))
+	case errors.Is(err, keyadmin.ErrKeyCompleted):
+		return fmt.Errorf("%w: %s; to remove it, run `idemproxy keys purge --hash %s`", err, summary(key), id)
+	case result.Resolved == 0:
+		return err
+	case f.json:
+		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s\n", summary(key))
+	return err
+}
+
+// releaseAll releases all unknown outcomes that match filter, after confirmation.
+func (f *resolveFlags) releaseAll(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter) error {
+	found, _, err := oldestKeys(cmd.Context(), api, filter, 0)
+	if err != nil {
+		return err
+	}
+	if len(found) == 0 {
+		return errors.New("no matching unknown outcomes; run `idemproxy keys list --state unknown` to see all of them with their causes")
+	}
+	if !f.yes {
+		for i, key := range found {
+			_ = printRow(cmd.ErrOrStderr(), key, i == 0)
+		}
+		if !confirm(cmd, `
+Check the upstream first: each of these requests may have been executed (even after a 502)
+or may still be running (even after a 504).
+Release these %d keys, so that their retries are executed?`, len(found)) {
+			return errCanceled
+		}
+	}
+	result, err := release(cmd.Context(), api, found)
+	count := formatCount(result.Resolved, err)
+	if err == nil && len(result.Kept) > 0 {
+		err = fmt.Errorf("%d of %d keys were skipped", len(result.Kept), len(found))
+	}
+	if f.json {
+		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
+	}
+	for _, skipped := range result.Kept {
+		fmt.Fprintf(cmd.ErrOrStderr(), "skipped %s: %v\n", skipped.ID, skipped.Code)
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s keys\n", count)
+	return err
+}
+
+// release releases keys in batches, skipping any that changed after being listed.
+func release(ctx context.Context, api keysAPI, found []keyadmin.KeyDetails) (keyadmin.ResolveResult, error) {
+	total := keyadmin.ResolveResult{Kept: []keyadmin.SkippedKey{}}
+	for batch := range slices.Chunk(found, pageSize) {
+		r := keyadmin.Resolution{NotExecuted: true}
+		for _, key := range batch {
+			r.Keys = append(r.Keys, keyadmin.KeyRef{ID: key.ID, Since: key.Since})
+		}
+		result, err := api.Resolve(ctx, r)
+		total.Resolved, total.Kept = total.Resolved+result.Resolved, append(total.Kept, result.Kept...)
+		if _, skipped := errors.AsType[keyadmin.KeyError](err); err != nil && !skipped {
+			return total, err
+		}
+	}
+	return total, nil
+}

@@ -1,0 +1,36 @@
+package keys
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+	"idemproxy/cmd/idemproxy/internal/cli"
+)
+
+// isTerminal reports whether stream is a file connected to a terminal.
+func isTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+var (
+	errCanceled   = errors.New("canceled; nothing was changed")
+	errNoTerminal = cli.Usagef("cannot prompt for confirmation without a terminal: pass --yes to proceed")
+)
+
+// canPrompt reports whether standard input is a terminal.
+func canPrompt(cmd *cobra.Command) bool { return isTerminal(cmd.InOrStdin()) }
+
+// confirm prints a question to standard error and reports whether the user
+// answered "y" or "yes".
+func confirm(cmd *cobra.Command, question string, args ...any) bool {
+	fmt.Fprintf(cmd.ErrOrStderr(), question+" [y/N] ", args...)
+	answer, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n') // treat a read error as "no"
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	return answer == "y" || answer == "yes"
+}
