@@ -149,6 +149,10 @@ unpack_packages() (
 	for deb in "$cache"/apt/archives/*.deb; do
 		dpkg -x "$deb" "$cache/root" && rm "$deb" || exit
 	done
+	# An installation would create this link through update-alternatives.
+	for plugin in "$cache"/root/usr/lib/uwsgi/plugins/python3[0-9]*_plugin.so; do
+		[ ! -e "$plugin" ] || ln -sf "${plugin##*/}" "${plugin%/*}/python3_plugin.so"
+	done
 	write_wrappers
 )
 
