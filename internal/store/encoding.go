@@ -11,10 +11,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// How the bytes begin that an encoding has made. What begins otherwise is as it was given.
+// Magic prefixes of the envelope formats. Data without one is stored verbatim.
 const (
-	compressedMagic = "IDZ1" // then a zstd frame
-	sealedMagic     = "IDE1" // then the length of the key's id, the id, a nonce, AES-256-GCM
+	compressedMagic = "IDZ1" // followed by a zstd frame
+	sealedMagic     = "IDE1" // followed by the key ID's length, the key ID, a nonce and the AES-256-GCM ciphertext
 )
 
 // maxRatio is the highest compression ratio accepted for large entries.
@@ -23,20 +23,21 @@ const maxRatio = 256
 // maxInflated limits the decompressed size of n bytes, as a defense against decompression bombs.
 func maxInflated(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
-// encoded is a store whose Data is compressed and encrypted, as configured, in the store below.
-// What was compressed or encrypted earlier is read whatever the configuration is now, as long as
-// its key is in the ring. With a ring, what is not encrypted can't be read: anybody who can write
-// to the store may have put it there.
+// encoded wraps a store to compress and encrypt Data as configured.
+//
+// Entries written under an earlier configuration stay readable as long as their key is in the key
+// ring. When encryption is enabled, unencrypted entries are unreadable unless accept_plain is set,
+// because anyone with write access to the store could have forged them.
 type encoded struct {
 	driver.Store
 	*encoding
 }
 
-// An encoding turns Data into bytes of the store, and back.
+// An encoding converts Data to and from its stored form.
 type encoding struct {
 	ring     keyRing
-	plain    bool         // what is not encrypted is read too
-	above    setting.Size // Data larger than this is compressed; 0: none
+	plain    bool         // whether unencrypted data is accepted
+	above    setting.Size // compression threshold; 0 disables compression
 	deflater *zstd.Encoder
 	inflater *zstd.Decoder
 }
@@ -51,16 +52,17 @@ func newEncoding(c Config) (*encoding, error) {
 	deflater, err := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
 		zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
 	if err != nil {
-		return nil, fmt.Errorf("make compressor: %w", err)
+		return nil, fmt.Errorf("create compressor: %w", err)
 	}
 	inflater, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderLowmem(true))
 	if err != nil {
-		return nil, fmt.Errorf("make decompressor: %w", err)
+		return nil, fmt.Errorf("create decompressor: %w", err)
 	}
 	return &encoding{ring: ring, plain: len(ring) == 0 || c.Encryption.AcceptPlain, above: c.CompressAbove, deflater: deflater, inflater: inflater}, nil
 }
 
-// Swap implements dedup.Store. A record that can't be decoded is driver.ErrUnreadable.
+// Swap implements driver.Store. It returns driver.ErrUnreadable if it finds a record that cannot be
+// decoded.
 func (s encoded) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.Data != nil {
 		next.Data = s.encode(id, next.Data)
@@ -77,15 +79,15 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, seen driver.Version, ne
 	return found, swapped, nil
 }
 
-// Get implements dedup.Store. It leaves out Data that can't be decoded, so that operators can
-// remove the entry.
+// Get implements driver.Store. It omits Data that cannot be decoded instead of failing, so that
+// operators can still delete the entry.
 func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
 	e.Data, _ = s.decode(id, e.Data)
 	return e, err
 }
 
-// List implements dedup.Store.
+// List implements driver.Store.
 func (s encoded) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	entries, next, err := s.Store.List(ctx, only, cursor, limit)
 	for i := range entries {
@@ -94,7 +96,7 @@ func (s encoded) List(ctx context.Context, only driver.State, cursor string, lim
 	return entries, next, err
 }
 
-// Check implements dedup.Checker.
+// Check implements driver.Checker.
 func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
 // encode compresses data if that saves space, and then encrypts it. Data that starts with
@@ -126,7 +128,7 @@ func (c *encoding) deflate(data []byte) []byte {
 
 func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.plain {
-		return nil, fmt.Errorf("open record: it is not encrypted: if it is older than store.encryption.keys, set accept_plain there until its ttl is over: %w", driver.ErrUnreadable)
+		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, set store.encryption.accept_plain until its ttl has passed: %w", driver.ErrUnreadable)
 	}
 	b, err := c.ring.open(id, b)
 	if err != nil {
@@ -134,7 +136,7 @@ func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 	}
 	if rest, ok := cutMagic(b, compressedMagic); ok {
 		if b, err = c.inflate(rest); err != nil {
-			return nil, fmt.Errorf("inflate record: %w: %w", driver.ErrUnreadable, err)
+			return nil, fmt.Errorf("decompress record: %w: %w", driver.ErrUnreadable, err)
 		}
 	}
 	return b, nil

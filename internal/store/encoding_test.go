@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// keys is a ring of keys; each id is also the byte that its key is made of.
+// testKeys returns a key for each one-character ID. The key is that character repeated.
 func keys(ids ...string) (ring []store.EncryptionKey) {
 	for _, id := range ids {
 		key := base64.StdEncoding.EncodeToString(bytes.Repeat([]byte(id), 32))
@@ -25,8 +25,8 @@ func keys(ids ...string) (ring []store.EncryptionKey) {
 	return ring
 }
 
-// TestEncryptionRotates: a record is read as long as its key is in the ring, whatever encrypts
-// now, and what can't be read is never a free ID.
+// A record is readable as long as its key is in the ring, regardless of which key encrypts. An
+// unreadable record is never treated as a free ID.
 func TestEncryptionRotates(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	with := func(ring ...string) driver.Store {
@@ -50,10 +50,10 @@ func TestEncryptionRotates(t *testing.T) {
 		for _, id := range []string{"plain", "old", "young"} {
 			got, err := retried(t, s, driver.ID(id))
 			if strings.Contains(readable, id) && got != "the response, "+id || !strings.Contains(readable, id) && !errors.Is(err, driver.ErrUnreadable) {
-				t.Errorf("with the keys %q, %s reads %q, %v", ring, id, got, err)
+				t.Errorf("keys %q, ID %s: got %q, %v; want only %q to be readable", ring, id, got, err, readable)
 			}
 			if e, err := s.Get(t.Context(), driver.ID(id)); err != nil || e.State != driver.Recorded || (e.Data != nil) != strings.Contains(readable, id) {
-				t.Errorf("with the keys %q, an operator sees state %d of %s, %q, %v", ring, e.State, id, e.Data, err)
+				t.Errorf("keys %q: Get(%s) = state %d, %q, %v; want a record with data only if it is readable", ring, id, e.State, e.Data, err)
 			}
 		}
 		if err := s.Close(); err != nil {
@@ -62,11 +62,12 @@ func TestEncryptionRotates(t *testing.T) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil || bytes.Contains(raw, []byte("response, old")) || !bytes.Contains(raw, []byte("response, plain")) {
-		t.Errorf("the file has a secret in plain text, or nothing: %v", err)
+		t.Errorf("want only the unencrypted record in plaintext in the file (read error: %v)", err)
 	}
 }
 
-// kept returns what the store below holds of a record, and a way to put other bytes there.
+// storedForm returns the encoded bytes of a record, and a function that writes raw bytes to a new
+// store and reads them back through the same encoding.
 func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id driver.ID, raw []byte) (string, error)) {
 	t.Helper()
 	s := open(t, change)
@@ -86,33 +87,32 @@ func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, re
 func TestChangedOrMovedRecordsAreUnreadable(t *testing.T) {
 	raw, read := kept(t, func(c *store.Config) { c.Encryption.Keys = keys("a") }, "response")
 	if got, err := read("id", raw); got != "response" || err != nil {
-		t.Fatalf("unchanged: %q, %v", got, err)
+		t.Fatalf("unmodified record: got %q, %v; want the response", got, err)
 	}
 	if got, err := read("other", raw); !errors.Is(err, driver.ErrUnreadable) {
-		t.Errorf("moved: %q, %v", got, err)
+		t.Errorf("moved record: got %q, %v; want ErrUnreadable", got, err)
 	}
 	for n := 4; n < len(raw); n++ {
 		changed := bytes.Clone(raw)
 		changed[n] ^= 1
 		for _, damaged := range [][]byte{changed, raw[:n]} {
 			if got, err := read("id", damaged); !errors.Is(err, driver.ErrUnreadable) {
-				t.Fatalf("changed or cut at %d: %q, %v", n, got, err)
+				t.Fatalf("modified or truncated at byte %d: got %q, %v; want ErrUnreadable", n, got, err)
 			}
 		}
 	}
 }
 
-// TestCompression: what is compressed is small, and whoever can write to the store can't fill the
-// memory of all replicas by a few bytes.
+// Large records are compressed, and decompression bombs are rejected.
 func TestCompression(t *testing.T) {
 	compress := func(c *store.Config) { c.CompressAbove = 4 * setting.KiB }
 	text := strings.Repeat("a response that says the same again and again. ", 1000)
 	raw, read := kept(t, compress, text)
 	if got, err := read("id", raw); len(raw) > len(text)/10 || got != text || err != nil {
-		t.Errorf("%d bytes are kept as %d and read as %d, %v", len(text), len(raw), len(got), err)
+		t.Errorf("wrote %d bytes, stored %d, read %d, %v; want a round trip with 10:1 compression", len(text), len(raw), len(got), err)
 	}
 	if raw, _ := kept(t, compress, text[:4096]); string(raw) != text[:4096] {
-		t.Error("what is not above the size is changed")
+		t.Error("a record at the threshold was not stored verbatim")
 	}
 	encoder, err := zstd.NewWriter(nil)
 	if err != nil {
@@ -121,7 +121,7 @@ func TestCompression(t *testing.T) {
 	bomb := encoder.EncodeAll(make([]byte, 64<<20), []byte("IDZ1"))
 	for _, bad := range [][]byte{[]byte("IDZ1no frame"), bomb} {
 		if got, err := read("id", bad); !errors.Is(err, driver.ErrUnreadable) {
-			t.Errorf("%d bytes are read as %d, %v", len(bad), len(got), err)
+			t.Errorf("invalid frame of %d bytes: got %d bytes, %v; want ErrUnreadable", len(bad), len(got), err)
 		}
 	}
 }

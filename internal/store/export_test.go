@@ -2,5 +2,5 @@ package store
 
 import "idemproxy/internal/store/driver"
 
-// Below returns the store below the one that Open returned.
+// Unwrap returns the underlying store of a store returned by Open.
 func Below(s driver.Store) driver.Store { return s.(encoded).Store }

@@ -24,7 +24,7 @@ type ringKey struct {
 	aead cipher.AEAD
 }
 
-// newRingKey makes a key of its 32 bytes.
+// newRingKey returns an AES-256-GCM key for 32 bytes of key material.
 func newRingKey(id string, key []byte) (ringKey, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
@@ -37,9 +37,9 @@ func newRingKey(id string, key []byte) (ringKey, error) {
 	return ringKey{id, aead}, nil
 }
 
-// seal encrypts for one entry: the entry's ID and the key's id are authenticated with it,
-// so that what is sealed can be opened in no other entry. The nonce is random; with 96
-// bits a key is good for 2^32 records (NIST SP 800-38D, 8.3).
+// seal encrypts plain with the first key, or returns it unchanged if the ring is empty. The entry
+// ID and key ID are authenticated, so the ciphertext cannot be moved to another entry. With random
+// 96-bit nonces, a key is safe for 2^32 encryptions (NIST SP 800-38D, section 8.3).
 func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	if len(r) == 0 {
 		return plain
@@ -50,19 +50,19 @@ func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	b = append(b, byte(len(key.id)))
 	b = append(b, key.id...)
 	nonce := b[len(b) : len(b)+key.aead.NonceSize()]
-	rand.Read(nonce) // never fails: crypto/rand ends the program if the system has no randomness
+	rand.Read(nonce) // never returns an error
 	b = b[:len(b)+len(nonce)]
 	return key.aead.Seal(b, nonce, plain, associated(id, key.id))
 }
 
-// open decrypts what seal made; what it did not make it returns as it is.
+// open decrypts the output of seal. Unencrypted data is returned unchanged.
 func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 	rest, sealed := cutMagic(b, sealedMagic)
 	if !sealed {
 		return b, nil
 	}
 	if len(rest) == 0 || len(rest) < 1+int(rest[0]) {
-		return nil, fmt.Errorf("open record: it is cut short: %w", driver.ErrUnreadable)
+		return nil, fmt.Errorf("decrypt record: data is truncated: %w", driver.ErrUnreadable)
 	}
 	end := 1 + int(rest[0])
 	keyID, rest := string(rest[1:end]), rest[end:]
@@ -72,44 +72,45 @@ func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 		}
 		size := key.aead.NonceSize()
 		if len(rest) < size {
-			return nil, fmt.Errorf("open record: it is cut short: %w", driver.ErrUnreadable)
+			return nil, fmt.Errorf("decrypt record: data is truncated: %w", driver.ErrUnreadable)
 		}
 		plain, err := key.aead.Open(nil, rest[:size], rest[size:], associated(id, keyID))
 		if err != nil {
-			return nil, fmt.Errorf("open record: %w: %w", driver.ErrUnreadable, errors.New("it was changed, moved, or sealed with another key of the same id"))
+			return nil, fmt.Errorf("decrypt record: %w: it was modified, moved, or encrypted with a different key that has the same id", driver.ErrUnreadable)
 		}
 		return plain, nil
 	}
-	return nil, fmt.Errorf("open record: no key for it in store.encryption.keys: %w", driver.ErrUnreadable)
+	return nil, fmt.Errorf("decrypt record: its key is not in store.encryption.keys: %w", driver.ErrUnreadable)
 }
 
-// associated is the data that a sealed record is bound to.
+// additionalData returns the authenticated data that binds a ciphertext to its entry and key.
 func associated(id driver.ID, keyID string) []byte {
 	return []byte("idemproxy record 1\x00" + keyID + "\x00" + string(id))
 }
 
-// EncryptionConfig is the keys that claims and records are encrypted with, by AES-256-GCM. The
-// first key encrypts, all of them decrypt. Without keys nothing is encrypted.
+// EncryptionConfig configures the encryption of claims and records with AES-256-GCM.
 type EncryptionConfig struct {
-	// Keys are the encryption keys: the first encrypts, all decrypt. Without any, nothing is encrypted.
+	// Keys are the encryption keys. The first key encrypts, and all keys decrypt. If the list is
+	// empty, nothing is encrypted.
 	Keys []EncryptionKey `yaml:"keys"`
-	// AcceptPlain also reads what is not encrypted: entries from before keys were set. Take it out
-	// when the longest ttl is over. Until then whoever can write to the store can forge responses.
+	// AcceptPlain allows reading unencrypted entries that were written before encryption was
+	// enabled. Remove it once the longest ttl has passed: while it is set, anyone with write access
+	// to the store can forge responses.
 	AcceptPlain bool `yaml:"accept_plain"`
 }
 
-// EncryptionKey is one key of the ring: 32 bytes as base64 or hexadecimal digits, in the
-// configuration or in a file; a file may also hold the bare bytes.
+// EncryptionKey is a 256-bit key, given inline or in a file.
 type EncryptionKey struct {
-	// ID names the key in the entries that it encrypts. Never change it, and never give it to another key.
+	// ID identifies the key in the entries that it encrypts. Never change it or reuse it for
+	// another key.
 	ID string `yaml:"id"`
-	// Key is 32 bytes as base64 or hexadecimal digits.
+	// Key is the 32-byte key, encoded as base64 or hex.
 	Key setting.Secret `yaml:"key"`
-	// KeyFile is a file with the key, or with the bare 32 bytes.
+	// KeyFile is a file that contains the 32-byte key as base64, hex or raw bytes.
 	KeyFile string `yaml:"key_file"`
 }
 
-// maxKeyID is the longest id of an encryption key.
+// maxKeyID is the maximum length of a key ID in bytes.
 const maxKeyID = 64
 
 func (c EncryptionConfig) validate() setting.Errors {
@@ -119,11 +120,11 @@ func (c EncryptionConfig) validate() setting.Errors {
 	for i, k := range c.Keys {
 		at := fmt.Sprintf("keys[%d].", i)
 		notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-		f.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d characters of printable ASCII without spaces", maxKeyID)
-		f.Require(!seen[k.ID], at+"id", "is the id of another key too")
+		f.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d printable ASCII characters without spaces", maxKeyID)
+		f.Require(!seen[k.ID], at+"id", "is already used by another key")
 		seen[k.ID] = true
-		f.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "contradicts key: set one of them")
-		f.Require(k.Key != "" || k.KeyFile != "", at+"key", "is needed, or key_file: 32 bytes as base64 or hexadecimal digits (openssl rand -base64 32)")
+		f.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key: set only one of them")
+		f.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set: use 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
 		if _, err := parseKey([]byte(k.Key.Reveal())); k.Key != "" && k.KeyFile == "" {
 			f.Require(err == nil, at+"key", "%v", err)
 		}
@@ -131,10 +132,10 @@ func (c EncryptionConfig) validate() setting.Errors {
 	return f
 }
 
-// keyLength is the length of a key, in bytes.
+// keyLength is the length of an AES-256 key in bytes.
 const keyLength = 32
 
-// newKeyRing reads the keys, those in files too.
+// newKeyRing loads the configured keys, reading key files as needed.
 func newKeyRing(cfg EncryptionConfig) (keyRing, error) {
 	var ring keyRing
 	for _, k := range cfg.Keys {
@@ -147,10 +148,10 @@ func newKeyRing(cfg EncryptionConfig) (keyRing, error) {
 		}
 		key, err := parseKey(text)
 		if len(text) == keyLength && k.KeyFile != "" {
-			key, err = text, nil // the bare bytes
+			key, err = text, nil // the file contains the raw key
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read encryption key %s: it %w", k.ID, err)
+			return nil, fmt.Errorf("encryption key %s %w", k.ID, err)
 		}
 		rk, err := newRingKey(k.ID, key)
 		if err != nil {
@@ -161,8 +162,8 @@ func newKeyRing(cfg EncryptionConfig) (keyRing, error) {
 	return ring, nil
 }
 
-// parseKey reads 32 bytes in base64, with or without padding, of either alphabet, or in
-// hexadecimal digits. Its error holds nothing of them.
+// parseKey decodes a 32-byte key from hex or from any variant of base64. Its error never includes
+// the input.
 func parseKey(text []byte) ([]byte, error) {
 	s := string(bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))))
 	if b, err := hex.DecodeString(s); err == nil && len(b) == keyLength {
@@ -173,5 +174,5 @@ func parseKey(text []byte) ([]byte, error) {
 			return b, nil
 		}
 	}
-	return nil, errors.New("must be 32 bytes as base64 or hexadecimal digits (openssl rand -base64 32)")
+	return nil, errors.New("must be 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
 }

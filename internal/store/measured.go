@@ -11,16 +11,15 @@ import (
 	"idemproxy/internal/store/pgstore"
 )
 
-// measured times and counts the calls of a store.
+// instrumented wraps a store to record the latency and failures of its calls.
 type measured struct {
 	driver.Store
 	metrics *metrics.Metrics
 }
 
-// Instrument returns a store that does what s does, and reports each call to m: the time it took
-// and whether it failed. A call fails with every error but two, which say nothing of the store's
-// health: driver.ErrClosed, and the cancellation by whoever called. A deadline that passed is a
-// failure.
+// Instrument wraps s so that each call's latency and result are reported to m. Every error counts
+// as a failure, including an exceeded deadline, except driver.ErrClosed and context.Canceled, which
+// do not reflect the store's health.
 func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
 	if e, ok := s.(encoded); ok {
 		if pg, ok := e.Store.(*pgstore.Store); ok {
@@ -30,7 +29,7 @@ func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
 	return measured{s, m}
 }
 
-// Swap implements dedup.Store.
+// Swap implements driver.Store.
 func (s measured) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	start := time.Now()
 	found, swapped, err := s.Store.Swap(ctx, id, seen, next)
@@ -42,7 +41,7 @@ func (s measured) Swap(ctx context.Context, id driver.ID, seen driver.Version, n
 	return found, swapped, err
 }
 
-// operation is what a Swap is for.
+// swapOperation classifies a Swap for the op metric label.
 func operation(id driver.ID, next driver.Entry) string {
 	switch {
 	case strings.HasPrefix(string(id), ".probe."):
@@ -60,7 +59,7 @@ func operation(id driver.ID, next driver.Entry) string {
 	}
 }
 
-// Get implements dedup.Store.
+// Get implements driver.Store.
 func (s measured) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	start := time.Now()
 	e, err := s.Store.Get(ctx, id)
@@ -68,7 +67,7 @@ func (s measured) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return e, err
 }
 
-// List implements dedup.Store.
+// List implements driver.Store.
 func (s measured) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	start := time.Now()
 	entries, next, err := s.Store.List(ctx, only, cursor, limit)
@@ -76,7 +75,7 @@ func (s measured) List(ctx context.Context, only driver.State, cursor string, li
 	return entries, next, err
 }
 
-// Check implements dedup.Checker.
+// Check implements driver.Checker.
 func (s measured) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
 func (s measured) report(op string, start time.Time, err error) {
@@ -84,7 +83,7 @@ func (s measured) report(op string, start time.Time, err error) {
 	s.metrics.StoreOperation(op, time.Since(start), failed)
 }
 
-// check asks a store that knows its server.
+// check calls s.Check if s implements driver.Checker.
 func check(ctx context.Context, s driver.Store) ([]string, error) {
 	if checker, ok := s.(driver.Checker); ok {
 		return checker.Check(ctx)

@@ -15,7 +15,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A slow store takes a second for each call, and fails with err.
+// slowStore takes one second for each call and returns err.
 type slow struct {
 	driver.Store
 	err error
@@ -36,8 +36,8 @@ func (s slow) List(context.Context, driver.State, string, int) ([]driver.Entry, 
 	return nil, "", s.err
 }
 
-// TestMeasured: each call is timed and counted as what it is for; what says nothing of the store's
-// health is no failure.
+// Each call is timed under its op label. Errors that do not reflect the store's health are not
+// counted as failures.
 func TestMeasured(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, tc := range []struct {
@@ -71,7 +71,7 @@ func TestMeasured(t *testing.T) {
 					fmt.Sprintf("store_failures_total{op=%q} %d\n", op, tc.failed),
 				} {
 					if !strings.Contains(page.Body.String(), "\nidemproxy_"+line) {
-						t.Errorf("after the error %v the page has no line %q", tc.err, line)
+						t.Errorf("store error %v: metrics do not contain %q", tc.err, line)
 					}
 				}
 			}

@@ -1,5 +1,7 @@
-// Package store opens the store that a configuration names. Each store has a package of its own
-// with its settings; storetest defines what a correct one does.
+// Package store opens the configured store and adds compression, encryption and metrics to it.
+//
+// Each implementation and its settings are in a subpackage. Package driver defines their interface,
+// and package storetest is their conformance suite.
 package store
 
 import (
@@ -17,33 +19,34 @@ import (
 	"idemproxy/internal/store/redisstore"
 )
 
-// Config is the `store` section of the configuration: which store keeps the claims and
-// records, and where. Only the section named by Type may be set.
+// Config is the `store` section of the configuration. It selects and configures the store for
+// claims and records. Of the store-specific sections, only the one named by Type may be set.
 type Config struct {
-	// Type says where they are kept.
+	// Type selects the store for claims and records.
 	Type string `yaml:"type"`
-	// KeyPrefix begins every key. Services on one Redis or PostgreSQL need one each; the replicas of a
-	// service share it.
+	// KeyPrefix is prepended to every key. Services that share a Redis or PostgreSQL server need
+	// different prefixes, and all instances in front of one service need the same prefix.
 	KeyPrefix string `yaml:"key_prefix"`
-	// Timeout bounds one store operation, everything included: waiting for a connection,
-	// dialling, repeating. An operation may end a little later, never much.
+	// Timeout limits one store operation, including waiting for a connection, dialing and retries.
+	// An operation may overrun it slightly.
 	Timeout time.Duration `yaml:"timeout"`
-	// CompressAbove compresses claims and records larger than this; 0 means none.
+	// CompressAbove is the size above which claims and records are compressed. 0 disables
+	// compression.
 	CompressAbove setting.Size `yaml:"compress_above"`
-	// Memory bounds the store inside the process: full, it refuses new claims.
+	// Memory configures the in-memory store, which rejects new claims when it is full.
 	Memory memstore.Config `yaml:"memory"`
-	// File is the store of one machine, on its disk.
+	// File configures the single-instance store on the local disk.
 	File filestore.Config `yaml:"file"`
-	// Redis is where Redis is: url (or url_file) for one server, addresses for a Cluster,
-	// addresses and master_name for Sentinel; with none of them redis://127.0.0.1:6379/0.
+	// Redis configures the Redis store. Set url or url_file for a single server, addresses for a
+	// Cluster, or addresses and master_name for Sentinel. The default is redis://127.0.0.1:6379/0.
 	Redis redisstore.Config `yaml:"redis"`
-	// Postgres is where PostgreSQL is, and how it is used.
+	// Postgres configures the PostgreSQL store.
 	Postgres pgstore.Config `yaml:"postgres"`
-	// Encryption encrypts claims and records, in every store.
+	// Encryption configures the encryption of claims and records, for any type of store.
 	Encryption EncryptionConfig `yaml:"encryption"`
 }
 
-// DefaultConfig is the store section of an empty configuration.
+// DefaultConfig returns the default store settings.
 func DefaultConfig() Config {
 	return Config{
 		Type:      "memory",
@@ -56,9 +59,10 @@ func DefaultConfig() Config {
 	}
 }
 
-// Open opens the store that the configuration names. It does not wait for a server: a store whose
-// server is down opens, fails call by call, and recovers by itself. It fails if the configuration
-// is wrong (see Validate) or a file that it names can't be read.
+// Open opens the configured store. It fails if c is invalid or refers to an unreadable file.
+//
+// Open does not wait for a server. If the server is down, individual calls fail until it is
+// reachable again.
 func Open(c Config) (driver.Store, error) {
 	var errs []error
 	for _, f := range c.Validate() {
@@ -88,8 +92,8 @@ func Open(c Config) (driver.Store, error) {
 	return encoded{s, encoding}, nil
 }
 
-// Evicted returns how many keys the server of a store was seen to evict since it was opened, of
-// whatever program.
+// Evicted returns the number of evictions observed on the store's server since s was opened,
+// including evictions of other applications' keys. It is always 0 for stores other than Redis.
 func Evicted(s driver.Store) int64 {
 	switch s := s.(type) {
 	case measured:
@@ -102,13 +106,13 @@ func Evicted(s driver.Store) int64 {
 	return 0
 }
 
-// Validate returns everything that is wrong with the section, paths relative to it, such as
-// "redis.url". No message holds a secret.
+// Validate returns all validation errors, with paths relative to the section, such as "redis.url".
+// Messages never include secrets.
 func (c Config) Validate() setting.Errors {
 	var f setting.Errors
 	f.Require(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
 	notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-	f.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be printable ASCII without spaces, and not empty")
+	f.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be non-empty printable ASCII without spaces")
 	f.Require(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
 	f.Nest("encryption", c.Encryption.validate())
 	sections := []struct {
@@ -128,18 +132,18 @@ func (c Config) Validate() setting.Errors {
 	f.Require(known, "type", "unknown store: use memory, file, redis or postgres")
 	for _, s := range sections {
 		f.Nest(s.name, s.faults)
-		f.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or leave this out", c.Type, s.name)
+		f.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or remove this section", c.Type, s.name)
 	}
 	return f
 }
 
 func isDefault(section, byDefault any) bool { return reflect.DeepEqual(section, byDefault) }
 
-// MultiInstanceWarnings returns what is probably not meant where several replicas are likely;
-// paths stand relative to the section.
+// MultiInstanceWarnings returns warnings about settings that are unsafe on Kubernetes, where
+// multiple instances are likely. Paths are relative to the section.
 func (c Config) MultiInstanceWarnings() setting.Errors {
 	if c.Type != "memory" && c.Type != "file" {
 		return nil
 	}
-	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which one replica has for itself, and this is Kubernetes: a retry that reaches another replica, or this one after it was moved, is executed again; use redis or postgres"}}
+	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which is not shared between instances: on Kubernetes, a retry that reaches another pod or a rescheduled one is executed again; use redis or postgres"}}
 }

@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/store/storetest"
 )
 
-// open opens the default store as changed: memory, unless a test says otherwise.
+// open opens a store with the default configuration, as modified by change.
 func open(t *testing.T, change func(*store.Config)) driver.Store {
 	t.Helper()
 	c := store.DefaultConfig()
@@ -24,7 +24,7 @@ func open(t *testing.T, change func(*store.Config)) driver.Store {
 	return s
 }
 
-// TestStore runs the suite with everything encrypted and nearly everything compressed.
+// TestStore runs the conformance suite with encryption and a low compression threshold.
 func TestStore(t *testing.T) {
 	storetest.RunInBubble(t, func(t *testing.T) storetest.Harness {
 		return storetest.Harness{Store: open(t, func(c *store.Config) {
@@ -34,20 +34,20 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// TestValidate: each fault is found in its place, and no message holds a secret. The sections of
-// the stores have tests of their own.
+// Each validation error has the right path and reveals no secret. The store-specific sections are
+// tested in their own packages.
 func TestValidate(t *testing.T) {
 	const secret = "s3cret"
 	for name, tc := range map[string]struct {
 		change func(*store.Config)
-		paths  string // of the faults, sorted
+		paths  string // sorted paths of the expected errors
 	}{
 		"default":          {func(*store.Config) {}, ""},
 		"no type":          {func(c *store.Config) { c.Type = "" }, "type"},
 		"no timeout":       {func(c *store.Config) { c.Timeout = 0 }, "timeout"},
 		"prefix":           {func(c *store.Config) { c.KeyPrefix = "a b" }, "key_prefix"},
 		"compression":      {func(c *store.Config) { c.CompressAbove = -1 }, "compress_above"},
-		"no room":          {func(c *store.Config) { c.Memory.MaxEntries, c.Memory.MaxBytes = 0, -1 }, "memory.max_bytes memory.max_entries"},
+		"no capacity":      {func(c *store.Config) { c.Memory.MaxEntries, c.Memory.MaxBytes = 0, -1 }, "memory.max_bytes memory.max_entries"},
 		"redis for memory": {func(c *store.Config) { c.Redis.URL = "redis://h" }, "redis"},
 		"two unused": {func(c *store.Config) {
 			c.Type, c.Postgres.MaxConns, c.File.Path = "redis", 5, "/x"
@@ -68,33 +68,33 @@ func TestValidate(t *testing.T) {
 			for _, f := range c.Validate() {
 				paths = append(paths, f.Path)
 				if strings.Contains(f.Message, secret) {
-					t.Errorf("%s gives a secret away: %s", f.Path, f.Message)
+					t.Errorf("%s: message reveals a secret: %s", f.Path, f.Message)
 				}
 			}
 			slices.Sort(paths)
 			if got := strings.Join(paths, " "); got != tc.paths {
-				t.Errorf("faults at %q, want %q", got, tc.paths)
+				t.Errorf("got errors at %q, want %q", got, tc.paths)
 			}
 			if s, err := store.Open(c); err == nil {
 				_ = s.Close()
 				if tc.paths != "" {
-					t.Error("it opens all the same")
+					t.Error("Open accepted an invalid configuration")
 				}
 			}
 		})
 	}
 }
 
-// record puts a record under an ID, in the place of nothing.
+// mustRecord stores a record under a free ID.
 func record(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
 	next := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: time.Hour, Data: []byte(data)}
 	if _, swapped, err := s.Swap(t.Context(), id, driver.Version{}, next); err != nil || !swapped {
-		t.Fatalf("record: %v, %v", swapped, err)
+		t.Fatalf("Swap: got %v, %v; want success", swapped, err)
 	}
 }
 
-// retried returns what a retry finds under an ID.
+// retry attempts to claim id, as a retried request would, and returns the data that it finds.
 func retried(t *testing.T, s driver.Store, id driver.ID) (string, error) {
 	t.Helper()
 	found, _, err := s.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")})

@@ -2,103 +2,99 @@ package driver
 
 import (
 	"cmp"
-	"context"
-	"errors"
-	"fmt"
 	"math"
-	"strings"
 	"time"
 )
 
-// A Stored is an entry as a store in this process has it. Instants are milliseconds of the
-// store's clock.
+// Stored is an entry with absolute times, as a store holds it internally. Times are milliseconds on
+// the store's clock. A nil or expired Stored represents a free ID.
 type Stored struct {
 	State    State
 	Token    Token
-	LeaseEnd int64 // of a claim
-	Expiry   int64 // from here on there is no entry
+	LeaseEnd int64 // meaningful only for a claim
+	Expiry   int64 // the entry does not exist at or after this time
 	Data     []byte
 }
 
-// A Change is what a Swap does to an ID.
+// A Change is the effect of a Swap on an entry.
 type Change byte
 
-// The changes.
+// The possible effects of a Swap.
 const (
-	Conflict Change = iota // nothing: something else is there
-	Repeated               // nothing: an earlier attempt has done it
-	Put                    // there is another entry
-	Removed                // there is none any more
+	Conflict Change = iota // no change: the entry does not have the expected version
+	Repeated               // no change: an earlier attempt already applied the swap
+	Put                    // the entry is created or replaced
+	Removed                // the entry is deleted
 )
 
-// Swap decides a dedup.Store's Swap for an ID that has h, which is nil if it is free. It
-// returns what to put there.
-func (h *Stored) Swap(now int64, seen Version, next Entry) (Stored, Change) {
-	if !h.Alive(now) {
-		h = &Stored{}
+// Swap evaluates [Store.Swap] against s at time now, without modifying s. If the result is Put, it
+// also returns the entry to store.
+func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) {
+	if !s.Alive(now) {
+		s = &Stored{}
 	}
-	removes := next.State == Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil
-	then := Stored{State: next.State, Token: cmp.Or(next.Token, seen.Token), LeaseEnd: h.LeaseEnd, Expiry: h.Expiry, Data: h.Data}
+	isDelete := next.State == Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil
+	updated := Stored{State: next.State, Token: cmp.Or(next.Token, expected.Token), LeaseEnd: s.LeaseEnd, Expiry: s.Expiry, Data: s.Data}
 	switch {
-	case removes:
-		then = Stored{}
+	case isDelete:
+		updated = Stored{}
 	case next.State == Free:
-		then.State = seen.State
+		updated.State = expected.State
 	}
 	switch {
-	case !h.matches(now, seen) && h.State == then.State && h.Token == then.Token:
+	case !s.matches(now, expected) && s.State == updated.State && s.Token == updated.Token:
 		return Stored{}, Repeated
-	case !h.matches(now, seen):
+	case !s.matches(now, expected):
 		return Stored{}, Conflict
-	case removes:
+	case isDelete:
 		return Stored{}, Removed
 	}
 	if next.Lease != 0 {
-		then.LeaseEnd = After(now, next.Lease)
+		updated.LeaseEnd = After(now, next.Lease)
 	}
 	if next.TTL != 0 {
-		then.Expiry = After(now, next.TTL)
+		updated.Expiry = After(now, next.TTL)
 	}
-	if then.State == Claimed {
-		then.Expiry = max(then.Expiry, then.LeaseEnd)
+	if updated.State == Claimed {
+		updated.Expiry = max(updated.Expiry, updated.LeaseEnd)
 	}
 	if next.Data != nil {
-		then.Data = next.Data
+		updated.Data = next.Data
 	}
-	return then, Put
+	return updated, Put
 }
 
-// matches reports whether the entry is what somebody saw.
-func (h *Stored) matches(now int64, seen Version) bool {
-	return h.Token == seen.Token && (h.State == seen.State || seen.State == Unknown && h.state(now) == Unknown)
+// matches reports whether s has the expected version.
+func (s *Stored) matches(now int64, expected Version) bool {
+	return s.Token == expected.Token && (s.State == expected.State || expected.State == Unknown && s.state(now) == Unknown)
 }
 
-// Alive reports whether there is an entry.
-func (h *Stored) Alive(now int64) bool { return h != nil && now < h.Expiry }
+// Alive reports whether s is non-nil and has not expired at time now.
+func (s *Stored) Alive(now int64) bool { return s != nil && now < s.Expiry }
 
-// state is the state to those who are not the holder.
-func (h *Stored) state(now int64) State {
-	if h.State == Claimed && now >= h.LeaseEnd {
+// state returns the state as seen by callers other than the holder.
+func (s *Stored) state(now int64) State {
+	if s.State == Claimed && now >= s.LeaseEnd {
 		return Unknown
 	}
-	return h.State
+	return s.State
 }
 
-// Entry is the entry as a store returns it.
-func (h *Stored) Entry(id ID, now int64) Entry {
-	if !h.Alive(now) {
+// Entry converts s to the Entry that a store returns at time now.
+func (s *Stored) Entry(id ID, now int64) Entry {
+	if !s.Alive(now) {
 		return Entry{}
 	}
-	e := Entry{ID: id, State: h.state(now), Token: h.Token, TTL: millis(h.Expiry - now), Data: h.Data, Size: len(h.Data)}
+	e := Entry{ID: id, State: s.state(now), Token: s.Token, TTL: millis(s.Expiry - now), Data: s.Data, Size: len(s.Data)}
 	if e.State == Claimed {
-		e.Lease = millis(h.LeaseEnd - now)
+		e.Lease = millis(s.LeaseEnd - now)
 	}
 	return e
 }
 
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// After is the instant d after now.
+// After returns now plus d in milliseconds, saturating instead of overflowing.
 func After(now int64, d time.Duration) int64 {
 	if ms := Millis(d); ms < math.MaxInt64-now {
 		return now + ms
@@ -106,44 +102,12 @@ func After(now int64, d time.Duration) int64 {
 	return math.MaxInt64
 }
 
-// Millis is d in whole milliseconds, rounded up, and at least 1: the grain of every store.
+// Millis converts d to milliseconds, the resolution of every store. It rounds up and returns at
+// least 1.
 func Millis(d time.Duration) int64 {
 	ms := int64(d / time.Millisecond)
 	if d%time.Millisecond > 0 {
 		ms++
 	}
 	return max(ms, 1)
-}
-
-// IsListed reports whether List returns the entries of an ID.
-func IsListed(id ID) bool { return !strings.HasPrefix(string(id), ".") }
-
-// NotApplied marks err as ErrNotApplied.
-func NotApplied(err error) error {
-	if errors.Is(err, ErrNotApplied) {
-		return err
-	}
-	return fmt.Errorf("%w: %w", ErrNotApplied, err)
-}
-
-// CheckOpen is the first step of every call. It fails, with nothing changed, if the store is
-// closed or ctx has ended.
-func CheckOpen(ctx context.Context, closed bool) error {
-	if closed {
-		return NotApplied(ErrClosed)
-	}
-	if err := ctx.Err(); err != nil {
-		return NotApplied(err)
-	}
-	return nil
-}
-
-// Sleep waits between two attempts. It reports false if ctx ended before.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A claim and its record of 350 bytes, both on disk.
+// BenchmarkClaimAndRecord measures a durable claim followed by a durable 350-byte record.
 func BenchmarkClaimAndRecord(b *testing.B) {
 	for _, clients := range []int{1, 64} {
 		b.Run(fmt.Sprintf("%d clients", clients), func(b *testing.B) {

@@ -13,8 +13,8 @@ import (
 	"idemproxy/internal/store/filestore"
 )
 
-// TestDamage: whatever is damaged of an entry, its ID is never free. Where the ID can't be
-// known, the file is not opened.
+// A corrupt entry is never treated as a free ID. If the corruption makes the ID unrecoverable, Open
+// fails.
 func TestDamage(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
@@ -34,23 +34,23 @@ func TestDamage(t *testing.T) {
 		must(t, os.WriteFile(path, do(bytes.Clone(whole)), 0o600))
 		s, err := filestore.Open(filestore.Config{Path: path}, time.Minute)
 		if (err == nil) != (name == "data") {
-			t.Errorf("Open with damaged %s: %v", name, err)
+			t.Errorf("Open with corrupt %s: got %v, want an error unless only the data is corrupt", name, err)
 		}
 		if err != nil {
-			if text := err.Error(); !strings.Contains(text, path+" is damaged") || strings.Contains(text, "\n") {
-				t.Errorf("Open with damaged %s: %v", name, err)
+			if text := err.Error(); !strings.Contains(text, path+" is corrupt") || strings.Contains(text, "\n") {
+				t.Errorf("Open with corrupt %s: got %v, want a one-line error saying that the file is corrupt", name, err)
 			}
 			continue
 		}
 		if _, err := s.Get(t.Context(), id); !errors.Is(err, driver.ErrUnreadable) {
-			t.Errorf("Get with damaged %s: %v", name, err)
+			t.Errorf("Get with corrupt %s: got %v, want ErrUnreadable", name, err)
 		}
 		must(t, s.Close())
 	}
 }
 
-// TestFailedWrite: after a failed write nothing is acknowledged that is not there, and the store
-// goes on by itself as soon as it can.
+// A failed write is not acknowledged, and the store recovers automatically once the file is usable
+// again.
 func TestFailedWrite(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
@@ -63,7 +63,7 @@ func TestFailedWrite(t *testing.T) {
 
 	s.FailWrites()
 	if err := swap(); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), path) {
-		t.Errorf("Swap with a broken disk: %v", err)
+		t.Errorf("Swap with a broken disk: got %v, want ErrNotApplied with the path", err)
 	}
 	resumes := func() {
 		for swap() != nil {
@@ -78,7 +78,7 @@ func TestFailedWrite(t *testing.T) {
 	s.FailWrites()
 	for err := error(nil); err == nil || !strings.Contains(err.Error(), "no such file"); _, err = s.Get(t.Context(), id) {
 		if err := swap(); !errors.Is(err, driver.ErrNotApplied) {
-			t.Fatalf("Swap without a file: %v", err)
+			t.Fatalf("Swap without a file: got %v, want ErrNotApplied", err)
 		}
 	}
 	must(t, os.Rename(aside, path))

@@ -9,7 +9,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Plant puts an entry with other data than its checksum tells into a closed file.
+// Plant appends an entry whose data does not match its checksum. The file must not be open.
 func Plant(path string, id driver.ID, raw []byte) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
@@ -31,5 +31,5 @@ func Plant(path string, id driver.ID, raw []byte) error {
 	})
 }
 
-// FailWrites makes every further write of the open file fail, as a broken disk does.
+// FailWrites simulates a broken disk by making all further writes to the open file fail.
 func (s *Store) FailWrites() { _ = s.current.Load().raw.Close() }

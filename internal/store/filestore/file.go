@@ -19,29 +19,29 @@ import (
 )
 
 const (
-	lockWait = 100 * time.Millisecond // for a process that is just closing the file
-	growth   = 1 << 20                // by which the file grows at least, in bytes
-	pageSize = 4096                   // of most machines; only for estimates
+	lockWait = 100 * time.Millisecond // lets a process that is shutting down release the file
+	growth   = 1 << 20                // bytes to preallocate when the file grows
+	pageSize = 4096                   // typical page size, used only for estimates
 )
 
-// A file is the open file and what is in memory of it.
+// A file is an open database file and its in-memory index.
 type file struct {
 	index
 	db          *bbolt.DB
-	raw         *os.File  // the same file
-	last        uint64    // number of the last entry; only for the writer, as what follows
-	transaction int       // number of the last one that is on disk
-	written     int64     // up to here the disk has room for the file
-	isNew       bool      // there was none, or an empty one
-	changed     time.Time // when the file was last written to before it was opened, by the wall clock
+	raw         *os.File  // the file underlying db
+	last        uint64    // highest entry number; only the writer modifies this and the following fields
+	transaction int       // ID of the last durable transaction
+	written     int64     // bytes for which disk space is allocated
+	isNew       bool      // the file was missing or empty
+	changed     time.Time // modification time before the file was opened
 
-	// committing is full from the first write of a commit until the index tells the same as the
-	// file. Meanwhile a new transaction may see what is not on disk yet.
+	// committing is a lock that is held from the first write of a commit until the index matches
+	// the file. During that time, a new transaction could see data that is not yet durable.
 	committing chan struct{}
 }
 
-// openFile opens the file at path. Without before it may make one; else the file must hold
-// all that before had.
+// openFile opens the database at path. If before is nil, a missing file is created. Otherwise the
+// file is being reopened, and must contain every transaction committed through before.
 func openFile(path string, before *file) (f *file, err error) {
 	f = &file{committing: make(chan struct{}, 1)}
 	err = recoverPanics(func() error {
@@ -51,7 +51,7 @@ func openFile(path string, before *file) (f *file, err error) {
 			return err
 		}
 		if before != nil && f.transaction < before.transaction {
-			return fmt.Errorf("it has lost changes: %w", driver.ErrUnreadable)
+			return fmt.Errorf("committed changes are missing: %w", driver.ErrUnreadable)
 		}
 		return f.open(path, before == nil)
 	})
@@ -59,9 +59,9 @@ func openFile(path string, before *file) (f *file, err error) {
 	case err == nil:
 		return f, nil
 	case errors.Is(err, boltErrors.ErrTimeout):
-		err = fmt.Errorf("%s is in use by another process: one process can have it at a time", path)
+		err = fmt.Errorf("%s is in use by another process: only one process can open it at a time", path)
 	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
-		err = fmt.Errorf("%s is damaged, or not a file of this version: put a good copy in its place, or move it away and accept that the requests in it may be executed again: %w", path, err)
+		err = fmt.Errorf("%s is corrupt or has an unsupported format: restore a backup, or move it away and accept that the requests recorded in it may be executed again: %w", path, err)
 	default:
 		err = fmt.Errorf("open %s: %w", path, err)
 	}
@@ -69,19 +69,19 @@ func openFile(path string, before *file) (f *file, err error) {
 	return nil, err
 }
 
-// read reads the index. It opens the file for reading only: to write, bbolt looks at all pages
-// in a goroutine of its own, where a damaged one would end the process.
+// loadIndex builds the index from the file. It opens the file read-only, because in read-write mode
+// bbolt scans all pages in a separate goroutine, where a corrupt page would crash the process.
 func (f *file) read(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
 	if info.IsDir() {
-		return errors.New("it is a folder; the path must name a file in it, which is made")
+		return errors.New("is a directory; set the path to a file inside it, which will be created")
 	}
 	f.changed = info.ModTime()
 	if info.Size() == 0 {
-		return fmt.Errorf("it is empty: %w", fs.ErrNotExist)
+		return fmt.Errorf("file is empty: %w", fs.ErrNotExist)
 	}
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait, NoStatistics: true})
 	if err != nil {
@@ -91,25 +91,25 @@ func (f *file) read(path string) error {
 	return db.View(func(tx *bbolt.Tx) error {
 		f.transaction = tx.ID()
 		if info.Size() < tx.Size() {
-			return fmt.Errorf("it has lost its end: %w", driver.ErrUnreadable)
+			return fmt.Errorf("file is truncated: %w", driver.ErrUnreadable)
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) != bucketName {
-				return fmt.Errorf("it has a bucket %.20q: %w", name, driver.ErrUnreadable)
+				return fmt.Errorf("unexpected bucket %.20q: %w", name, driver.ErrUnreadable)
 			}
 			err := b.ForEach(f.add)
 			if n := f.size(); err == nil && n != b.Sequence() {
-				err = fmt.Errorf("it has %d IDs, and had %d: %w", n, b.Sequence(), driver.ErrUnreadable)
+				err = fmt.Errorf("found %d entries, expected %d: %w", n, b.Sequence(), driver.ErrUnreadable)
 			}
 			return err
 		})
 	})
 }
 
-// add takes an entry of the file into the index.
+// add adds a key-value pair from the file to the index.
 func (f *file) add(k, v []byte) error {
 	if len(k) != 8 {
-		return fmt.Errorf("a key has %d bytes: %w", len(k), driver.ErrUnreadable)
+		return fmt.Errorf("invalid key length %d: %w", len(k), driver.ErrUnreadable)
 	}
 	f.last = binary.BigEndian.Uint64(k)
 	e, err := decode(f.last, v)
@@ -120,8 +120,8 @@ func (f *file) add(k, v []byte) error {
 	return nil
 }
 
-// open opens the file for writing. Its first commit also brings to disk what a killed process,
-// or a failed write, had left in the system's memory.
+// open opens the file for writing. Its initial commit also flushes any data that a killed process
+// or a failed write left in the page cache.
 func (f *file) open(path string, isNew bool) (err error) {
 	f.db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout: lockWait, FreelistType: bbolt.FreelistMapType, NoFreelistSync: true,
@@ -136,7 +136,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	f.db.AllocSize = 0 // extend does that
+	f.db.AllocSize = 0 // extend preallocates instead
 	info, err := f.raw.Stat()
 	if err != nil {
 		return err
@@ -144,7 +144,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	f.written = info.Size()
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		if f.transaction != 0 && tx.ID() != f.transaction+1 {
-			return boltErrors.ErrTimeout // somebody else had it in between
+			return boltErrors.ErrTimeout // another process modified the file since loadIndex
 		}
 		f.transaction = tx.ID()
 		_, err := tx.CreateBucketIfNotExists([]byte(bucketName))
@@ -153,7 +153,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(path)) // or a power cut may take the file's name
+	return syncDir(filepath.Dir(path)) // otherwise a power failure could lose the directory entry
 }
 
 func syncDir(path string) error {
@@ -168,14 +168,14 @@ func syncDir(path string) error {
 func (f *file) close() error {
 	if f.db == nil {
 		if f.raw != nil {
-			_ = f.raw.Close() // bbolt has given up in a panic
+			_ = f.raw.Close() // bbolt.Open panicked and left the file open
 		}
 		return nil
 	}
 	return f.db.Close()
 }
 
-// lock keeps commits from beginning, once the one under way has ended, until unlock.
+// lock waits for the current commit to finish, and blocks new commits until unlock is called.
 func (f *file) lock(ctx context.Context) error {
 	select {
 	case f.committing <- struct{}{}:
@@ -187,7 +187,7 @@ func (f *file) lock(ctx context.Context) error {
 
 func (f *file) unlock() { <-f.committing }
 
-// snapshot begins to read what is on disk.
+// snapshot begins a read-only transaction that sees only durable data.
 func (f *file) snapshot(ctx context.Context) (*bbolt.Tx, error) {
 	if err := f.lock(ctx); err != nil {
 		return nil, err
@@ -196,12 +196,12 @@ func (f *file) snapshot(ctx context.Context) (*bbolt.Tx, error) {
 	tx, err := f.db.Begin(false)
 	if err == nil && tx.ID() != f.transaction {
 		_ = tx.Rollback()
-		return nil, boltErrors.ErrDatabaseNotOpen // a commit has failed, and it will be closed
+		return nil, boltErrors.ErrDatabaseNotOpen // a commit failed, so the file is about to be closed
 	}
 	return tx, err
 }
 
-// isUnchanged reports whether a failed commit has left no trace.
+// isUnchanged reports whether a failed commit left the database unmodified.
 func (f *file) isUnchanged() bool {
 	return nil == recoverPanics(func() error {
 		tx, err := f.snapshot(context.Background())
@@ -212,8 +212,8 @@ func (f *file) isUnchanged() bool {
 	})
 }
 
-// extend makes the disk keep room for the file, which uses size bytes, up to end. It takes more
-// at once, but not beyond maxSize.
+// extend allocates disk space up to the offset end, for a database that currently uses size bytes.
+// It preallocates extra space if possible, but not beyond maxSize.
 func (f *file) extend(size, end, maxSize int64) error {
 	if end <= f.written {
 		return nil
@@ -243,13 +243,13 @@ func (f *file) writeZeros(from, to int64) error {
 	return nil
 }
 
-// isFull reports whether there was no room on the disk.
+// isFull reports whether err is caused by a full disk, a disk quota or a file size limit.
 func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// recoverPanics calls fn. It returns the panics as errors by which bbolt, and the memory it maps,
-// say that the file is damaged.
+// recoverPanics calls fn and converts a panic to driver.ErrUnreadable. A corrupt file causes panics
+// in bbolt and faults in its memory map.
 func recoverPanics(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

@@ -1,4 +1,4 @@
-// Package filestore keeps entries in one file of this machine, for one process at a time.
+// Package filestore implements a durable store in a local bbolt file, for use by a single process.
 package filestore
 
 import (
@@ -21,21 +21,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Store is the dedup.Store in a file. What it has acknowledged, or shown to anybody, is on
-// disk: it survives a crash of the process and of the machine, and a power cut, as far as the
-// disk keeps what it has synced.
+// Store is a driver.Store backed by a file. Every change is synced before it is acknowledged or
+// becomes visible, so it survives a crash or power failure, provided that the disk honors fsync.
 //
-// Concurrent changes share one write and one sync of the disk. Expired entries are removed in
-// the background and their room is used again; the file does not become smaller.
+// Concurrent changes share one commit and one sync. Expired entries are deleted in the background
+// and their space is reused, but the file never shrinks.
 //
-// While the process runs, a clock that is set changes nothing; while it does not, leases and
-// expiries move with it.
+// Changes to the wall clock have no effect while the process runs. Changes between runs shift all
+// leases and expiration times.
 type Store struct {
 	config  Config
 	timeout time.Duration
 	start   time.Time
-	behind  time.Duration // how far the clock stood before the last change of the file
-	isNew   atomic.Bool   // Open made the file, and Check has not told
+	behind  time.Duration // how far the clock was behind the file's modification time at Open
+	isNew   atomic.Bool   // Open created the file, and Check has not reported it yet
 	current atomic.Pointer[opened]
 	swaps   chan *pendingSwap
 	expired chan []expired
@@ -44,14 +43,14 @@ type Store struct {
 	stopped sync.WaitGroup
 }
 
-// An opened is the file, or why there is none at present.
+// fileState holds either the open file or the error that makes it unavailable.
 type opened struct {
 	*file
 	err error
 }
 
-// Open opens a Store, and makes the file, and the folder it is in, if it is not there. It fails
-// at once if another process has the file open. A change may take as long as timeout.
+// Open opens the store, creating the file and its parent directory if necessary. It fails
+// immediately if another process has the file open. timeout limits each operation.
 func Open(c Config, timeout time.Duration) (*Store, error) {
 	if err := makeFolder(filepath.Dir(c.Path)); err != nil {
 		return nil, err
@@ -71,23 +70,23 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// makeFolder makes a folder that is missing, but not those around it: a path with a typing error, or
-// without its volume, would become a store that has forgotten everything.
+// makeDir creates a missing directory, but not its parents. Otherwise a mistyped path or an
+// unmounted volume would silently result in an empty store.
 func makeFolder(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		return nil // openFile says what else is wrong with it
+		return nil // openFile reports any other problem
 	}
 	switch err := os.Mkdir(path, 0o700); {
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("store.file.path: there is no folder %s to make %s in: correct the path, mount its volume, or make the folder", filepath.Dir(path), filepath.Base(path))
+		return fmt.Errorf("store.file.path: directory %s does not exist, so %s cannot be created in it: correct the path, mount the volume, or create the directory", filepath.Dir(path), filepath.Base(path))
 	case err != nil && !errors.Is(err, fs.ErrExist):
-		return fmt.Errorf("make folder: %w", err)
+		return fmt.Errorf("create directory: %w", err)
 	}
 	return nil
 }
 
-// Swap implements dedup.Store. The claim of an ID that is not free writes nothing, and does not
-// wait for those who do.
+// Swap implements driver.Store. An attempt to claim an existing ID is handled as a read, without
+// waiting for the writer.
 func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if seen == (driver.Version{}) {
 		h, err := s.read(ctx, id)
@@ -110,7 +109,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, nex
 	return sw.found, sw.swapped, nil
 }
 
-// Get implements dedup.Store.
+// Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	h, err := s.read(ctx, id)
 	if err != nil {
@@ -119,14 +118,14 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return h.Entry(id, s.now()), nil
 }
 
-// read returns what the ID has; nil if there is nothing.
+// read returns the entry for id, or nil if there is none.
 func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	h, err := f.get(id)
-	if errors.Is(err, errMoved) { // the index will know where in a moment
+	if errors.Is(err, errMoved) { // wait for the current commit to update the index
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
 		if err := f.lock(ctx); err != nil {
@@ -138,7 +137,7 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 	return h, s.explain(err)
 }
 
-// begin is the first step of every call.
+// begin returns the open file, or an error if the store is closed or unavailable or ctx is done.
 func (s *Store) begin(ctx context.Context) (*file, error) {
 	if err := driver.CheckOpen(ctx, s.isClosed()); err != nil {
 		return nil, err
@@ -147,7 +146,7 @@ func (s *Store) begin(ctx context.Context) (*file, error) {
 	return current.file, current.err
 }
 
-// explain returns the error of a read.
+// readError translates bbolt's error for a closed database, and returns other errors unchanged.
 func (s *Store) explain(err error) error {
 	switch {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):
@@ -168,8 +167,8 @@ func (s *Store) isClosed() bool {
 	}
 }
 
-// List implements dedup.Store. A cursor is the number of the last entry that was looked at.
-// What is changed meanwhile gets a higher one.
+// List implements driver.Store. The cursor is the number of the last entry examined. An entry that
+// changes during the iteration gets a higher number, so it may be returned again.
 func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
@@ -207,7 +206,8 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 	return page, next, nil
 }
 
-// listed returns an entry as List does, and none if it isn't listed or can't be read.
+// listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or
+// corrupt.
 func listed(number uint64, value []byte, now int64) driver.Entry {
 	st, err := decode(number, value)
 	if err != nil || !driver.IsListed(st.id) {
@@ -223,19 +223,19 @@ func listed(number uint64, value []byte, now int64) driver.Entry {
 	return e
 }
 
-// Check implements dedup.Checker. It warns, once, of a file that is new, and of a clock that was set
-// back while no process had the file.
+// Check implements driver.Checker. It warns once if the file was just created, and always if the
+// clock was set back since the previous run.
 func (s *Store) Check(context.Context) (warnings []string, err error) {
 	if s.isNew.Swap(false) {
-		warnings = append(warnings, fmt.Sprintf("%s is new, as it should be at the first start. If there was a file before, stop and put it back: without it, requests that were executed before may be executed again", s.config.Path))
+		warnings = append(warnings, fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore it; otherwise completed requests may be executed again", s.config.Path))
 	}
 	if s.behind >= time.Second {
-		warnings = append(warnings, fmt.Sprintf("the clock of this machine is %v behind the last change of %s: set it right and start again. What is recorded until then is forgotten that much too early after the next start, and may be executed again", s.behind.Round(time.Second), s.config.Path))
+		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s: correct the clock and restart. Records written until then will expire too early by that amount, so their requests may be executed again", s.behind.Round(time.Second), s.config.Path))
 	}
 	return warnings, nil
 }
 
-// Close implements dedup.Store. It waits for the transaction under way.
+// Close implements driver.Store. It waits for the current transaction to finish.
 func (s *Store) Close() error {
 	var err error
 	s.closing.Do(func() {
@@ -251,13 +251,14 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// now is the present in milliseconds since 1970.
+// now returns the Unix time in milliseconds. It advances with the monotonic clock.
 func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).Milliseconds() }
 
-// errMoved: a commit has just put something else in the place of the entry.
-var errMoved = fmt.Errorf("its entry is missing: %w", driver.ErrUnreadable)
+// errMoved means that the index points to a missing entry, normally because a concurrent commit has
+// just replaced it.
+var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
-// get returns what the ID has; nil if there is nothing.
+// get returns a copy of the entry for id, or nil if there is none.
 func (f *file) get(id driver.ID) (h *driver.Stored, err error) {
 	p := f.find(digestOf(id))
 	if p.number == 0 {
@@ -274,7 +275,8 @@ func (f *file) get(id driver.ID) (h *driver.Stored, err error) {
 	return h, err
 }
 
-// load returns an entry. Its data lies in the file, and is gone with tx.
+// load returns the entry with the given number. Its Data is memory-mapped and valid only until tx
+// ends.
 func load(tx *bbolt.Tx, number uint64) (*driver.Stored, error) {
 	v := tx.Bucket([]byte(bucketName)).Get(key(number))
 	if v == nil {

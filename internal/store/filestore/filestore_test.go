@@ -13,12 +13,12 @@ import (
 	"idemproxy/internal/store/storetest"
 )
 
-func newPath(t testing.TB) string { return filepath.Join(t.TempDir(), "folder", "idemproxy.db") }
+func newPath(t testing.TB) string { return filepath.Join(t.TempDir(), "dir", "idemproxy.db") }
 
-// open opens a store; the test closes it at its end, or earlier.
+// open opens a store that is closed when the test ends.
 func open(t testing.TB, path string, maxSize setting.Size) *filestore.Store {
 	t.Helper()
-	s, err := filestore.Open(filestore.Config{Path: path, MaxSize: maxSize}, time.Minute) // a slow disk is no fault here
+	s, err := filestore.Open(filestore.Config{Path: path, MaxSize: maxSize}, time.Minute) // a generous timeout for slow disks
 	must(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	return s
@@ -44,22 +44,21 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// reopened is a store that may be closed and opened again between operations.
+// reopenable lets a test replace the store after closing it.
 type reopened struct{ driver.Store }
 
-// TestOneProcess: a second one is told at once that the file is in use.
 func TestOneProcess(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	open(t, path, 0)
 	_, err := filestore.Open(filestore.Config{Path: path}, time.Minute)
 	if err == nil || !strings.Contains(err.Error(), path+" is in use by another process") {
-		t.Errorf("the second one: %v", err)
+		t.Errorf("second Open: got %v, want an error saying that the file is in use", err)
 	}
 }
 
-// TestWhereThereIsNoFile: a new one is told of once, also in the place of an empty one; a path whose
-// folders are missing is refused.
+// Check warns once if the file was missing or empty. Open fails if more than the last directory of
+// the path is missing.
 func TestWhereThereIsNoFile(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
@@ -70,30 +69,30 @@ func TestWhereThereIsNoFile(t *testing.T) {
 		must(t, err)
 		again, err := s.Check(t.Context())
 		must(t, err)
-		if len(again) > 0 || len(first) > 0 && !strings.HasPrefix(first[0], path+" is new, as it should be at the first start") {
-			t.Errorf("it warns %q, then %q", first, again)
+		if len(again) > 0 || len(first) > 0 && !strings.HasPrefix(first[0], path+" was created, which is expected on the first start") {
+			t.Errorf("got warnings %q, then %q; want at most one new-file warning", first, again)
 		}
 		return len(first)
 	}
 	if made, found := warnings(), warnings(); made != 1 || found != 0 {
-		t.Errorf("%d warnings of a new file, %d of one that was there", made, found)
+		t.Errorf("got %d warnings for a new file and %d for an existing one, want 1 and 0", made, found)
 	}
 	must(t, os.Truncate(path, 0))
 	if n := warnings(); n != 1 {
-		t.Errorf("%d warnings of an empty file", n)
+		t.Errorf("got %d warnings for an empty file, want 1", n)
 	}
 	missing := filepath.Join(t.TempDir(), "a", "b", "idemproxy.db")
-	if _, err := filestore.Open(filestore.Config{Path: missing}, time.Minute); err == nil || !strings.Contains(err.Error(), "there is no folder "+filepath.Dir(filepath.Dir(missing))) {
-		t.Errorf("without its folders: %v", err)
+	if _, err := filestore.Open(filestore.Config{Path: missing}, time.Minute); err == nil || !strings.Contains(err.Error(), filepath.Dir(filepath.Dir(missing))+" does not exist") {
+		t.Errorf("Open: got %v, want an error that names the missing directory", err)
 	}
 }
 
-// TestTheClockWasSetBack while no process had the file.
+// Check warns if the clock was set back while the file was closed.
 func TestTheClockWasSetBack(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	for _, tc := range []struct {
-		changed time.Duration // from now
+		changed time.Duration // modification time relative to now
 		warns   bool
 	}{{-time.Hour, false}, {time.Hour, true}} {
 		must(t, open(t, path, 0).Close())
@@ -102,7 +101,7 @@ func TestTheClockWasSetBack(t *testing.T) {
 		s := open(t, path, 0)
 		warnings, err := s.Check(t.Context())
 		if err != nil || (len(warnings) == 1 && strings.Contains(warnings[0], "is 1h0m0s behind")) != tc.warns {
-			t.Errorf("changed %v from now: %q, %v", tc.changed, warnings, err)
+			t.Errorf("modified %v from now: got %q, %v; want a warning: %v", tc.changed, warnings, err, tc.warns)
 		}
 		must(t, s.Close())
 	}
@@ -110,10 +109,10 @@ func TestTheClockWasSetBack(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	if faults := filestore.DefaultConfig().Validate(); len(faults) != 0 {
-		t.Errorf("the defaults: %v", faults)
+		t.Errorf("defaults: got %v, want no errors", faults)
 	}
 	if faults := (filestore.Config{MaxSize: 1000}).Validate(); len(faults) != 2 {
-		t.Errorf("neither path nor room: %v", faults)
+		t.Errorf("no path and a tiny max_size: got %v, want 2 errors", faults)
 	}
 }
 
@@ -125,7 +124,7 @@ func claim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
-// put puts a record, and returns its ID.
+// put stores a record under a new ID and returns the ID.
 func put(t testing.TB, s driver.Store, data []byte) driver.ID {
 	t.Helper()
 	id := newID()
@@ -137,6 +136,6 @@ func put(t testing.TB, s driver.Store, data []byte) driver.ID {
 func has(t testing.TB, s driver.Store, id driver.ID, data string) {
 	t.Helper()
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Recorded || string(e.Data) != data {
-		t.Errorf("there is state %d with %d bytes, %v", e.State, len(e.Data), err)
+		t.Errorf("got state %d with %d bytes, %v; want a record with %d bytes", e.State, len(e.Data), err, len(data))
 	}
 }

@@ -9,22 +9,22 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A digest stands for an ID in memory. It has no pointer, so that the garbage collector
-// need not look at millions of them.
+// A digest represents an ID in the index. Unlike a string, it contains no pointer, so the garbage
+// collector does not have to scan millions of them.
 type digest [sha256.Size]byte
 
 func digestOf(id driver.ID) digest { return sha256.Sum256([]byte(id)) }
 
-// A place is where the file has the entry of an ID.
+// A location identifies an ID's current entry in the file.
 type place struct {
-	number uint64 // 0 if there is none
+	number uint64 // 0 if the ID has no entry
 	expiry int64
 }
 
-// An index knows the place of each ID. All that it knows is on disk.
+// An index maps IDs to their locations. It reflects only committed transactions.
 type index struct {
 	mu    sync.RWMutex
-	parts [256]map[digest]place // so that nobody waits for a look at all of them
+	parts [256]map[digest]place // sharded so that a full scan holds the lock only briefly
 }
 
 func (x *index) find(d digest) place {
@@ -53,7 +53,7 @@ func (x *index) put(d digest, p place) {
 	}
 }
 
-// size is how many IDs have a place.
+// size returns the number of indexed IDs.
 func (x *index) size() (n uint64) {
 	for i := range x.parts {
 		n += uint64(len(x.parts[i]))
@@ -61,13 +61,13 @@ func (x *index) size() (n uint64) {
 	return n
 }
 
-// An expired entry is to be removed, if it is still in its place.
+// An expiredEntry is scheduled for deletion, unless it is replaced first.
 type expired struct {
 	digest digest
 	number uint64
 }
 
-// expired returns what has expired, in the order of the file.
+// expired returns the expired entries in file order.
 func (x *index) expired(now int64) []expired {
 	var found []expired
 	for i := range x.parts {

@@ -14,8 +14,8 @@ import (
 	"idemproxy/internal/store/filestore"
 )
 
-// writerPath is the environment variable that makes the test binary a process that writes to
-// the file it names, and tells on standard output what was acknowledged.
+// writerPathEnv is the environment variable that turns the test binary into a helper process. The
+// helper writes to the named file and prints each acknowledged change to standard output.
 const writerPath = "TEST_FILE_WRITER"
 
 func TestMain(m *testing.M) {
@@ -49,11 +49,11 @@ func writeForever(path string) {
 	select {}
 }
 
-// TestKill: kill -9 in the middle of everything loses nothing that was acknowledged.
+// SIGKILL during concurrent writes loses no acknowledged change.
 func TestKill(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
-	told := map[driver.ID]bool{} // whether its record was acknowledged, or only its claim
+	told := map[driver.ID]bool{} // true if the record was acknowledged, false if only the claim was
 	for range 3 {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), writerPath+"="+path)
@@ -81,10 +81,10 @@ func TestKill(t *testing.T) {
 		case e.State == driver.Recorded && string(e.Data) == string(id):
 			records++
 		case recorded || e.State != driver.Claimed:
-			t.Errorf("%s was acknowledged (recorded: %v), and is in state %d", id, recorded, e.State)
+			t.Errorf("%s was acknowledged (recorded: %v), but has state %d", id, recorded, e.State)
 		}
 	}
 	if len(told) < 300 || records == 0 {
-		t.Errorf("%d acknowledged, %d records: too few to tell", len(told), records)
+		t.Errorf("got %d acknowledged IDs and %d records, want at least 300 and 1", len(told), records)
 	}
 }

@@ -8,30 +8,32 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// bucketName names the only bucket of the file, and the version of its layout. Its keys are
-// running numbers (8 bytes); each change of an ID is a new entry at the end, which is never
-// changed, and removes the old one. So what is written together lies together, and what is
-// read under a number is always the same. The bucket's sequence is how many entries there are.
-// An entry is (numbers are big-endian):
+// bucketName is the name of the file's only bucket, and includes the format version.
 //
-//	4  CRC-32C of its number and of the rest of the header
+// Keys are 8-byte sequential entry numbers. Every change to an ID appends a new entry and deletes
+// the old one, so entries that are written together are adjacent, and the value for a number never
+// changes. The bucket's sequence holds the entry count.
+//
+// A value has the following layout, with sizes in bytes and big-endian integers:
+//
+//	4  CRC-32C of the entry number and the rest of the header
 //	4  CRC-32C of the data
 //	1  state
-//	8  end of the lease, in ms since 1970 by the wall clock
-//	8  expiry, the same
-//	1  length of the token, and the token
-//	2  length of the ID, and the ID
+//	8  end of the lease, in Unix milliseconds
+//	8  expiration time, in Unix milliseconds
+//	1  token length, followed by the token
+//	2  ID length, followed by the ID
 //	   data
 const (
 	bucketName  = "entries 1"
 	headerFixed = 4 + 4 + 1 + 8 + 8 + 1 + 2
 )
 
-// A decoded is an entry as it was read.
+// decoded is an entry parsed from the file.
 type decoded struct {
 	driver.Stored
 	id  driver.ID
-	sum uint32 // of the data
+	sum uint32 // expected checksum of Data
 }
 
 func key(number uint64) []byte { return binary.BigEndian.AppendUint64(nil, number) }
@@ -48,7 +50,7 @@ func encode(number uint64, id driver.ID, h driver.Stored) []byte {
 	return append(b, h.Data...)
 }
 
-// decode reads the header of an entry. Its data is a part of b, and unchecked.
+// decode parses and verifies an entry's header. The returned Data aliases b and is not verified.
 func decode(number uint64, b []byte) (decoded, error) {
 	if len(b) >= headerFixed {
 		idAt := headerFixed + int(b[25])
@@ -69,13 +71,13 @@ func decode(number uint64, b []byte) (decoded, error) {
 			}
 		}
 	}
-	return decoded{}, fmt.Errorf("entry %d is damaged: %w", number, driver.ErrUnreadable)
+	return decoded{}, fmt.Errorf("entry %d has a corrupt header: %w", number, driver.ErrUnreadable)
 }
 
-// check reports whether the data is what was written.
+// check verifies the checksum of d.Data.
 func (d decoded) check(number uint64) error {
 	if crc32.Checksum(d.Data, castagnoli()) != d.sum {
-		return fmt.Errorf("the data of entry %d is damaged: %w", number, driver.ErrUnreadable)
+		return fmt.Errorf("entry %d has corrupt data: %w", number, driver.ErrUnreadable)
 	}
 	return nil
 }

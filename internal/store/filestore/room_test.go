@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// untilFull claims until there is no room, and returns what was claimed.
+// fill adds claims until the store is full, and returns them.
 func untilFull(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 	t.Helper()
 	claimed := map[driver.ID]driver.Entry{}
@@ -26,34 +26,34 @@ func untilFull(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 		}
 		claimed[id] = c
 	}
-	t.Fatal("it never was full")
+	t.Fatal("the store never became full")
 	return nil
 }
 
 func isFull(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
-		t.Fatalf("a full store: %v", err)
+		t.Fatalf("got %v, want ErrFull and ErrNotApplied", err)
 	}
 }
 
 func record(t *testing.T, s driver.Store, id driver.ID, c driver.Entry, size int, ttl time.Duration) error {
 	_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{State: driver.Recorded, TTL: ttl, Data: make([]byte, size)})
 	if err == nil && !swapped {
-		t.Errorf("the record of %s was refused", id)
+		t.Errorf("recording %s: got a conflict, want success", id)
 	}
 	return err
 }
 
-// TestMaxSize: at its bound the file takes no new claims, and all records. What has expired makes
-// room again, and the file does not grow.
+// At max_size, the store rejects new claims but still accepts records. The space of expired entries
+// is reused without growing the file.
 func TestMaxSize(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	s := open(t, path, setting.MiB)
 	claimed := untilFull(t, s)
 	if info, err := os.Stat(path); err != nil || info.Size() > int64(setting.MiB) || len(claimed) < 50 {
-		t.Errorf("the file has %d bytes and %d claims, %v", info.Size(), len(claimed), err)
+		t.Errorf("got %d bytes and %d claims, %v; want at most 1 MiB and at least 50 claims", info.Size(), len(claimed), err)
 	}
 	for id, c := range claimed {
 		must(t, record(t, s, id, c, 20_000, time.Millisecond))
@@ -74,7 +74,8 @@ func TestMaxSize(t *testing.T) {
 	}
 }
 
-// fullDisk: on a full disk what does not fit is refused, alone, and nothing is lost.
+// testFullDisk checks that a full disk fails only the writes that do not fit, and loses no data.
+// growDisk must add disk space.
 func fullDisk(t *testing.T, path string, more func()) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
@@ -107,8 +108,8 @@ func fullDisk(t *testing.T, path string, more func()) {
 	}
 }
 
-// TestTogether: those who give up get the truth, and whoever reads beside writers sees each entry
-// whole.
+// The error from a Swap that times out is consistent with the stored state, and concurrent readers
+// always see complete entries.
 func TestTogether(t *testing.T) {
 	t.Parallel()
 	s := open(t, newPath(t), 0)
@@ -119,7 +120,7 @@ func TestTogether(t *testing.T) {
 			for range 20 {
 				e, err := s.Get(t.Context(), shared)
 				if err != nil || string(e.Data) != "response" {
-					t.Errorf("there is state %d, %v", e.State, err)
+					t.Errorf("Get = state %d, %v; want the complete record", e.State, err)
 				}
 				hurried, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
 				_, _, _ = s.Swap(hurried, shared, e.Version(), driver.Entry{Token: driver.NewToken()})
@@ -128,7 +129,7 @@ func TestTogether(t *testing.T) {
 				cancel()
 				e, gone := s.Get(t.Context(), id)
 				if gone != nil || err == nil && e.State != driver.Claimed || errors.Is(err, driver.ErrNotApplied) && e.State != driver.Free {
-					t.Errorf("after a claim with %v there is state %d, %v", err, e.State, gone)
+					t.Errorf("claim returned %v, but Get = state %d, %v", err, e.State, gone)
 				}
 			}
 		})

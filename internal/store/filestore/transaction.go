@@ -10,23 +10,24 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// spareRoom is left free on the disk by what grows, and twice that by new IDs, in bytes.
+// reservedSpace is the number of bytes that must remain free after an entry grows. A new ID must
+// leave twice as much.
 const spareRoom = 256 << 10
 
-// A transaction changes the file.
+// A transaction is a write transaction and its pending index updates.
 type transaction struct {
 	*bbolt.Tx
 	file    *file
 	entries *bbolt.Bucket
 	now     int64
 	maxSize int64
-	grown   int64            // bytes that it needs
-	changed map[digest]place // what the index does not know yet
-	err     error            // of writing
+	grown   int64            // estimated bytes needed so far
+	changed map[digest]place // applied to the index after the commit
+	err     error            // accumulated write errors
 }
 
-// commit applies the first n swaps of a batch, as many as fit together, and removes old
-// entries.
+// commit applies as many swaps from batch as fit in one transaction, and deletes the expired
+// entries in old. It returns the number of swaps processed.
 func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err error) {
 	err = recoverPanics(func() error {
 		tx, err := f.db.Begin(true)
@@ -35,7 +36,7 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err
 		}
 		defer func() { _ = tx.Rollback() }()
 		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: s.now(), maxSize: int64(s.config.MaxSize), changed: map[digest]place{}}
-		t.entries.FillPercent = 0.9 // most entries are put at the end
+		t.entries.FillPercent = 0.9 // entries are appended, so pages can be nearly full
 		for n < len(batch) && t.swap(batch[n]) {
 			n++
 		}
@@ -60,8 +61,8 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err
 	return n, err
 }
 
-// swap applies a swap. It reports false, and has done nothing, if there is no room for it
-// beside the others.
+// swap applies sw and sets its result. It returns false without applying sw if the transaction's
+// earlier swaps leave no space for it.
 func (t *transaction) swap(sw *pendingSwap) bool {
 	sw.found, sw.swapped, sw.err = driver.Entry{}, false, nil
 	old := t.find(sw.digest)
@@ -98,14 +99,15 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 	return true
 }
 
-// grow makes sure that an entry fits the file and its disk, or fails with driver.ErrFull: a
-// commit that fails for want of room costs a look at the whole file. One of a new ID must not
-// make the file larger than the store's bound. What needs more room than before leaves some for
-// what does not, such as renewals and removals.
+// grow ensures that there is space for an entry of size bytes, or returns driver.ErrFull. It checks
+// in advance because bbolt rescans the whole file after a failed commit.
+//
+// A new ID must not grow the file beyond max_size. New and growing entries must also leave
+// reservedSpace free, so that renewals and deletions still succeed on a full disk.
 func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) error {
 	need := t.grown + int64(size) + 2*pageSize
 	if t.grown == 0 {
-		need += 8 * pageSize // of the tree above the entries
+		need += 8 * pageSize // for the B+tree's branch pages
 	}
 	end, spare := t.Size()+need, int64(0)
 	switch {
@@ -114,11 +116,11 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	case len(next.Data) > len(old.Data):
 		spare = spareRoom
 	}
-	stats := t.file.db.Stats() // of the last transaction, whose pending pages are free by now
+	stats := t.file.db.Stats() // the previous transaction's pending pages are free by now
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
 		if old == nil && t.maxSize > 0 {
 			if end > t.maxSize {
-				return fmt.Errorf("the file has its max_size: %w", driver.ErrFull)
+				return fmt.Errorf("the file has reached max_size: %w", driver.ErrFull)
 			}
 			spare = min(spare, t.maxSize-end)
 		}
@@ -130,7 +132,7 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	return nil
 }
 
-// find returns the place of an ID, as this transaction has left it.
+// find returns an ID's location, taking this transaction's changes into account.
 func (t *transaction) find(d digest) place {
 	if p, ok := t.changed[d]; ok {
 		return p
@@ -138,7 +140,8 @@ func (t *transaction) find(d digest) place {
 	return t.file.find(d)
 }
 
-// replace puts an entry, or nothing, in the place of an old one. The first error stays in t.err.
+// replace deletes the entry at old and writes value at next. Either location may be zero. Errors
+// accumulate in t.err.
 func (t *transaction) replace(d digest, old, next place, value []byte) {
 	var err error
 	n := t.entries.Sequence()

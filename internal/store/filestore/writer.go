@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	batchSize    = 512             // most changes in one transaction
-	removedEach  = 32              // expired entries removed in one transaction, and one for each change
-	cleanUpEvery = 2 * time.Second // between two looks for what has expired
-	reopenEvery  = 3 * time.Second // between two attempts to open a file that failed
+	batchSize    = 512             // maximum swaps per transaction
+	removedEach  = 32              // expired entries deleted per transaction, plus one per swap
+	cleanUpEvery = 2 * time.Second // time between scans for expired entries
+	reopenEvery  = 3 * time.Second // time between attempts to reopen a failed file
 )
 
-// A pendingSwap is a Swap on its way through the writer.
+// A pendingSwap is a Swap queued for the writer.
 type pendingSwap struct {
 	id     driver.ID
 	digest digest
 	seen   driver.Version
 	next   driver.Entry
-	taken  atomic.Bool // by the writer, or by who waited for it and gave up
+	taken  atomic.Bool // set by the writer or by the caller giving up, whichever comes first
 	done   chan struct{}
 
-	// The result, once done is closed.
+	// The result is valid once done is closed.
 	found   driver.Entry
 	swapped bool
 	err     error
@@ -35,7 +35,7 @@ type pendingSwap struct {
 
 func (sw *pendingSwap) fail(err error) { sw.found, sw.swapped, sw.err = driver.Entry{}, false, err }
 
-// do hands a swap to the writer and waits until it is on disk.
+// submit queues sw for the writer and waits until it is committed.
 func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 	if _, err := s.begin(ctx); err != nil {
 		return err
@@ -58,7 +58,7 @@ func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 			if sw.taken.CompareAndSwap(false, true) {
 				return driver.NotApplied(driver.ErrClosed)
 			}
-			stop = nil // the writer ends what it has taken
+			stop = nil // the writer always finishes a swap that it has taken
 		case <-ctx.Done():
 			if sw.taken.CompareAndSwap(false, true) {
 				return driver.NotApplied(ctx.Err())
@@ -68,8 +68,8 @@ func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 	}
 }
 
-// write is the one goroutine that changes the file: whatever waits while one transaction goes
-// to disk shares the next one. No timer delays anybody.
+// writeLoop is the only goroutine that modifies the file. It implements group commit without a
+// timer: swaps that arrive during one commit share the next transaction.
 func (s *Store) write() {
 	reopen := time.NewTicker(reopenEvery)
 	defer reopen.Stop()
@@ -101,9 +101,9 @@ func (s *Store) write() {
 	}
 }
 
-// gather takes what waits, without waiting for more.
+// gather returns first and the swaps already queued, skipping those whose callers gave up.
 func (s *Store) gather(first *pendingSwap) []*pendingSwap {
-	runtime.Gosched() // those who waited for the last transaction come back
+	runtime.Gosched() // let the callers from the previous batch queue their next swaps
 	var batch []*pendingSwap
 	for sw := first; ; sw = <-s.swaps {
 		if sw.taken.CompareAndSwap(false, true) {
@@ -115,7 +115,8 @@ func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 	}
 }
 
-// reopen opens the file again after it failed. It returns what the next attempt starts from.
+// reopen tries to reopen the file after a failure. It returns the new file, or before if that
+// fails.
 func (s *Store) reopen(before *file) *file {
 	f, err := openFile(s.config.Path, before)
 	if err != nil {
@@ -127,11 +128,11 @@ func (s *Store) reopen(before *file) *file {
 }
 
 func (s *Store) failed(err error) error {
-	return fmt.Errorf("%s has failed and is opened again every %v; if that does not help, see to its disk: %w", s.config.Path, reopenEvery, err)
+	return fmt.Errorf("%s failed and will be reopened every %v; if the error persists, check the disk: %w", s.config.Path, reopenEvery, err)
 }
 
-// commitAll applies a batch, in one transaction if it fits, and removes old entries. Its error
-// says that the file can't be relied on until it has been opened again.
+// commitAll applies batch, in one transaction if possible, and deletes the expired entries in old.
+// An error means that the file must be reopened before further use.
 func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
 	if err := s.current.Load().err; err != nil {
 		finish(batch, err)
@@ -149,7 +150,7 @@ func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
 			finish(batch, driver.NotApplied(s.failed(err)))
 			return err
 		case n+len(old) > 1:
-			most = 1 // so that nobody fails for another's sake
+			most = 1 // retry individually, so that one large swap does not fail the others
 			continue
 		default:
 			err = driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
@@ -160,7 +161,7 @@ func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
 	return nil
 }
 
-// finish tells those who wait. An err is everybody's.
+// finish wakes the callers waiting on batch. A non-nil err overrides every result.
 func finish(batch []*pendingSwap, err error) {
 	for _, sw := range batch {
 		if err != nil {
@@ -170,7 +171,7 @@ func finish(batch []*pendingSwap, err error) {
 	}
 }
 
-// findExpired looks for what has expired now and then, and hands it to the writer.
+// expireLoop periodically scans the index and sends expired entries to the writer for deletion.
 func (s *Store) findExpired() {
 	ticker := time.NewTicker(cleanUpEvery)
 	defer ticker.Stop()

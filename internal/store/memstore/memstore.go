@@ -1,5 +1,5 @@
-// Package memstore keeps entries in the memory of this process. It is bounded, and gone with
-// the process.
+// Package memstore implements a size-limited, in-memory store. Its entries are lost when the
+// process exits.
 package memstore
 
 import (
@@ -13,21 +13,22 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// shards is how many locks and maps there are, a power of two.
+// shards is the number of independently locked tables. It must be a power of two.
 const shards = 64
 
-// A Store is the dedup.Store in memory. It never evicts an entry that is alive: when it is
-// full it refuses new ones. What an entry becomes may make it larger than its bounds.
+// Store is an in-memory driver.Store. When it is full, it rejects new IDs instead of evicting
+// unexpired entries. Updates to existing entries always succeed, so it can exceed Config.MaxBytes.
 type Store struct {
 	shards  [shards]shard
 	usage   usage
-	start   time.Time // instants are milliseconds since then, of the monotonic clock
+	start   time.Time // origin of the store's monotonic millisecond clock
 	closed  atomic.Bool
 	stop    chan struct{}
 	stopped chan struct{}
 }
 
-// Open opens a Store. It removes what has expired every c.CleanupInterval until it is closed.
+// Open returns an empty Store, which deletes expired entries every c.CleanupInterval until it is
+// closed.
 func Open(c Config) *Store {
 	s := &Store{
 		usage:   usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrMemoryShare())},
@@ -43,7 +44,7 @@ func Open(c Config) *Store {
 	return s
 }
 
-// Swap implements dedup.Store. What changes nothing takes a shared lock only.
+// Swap implements driver.Store. A swap that changes nothing takes only a read lock.
 func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
@@ -63,7 +64,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, nex
 	}
 }
 
-// Get implements dedup.Store.
+// Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
@@ -72,8 +73,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return sh.get(id, d), nil
 }
 
-// List implements dedup.Store. A cursor is the number of a shard, and how many of its entries
-// are still to be listed.
+// List implements driver.Store. The cursor is a shard index and the number of entries remaining in
+// that shard.
 func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
@@ -99,7 +100,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 	return page, "", nil
 }
 
-// Close implements dedup.Store. It forgets everything.
+// Close implements driver.Store. It discards all entries.
 func (s *Store) Close() error {
 	if s.closed.CompareAndSwap(false, true) {
 		close(s.stop)
@@ -111,7 +112,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// removeExpired removes some of what has expired, and reports whether there was any.
+// removeExpired deletes one batch of expired entries from each shard, and reports whether it
+// deleted any.
 func (s *Store) removeExpired() bool {
 	some := false
 	for i := range s.shards {
@@ -120,7 +122,7 @@ func (s *Store) removeExpired() bool {
 	return some
 }
 
-// cleanUp removes what has expired now and then, until Close.
+// expireLoop deletes expired entries periodically until the store is closed.
 func (s *Store) cleanUp(interval time.Duration) {
 	defer close(s.stopped)
 	ticker := time.NewTicker(interval)
@@ -136,7 +138,7 @@ func (s *Store) cleanUp(interval time.Duration) {
 	}
 }
 
-// shard returns where the entry of an ID is, and the digest it has there.
+// shard returns the shard that holds id, and the digest of id.
 func (s *Store) shard(id driver.ID) (*shard, digest) {
 	d := digestOf([]byte(id))
 	return &s.shards[d[0]%shards], d

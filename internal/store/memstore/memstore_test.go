@@ -26,8 +26,8 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// TestFull: a full store refuses new IDs, takes every change of what is there, and has room
-// again as soon as something has expired.
+// A full store rejects new IDs, accepts changes to existing entries, and has capacity again as soon
+// as an entry expires.
 func TestFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, memstore.Config{MaxEntries: 2, MaxBytes: 10 * setting.KiB, CleanupInterval: time.Hour})
@@ -35,7 +35,7 @@ func TestFull(t *testing.T) {
 		swap := func(id driver.ID, seen driver.Version, next driver.Entry) error {
 			_, swapped, err := s.Swap(t.Context(), id, seen, next)
 			if err == nil && !swapped {
-				t.Fatalf("%s: refused", id)
+				t.Fatalf("Swap(%s): got a conflict, want success", id)
 			}
 			return err
 		}
@@ -47,33 +47,32 @@ func TestFull(t *testing.T) {
 		full := func(id driver.ID) {
 			t.Helper()
 			if err := swap(id, driver.Version{}, claim); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
-				t.Fatalf("a claim of a full store: %v", err)
+				t.Fatalf("claim in a full store: got %v, want ErrFull and ErrNotApplied", err)
 			}
 		}
 		full("c")
 		if err := swap("a", claim.Version(), driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: make([]byte, 20<<10)}); err != nil {
-			t.Fatalf("the record of a claim in a full store: %v", err)
+			t.Fatalf("complete a claim in a full store: %v", err)
 		}
 		if err := swap("b", claim.Version(), driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		full("c") // by its bytes
+		full("c") // now over MaxBytes rather than MaxEntries
 		time.Sleep(time.Hour)
 		for _, id := range []driver.ID{"c", "d"} {
 			if err := swap(id, driver.Version{}, claim); err != nil {
-				t.Fatalf("a claim after all has expired: %v", err)
+				t.Fatalf("claim after all entries expired: %v", err)
 			}
 		}
 		full("e")
 	})
 }
 
-// TestMemory: a full store has no more memory than it may, and gives the garbage collector one
-// object for each record.
+// A full store stays within MaxBytes, and uses about one heap object per record.
 func TestMemory(t *testing.T) {
 	heap := func() (m runtime.MemStats) {
 		runtime.GC()
-		runtime.GC() // the first may have left something to sweep
+		runtime.GC() // finishes the sweep from the first cycle
 		runtime.ReadMemStats(&m)
 		return m
 	}
@@ -93,14 +92,14 @@ func TestMemory(t *testing.T) {
 	}
 	after := heap()
 	if used := after.HeapAlloc - before.HeapAlloc; used > uint64(most) {
-		t.Errorf("%d records take %d bytes, more than %d", records, used, most)
+		t.Errorf("%d records: got %d bytes, want at most %d", records, used, most)
 	}
 	if objects := after.HeapObjects - before.HeapObjects; objects > records+records/10 {
-		t.Errorf("%d records are %d objects", records, objects)
+		t.Errorf("%d records: got %d heap objects, want about one each", records, objects)
 	}
 }
 
-// TestRenewedWhileReleased: a claim may be released between the two looks that a renewal takes.
+// A claim may be released between a renewal's read-locked check and its write.
 func TestRenewedWhileReleased(t *testing.T) {
 	s := open(t, memstore.DefaultConfig())
 	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}
@@ -131,7 +130,7 @@ func TestRenewedWhileReleased(t *testing.T) {
 			next driver.Entry
 		}{{driver.Version{}, claim}, {claim.Version(), driver.Entry{}}} {
 			if _, swapped, err := s.Swap(t.Context(), "id", change.seen, change.next); err != nil || !swapped {
-				t.Fatalf("swapped %v, %v", swapped, err)
+				t.Fatalf("Swap: got %v, %v; want success", swapped, err)
 			}
 		}
 	}

@@ -7,13 +7,13 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A shard is the part of a Store behind one lock.
+// A shard is an independently locked partition of a Store.
 type shard struct {
 	usage    *usage
-	now      func() int64 // asked under the lock, so that time never goes back for an entry
+	now      func() int64 // called with mu held, so that time never goes backward for an entry
 	mu       sync.RWMutex
 	table    table
-	earliest atomic.Int64 // when the first entry expires
+	earliest atomic.Int64 // earliest expiration time in the table
 }
 
 // clear empties the shard.
@@ -27,7 +27,7 @@ func (s *shard) clear() {
 	s.noteEarliest()
 }
 
-// get returns the entry of an ID.
+// get returns the entry for id.
 func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -35,7 +35,7 @@ func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	return h.Entry(id, s.now())
 }
 
-// look decides a Swap and changes nothing. It returns what is in the way.
+// peek evaluates a Swap without applying it. On a conflict, it returns the current entry.
 func (s *shard) look(id driver.ID, d digest, seen driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -47,7 +47,7 @@ func (s *shard) look(id driver.ID, d digest, seen driver.Version, next driver.En
 	return driver.Entry{}, change
 }
 
-// swap is Swap. It reports false, and has changed nothing, if a new entry does not fit.
+// swap applies a Swap. fits is false if the store has no capacity for a new entry.
 func (s *shard) swap(id driver.ID, d digest, seen driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +68,7 @@ func (s *shard) swap(id driver.ID, d digest, seen driver.Version, next driver.En
 	return found, change, change == driver.Removed || s.add(d, newItem(id, then))
 }
 
-// add reports false, and does nothing, if there is no room.
+// add inserts a new item, or returns false if the store is full.
 func (s *shard) add(d digest, h item) bool {
 	if !s.usage.add(h.size()) {
 		return false
@@ -90,9 +90,11 @@ func (s *shard) remove(place int32) {
 	s.noteEarliest()
 }
 
-// listSome appends up to limit of the first left entries (-1: of all) to page. It returns how
-// many it looked at and how many are left. It goes from the last to the first: whoever leaves
-// gives its place to the last one, which has been listed already or gets a place ahead.
+// list examines up to limit of the first left items, or of all items if left is -1, and appends the
+// matches to page. It also returns the number of items examined and the number remaining.
+//
+// It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
+// only moves the last item to a lower slot.
 func (s *shard) listSome(page []driver.Entry, only driver.State, left, limit int) ([]driver.Entry, int, int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -116,10 +118,10 @@ func (s *shard) listSome(page []driver.Entry, only driver.State, left, limit int
 	return page, looked, left
 }
 
-// removedAtOnce is how many expired entries are removed while others wait for the lock.
+// expireBatch limits the number of expired entries deleted per lock acquisition.
 const removedAtOnce = 32
 
-// removeExpired removes some of what has expired, and reports whether there was any.
+// removeExpired deletes up to expireBatch expired entries, and reports whether it deleted any.
 func (s *shard) removeExpired() bool {
 	if s.earliest.Load() > s.now() {
 		return false
@@ -135,7 +137,7 @@ func (s *shard) removeExpired() bool {
 
 func (s *shard) noteEarliest() { s.earliest.Store(s.table.earliest()) }
 
-// usage counts what all shards hold together.
+// usage tracks the total size of all shards against the store's limits.
 type usage struct {
 	maxEntries, maxBytes int64
 
@@ -143,7 +145,7 @@ type usage struct {
 	entries, bytes int64
 }
 
-// add counts a new entry, and reports whether there is room for it.
+// add accounts for a new entry, or returns false if it would exceed a limit.
 func (u *usage) add(size int64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -155,7 +157,7 @@ func (u *usage) add(size int64) bool {
 	return true
 }
 
-// grow counts what an entry has become larger, or smaller, whether there is room or not.
+// grow accounts for a change in an entry's size, regardless of the limits.
 func (u *usage) grow(by int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -8,14 +8,14 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// entryOverhead is what an entry costs besides its ID, its token and its data, in bytes: its
-// item, its places in the map and in the heap, their spare room, and the allocator's rounding.
+// entryOverhead estimates the bytes that an entry uses besides its ID, token and data: the item,
+// its map and heap slots, their spare capacity, and allocator rounding.
 const entryOverhead = 256
 
-// An item is an entry as a table keeps it. The garbage collector follows every pointer of
-// every entry again and again, while requests wait: this is the only one.
+// An item is the compact form of an entry. It contains a single pointer, because the garbage
+// collector's work, and with it request latency, grows with the number of pointers.
 type item struct {
-	bytes            []byte // ID, token and data; readers have them too, so they never change
+	bytes            []byte // ID, token and data; immutable because readers share it
 	leaseEnd, expiry int64
 	heapIndex        int32
 	idLength         uint16
@@ -36,22 +36,22 @@ func (h *item) stored() driver.Stored {
 	return driver.Stored{State: h.state, Token: driver.Token(h.bytes[h.idLength:data]), LeaseEnd: h.leaseEnd, Expiry: h.expiry, Data: h.bytes[data:]}
 }
 
-// size is what the entry costs, in bytes.
+// size returns the number of bytes that the item counts toward Config.MaxBytes.
 func (h *item) size() int64 { return int64(len(h.bytes)) + entryOverhead }
 
-// A digest stands for an ID. It has no pointer.
+// A digest is a pointer-free map key for an ID.
 type digest [sha256.Size]byte
 
 func digestOf(id []byte) digest { return sha256.Sum256(id) }
 
-// A table has the entries of a shard. A place is an index of items.
+// A table holds a shard's entries. A slot is an index into items.
 type table struct {
 	items    []item
 	places   map[digest]int32
-	byExpiry []int32 // places, as a heap (container/heap): what expires first is on top
+	byExpiry []int32 // min-heap of slots, ordered by expiration time
 }
 
-// find returns what an ID has, which may have expired; the zero Stored if there is nothing.
+// find returns the entry for d, even if it has expired, or the zero Stored if there is none.
 func (t *table) find(d digest) driver.Stored {
 	if place, there := t.places[d]; there {
 		return t.items[place].stored()
@@ -59,7 +59,7 @@ func (t *table) find(d digest) driver.Stored {
 	return driver.Stored{}
 }
 
-// earliest is when the first item expires.
+// earliest returns the earliest expiration time, or math.MaxInt64 if the table is empty.
 func (t *table) earliest() int64 {
 	if len(t.byExpiry) == 0 {
 		return math.MaxInt64
@@ -79,7 +79,7 @@ func (t *table) replace(place int32, h item) {
 	heap.Fix(t, int(h.heapIndex))
 }
 
-// remove removes an item. The last one gets its place.
+// remove deletes the item in slot, and moves the last item into the gap.
 func (t *table) remove(place int32) {
 	heap.Remove(t, int(t.items[place].heapIndex))
 	delete(t.places, digestOf(t.items[place].id()))
@@ -106,7 +106,7 @@ func (t *table) Swap(i, j int) {
 	t.items[t.byExpiry[i]].heapIndex, t.items[t.byExpiry[j]].heapIndex = int32(i), int32(j)
 }
 
-// Push implements heap.Interface. It takes the last item.
+// Push implements heap.Interface. It ignores its argument and pushes the slot of the last item.
 func (t *table) Push(any) {
 	i := len(t.items) - 1
 	t.items[i].heapIndex = int32(i)

@@ -14,11 +14,11 @@ func TestValidate(t *testing.T) {
 		change func(*pgstore.Config)
 		paths  string
 	}{
-		"default":                       {func(*pgstore.Config) {}, "url"},
-		"wrong":                         {func(c *pgstore.Config) { *c = pgstore.Config{URL: "http://u:" + password + "@h/d", Table: "a;b"} }, "connect_timeout max_conns purge_interval table url"},
-		"bad port":                      {func(c *pgstore.Config) { c.URL = "postgres://u:" + password + "@h:port/d" }, "url"},
-		"two URLs":                      {func(c *pgstore.Config) { c.URL, c.URLFile = "postgres://h/d", "/f" }, "url_file"},
-		"own table for each connection": {func(c *pgstore.Config) { c.URL, c.Table = "postgres://h/d", "t" }, "table"},
+		"default":              {func(*pgstore.Config) {}, "url"},
+		"wrong":                {func(c *pgstore.Config) { *c = pgstore.Config{URL: "http://u:" + password + "@h/d", Table: "a;b"} }, "connect_timeout max_conns purge_interval table url"},
+		"bad port":             {func(c *pgstore.Config) { c.URL = "postgres://u:" + password + "@h:port/d" }, "url"},
+		"two URLs":             {func(c *pgstore.Config) { c.URL, c.URLFile = "postgres://h/d", "/f" }, "url_file"},
+		"table without schema": {func(c *pgstore.Config) { c.URL, c.Table = "postgres://h/d", "t" }, "table"},
 		"two passwords": {func(c *pgstore.Config) {
 			c.URL, c.PasswordFile, c.Username = "postgres://u:"+password+"@h/d", "/f", "v"
 		}, "password username"},
@@ -30,20 +30,20 @@ func TestValidate(t *testing.T) {
 		for _, f := range cfg.Validate(true) {
 			paths = append(paths, f.Path)
 			if strings.Contains(f.Message, password) || f.Message == "" {
-				t.Errorf("%s: message %q", name, f.Message)
+				t.Errorf("%s: got message %q, want a non-empty one without the password", name, f.Message)
 			}
 		}
 		slices.Sort(paths)
 		if got := strings.Join(paths, " "); got != c.paths {
-			t.Errorf("%s: faults at %q, want %q", name, got, c.paths)
+			t.Errorf("%s: got errors at %q, want %q", name, got, c.paths)
 		}
 	}
 	if f := pgstore.DefaultConfig().Validate(false); len(f) > 0 {
-		t.Errorf("an unused section has faults: %v", f)
+		t.Errorf("unused section: got %v, want no errors", f)
 	}
 	bad := pgstore.DefaultConfig()
 	bad.URL = "postgres://u:" + password + "@h/d?sslmode=none"
 	if _, err := pgstore.Open(bad, "", 1); err == nil || strings.Contains(err.Error(), password) {
-		t.Errorf("Open: error %v", err)
+		t.Errorf("Open: got %v, want an error without the password", err)
 	}
 }

@@ -15,31 +15,32 @@ import (
 const (
 	purgedAtOnce = 500
 	purgeTimeout = 10 * time.Second
-	// wholePurge is how many purges begin where the last one ended, until one begins at the
-	// oldest entry again, for what was locked. An old transaction anywhere in the database keeps
-	// what was removed in the index, and each purge would walk over all of it.
+	// fullPurgeEvery is how often a purge restarts from the oldest entry, to pick up rows that were
+	// locked earlier. The other purges resume where the previous one stopped, because a
+	// long-running transaction anywhere in the database keeps deleted rows in the index, and every
+	// purge would have to scan them again.
 	wholePurge = 10
 )
 
-// health is what Check reports.
+// health holds the state that Check reports.
 type health struct {
-	server atomic.Pointer[[]string] // warnings of the server, which is asked once there is a table
+	server atomic.Pointer[[]string] // warnings about the server's settings, cached once the table exists
 
 	mu     sync.Mutex
-	purge  error // of the last purge, or nil
+	purge  error // first error of the current run of failed purges, or nil
 	since  time.Time
 	report func(took time.Duration, err error)
 }
 
-// OnPurge makes the store report each removal of what has expired.
+// OnPurge registers a function to call with the duration and result of each purge of expired rows.
 func (s *Store) OnPurge(report func(took time.Duration, err error)) {
 	s.health.mu.Lock()
 	defer s.health.mu.Unlock()
 	s.health.report = report
 }
 
-// Check implements dedup.Checker. What it warns of is no error: a server that replicates both ways
-// is safe while all replicas of the program use the same one.
+// Check implements driver.Checker. It returns only warnings, never an error: even a server with
+// bidirectional replication is safe as long as all instances use the same one.
 func (s *Store) Check(ctx context.Context) ([]string, error) {
 	h := &s.health
 	warnings := h.server.Load()
@@ -51,12 +52,12 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	if h.purge == nil {
 		return *warnings, nil
 	}
-	// Each warning is logged once: this one is another every hour.
+	// Each distinct warning is logged once, so including the hours repeats this one hourly.
 	hours := time.Since(h.since).Truncate(time.Hour)
-	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not removed from PostgreSQL, and its disk will fill up (for %v): %v", hours, h.purge)), nil
+	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purge)), nil
 }
 
-// look asks the server whether it keeps claims.
+// checkServer returns warnings about server settings that can lose or duplicate claims.
 func (s *Store) look(ctx context.Context) *[]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -64,10 +65,10 @@ func (s *Store) look(ctx context.Context) *[]string {
 	err := s.queryRow(ctx, s.sql.look, nil, &syncs, &copied)
 	var warnings []string
 	if !syncs {
-		warnings = append(warnings, "PostgreSQL MAY LOSE CLAIMS when its machine crashes, and a lost claim is a double execution: its fsync is off, turn it on")
+		warnings = append(warnings, "PostgreSQL MAY LOSE CLAIMS if its host crashes, which causes duplicate executions: fsync is off, turn it on")
 	}
 	if copied {
-		warnings = append(warnings, "PostgreSQL REPLICATES BOTH WAYS, and a key that reaches two servers at once is executed twice: let all replicas of idemproxy use the same server, or leave the table out of the replication")
+		warnings = append(warnings, "PostgreSQL REPLICATES BOTH WAYS, so a key that reaches two servers concurrently is executed twice: connect all idemproxy instances to the same server, or exclude the table from replication")
 	}
 	if s.found.Load() && (err == nil || sqlState(err) != "" && !mayPass(err)) {
 		s.health.server.Store(&warnings)
@@ -75,7 +76,8 @@ func (s *Store) look(ctx context.Context) *[]string {
 	return &warnings
 }
 
-// purged notes how a purge went. A server that is away, or has no table yet, shows in requests.
+// recordPurge records the result of a purge. It ignores an unreachable server and a missing table,
+// because regular requests already report those.
 func (h *health) purged(took time.Duration, err error) {
 	if isMissing(err) || mayPass(err) || errors.As(err, new(*pgconn.ConnectError)) {
 		err = nil
@@ -90,7 +92,7 @@ func (h *health) purged(took time.Duration, err error) {
 	}
 }
 
-// purge removes what has expired now and then, until Close.
+// purgeLoop deletes expired rows periodically until the store is closed.
 func (s *Store) purge(interval time.Duration) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

@@ -1,5 +1,5 @@
-// Package pgstore keeps entries in a table of PostgreSQL 13 or later, also behind PgBouncer in
-// transaction mode. All replicas of the program share it.
+// Package pgstore implements a store in a PostgreSQL table that all instances share. It supports
+// PostgreSQL 13 or later, directly or through PgBouncer in transaction mode.
 package pgstore
 
 import (
@@ -16,9 +16,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Store is the dedup.Store in PostgreSQL. Each call is one statement. What is acknowledged
-// survives a crash of the server, also where synchronous_commit is off; a failover to an
-// asynchronous replica can lose the last of it.
+// Store is a driver.Store backed by PostgreSQL. Each call runs one statement. Acknowledged writes
+// survive a server crash even if synchronous_commit is off, but a failover to an asynchronous
+// replica can lose the most recent ones.
 type Store struct {
 	pool        *pgxpool.Pool
 	sql         statements
@@ -26,16 +26,15 @@ type Store struct {
 	timeout     time.Duration
 	autoMigrate bool
 	migration   singleflight.Group
-	found       atomic.Bool     // the table; if it vanishes later, a new one would know no claims
-	life        context.Context // ends with Close
+	found       atomic.Bool     // once set, a missing table is not recreated, because its claims would be lost
+	life        context.Context // canceled by Close
 	end         context.CancelFunc
 	purging     sync.WaitGroup
 	health      health
 }
 
-// Open opens a Store whose IDs begin with keyPrefix in the table. A call takes no longer than
-// timeout. Open succeeds while the server is down. It fails if the URL, or a file that c
-// names, can't be used.
+// Open returns a Store that prepends keyPrefix to every ID and limits each call to timeout. It
+// succeeds even if the server is down, but fails if the URL or a file that c refers to is invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	pool, err := c.connect()
 	if err != nil {
@@ -47,9 +46,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// A row is what a statement returns. Its order is that of the columns.
+// A row is a statement's result. Its fields must be in column order.
 type row struct {
-	Changed               bool // the statement has put it there, or removed it
+	Changed               bool // the statement wrote or deleted the row
 	Now                   time.Time
 	ID                    string
 	State                 int16
@@ -59,7 +58,7 @@ type row struct {
 	Data                  []byte
 }
 
-// stored is the entry in a row, with the instant 0 as now.
+// stored converts r to a driver.Stored whose times are relative to r.Now.
 func (r *row) stored() (*driver.Stored, error) {
 	left := func(end time.Time) int64 {
 		if end.After(r.Now) {
@@ -69,12 +68,12 @@ func (r *row) stored() (*driver.Stored, error) {
 	}
 	h := &driver.Stored{State: driver.State(r.State), Token: driver.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
 	if h.Alive(0) && (r.State < int16(driver.Claimed) || r.State > int16(driver.Recorded)) {
-		return nil, fmt.Errorf("its state is %d: %w", r.State, driver.ErrUnreadable)
+		return nil, fmt.Errorf("invalid state %d: %w", r.State, driver.ErrUnreadable)
 	}
 	return h, nil
 }
 
-// Swap implements dedup.Store. What changes nothing takes no lock and writes nothing.
+// Swap implements driver.Store. A swap that changes nothing takes no row lock and writes nothing.
 func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	sql, args := s.swap(id, seen, next)
 	err = s.run(ctx, sql, args, func(rows []row) error {
@@ -103,7 +102,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, nex
 	return found, swapped, nil
 }
 
-// swap returns the statement of a Swap and its arguments.
+// swapStatement returns the SQL statement and arguments for a Swap.
 func (s *Store) swap(id driver.ID, seen driver.Version, next driver.Entry) (sql string, args []any) {
 	was := &driver.Stored{State: seen.State, Token: seen.Token, Expiry: 1}
 	then, change := was.Swap(0, seen, next)
@@ -118,7 +117,7 @@ func (s *Store) swap(id driver.ID, seen driver.Version, next driver.Entry) (sql 
 	return s.sql.update, append(args, int16(then.State), string(then.Token), millis(next.Lease), millis(next.TTL), next.Data)
 }
 
-// millis is d in milliseconds, or null if it is 0.
+// millis returns d in milliseconds, or nil (SQL NULL) if d is 0.
 func millis(d time.Duration) any {
 	if d == 0 {
 		return nil
@@ -126,7 +125,7 @@ func millis(d time.Duration) any {
 	return driver.Millis(d)
 }
 
-// Get implements dedup.Store.
+// Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err error) {
 	err = s.run(ctx, s.sql.get, []any{s.prefix + string(id)}, func(rows []row) error {
 		if len(rows) == 0 {
@@ -142,12 +141,12 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 	return e, nil
 }
 
-// idLength is the length of an operation's ID. What is longer has a longer prefix.
+// idLength is the length of an operation's ID. A longer ID belongs to a store with a longer prefix.
 const idLength = 43
 
-// List implements dedup.Store. A cursor is the last ID of a page.
+// List implements driver.Store. The cursor is the last ID of the previous page.
 func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
-	// No ID has a byte above 0x7e.
+	// IDs are printable ASCII, so "\x7f" sorts after all of them.
 	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit}
 	err = s.run(ctx, s.sql.list, args, func(rows []row) error {
 		for _, r := range rows {
@@ -166,7 +165,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 		}
 		return nil
 	})
-	if state := sqlState(err); state == "22021" || state == "22P05" { // its bytes are no text
+	if state := sqlState(err); state == "22021" || state == "22P05" { // the cursor is not valid text in the database's encoding
 		err = driver.NotApplied(driver.ErrCursor)
 	}
 	if err != nil {
@@ -175,7 +174,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 	return page, next, nil
 }
 
-// Close implements dedup.Store. It waits for calls under way.
+// Close implements driver.Store. It waits for calls in progress to finish.
 func (s *Store) Close() error {
 	s.end()
 	s.purging.Wait()

@@ -15,7 +15,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// open opens a store at the URL. Tests of timeouts set their own; a slow machine is none.
+// open opens a store with a timeout that is generous enough for a slow machine.
 func open(t testing.TB, url, prefix string, change func(*pgstore.Config)) *pgstore.Store {
 	t.Helper()
 	c := pgstore.DefaultConfig()
@@ -43,43 +43,43 @@ func record() driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte("response")}
 }
 
-// swap swaps, and fails the test unless that succeeds.
+// mustSwap calls Swap and fails the test unless it succeeds.
 func swap(t testing.TB, s *pgstore.Store, id driver.ID, seen driver.Version, next driver.Entry) {
 	t.Helper()
 	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
-		t.Fatalf("Swap of %v: %v, %v, found %+v; want it done", seen, swapped, err, found)
+		t.Fatalf("Swap(%v) = %+v, %v, %v; want success", seen, found, swapped, err)
 	}
 }
 
-// has expects the state of an entry.
+// wantState checks the state of the entry for id.
 func has(t testing.TB, s *pgstore.Store, id driver.ID, want driver.State) {
 	t.Helper()
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != want {
-		t.Fatalf("Get: state %d, %v; want %d", e.State, err, want)
+		t.Fatalf("Get = state %d, %v; want %d", e.State, err, want)
 	}
 }
 
-// TestStore runs what one server is enough for, side by side.
+// TestStore runs, in parallel, all the tests that can share one server.
 func TestStore(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
 	for name, test := range map[string]func(*testing.T, *testenv.PostgresServer){
-		"conforms":                       conforms,
-		"a call is one round trip":       oneRoundTrip,
-		"lost replies are harmless":      lostReplies,
-		"idle sessions are ended":        idleSessions,
-		"replays take no lock":           replaysTakeNoLock,
-		"time counts after a wait":       timeAfterWait,
-		"many make the table at once":    migrates,
-		"a table is made by hand":        tableByHand,
-		"expired rows are removed":       purges,
-		"a full disk refuses new IDs":    fullDisk,
-		"a rotated URL is read again":    rotatedURL,
-		"other prefixes aren't listed":   otherPrefixes,
-		"a password is renewed":          renewedPassword,
-		"dangers are reported":           warns,
-		"purges don't walk back":         purgesOnward,
-		"calls wait for half their time": waitsHalf,
+		"conformance":                      conforms,
+		"a call is one round trip":         oneRoundTrip,
+		"lost replies are harmless":        lostReplies,
+		"idle session timeout":             idleSessions,
+		"replays take no lock":             replaysTakeNoLock,
+		"expiry during a lock wait":        timeAfterWait,
+		"concurrent migration":             migrates,
+		"manually created table":           tableByHand,
+		"expired rows are removed":         purges,
+		"a full disk rejects new IDs":      fullDisk,
+		"a rotated URL is read again":      rotatedURL,
+		"other prefixes aren't listed":     otherPrefixes,
+		"a rotated password is read again": renewedPassword,
+		"unsafe settings are reported":     warns,
+		"purges do not rescan dead rows":   purgesOnward,
+		"pool wait is half the timeout":    waitsHalf,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -93,7 +93,7 @@ func conforms(t *testing.T, server *testenv.PostgresServer) {
 		prefix := newPrefix()
 		s := open(t, server.URL(), prefix, nil)
 		return storetest.Harness{Store: s, Peer: open(t, server.SocketURL(), prefix, nil), Plant: func(t *testing.T, id driver.ID, raw []byte) {
-			has(t, s, id, driver.Free) // makes the table
+			has(t, s, id, driver.Free) // creates the table
 			server.Exec(`INSERT INTO idemproxy.idempotency_keys VALUES ($1, $2, '', now(), now() + interval '1 hour', $3)`, prefix+string(id), 256+len(raw)%2, raw)
 		}}
 	})
@@ -113,12 +113,12 @@ func conformsBehindPgBouncer(t *testing.T, server *testenv.PostgresServer) {
 	poisonedPool(t, server, url)
 }
 
-// TestServer runs the suite on a server that TEST_POSTGRES names, a URL, in a table
-// of its own.
+// TestExternalServer runs the conformance suite against the URL in TEST_POSTGRES, in a separate
+// schema.
 func TestServer(t *testing.T) {
 	url := os.Getenv("TEST_POSTGRES")
 	if url == "" {
-		t.Skip("TEST_POSTGRES names no server")
+		t.Skip("TEST_POSTGRES is not set")
 	}
 	const table = "idemproxy_test.keys"
 	drop := func() {

@@ -15,16 +15,18 @@ import (
 )
 
 const (
-	maxRepeats       = 2 // after a failure that may pass
+	maxRepeats       = 2 // after a transient failure
 	firstPause       = 5 * time.Millisecond
 	migrationTimeout = time.Minute
 )
 
-// errChanged says that a row changed while a statement ran: it has to be run again.
-var errChanged = errors.New("entry changed meanwhile")
+// errChanged means that the row changed while the statement was running, so the statement must be
+// retried.
+var errChanged = errors.New("entry changed concurrently")
 
-// run runs a statement until read takes its rows, within the store's timeout. Its error wraps
-// driver.ErrNotApplied only if no attempt may have been applied.
+// run executes a statement and passes its rows to read, within the store's timeout. It retries
+// after transient failures and when read returns errChanged. The error wraps driver.ErrNotApplied
+// only if no attempt can have been applied.
 func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row) error) error {
 	if err := driver.CheckOpen(ctx, s.life.Err() != nil); err != nil {
 		return err
@@ -54,7 +56,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 			err = s.migrate(ctx)
 			again = err == nil
 		case mayPass(err):
-			s.pool.Reset() // the other connections are likely to be no better
+			s.pool.Reset() // the other connections are probably broken too
 			again = again && driver.Sleep(ctx, firstPause<<failures)
 		default:
 			again = false
@@ -97,7 +99,7 @@ func (s *Store) migrate(ctx context.Context) error {
 	select {
 	case result := <-done:
 		if result.Err != nil {
-			return fmt.Errorf("make table (`idemproxy schema postgres` prints it): %w", result.Err)
+			return fmt.Errorf("create table (`idemproxy schema postgres` prints the SQL): %w", result.Err)
 		}
 		return nil
 	case <-ctx.Done():
@@ -108,24 +110,24 @@ func (s *Store) migrate(ctx context.Context) error {
 const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on the table. " +
 	"If another user created them, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
 
-// explain maps a pgx error to the errors of dedup.Store, and adds the remedy if one is known.
+// storeError maps a pgx error to the errors of package driver, and adds the remedy if one is known.
 func (s *Store) explain(err error, maybeApplied bool) error {
 	switch state := sqlState(err); {
 	case maybeApplied:
 		return err
 	case s.life.Err() != nil:
 		return driver.NotApplied(driver.ErrClosed)
-	case state == "53000" || state == "53100" || state == "53200": // resources, disk, memory
+	case state == "53000" || state == "53100" || state == "53200": // insufficient_resources, disk_full, out_of_memory
 		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 	case state == "42501": // insufficient_privilege
 		return driver.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
 	case isMissing(err):
-		return driver.NotApplied(fmt.Errorf("the table is missing, or that of another version; `idemproxy schema postgres` prints it: %w", err))
+		return driver.NotApplied(fmt.Errorf("the table is missing or has an incompatible schema; `idemproxy schema postgres` prints the SQL to create it: %w", err))
 	}
 	return driver.NotApplied(err)
 }
 
-// sqlState is the code of a server's error (PostgreSQL's appendix A), or empty.
+// sqlState returns the SQLSTATE code of a server error, or "" for any other error.
 func sqlState(err error) string {
 	var reply *pgconn.PgError
 	if errors.As(err, &reply) {
@@ -137,15 +139,16 @@ func sqlState(err error) string {
 // isMissing reports whether the table or one of its columns is missing.
 func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err) == "42703" }
 
-// ended reports whether the connection ended with this reply: the server shuts down, or ends idle
-// sessions, or a pooler has lost its own connection. The statement may have been applied.
+// isDisconnect reports whether err is a server error that closes the connection, such as a
+// shutdown, an idle timeout, or a pooler losing its server connection. The statement may have been
+// applied.
 func ended(err error) bool {
 	var reply *pgconn.PgError
 	return errors.As(err, &reply) && (cmp.Or(reply.SeverityUnlocalized, reply.Severity) != "ERROR" || strings.HasPrefix(reply.Code, "08"))
 }
 
-// isRefused reports whether the statement was provably not applied: the server rolled it
-// back, or nothing was sent.
+// isNotApplied reports whether the statement was provably not applied: the server rolled it back,
+// or nothing was sent.
 func isRefused(err error) bool {
 	if state := sqlState(err); state != "" {
 		return !ended(err) && state != "40003"
@@ -153,8 +156,8 @@ func isRefused(err error) bool {
 	return pgconn.SafeToRetry(err)
 }
 
-// mayPass reports whether the next attempt may do better at once: the connection broke, the
-// server is a standby, or two statements got into each other's way.
+// isTransient reports whether an immediate retry may succeed: the connection broke, the server is a
+// standby, or the statement hit a serialization failure or deadlock.
 func mayPass(err error) bool {
 	if errors.As(err, new(*pgconn.ConnectError)) {
 		return false

@@ -39,7 +39,7 @@ func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 	} {
 		before := shim.Trips()
 		if call(); shim.Trips()-before != 4 {
-			t.Errorf("%s: %d round trips for 4 calls", name, shim.Trips()-before)
+			t.Errorf("%s: got %d round trips for 4 calls, want 4", name, shim.Trips()-before)
 		}
 	}
 }
@@ -58,11 +58,12 @@ func lostReplies(t *testing.T, server *testenv.PostgresServer) {
 	swap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
 	has(t, s, "id", driver.Free)
 	if shim.Lost() != 3 {
-		t.Errorf("%d replies were lost, want 3", shim.Lost())
+		t.Errorf("got %d lost replies, want 3", shim.Lost())
 	}
 }
 
-// idleSessions: a server may end connections that nobody has used for a while.
+// testIdleSessionTimeout checks that the store reconnects after the server closes an idle
+// connection.
 func idleSessions(t *testing.T, server *testenv.PostgresServer) {
 	if server.Query("SELECT current_setting('server_version_num')::bigint") < 140000 {
 		t.Skip("this version has no idle_session_timeout")
@@ -75,8 +76,7 @@ func idleSessions(t *testing.T, server *testenv.PostgresServer) {
 	swap(t, s, "id", free, claim())
 }
 
-// locked changes all rows of a store, in a transaction that lasts until the returned function
-// is called.
+// lockRows locks all rows with the given prefix until unlock is called.
 func locked(t *testing.T, server *testenv.PostgresServer, prefix string) (unlock func()) {
 	t.Helper()
 	tx, err := connect(t, server.URL()).Begin(t.Context())
@@ -102,7 +102,7 @@ func replaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	for _, seen := range []driver.Version{free, {Token: c.Token, State: driver.Recorded}} {
 		for _, next := range []driver.Entry{claim(), {}} {
 			if found, swapped, err := s.Swap(t.Context(), "id", seen, next); err != nil || swapped || found.Token != c.Token {
-				t.Errorf("Swap of %v: %v, %v, found %+v", seen, swapped, err, found)
+				t.Errorf("Swap(%v) = %+v, %v, %v; want a conflict with the claim", seen, found, swapped, err)
 			}
 		}
 	}
@@ -114,13 +114,14 @@ func replaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	}
 	defer hasty.Close()
 	if _, _, err := hasty.Swap(t.Context(), "id", c.Version(), record()); err == nil || errors.Is(err, driver.ErrNotApplied) {
-		t.Errorf("a change that waits for a lock: error %v", err)
+		t.Errorf("Swap on a locked row: got %v, want an error without ErrNotApplied", err)
 	}
 	unlock()
 	swap(t, s, "id", c.Version(), record())
 }
 
-// timeAfterWait: a claim that has expired while its renewal waited for a lock is gone.
+// testExpiryDuringLockWait checks that a renewal fails if the claim expires while the renewal waits
+// for a row lock.
 func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
@@ -131,7 +132,7 @@ func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 	var renewal sync.WaitGroup
 	renewal.Go(func() {
 		if found, swapped, err := s.Swap(t.Context(), "id", c.Version(), driver.Entry{Lease: time.Hour}); err != nil || swapped || found.State != driver.Free {
-			t.Errorf("renewal: %v, %v, found %+v", swapped, err, found)
+			t.Errorf("renewal = %+v, %v, %v; want a conflict with a free ID", found, swapped, err)
 		}
 	})
 	until(t, func() bool {
@@ -142,12 +143,12 @@ func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 	renewal.Wait()
 }
 
-// until waits for a condition.
+// eventually polls until ok returns true, and fails the test after a minute.
 func until(t *testing.T, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("it did not happen within a minute")
+			t.Fatal("condition not met within a minute")
 		}
 	}
 }
@@ -159,7 +160,7 @@ func migrates(t *testing.T, server *testenv.PostgresServer) {
 		for range 2 {
 			all.Go(func() {
 				if _, swapped, err := s.Swap(t.Context(), driver.ID(driver.NewToken()), free, claim()); err != nil || !swapped {
-					t.Errorf("Swap: %v, %v", swapped, err)
+					t.Errorf("Swap: got %v, %v; want success", swapped, err)
 				}
 			})
 		}
@@ -167,7 +168,7 @@ func migrates(t *testing.T, server *testenv.PostgresServer) {
 	all.Wait()
 	server.Exec(pgstore.Schema("public.order"))
 	if n := server.Query(`SELECT count(*) FROM "order"`); n != 16 {
-		t.Errorf("%d of 16 claims in the table", n)
+		t.Errorf("got %d rows, want 16", n)
 	}
 }
 
@@ -179,7 +180,7 @@ func tableByHand(t *testing.T, server *testenv.PostgresServer) {
 			t.Helper()
 			_, _, err := s.Swap(t.Context(), "id", free, claim())
 			if !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "idemproxy schema postgres") {
-				t.Errorf("without a table: error %v", err)
+				t.Errorf("without a table: got %v, want ErrNotApplied with the schema command", err)
 			}
 		}
 		refused()
@@ -193,11 +194,11 @@ func tableByHand(t *testing.T, server *testenv.PostgresServer) {
 	swap(t, s, "id", free, claim())
 	server.Exec("DROP TABLE lost")
 	if _, swapped, err := s.Swap(t.Context(), "id", free, claim()); swapped || err == nil {
-		t.Errorf("after the table was lost with its claims: %v, %v", swapped, err)
+		t.Errorf("Swap after the table was dropped: got %v, %v; want an error", swapped, err)
 	}
 }
 
-// purges: rows that somebody works on are left for later, and the others don't wait for them.
+// testPurge checks that a purge skips locked rows without blocking, and deletes them later.
 func purges(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
@@ -225,7 +226,7 @@ func fullDisk(t *testing.T, server *testenv.PostgresServer) {
 		RAISE EXCEPTION 'could not extend file: No space left on device' USING ERRCODE = 'disk_full'; END $$;
 		CREATE TRIGGER full_disk BEFORE INSERT ON "full" FOR EACH ROW EXECUTE FUNCTION full_disk()`)
 	if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
-		t.Errorf("a claim on a full disk: %v", err)
+		t.Errorf("claim on a full disk: got %v, want ErrFull and ErrNotApplied", err)
 	}
 	swap(t, s, "id", c.Version(), record())
 }
@@ -240,7 +241,7 @@ func rotatedURL(t *testing.T, server *testenv.PostgresServer) {
 	write(strings.Replace(server.URL(), "postgres@", "former@", 1))
 	s := open(t, "", "", func(c *pgstore.Config) { c.URLFile = path })
 	if _, err := s.Get(t.Context(), "id"); !errors.Is(err, driver.ErrNotApplied) {
-		t.Errorf("with a user who is gone: error %v", err)
+		t.Errorf("Get as a nonexistent user: got %v, want ErrNotApplied", err)
 	}
 	write(server.URL())
 	has(t, s, "id", driver.Free)
@@ -263,13 +264,13 @@ func otherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 			n, cursor = n+len(page), next
 		}
 		if n != 1 {
-			t.Errorf("%d entries are listed, want 1", n)
+			t.Errorf("got %d entries, want 1", n)
 		}
 	}
 }
 
-// TestRestart: the store opens while the server is down, fails at once, makes no claims on a
-// standby, and works whenever there is a primary.
+// The store opens while the server is down, fails fast, rejects claims on a standby, and recovers
+// whenever a primary is available.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
@@ -279,10 +280,10 @@ func TestRestart(t *testing.T) {
 		t.Helper()
 		start := time.Now()
 		if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrNotApplied) {
-			t.Errorf("%s: error %v", when, err)
+			t.Errorf("%s: got %v, want ErrNotApplied", when, err)
 		}
 		if d := time.Since(start); d > 10*time.Second {
-			t.Errorf("%s: it took %v to fail", when, d)
+			t.Errorf("%s: failed after %v, want at most 10s", when, d)
 		}
 	}
 	refused("without a server")
@@ -290,7 +291,7 @@ func TestRestart(t *testing.T) {
 	c := claim()
 	swap(t, s, "id", free, c)
 	var all sync.WaitGroup
-	for range 4 { // as many connections, which the restart breaks
+	for range 4 { // open several connections for the restart to break
 		all.Go(func() { _, _ = s.Get(t.Context(), "id") })
 	}
 	all.Wait()

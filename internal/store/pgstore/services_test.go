@@ -16,13 +16,14 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// poisonedPool: somebody's SET search_path stays in the connections that PgBouncer gives to all.
+// testPoisonedPool checks that the store is unaffected by a search_path that another client left on
+// PgBouncer's server connections.
 func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
-	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // as services print it
+	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // as in a hosting provider's URL
 	swap(t, s, "id", free, claim())
 	server.Exec("CREATE SCHEMA tenant; CREATE TABLE tenant.idempotency_keys (LIKE idemproxy.idempotency_keys INCLUDING ALL)")
 	var all []pgx.Tx
-	for range 3 { // as many as the pool has
+	for range 3 { // PgBouncer's pool size
 		tx, err := connect(t, url).Begin(t.Context())
 		if err == nil {
 			_, err = tx.Exec(t.Context(), "SET search_path = tenant")
@@ -40,7 +41,8 @@ func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
 	has(t, s, "id", driver.Claimed)
 }
 
-// renewedPassword: a token in a file, as it is, is read again for each connection.
+// testRotatedPassword checks that password_file is reread for each connection and needs no
+// escaping.
 func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 	const token = "rds.example:5432/?Action=connect&X=a%2Fb@c#d"
 	server.Exec("SET password_encryption = 'scram-sha-256'; CREATE ROLE token LOGIN SUPERUSER PASSWORD '" + token + "'")
@@ -55,19 +57,19 @@ func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 	write("expired")
 	with := func(c *pgstore.Config) { c.Username, c.PasswordFile = "token", path }
 	url := strings.Replace(server.URL(), "postgres@", "", 1)
-	until(t, func() bool { // the server has read its file
+	until(t, func() bool { // wait for the server to reload pg_hba.conf
 		_, err := open(t, url, "", with).Get(t.Context(), "id")
 		return errors.Is(err, driver.ErrNotApplied)
 	})
 	s := open(t, url, "", with)
 	if _, err := s.Get(t.Context(), "id"); err == nil {
-		t.Error("an expired token is accepted")
+		t.Error("Get with an expired token succeeded, want an error")
 	}
 	write(token)
 	has(t, s, "id", driver.Free)
 }
 
-// warned waits for a warning with this text.
+// waitForWarning polls Check until a warning contains text.
 func warned(t *testing.T, s *pgstore.Store, text string) {
 	t.Helper()
 	until(t, func() bool {
@@ -81,7 +83,7 @@ func warns(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", table)
 	swap(t, s, "id", free, claim())
 	if warnings, err := s.Check(t.Context()); err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "fsync") {
-		t.Errorf("Check: %q, %v", warnings, err)
+		t.Errorf("Check = %q, %v; want one warning about fsync", warnings, err)
 	}
 	server.Exec("CREATE PUBLICATION ours FOR TABLE copied.keys")
 	server.Exec("CREATE SUBSCRIPTION theirs CONNECTION 'host=other' PUBLICATION theirs WITH (connect = false)")
@@ -90,11 +92,11 @@ func warns(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec("CREATE ROLE hoarder LOGIN; GRANT USAGE ON SCHEMA copied TO hoarder; GRANT SELECT, INSERT, UPDATE ON copied.keys TO hoarder")
 	warned(t, open(t, strings.Replace(server.URL(), "postgres@", "hoarder@", 1), "", func(c *pgstore.Config) {
 		c.Table, c.PurgeInterval = "copied.keys", 10*time.Millisecond
-	}), "not removed")
+	}), "not being deleted")
 }
 
-// purgesOnward: an old transaction keeps what was removed in the index, and a purge doesn't walk
-// over it again and again.
+// testPurgeResumes checks that purges do not repeatedly scan the dead index entries that a
+// long-running transaction retains.
 func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
 	has(t, s, "id", driver.Free)
@@ -107,7 +109,7 @@ func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 	}
 	server.Exec("INSERT INTO onward.keys SELECT n, 3, '', now(), now() - n * interval '1 s', '' FROM generate_series(1, 10000) n; ANALYZE onward.keys")
 	until(t, func() bool { return server.Query("SELECT count(*) FROM onward.keys") == 0 })
-	if err := s.Close(); err != nil { // its connections report what they have read
+	if err := s.Close(); err != nil { // closing the connections flushes their statistics
 		t.Fatal(err)
 	}
 	read := func() int64 {
@@ -115,12 +117,12 @@ func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 	}
 	until(t, func() bool { return read() >= 10000 })
 	if n := read(); n > 30000 {
-		t.Errorf("%d rows were read to remove 10000", n)
+		t.Errorf("read %d index entries to delete 10000 rows, want at most 30000", n)
 	}
 	_ = old.Rollback(t.Context())
 }
 
-// waitsHalf: who finds all connections in use gives up while there is time to use one.
+// testPoolWait checks that a call stops waiting for a connection after half of its timeout.
 func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	c := claim()
@@ -143,15 +145,15 @@ func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 		return err != nil
 	})
 	if !errors.Is(err, driver.ErrNotApplied) || len(first) > 0 {
-		t.Errorf("without a connection: error %v, after the statement that has it: %v", err, len(first) > 0)
+		t.Errorf("Get with an exhausted pool: got %v (Swap finished: %v), want ErrNotApplied before Swap finishes", err, len(first) > 0)
 	}
 	unlock()
 	if err := <-first; err != nil {
-		t.Errorf("with a connection: error %v", err)
+		t.Errorf("Swap that held the connection: %v", err)
 	}
 }
 
-// TestSeveralHosts: the first one was the primary, and has come back as a standby.
+// The store skips a first host that is a standby, as a former primary is after a failover.
 func TestSeveralHosts(t *testing.T) {
 	t.Parallel()
 	standby, primary := testenv.StartPostgres(t, "default_transaction_read_only=on"), testenv.StartPostgres(t)
@@ -175,7 +177,7 @@ func TestURLsOfServices(t *testing.T) {
 		c.URL = setting.Secret("postgres://u:secret@h:1,g/d?" + parameters)
 		faults := c.Validate(true)
 		if want == "" && len(faults) > 0 || want != "" && (len(faults) != 1 || faults[0].Path != "url" || !strings.Contains(faults[0].Message, want) || strings.Contains(faults[0].Message, "secret")) {
-			t.Errorf("%s: faults %v, want %q", parameters, faults, want)
+			t.Errorf("%s: got errors %v, want %q", parameters, faults, want)
 		}
 	}
 }

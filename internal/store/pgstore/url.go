@@ -19,37 +19,38 @@ import (
 const (
 	urlForm = "postgres://[user[:password]@]host[:port]/database[?sslmode=verify-full]"
 
-	// hostTimeout is the most that one of several hosts has to make a connection: the next one
-	// waits for it.
+	// hostTimeout limits the connection attempt to each of several hosts, which are tried in
+	// sequence.
 	hostTimeout = 2 * time.Second
 )
 
-// Parameters of a URL.
+// Known URL parameters.
 var (
-	// checked are those that pgx reads itself. Its errors name them.
+	// driverParams are interpreted by pgx, whose errors mention them by name.
 	checked = strings.Fields(`sslmode sslnegotiation sslrootcert sslcertmode sslcert sslkey channel_binding connect_timeout
 		target_session_attrs min_protocol_version max_protocol_version require_auth pool_`)
-	// settings are for the server. It refuses a connection with any that it does not know.
+	// serverParams are sent to the server, which rejects connections with unknown settings.
 	settings = strings.Fields(`application_name client_encoding datestyle idle_in_transaction_session_timeout lock_timeout
 		options role statement_timeout timezone`)
-	// ignored are of other clients, and in the URLs that services print. Poolers refuse
-	// search_path, and statements name their schema.
+	// ignoredParams are meant for other clients, but appear in the URLs that hosting providers
+	// generate. search_path is ignored because poolers reject it and all statements name their
+	// schema.
 	ignored = strings.Fields(`binary_parameters connection_limit fallback_application_name gssencmode keepalives keepalives_count
 		keepalives_idle keepalives_interval load_balance_hosts pgbouncer pool_timeout prepare_threshold prepared_statements
 		schema search_path statement_cache_size supa tcp_user_timeout uselibpqcompat workaround`)
 )
 
-// connect makes the pool. It connects in the background when it is used: who waits for a
-// connection may give up, and the next one gets it.
+// newPool creates the connection pool. Connections are established on demand in the background, so
+// if one caller times out, the next caller can use the connection.
 func (c Config) connect() (*pgxpool.Pool, error) {
 	pool, err := c.parse()
 	if err != nil {
 		return nil, err
 	}
 	pool.MaxConns = int32(c.MaxConns)
-	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // statements are repeated instead
-	// PgBouncer in transaction mode gives each statement another server, which knows no
-	// statement that was prepared before.
+	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // failed statements are retried instead
+	// PgBouncer in transaction mode may run each transaction on a different server connection, so
+	// prepared statements cannot be reused.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
 	pool.ConnConfig.StatementCacheCapacity, pool.ConnConfig.DescriptionCacheCapacity = 0, 0
 	several := slices.ContainsFunc(pool.ConnConfig.Fallbacks, func(f *pgconn.FallbackConfig) bool {
@@ -74,7 +75,7 @@ func (c Config) connect() (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 
-// parse reads the URL, the settings beside it, and the files that they name.
+// parse builds the pool configuration from the URL, the credential settings and their files.
 func (c Config) parse() (*pgxpool.Config, error) {
 	address, password := c.URL, c.Password
 	var err error
@@ -101,38 +102,39 @@ func (c Config) parse() (*pgxpool.Config, error) {
 	return parsed, nil
 }
 
-// parseURL reads a URL. Its errors name what is wrong, and quote nothing that may be a password.
+// parseURL parses a connection URL. Its errors never quote text that could be a password.
 func parseURL(address string) (*pgxpool.Config, error) {
 	if _, _, ok := splitURL(address); !ok {
-		return nil, errors.New("not a PostgreSQL URL: use " + urlForm + "; a password with / @ or % must be percent-encoded, or be given in password")
+		return nil, errors.New("invalid PostgreSQL URL: use " + urlForm + "; a password that contains /, @ or % must be percent-encoded or moved to the password setting")
 	}
 	parsed, err := pgxpool.ParseConfig(address)
 	if err != nil {
 		if file, ok := errors.AsType[*fs.PathError](err); ok {
-			return nil, fmt.Errorf("read a file that the PostgreSQL URL names: %w", file)
+			return nil, fmt.Errorf("read a file named in the PostgreSQL URL: %w", file)
 		}
 		message := err.Error()
-		message = message[strings.LastIndexByte(message, '`')+1:] // before it is the URL
+		message = message[strings.LastIndexByte(message, '`')+1:] // strip the quoted URL
 		for _, name := range checked {
 			if strings.Contains(message, name) {
-				return nil, fmt.Errorf("%s has a value in the PostgreSQL URL that is not supported", name)
+				return nil, fmt.Errorf("unsupported value for %s in the PostgreSQL URL", name)
 			}
 		}
-		return nil, errors.New("not a PostgreSQL URL: use " + urlForm)
+		return nil, errors.New("invalid PostgreSQL URL: use " + urlForm)
 	}
 	for name := range parsed.ConnConfig.RuntimeParams {
 		switch {
 		case slices.Contains(ignored, name):
 			delete(parsed.ConnConfig.RuntimeParams, name)
 		case !slices.Contains(settings, strings.ToLower(name)):
-			return nil, fmt.Errorf("%s is not a known parameter of a PostgreSQL URL: leave it out, or, if it is a setting of the server, write options=-c%%20%s%%3D…", name, name)
+			return nil, fmt.Errorf("unknown parameter %s in the PostgreSQL URL: remove it or, if it is a server setting, write options=-c%%20%s%%3D…", name, name)
 		}
 	}
 	return parsed, nil
 }
 
-// splitURL returns the user and password in a URL. An @ behind them is likely to be the end of a
-// password that is not encoded: the rest of it would be taken for a host, and be logged.
+// splitURL returns the user and password in a URL, and whether the URL looks valid. It rejects a
+// later @, which probably ends an unescaped password: part of that password would be parsed as the
+// host and then logged.
 func splitURL(address string) (user, password string, ok bool) {
 	scheme, rest, _ := strings.Cut(address, "://")
 	if at := strings.IndexAny(rest, "@/"); at >= 0 && rest[at] == '@' {

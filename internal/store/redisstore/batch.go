@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -13,34 +12,33 @@ import (
 )
 
 const (
-	// maxUnderWay is how many round trips are under way at once before commands wait to
-	// share one. A command that finds fewer is sent at once and by itself.
+	// maxInFlight is the number of concurrent round trips at which new commands start to queue for
+	// a batch. Below it, a command is sent immediately on its own.
 	maxUnderWay = 2
-	// maxSlow is maxUnderWay while one takes more than a quarter of the timeout: whoever waits for
-	// it would have too little time left for its own.
+	// maxInFlightSlow replaces maxInFlight while round trips take more than a quarter of the
+	// timeout, because a queued command would have too little time left for its own round trip.
 	maxSlow = 32
-	// maxBatch bounds the commands that share a round trip.
+	// maxBatch is the maximum number of commands in one pipeline.
 	maxBatch = 128
-	// largeArgument is the size from which a command has a round trip of its own, so that
-	// small ones don't wait for it. Half of the connections may be used so.
+	// largeArgument is the size in bytes at which a command bypasses batching, so that it does not
+	// delay small commands. Large commands may use up to half of the connections.
 	largeArgument = 16 << 10
 )
 
-// errNotTaken says that a command was still waiting for a round trip when its time was
-// over: it was never sent.
-var errNotTaken = errors.New("no round trip to redis began in time")
+// errNotSent means that a command timed out in the queue and was never sent.
+var errNotTaken = errors.New("timed out before the command was sent to redis")
 
-// A batcher sends commands that come at the same time in one round trip: with many
-// clients most of what a command costs is its system calls and the wait for a connection.
-// It is for one server; a Cluster's commands go to many.
+// A batcher pipelines concurrent commands into shared round trips. Under load, most of a command's
+// cost is system calls and waiting for a connection. A batcher talks to a single server, so it is
+// not used for a Cluster.
 type batcher struct {
 	client  *redis.Client
 	timeout time.Duration
-	large   chan struct{} // has one for each large command under way
+	large   chan struct{} // semaphore for large commands
 
 	mu       sync.Mutex
 	underWay int
-	most     int // maxUnderWay or maxSlow
+	most     int // maxInFlight or maxInFlightSlow
 	waiting  []*batched
 }
 
@@ -48,7 +46,7 @@ func newBatcher(c *redis.Client, timeout time.Duration) *batcher {
 	return &batcher{client: c, timeout: timeout, large: make(chan struct{}, (c.Options().PoolSize+1)/2)}
 }
 
-// A batched is a command that waits for a round trip to share.
+// A queuedCmd is a command waiting to be sent in a batch.
 type batched struct {
 	cmd  redis.Cmder
 	done chan struct{} // closed when cmd has its reply or error
@@ -83,8 +81,7 @@ func (b *batcher) Process(ctx context.Context, cmd redis.Cmder) error {
 	}
 }
 
-// leave gives a command up. Its result is nobody's business any more; if it has been sent,
-// it may be applied.
+// abandon stops waiting for w. If the command has already been sent, it may still be applied.
 func (b *batcher) leave(ctx context.Context, w *batched) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,12 +92,13 @@ func (b *batcher) leave(ctx context.Context, w *batched) error {
 	return fmt.Errorf("wait for redis to reply: %w", ctx.Err())
 }
 
-// next ends a round trip of cmd, and begins the next one for those that wait.
+// next is called when the round trip for cmd completes. It adjusts the concurrency limit and sends
+// the next batch, if any commands are queued.
 func (b *batcher) next(began time.Time, cmd redis.Cmder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.most = maxUnderWay
-	if cmd.Err() == nil && time.Since(began) > b.timeout/4 { // a server that is silent gets no more
+	if cmd.Err() == nil && time.Since(began) > b.timeout/4 { // an unresponsive server does not raise the limit
 		b.most = maxSlow
 	}
 	if len(b.waiting) == 0 {
@@ -119,21 +117,21 @@ func (b *batcher) send(batch []*batched) {
 	defer cancel()
 	pipe := b.client.Pipeline()
 	for _, w := range batch {
-		_ = pipe.Process(ctx, w.cmd) // only queues it
+		_ = pipe.Process(ctx, w.cmd) // only queues the command
 	}
 	_, err := pipe.Exec(ctx) // each command has its own error
 	for _, w := range batch {
-		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil { // nor a reply, if the login was refused
+		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil { // a failed login leaves neither a reply nor an error
 			c.SetErr(err)
 		}
 		close(w.done)
 	}
 }
 
-// isLarge reports whether a command has an argument, or asks for a reply, that others should not wait for.
+// isLarge reports whether cmd has a large argument or requests a large reply.
 func isLarge(cmd redis.Cmder) bool {
 	return slices.ContainsFunc(cmd.Args(), func(arg any) bool {
 		b, ok := arg.([]byte)
-		return ok && len(b) >= largeArgument || arg == math.MaxInt64
+		return ok && len(b) >= largeArgument || arg == noSizeLimit
 	})
 }

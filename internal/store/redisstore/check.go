@@ -15,43 +15,45 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// noeviction is the only maxmemory-policy under which entries are safe: they all have an
-// expiry, which every other policy takes as leave to evict them.
+// noeviction is the only safe maxmemory-policy. Every entry has a TTL, so even the volatile-*
+// policies can evict it.
 const noeviction = "noeviction"
 
-// What Check says.
+// Messages reported by Check.
 const (
-	evicting    = "REDIS MAY EVICT CLAIMS, and an evicted claim is a double execution: its maxmemory-policy is %s, set it to noeviction"
-	notReported = "Redis does not report its maxmemory-policy (%s), and any but noeviction evicts claims: then requests are executed twice. Look into the service's console, or let the user call INFO; if it is noeviction, say so by store.redis.eviction_policy"
-	hasEvicted  = "redis has evicted keys, and an evicted claim is a double execution: set its maxmemory-policy to noeviction, then restart idemproxy"
-	severalOf   = "redis is one of several masters (its role is %s), and each may accept the same key: then requests are executed twice; use a Redis with one master"
-	lostToSync  = "Redis is a replica that accepts writes: the next synchronisation with its master removes all claims, and requests are executed twice. Connect to the master"
-	noDisk      = "Redis writes nothing to disk: when it restarts, every key is new, and retries are executed twice. Set appendonly yes"
+	evicting    = "REDIS MAY EVICT CLAIMS, which causes duplicate executions: its maxmemory-policy is %s, set it to noeviction"
+	notReported = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the user to run INFO, or confirm in your provider's console that the policy is noeviction and set store.redis.eviction_policy"
+	hasEvicted  = "Redis has evicted keys, which can cause duplicate executions: set its maxmemory-policy to noeviction, then restart idemproxy"
+	severalOf   = "Redis is one of several masters (its role is %s) that can each accept the same key, which causes duplicate executions: use a deployment with a single master"
+	lostToSync  = "Redis is a replica that accepts writes: the next synchronization with its master deletes all claims, which causes duplicate executions. Connect to the master"
+	noDisk      = "Redis writes nothing to disk: a restart loses all keys, so retries are executed again. Set appendonly yes"
 )
 
-// A master is what was last seen of one.
+// masterInfo is the most recently observed state of a master.
 type master struct {
-	run     string // the name of its process
+	run     string // changes when the server restarts
 	asked   time.Time
 	evicted int64
-	noSave  bool // it makes no snapshots
+	noSave  bool // RDB snapshots are disabled
 }
 
-// watched is what Check remembers.
+// observations holds the state that Check keeps between calls.
 type watched struct {
 	mu      sync.Mutex
 	masters map[string]master // by address
 	evicted int64
 }
 
-// Evicted returns how many keys the masters were seen to evict, of whatever program.
+// Evicted returns the number of evictions that Check has observed on the masters, including
+// evictions of other applications' keys.
 func (s *Store) Evicted() int64 {
 	s.watched.mu.Lock()
 	defer s.watched.mu.Unlock()
 	return s.watched.evicted
 }
 
-// Check implements dedup.Checker. It finds out whether the masters keep what they acknowledge.
+// Check implements driver.Checker. It checks each master's eviction policy, persistence and role,
+// and that each master of a Cluster accepts claims.
 func (s *Store) Check(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout)
 	defer cancel()
@@ -109,14 +111,15 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 	return warnings, err
 }
 
-// see compares a master with what it was, and returns what it is.
+// observe records a master's INFO output, counts new evictions, and returns the master's latest
+// state.
 func (s *Store) see(ctx context.Context, address string, client *redis.Client, info map[string]string, asked time.Time) master {
 	s.watched.mu.Lock()
 	last, known := s.watched.masters[address]
 	s.watched.mu.Unlock()
 	now := master{run: info["run_id"], asked: asked, noSave: last.noSave}
 	now.evicted, _ = strconv.ParseInt(info["evicted_keys"], 10, 64)
-	if !known || now.run != last.run { // CONFIG is asked once: who may not use it has a log of refusals
+	if !known || now.run != last.run { // run CONFIG once per server start, because denials fill the ACL log
 		save, err := client.ConfigGet(ctx, "save").Result()
 		value, ok := save["save"]
 		now.noSave = err == nil && ok && value == ""
@@ -126,7 +129,7 @@ func (s *Store) see(ctx context.Context, address string, client *redis.Client, i
 	defer s.watched.mu.Unlock()
 	last, known = s.watched.masters[address]
 	if known && asked.Before(last.asked) {
-		return last // another check was faster
+		return last // a concurrent check has newer data
 	}
 	if known && now.run == last.run {
 		s.watched.evicted += max(now.evicted-last.evicted, 0)
@@ -135,9 +138,10 @@ func (s *Store) see(ctx context.Context, address string, client *redis.Client, i
 	return now
 }
 
-// checkEviction judges the policy that a master reports. If it reports none, err may say why.
+// checkEviction evaluates a master's maxmemory-policy. policy is empty if the master did not report
+// one, in which case err is the error from INFO, if any.
 func (s *Store) checkEviction(policy string, err error) (warning string, _ error) {
-	reason := "INFO does not name it"
+	reason := "missing from INFO"
 	if err != nil {
 		reason = err.Error()
 	}
@@ -145,11 +149,11 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 	case policy == noeviction:
 		return "", nil
 	case policy != "" && s.requireNoeviction:
-		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+evicting, driver.ErrUnsafe, policy)
+		return "", fmt.Errorf("%w, which require_noeviction forbids: "+evicting, driver.ErrUnsafe, policy)
 	case policy != "":
 		return fmt.Sprintf(evicting, policy), nil
 	case s.requireNoeviction && s.Evicted() > 0:
-		return "", fmt.Errorf("%w, and require_noeviction forbids that: "+hasEvicted, driver.ErrUnsafe)
+		return "", fmt.Errorf("%w, which require_noeviction forbids: "+hasEvicted, driver.ErrUnsafe)
 	case s.saysNoeviction:
 		return "", nil
 	case s.requireNoeviction:

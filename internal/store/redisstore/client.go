@@ -25,7 +25,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 		return nil, nil, err
 	}
 	server.opened = opened
-	redis.SetLogger(&logging.VoidLogger{}) // it would write to stderr what it returns as errors too
+	redis.SetLogger(&logging.VoidLogger{}) // go-redis would log errors to stderr as well as returning them
 	if c.MasterName != "" {
 		sentinels, err := c.sentinels(server)
 		if err != nil {
@@ -40,8 +40,8 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	newCluster = func() *redis.ClusterClient {
 		cluster := opts.Cluster()
 		cluster.Dialer = node.dial
-		cluster.MaxRetries = 0                // means none within a node here, and -1 would also stop following MOVED
-		cluster.DisableRoutingPolicies = true // they ask for COMMAND before each operation
+		cluster.MaxRetries = 0                // disables per-node retries; -1 would also stop following MOVED
+		cluster.DisableRoutingPolicies = true // they send COMMAND before each operation
 		return redis.NewClusterClient(cluster)
 	}
 	if c.Cluster == "true" || len(c.Addresses) > 1 {
@@ -52,7 +52,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	} else {
 		server.greeted = func(mode string) error {
 			if mode == "cluster" && opts.DB != 0 {
-				return fmt.Errorf("this is a Cluster, which has database 0 only: take database %d out of the configuration", opts.DB)
+				return fmt.Errorf("the server is part of a Cluster, which supports only database 0: remove database %d from the configuration", opts.DB)
 			}
 			if mode == "cluster" {
 				onCluster()
@@ -65,23 +65,24 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	return redis.NewClient(single), newCluster, nil
 }
 
-// options sets everything but how to dial. go-redis has to obey deadlines, to send a
-// command once, and to leave its timeouts alone when a server announces maintenance.
+// options returns the client options, without a Dialer, and the dialer for Redis servers. It
+// configures go-redis to respect deadlines, never retry, and keep its timeouts unchanged when a
+// server announces maintenance.
 func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, error) {
 	opts := &redis.UniversalOptions{
-		Protocol:                 2, // in scripts of Kvrocks, replies would follow RESP3
+		Protocol:                 2, // with RESP3, Kvrocks changes the format of replies inside scripts
 		ContextTimeoutEnabled:    true,
 		MaxRetries:               -1,
 		DialerRetries:            1,
 		DialTimeout:              cmp.Or(c.ConnectTimeout, defaultConnectTimeout),
-		MaxConcurrentDials:       4, // a server that is slow to connect would be slower with more
+		MaxConcurrentDials:       4, // more would further slow down a struggling server
 		ReadTimeout:              timeout,
 		WriteTimeout:             timeout,
 		PoolTimeout:              max(timeout/2, time.Millisecond),
 		PoolSize:                 cmp.Or(c.PoolSize, defaultPoolSize),
 		PipelinePoolSize:         -1,
 		ConnMaxIdleTime:          5 * time.Minute,
-		DisableIdentity:          true, // it costs a round trip
+		DisableIdentity:          true, // saves a round trip per connection
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
 	opts.MinIdleConns = min(2, opts.PoolSize)
@@ -106,7 +107,8 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 	return opts, d, nil
 }
 
-// sentinels returns the dialer for Sentinels, which is that of Redis but for what has settings.
+// sentinelDialer derives the dialer for Sentinels from the one for Redis, applying the overrides in
+// c.Sentinel.
 func (c Config) sentinels(redis dialer) (dialer, error) {
 	d := redis
 	d.sentinel, d.guest = true, true
@@ -129,7 +131,8 @@ func (c Config) sentinels(redis dialer) (dialer, error) {
 	return d, err
 }
 
-// locate sets where Redis is, and what the URL says of user, database and TLS.
+// setEndpoint sets the addresses and database in opts, and any credentials and TLS mode from the
+// URL.
 func locate(opts *redis.UniversalOptions, c Config) error {
 	if len(c.Addresses) > 0 {
 		opts.Addrs, opts.MasterName, opts.DB = c.Addresses, c.MasterName, c.DB
@@ -154,14 +157,14 @@ func locate(opts *redis.UniversalOptions, c Config) error {
 	return nil
 }
 
-// credentials are a user and a password, or the file that has it.
+// credentials holds a username and either a password or the path of a password file.
 type credentials struct {
 	username string
 	password setting.Secret
 	file     string
 }
 
-// read reads the file again for each connection.
+// read returns the current credentials. It is called for each new connection and rereads the file.
 func (c credentials) read(context.Context) (username, password string, err error) {
 	secret := c.password
 	if c.file != "" {
@@ -170,11 +173,11 @@ func (c credentials) read(context.Context) (username, password string, err error
 	return c.username, secret.Reveal(), err
 }
 
-// load reads the files.
+// load builds a tls.Config from the configured files.
 func (c TLSConfig) load() (*tls.Config, error) {
 	t := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		ServerName:         c.ServerName, // empty: the host dialled
+		ServerName:         c.ServerName, // if empty, tlsFor uses the dialed host
 		InsecureSkipVerify: c.InsecureSkipVerify,
 	}
 	if c.CAFile != "" {

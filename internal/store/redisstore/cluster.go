@@ -12,18 +12,17 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A connection is the client of one server, a Sentinel group or a Cluster.
+// A connection is a client for a single server, a Sentinel group or a Cluster.
 type connection struct {
 	redis.UniversalClient
-	via processor // sends the scripts
+	via processor // the client itself, or a batcher in front of it
 }
 
-// client returns the client for now: that of one server is given up for that of a Cluster when
-// the server says that it is a node of one.
+// client returns the current client, which changes if switchToCluster is called.
 func (s *Store) client() redis.UniversalClient { return s.connection.Load().UniversalClient }
 
-// toCluster is called when the one server turns out to be a node of a Cluster. Its connections go
-// on to work for the keys of that node, until no operation uses them any more.
+// switchToCluster replaces the single-server client after the server turns out to be a Cluster
+// node. The old client stays open until the operations that use it have timed out.
 func (s *Store) toCluster() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,10 +52,10 @@ func (s *Store) masterOf(ctx context.Context, id driver.ID) (string, *redis.Clie
 	return master.Options().Addr, master, nil
 }
 
-// masters returns the servers that hold keys, by address.
+// masters returns a client for each master, keyed by address.
 func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	if single, is := s.client().(*redis.Client); is {
-		if single.PoolStats().TotalConns == 0 { // then it never said whether it is one of a Cluster
+		if single.PoolStats().TotalConns == 0 { // connect first, to detect whether the server is a Cluster node
 			if _, err := s.getUpTo(ctx, ".", 0); err != nil {
 				return nil, err
 			}
@@ -77,8 +76,8 @@ func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	return masters, err
 }
 
-// claimOnEach makes and removes a claim on each of so many masters of a Cluster. Of other servers
-// the ledger's probe says enough.
+// probeMasters creates and deletes a claim on each master of a Cluster. For other topologies it
+// does nothing, because the regular health probe already reaches the only master.
 func (s *Store) claimOnEach(ctx context.Context, masters int) error {
 	cluster, is := s.client().(*redis.ClusterClient)
 	if !is {
@@ -86,7 +85,7 @@ func (s *Store) claimOnEach(ctx context.Context, masters int) error {
 	}
 	var claims errgroup.Group
 	tried := map[string]bool{}
-	for range 100 * masters { // a random key is somewhere; a prefix with a {tag} is on one master only
+	for range 100 * masters { // bounded, because a prefix with a {hash tag} maps every key to one master
 		id := driver.ID(".probe." + driver.NewToken())
 		master, err := cluster.MasterForKey(ctx, s.key(id))
 		if err != nil {
@@ -99,7 +98,7 @@ func (s *Store) claimOnEach(ctx context.Context, masters int) error {
 		tried[addr] = true
 		claims.Go(func() error {
 			if err := s.tryClaim(ctx, id); err != nil {
-				return fmt.Errorf("master %s takes no claims: %w", addr, err)
+				return fmt.Errorf("master %s does not accept claims: %w", addr, err)
 			}
 			return nil
 		})

@@ -15,10 +15,10 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// slots is how many slots a Cluster has.
+// slots is the number of hash slots in a Cluster.
 const slots = 16384
 
-// startNode starts a node of a Cluster, and returns the port of its bus.
+// startNode starts a Cluster node, and returns it with its cluster bus port.
 func startNode(t *testing.T, args ...string) (node *testenv.RedisServer, bus string) {
 	t.Helper()
 	bus = strconv.Itoa(testenv.FreePort())
@@ -46,7 +46,7 @@ func startCluster(t *testing.T) ([]*testenv.RedisServer, redisstore.Config) {
 
 func awaitCluster(t *testing.T, node *testenv.RedisServer, nodes int) {
 	t.Helper()
-	await(t, "the Cluster has formed", func() bool {
+	await(t, "the Cluster to form", func() bool {
 		info := node.Client().ClusterInfo(t.Context()).Val()
 		return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, "cluster_known_nodes:"+strconv.Itoa(nodes))
 	})
@@ -58,20 +58,20 @@ func TestStoreOnACluster(t *testing.T) {
 	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: c.Addresses})
 	t.Cleanup(func() { _ = client.Close() })
 	t.Run("suite", func(t *testing.T) { suite(t, c, client) })
-	t.Run("every node has a part", func(t *testing.T) {
+	t.Run("keys are spread over all nodes", func(t *testing.T) {
 		for i, node := range nodes {
 			if n := node.Client().DBSize(t.Context()).Val(); n == 0 {
-				t.Errorf("node %d holds nothing", i)
+				t.Errorf("node %d has no keys", i)
 			}
 		}
 	})
 	t.Run("every master is checked", func(t *testing.T) {
 		must(t, nodes[2].Client().ConfigSet(t.Context(), "maxmemory-policy", "allkeys-lru").Err())
 		if warnings, err := open(t, c, prefix, patient).Check(t.Context()); err != nil || len(warnings) == 0 || !strings.Contains(warnings[0], "allkeys-lru") {
-			t.Fatalf("warnings %q, error %v", warnings, err)
+			t.Fatalf("Check = %q, %v; want a warning about allkeys-lru", warnings, err)
 		}
 	})
-	t.Run("a claim without replicas is taken back", func(t *testing.T) {
+	t.Run("a claim without replicas is rolled back", func(t *testing.T) {
 		waits := c
 		waits.WaitReplicas = 1
 		s := open(t, waits, prefix, 4*time.Second)
@@ -79,18 +79,19 @@ func TestStoreOnACluster(t *testing.T) {
 		_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
 		wantNotApplied(t, err)
 		if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Free {
-			t.Fatalf("there is %+v, error %v", e, err)
+			t.Fatalf("Get = %+v, %v; want a free ID", e, err)
 		}
 	})
-	t.Run("slots move", func(t *testing.T) { slotsMove(t, nodes, c) })
-	t.Run("a node is gone", func(t *testing.T) {
+	t.Run("slot migration", func(t *testing.T) { slotsMove(t, nodes, c) })
+	t.Run("a node is down", func(t *testing.T) {
 		s := open(t, c, prefix, 2*time.Second)
 		nodes[1].Kill()
-		await(t, "a refusal", func() bool { return try(t.Context(), s) != nil })
+		await(t, "a claim to fail", func() bool { return try(t.Context(), s) != nil })
 	})
 }
 
-// slotsMove: while a slot moves, its keys are on one node or the other, key by key (ASK).
+// testSlotMigration checks that the store follows ASK redirects while a slot's keys are split
+// between two nodes.
 func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) {
 	const prefix = "idem:{moving}:"
 	ctx, s := t.Context(), open(t, c, prefix, patient)
@@ -113,7 +114,7 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 	migrate(ids[0])
 	migrate(ids[1])
 	for i, id := range ids {
-		swap(t, s, id, driver.Version{}, claimed) // again, wherever it is
+		swap(t, s, id, driver.Version{}, claimed) // repeat the claim on whichever node has the key
 		swap(t, s, id, claimed.Version(), record("response"))
 		replays(t, s, id, "response")
 		if i >= 2 {
@@ -121,7 +122,7 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 			replays(t, s, id, "response")
 		}
 	}
-	fresh := newID() // new keys begin on the new node
+	fresh := newID() // new keys are created on the importing node
 	swap(t, s, fresh, driver.Version{}, claimed)
 	setSlot(to, "node", to)
 	setSlot(from, "node", to)
@@ -131,8 +132,8 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 	}
 }
 
-// TestLostReplyOfACluster: its client repeats by itself what it may, and must not hide that an
-// earlier attempt may have been applied.
+// The Cluster client's own retries must not hide that an attempt with a lost reply may have been
+// applied.
 func TestLostReplyOfACluster(t *testing.T) {
 	t.Parallel()
 	shim := testenv.StartShim(t, "127.0.0.1:1")
@@ -144,9 +145,9 @@ func TestLostReplyOfACluster(t *testing.T) {
 	awaitCluster(t, node, 1)
 	s := open(t, redisstore.Config{Addresses: []string{shim.Addr(), shim.Addr()}, PoolSize: 1}, prefix, patient)
 	must(t, try(t.Context(), s))
-	shim.Refuse() // so that a repetition is certainly not applied
+	shim.Refuse() // makes every retry fail before it is sent
 	shim.LoseReplies("evalsha", 1)
 	if err := try(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
-		t.Fatalf("error %v, %d replies lost; want an error that leaves open whether it was applied", err, shim.Lost())
+		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 1 lost reply", err, shim.Lost())
 	}
 }

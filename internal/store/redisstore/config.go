@@ -8,78 +8,87 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config says where Redis is and how to talk to it. URL (or URLFile) names one server, or the
-// one address of a Cluster; so does Addresses, which may also name several of a Cluster, or,
-// with MasterName, the Sentinels. With none of them it is redis://127.0.0.1:6379/0.
+// Config configures the Redis store. URL or URLFile specifies a single server or a Cluster's
+// endpoint. Addresses specifies a single server, Cluster nodes or, with MasterName, Sentinels. The
+// default is redis://127.0.0.1:6379/0.
 type Config struct {
 	// URL is redis://[user[:password]@]host[:port][/db], rediss://… for TLS, or
 	// unix://[user[:password]@]/path/to.sock[?db=N].
 	URL setting.Secret `yaml:"url"`
-	// URLFile is a file with the URL, read when the store is opened.
+	// URLFile is a file that contains the URL. It is read when the store is opened.
 	URLFile string `yaml:"url_file"`
-	// Addresses are the servers of a Cluster, one server, or, with master_name, Sentinels:
-	// host:port, each.
+	// Addresses lists the host:port of a single server, of Cluster nodes or, with master_name, of
+	// Sentinels.
 	Addresses []string `yaml:"addresses"`
-	// MasterName makes the addresses those of Sentinels that know this master.
+	// MasterName is the name of the master that the Sentinels in addresses monitor. Setting it
+	// enables Sentinel.
 	MasterName string `yaml:"master_name"`
-	// DB is the number of the database, beside addresses; a url has its own.
+	// DB is the database number to use with addresses. With url, put the number in the URL instead.
 	DB int `yaml:"db"`
-	// Cluster is auto, true or false: whether the one address given is that of a Cluster, as
-	// managed services have it. auto asks the server; with several addresses it is one.
+	// Cluster specifies whether a single address is a Cluster endpoint, as is common with managed
+	// services: auto, true or false. auto detects it from the server. Several addresses without
+	// master_name always mean a Cluster.
 	Cluster string `yaml:"cluster"`
-	// Sentinel is how to log in at the Sentinels; by default, as at Redis itself.
+	// Sentinel overrides the credentials and TLS mode for Sentinels, which default to those for
+	// Redis.
 	Sentinel SentinelConfig `yaml:"sentinel"`
-	// Username is for servers with ACLs; not beside a url with a user.
+	// Username is the ACL user. It cannot be combined with a user in url.
 	Username string `yaml:"username"`
-	// Password belongs to username; give it here, in password_file or in the url.
+	// Password is the user's password. Set it here, in password_file or in url.
 	Password setting.Secret `yaml:"password"`
-	// PasswordFile is a file with the password, read again for every new connection, so
-	// that a rotated password needs no restart.
+	// PasswordFile is a file that contains the password. It is reread for every new connection, so
+	// rotating the password needs no restart.
 	PasswordFile string `yaml:"password_file"`
-	// TLS is on with rediss:// or when anything is set here.
+	// TLS configures TLS, which is enabled by a rediss:// URL or by any setting in this section.
 	TLS TLSConfig `yaml:"tls"`
-	// ConnectTimeout bounds TCP, TLS and login of a new connection. Operations don't wait that long: a
-	// connection that comes too late for one is used by the next.
+	// ConnectTimeout limits the time to establish a connection, including the TLS handshake and
+	// authentication. An operation may time out sooner, in which case the next operation uses the
+	// connection.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
-	// PoolSize is the most connections to one server; 0 means 64.
+	// PoolSize is the maximum number of connections per server. 0 means 64.
 	PoolSize int `yaml:"pool_size"`
-	// WaitReplicas is how many replicas must have a claim before it counts. Records wait for them too. It narrows the
-	// window in which a failover loses one; it does not close it.
+	// WaitReplicas is the number of Redis replicas that must acknowledge each claim and record. It
+	// makes losing one in a failover less likely, but not impossible.
 	WaitReplicas int `yaml:"wait_replicas"`
-	// RequireNoeviction makes sure that Redis evicts no claims, because an evicted claim is a double execution.
-	// The proxy doesn't start on a Redis that may evict. While running, it rejects new keys with 503 unless
-	// their master reports the policy noeviction, or eviction_policy says so.
+	// RequireNoeviction guards against evicted claims, which cause duplicate executions. The proxy
+	// does not start if Redis may evict keys. While running, it rejects new keys with 503 unless
+	// their master reports the noeviction policy or eviction_policy declares it.
 	RequireNoeviction bool `yaml:"require_noeviction"`
-	// EvictionPolicy stands in for what some services don't report: set noeviction if their console
-	// says so. What Redis reports counts more.
+	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report it.
+	// Set it to noeviction after confirming that in the provider's console. A policy that Redis
+	// reports takes precedence.
 	EvictionPolicy string `yaml:"eviction_policy"`
 }
 
-// SentinelConfig is what Sentinels have of their own.
+// SentinelConfig holds the settings in which Sentinels differ from Redis.
 type SentinelConfig struct {
-	// Username is for Sentinels with ACLs.
+	// Username is the ACL user for the Sentinels.
 	Username string `yaml:"username"`
-	// Password is that of the Sentinels.
+	// Password is the password for the Sentinels.
 	Password setting.Secret `yaml:"password"`
-	// PasswordFile is a file with the password, read again for every new connection.
+	// PasswordFile is a file that contains the password. It is reread for every new connection.
 	PasswordFile string `yaml:"password_file"`
-	// TLS is whether they speak TLS, with the settings of tls.
+	// TLS specifies whether to connect to the Sentinels over TLS, using the settings in the Redis
+	// tls section.
 	TLS *bool `yaml:"tls"`
 }
 
-// TLSConfig is TLS towards Redis. It is on with a rediss:// URL or when any field is set.
+// TLSConfig configures TLS for connections to Redis. TLS is enabled by a rediss:// URL or by
+// setting any field.
 type TLSConfig struct {
-	// Enabled is for TLS where nothing else here is needed. false: only Sentinels have it.
+	// Enabled turns TLS on without any other setting. Set it to false to use these settings only
+	// for Sentinels.
 	Enabled *bool `yaml:"enabled"`
-	// CAFile is a file with the certificates to trust instead of the system's, in PEM.
+	// CAFile is a PEM file with the CA certificates to trust instead of the system's.
 	CAFile string `yaml:"ca_file"`
-	// CertFile is the client's certificate in PEM, read again for every new connection.
+	// CertFile is a PEM file with the client certificate. It is reread for every new connection.
 	CertFile string `yaml:"cert_file"`
-	// KeyFile is its key.
+	// KeyFile is a PEM file with the client certificate's private key.
 	KeyFile string `yaml:"key_file"`
-	// InsecureSkipVerify accepts every certificate.
+	// InsecureSkipVerify disables verification of the server's certificate.
 	InsecureSkipVerify bool `yaml:"insecure_skip_verify"`
-	// ServerName is the name to expect in the certificate instead of the host dialled.
+	// ServerName is the name to verify in the server's certificate. It defaults to the host being
+	// dialed.
 	ServerName string `yaml:"server_name"`
 }
 
@@ -89,26 +98,27 @@ const (
 	defaultConnectTimeout = 5 * time.Second
 )
 
-// DefaultConfig is the section of an empty configuration.
+// DefaultConfig returns the default settings.
 func DefaultConfig() Config { return Config{Cluster: "auto", ConnectTimeout: defaultConnectTimeout} }
 
-// Validate returns what is wrong with the section. It opens nothing.
+// Validate returns all validation errors, with paths relative to the section. It opens no files or
+// connections.
 func (c Config) Validate() setting.Errors {
 	var f setting.Errors
-	f.Require(c.URL == "" || c.URLFile == "", "url_file", "contradicts url: set one of them")
-	f.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "contradicts url: set one of them")
+	f.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url: set only one of them")
+	f.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url: set only one of them")
 	for i, a := range c.Addresses {
 		_, port, err := net.SplitHostPort(a)
 		f.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
 	}
-	f.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "needs addresses, those of the Sentinels")
-	f.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "is for addresses: a url ends with /%d", c.DB)
+	f.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in addresses")
+	f.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only to addresses: append /%d to url instead", c.DB)
 	f.Require(c.DB >= 0, "db", "must not be negative")
 	f = append(f, c.validateCluster()...)
 	f.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
 	f.Nest("sentinel", c.Sentinel.validate())
 	hasPassword := c.Password != "" || c.PasswordFile != ""
-	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
+	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
 	f.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
 	if c.URL != "" {
 		u, err := parseURL(c.URL)
@@ -116,17 +126,17 @@ func (c Config) Validate() setting.Errors {
 			f.Add("url", "%s", err)
 		} else {
 			f.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
-			f.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "contradicts rediss:// in url")
-			f.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "holds a user or password, and username, password or password_file too: set one of them")
+			f.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
+			f.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file: set them in only one place")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
-	f.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so nothing else there has an effect")
+	f.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so the other tls settings have no effect")
 	f.Nest("tls", c.TLS.validate())
 	f.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
 	f.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
 	f.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
-	f.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s, or be left out: every other policy may evict claims", noeviction)
+	f.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset: every other policy may evict claims", noeviction)
 	return f
 }
 
@@ -135,25 +145,25 @@ func (c Config) validateCluster() setting.Errors {
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
-		f.Require(c.MasterName == "", "cluster", "contradicts master_name: a Cluster has no Sentinels")
-		f.Require(c.DB == 0, "db", "a Cluster has database 0 only")
+		f.Require(c.MasterName == "", "cluster", "conflicts with master_name: a Cluster has no Sentinels")
+		f.Require(c.DB == 0, "db", "must be 0: a Cluster supports only database 0")
 	case "false":
-		f.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "contradicts addresses: several are those of a Cluster")
+		f.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "conflicts with addresses: several addresses imply a Cluster")
 	default:
 		f.Add("cluster", "must be auto, true or false")
 	}
-	f.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "several addresses are those of a Cluster, which has database 0 only")
+	f.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0: several addresses imply a Cluster, which supports only database 0")
 	return f
 }
 
 func (c SentinelConfig) validate() setting.Errors {
 	var f setting.Errors
-	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "contradicts password: set one of them")
+	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
 	f.Require(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
 	return f
 }
 
-// enabled reports whether TLS is to be used, where a URL may have asked for it.
+// enabled reports whether to use TLS. byURL is true if the URL's scheme is rediss.
 func (c TLSConfig) enabled(byURL bool) bool {
 	if c.Enabled != nil {
 		return *c.Enabled

@@ -29,7 +29,8 @@ func writeFile(t *testing.T, path, text string) string {
 	return path
 }
 
-// TestPasswordFile: the password may change while the store is open, and have what editors add.
+// The password file may change while the store is open, and may contain a byte order mark and
+// trailing newlines.
 func TestPasswordFile(t *testing.T) {
 	server := testenv.StartRedis(t)
 	shim := testenv.StartShim(t, server.Addr())
@@ -43,13 +44,13 @@ func TestPasswordFile(t *testing.T) {
 	must(t, admin.ConfigSet(t.Context(), "requirepass", "second").Err())
 	shim.Cut()
 	if err := try(t.Context(), s); err == nil || strings.Contains(err.Error(), "first") {
-		t.Fatalf("a claim with the old password: error %v", err)
+		t.Fatalf("claim with the old password: got %v, want an error that does not reveal it", err)
 	}
 	writeFile(t, c.PasswordFile, "\ufeffsecond\r\n\n")
 	must(t, try(t.Context(), s))
 	must(t, os.Remove(c.PasswordFile))
 	shim.Cut()
-	await(t, "a refusal for want of the file", func() bool {
+	await(t, "an error about the missing file", func() bool {
 		err := try(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "no such file") {
 			return false
@@ -59,7 +60,7 @@ func TestPasswordFile(t *testing.T) {
 	})
 }
 
-// TestRefusedLogin: a claim that shares its round trip says so too, and not that its entry is unreadable.
+// Batched claims report a failed login as such, rather than as an unreadable entry.
 func TestRefusedLogin(t *testing.T) {
 	server := testenv.StartRedis(t)
 	must(t, server.Client().ConfigSet(t.Context(), "requirepass", "new").Err())
@@ -70,7 +71,7 @@ func TestRefusedLogin(t *testing.T) {
 	for range 100 {
 		calls.Go(func() {
 			if err := try(t.Context(), s); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "WRONGPASS") {
-				t.Errorf("error %v, want WRONGPASS", err)
+				t.Errorf("got %v, want WRONGPASS", err)
 			}
 		})
 	}
@@ -109,7 +110,7 @@ func TestTLS(t *testing.T) {
 			s := open(t, redisstore.Config{URL: setting.Secret(c.scheme + "://127.0.0.1:" + port), TLS: c.tls}, prefix, patient)
 			err := try(t.Context(), s)
 			if (err == nil) != c.works {
-				t.Fatalf("error %v, want it to work: %v", err, c.works)
+				t.Fatalf("got error %v, want success: %v", err, c.works)
 			}
 			if name == "unknown authority" || name == "other name" {
 				wantNotApplied(t, err)
@@ -118,7 +119,7 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// certificate writes a certificate for 127.0.0.1, which is its own authority, and its key.
+// writeCertificate writes a self-signed certificate for 127.0.0.1 and its key to dir.
 func certificate(t *testing.T, dir string) (certFile, keyFile string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -141,7 +142,7 @@ func TestValidate(t *testing.T) {
 	const password = "s3cret"
 	for name, c := range map[string]struct {
 		config redisstore.Config
-		paths  string // of the faults
+		paths  string // paths of the expected errors
 	}{
 		"default":              {redisstore.DefaultConfig(), ""},
 		"all good":             {redisstore.Config{Addresses: []string{"a:1", "[::1]:2"}, MasterName: "m", Username: "u", Password: password}, ""},
@@ -154,22 +155,22 @@ func TestValidate(t *testing.T) {
 		"user, no password":    {redisstore.Config{Username: "u"}, "username"},
 		"password twice":       {redisstore.Config{URL: "redis://u:" + password + "@h", Username: "u", Password: password}, "url"},
 		"wrong scheme":         {redisstore.Config{URL: "http://u:" + password + "@h"}, "url"},
-		"no URL at all":        {redisstore.Config{URL: "redis://u:" + password + "@h:port"}, "url"},
+		"malformed URL":        {redisstore.Config{URL: "redis://u:" + password + "@h:port"}, "url"},
 		"bad escape":           {redisstore.Config{URL: "redis://u:" + password + "%zz@h"}, "url"},
 		"bad database":         {redisstore.Config{URL: "redis://u:" + password + "@h/x"}, "url"},
 		"URL with settings":    {redisstore.Config{URL: "redis://u:" + password + "@h?max_retries=9"}, "url"},
 		"TLS on a socket":      {redisstore.Config{URL: "unix:///s", TLS: redisstore.TLSConfig{InsecureSkipVerify: true}}, "tls"},
 		"certificate, no key":  {redisstore.Config{TLS: redisstore.TLSConfig{CertFile: "/c"}}, "tls.cert_file"},
 		"key, no certificate":  {redisstore.Config{TLS: redisstore.TLSConfig{KeyFile: "/k"}}, "tls.cert_file"},
-		"CA that is not asked": {redisstore.Config{TLS: redisstore.TLSConfig{CAFile: "/c", InsecureSkipVerify: true}}, "tls.ca_file"},
+		"unused CA":            {redisstore.Config{TLS: redisstore.TLSConfig{CAFile: "/c", InsecureSkipVerify: true}}, "tls.ca_file"},
 		"other policy":         {redisstore.Config{EvictionPolicy: "volatile-lru"}, "eviction_policy"},
 		"negative numbers":     {redisstore.Config{PoolSize: -1, ConnectTimeout: -1, WaitReplicas: -1}, "pool_size connect_timeout wait_replicas"},
-		"db beside a URL":      {redisstore.Config{URL: "redis://h", DB: 1}, "db"},
+		"db with a URL":        {redisstore.Config{URL: "redis://h", DB: 1}, "db"},
 		"db of a Cluster":      {redisstore.Config{Addresses: []string{"a:1", "b:1"}, DB: 1}, "db"},
-		"no such word":         {redisstore.Config{Cluster: "yes"}, "cluster"},
+		"invalid cluster mode": {redisstore.Config{Cluster: "yes"}, "cluster"},
 		"several, no Cluster":  {redisstore.Config{Addresses: []string{"a:1", "b:1"}, Cluster: "false"}, "cluster"},
 		"Cluster and master":   {redisstore.Config{Addresses: []string{"a:1"}, MasterName: "m", Cluster: "true"}, "cluster"},
-		"Sentinels of nothing": {redisstore.Config{Sentinel: redisstore.SentinelConfig{Password: password}}, "sentinel"},
+		"Sentinel, no master":  {redisstore.Config{Sentinel: redisstore.SentinelConfig{Password: password}}, "sentinel"},
 		"TLS off and on":       {redisstore.Config{URL: "rediss://h", TLS: redisstore.TLSConfig{Enabled: new(bool)}}, "tls.enabled"},
 		"TLS off with files":   {redisstore.Config{TLS: redisstore.TLSConfig{Enabled: new(bool), CAFile: "/c"}}, "tls.enabled"},
 	} {
@@ -177,16 +178,17 @@ func TestValidate(t *testing.T) {
 		for _, f := range c.config.Validate() {
 			paths = append(paths, f.Path)
 			if strings.Contains(f.Message, password) || f.Message == "" {
-				t.Errorf("%s: message %q", name, f.Message)
+				t.Errorf("%s: got message %q, want a non-empty one without the password", name, f.Message)
 			}
 		}
 		if got := strings.Join(paths, " "); got != c.paths {
-			t.Errorf("%s: faults at %q, want %q", name, got, c.paths)
+			t.Errorf("%s: got errors at %q, want %q", name, got, c.paths)
 		}
 	}
 }
 
-// TestURLsOfOthers: what services print is understood, or the message names the setting to use.
+// A URL from a hosting provider is either accepted, or rejected with an error that explains the
+// remedy.
 func TestURLsOfOthers(t *testing.T) {
 	for url, name := range map[string]string{
 		"valkeys://default:s3cret@h:6380":                          "",
@@ -197,22 +199,22 @@ func TestURLsOfOthers(t *testing.T) {
 		"redis://:12#s3cret@h":                                     "password_file",
 		"redis://u:s3cret?@h":                                      "password_file",
 		"redis://:s3cret%zz@h":                                     "percent-encoded",
-		"h.redis.cache.windows.net:6380,password=s3cret=,ssl=True": "tls: {enabled: true}",
+		"h.redis.cache.windows.net:6380,password=s3cret=,ssl=True": "rediss://",
 		"h:6379":                                "redis://",
-		"rediss://:s3cret@h?ssl_cert_reqs=none": "tls.insecure_skip_verify",
-		"redis://:s3cret@h?s3cret=1":            "leave it out",
+		"rediss://:s3cret@h?ssl_cert_reqs=none": "such as tls",
+		"redis://:s3cret@h?s3cret=1":            "remove it",
 		"redis://:s3cret@a:1,b:2":               "addresses",
 		"redis-sentinel://:s3cret@a:1/m":        "master_name",
 	} {
 		faults := redisstore.Config{URL: setting.Secret(url)}.Validate()
 		if name == "" {
 			if len(faults) > 0 {
-				t.Errorf("%s: %v", url, faults)
+				t.Errorf("%s: got %v, want no errors", url, faults)
 			}
 			continue
 		}
 		if len(faults) != 1 || !strings.Contains(faults[0].Message, name) || strings.Contains(faults[0].Message, "s3cret") {
-			t.Errorf("%s: %v, want a fault that names %s", url, faults, name)
+			t.Errorf("%s: got %v, want one error that contains %q", url, faults, name)
 		}
 	}
 }
@@ -230,7 +232,7 @@ func TestOpenFailsForFilesItCanNotRead(t *testing.T) {
 	} {
 		_, err := redisstore.Open(c, prefix, patient)
 		if err == nil || !strings.Contains(err.Error(), setting) || strings.Contains(err.Error(), "s3cret") {
-			t.Errorf("%s: error %v", setting, err)
+			t.Errorf("got %v, want an error that contains %q and no password", err, setting)
 		}
 	}
 }

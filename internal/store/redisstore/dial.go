@@ -17,22 +17,25 @@ import (
 	"time"
 )
 
-// A dialer makes connections that are ready for commands. go-redis calls it in the background
-// and keeps a connection that comes too late for whoever asked for it.
+// A dialer establishes authenticated connections. go-redis dials in the background and pools a
+// connection even if its caller has timed out, so a slow handshake does not fail every operation.
 type dialer struct {
 	credentials func(context.Context) (username, password string, err error)
-	tls         *tls.Config // nil: none
-	// certified is the host to expect in certificates of nodes that a Cluster names by IP.
+	tls         *tls.Config // nil disables TLS
+	// certHost is the name to verify in the certificates of nodes that a Cluster identifies by IP
+	// address.
 	certified string
-	// sentinel is set for Sentinels, guest too if the user is that of Redis: they may not know it.
+	// sentinel is set when dialing Sentinels. optionalAuth is also set if they are given the Redis
+	// credentials, which they may not recognize.
 	sentinel, guest bool
-	// greeted gets, if it is set, the mode that the server names: "cluster" for a node of one.
+	// onHello, if set, receives the mode from the HELLO reply, which is "cluster" for a Cluster
+	// node.
 	greeted func(mode string) error
 	// opened, if set, counts connections to Redis before their first use.
 	opened *atomic.Int64
 }
 
-// dial is a Dialer of go-redis, whose contexts have the deadline.
+// dial is the Dialer for go-redis, which sets the dial timeout on ctx.
 func (d dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	raw, err := connect(ctx, network, addr)
 	if err != nil {
@@ -47,7 +50,8 @@ func connect(ctx context.Context, network, addr string) (net.Conn, error) {
 		return nil, dialError{err}
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
-		// The kernel would go on delivering what was sent before a connection was given up.
+		// Discard unsent data on close. Otherwise the kernel could deliver a command after it timed
+		// out.
 		if err := tcp.SetLinger(0); err != nil {
 			_ = conn.Close()
 			return nil, dialError{err}
@@ -56,7 +60,7 @@ func connect(ctx context.Context, network, addr string) (net.Conn, error) {
 	return conn, nil
 }
 
-// login does TLS and says HELLO. It closes the connection if that fails.
+// login performs the TLS handshake and sends HELLO. It closes conn on failure.
 func (d dialer) login(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
 	if d.tls != nil {
 		secure := tls.Client(conn, d.tlsFor(addr))
@@ -92,8 +96,8 @@ func (d dialer) tlsFor(addr string) *tls.Config {
 	return c
 }
 
-// hello logs in and returns the server's reply. An error reply is go-redis' to judge: a server
-// that does not know HELLO may know AUTH.
+// hello authenticates and returns the server's raw reply. Most error replies are passed on to
+// go-redis, which falls back to AUTH if the server does not support HELLO.
 func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	username, password, err := d.credentials(ctx)
 	if err != nil {
@@ -113,15 +117,15 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	}
 	switch text := string(reply); {
 	case errors.Is(err, io.EOF):
-		return nil, fmt.Errorf("the server closed the connection at HELLO, as twemproxy does, which is not supported: %w", err)
+		return nil, fmt.Errorf("the server closed the connection after HELLO; proxies that do this, such as twemproxy, are not supported: %w", err)
 	case err != nil:
-		return nil, fmt.Errorf("say HELLO: %w", err)
+		return nil, fmt.Errorf("send HELLO: %w", err)
 	case strings.HasPrefix(text, "-DENIED"), strings.HasPrefix(text, "-ERR max number of clients"):
-		return nil, errors.New(strings.TrimSpace(text[1:])) // and closes the connection
+		return nil, errors.New(strings.TrimSpace(text[1:])) // the server closes the connection after these errors
 	case d.sentinel && (strings.HasPrefix(text, "-NOAUTH") || strings.HasPrefix(text, "-WRONGPASS")):
-		return nil, errors.New("a Sentinel refuses the login: set redis.sentinel.password, and username if it has one")
+		return nil, errors.New("authentication with a Sentinel failed: set redis.sentinel.password and, if it uses ACLs, redis.sentinel.username")
 	case d.greeted != nil:
-		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // and $7, cluster
+		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // the value follows as a bulk string, such as "$7\r\ncluster"
 		if mode := strings.Split(rest, "\r\n"); len(mode) > 1 {
 			if err := d.greeted(mode[1]); err != nil {
 				return nil, err
@@ -131,7 +135,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	return reply, conn.SetDeadline(time.Time{})
 }
 
-// ask sends a command and returns the reply as it came.
+// roundTrip sends a command and returns the raw RESP2 reply.
 func ask(conn net.Conn, args []string) ([]byte, error) {
 	request := fmt.Appendf(nil, "*%d\r\n", len(args))
 	for _, arg := range args {
@@ -151,7 +155,7 @@ func ask(conn net.Conn, args []string) ([]byte, error) {
 		reply = append(reply, line...)
 		n, err := strconv.Atoi(strings.TrimSpace(string(line[1:])))
 		if err != nil || n < 0 || n > maxReply {
-			continue // text, or a null
+			continue // a simple string, an error or a null
 		}
 		switch line[0] {
 		case '*':
@@ -167,8 +171,9 @@ func ask(conn net.Conn, args []string) ([]byte, error) {
 	return reply, nil
 }
 
-// A greetedConn has said HELLO. go-redis begins with HELLO too, on the time of whoever needs the
-// connection, and gets the reply that there was.
+// A helloConn is a connection on which HELLO has already been sent. go-redis sends its own HELLO on
+// first use, which would count against that operation's timeout, so helloConn intercepts it and
+// replays the saved reply.
 type greetedConn struct {
 	net.Conn
 	reply []byte
@@ -197,7 +202,8 @@ func (c *greetedConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// A plainConn lets go-redis see on the socket whether the connection still stands.
+// A plainConn exposes the socket of a non-TLS connection, so that go-redis can check whether it is
+// still open.
 type plainConn struct {
 	*greetedConn
 	socket syscall.Conn
@@ -206,8 +212,9 @@ type plainConn struct {
 // SyscallConn implements syscall.Conn.
 func (c plainConn) SyscallConn() (syscall.RawConn, error) { return c.socket.SyscallConn() }
 
-// dialError marks what went wrong before there was a connection, TLS and login included.
+// dialError wraps an error that occurred while connecting, including the TLS handshake and
+// authentication.
 type dialError struct{ error }
 
-// Unwrap is for errors.As.
+// Unwrap returns the underlying error.
 func (e dialError) Unwrap() error { return e.error }

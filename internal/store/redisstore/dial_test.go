@@ -14,10 +14,10 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestNoConnectionInTime: whoever waited for one in vain has changed nothing.
+// A command that times out before it gets a connection fails with ErrNotApplied.
 func TestNoConnectionInTime(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and says nothing
+	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections but never replies
 	must(t, err)
 	defer l.Close()
 	s := open(t, at(l.Addr().String()), prefix, 100*time.Millisecond)
@@ -26,8 +26,8 @@ func TestNoConnectionInTime(t *testing.T) {
 	}
 }
 
-// TestWhatWasGivenUpIsNotDelivered: the kernel keeps what a server that hangs has not taken, and
-// must forget it when the connection is given up.
+// Data that is still in the kernel's send buffer when a command times out must be discarded, not
+// delivered when the server resumes.
 func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
@@ -35,15 +35,15 @@ func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 	await(t, "a claim", func() bool { return try(t.Context(), s) == nil })
 	server.Pause()
 	id, c := newID(), claim()
-	c.Data = make([]byte, 1<<20) // more than the server's buffer takes, and less than ours
+	c.Data = make([]byte, 1<<20) // larger than the server's receive buffer, smaller than the client's send buffer
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 	wantOpen(t, err)
 	server.Resume()
-	await(t, "the server has closed the connection", func() bool {
+	await(t, "the server to close the connection", func() bool {
 		return strings.Count(server.Client().ClientList(t.Context()).Val(), "cmd=evalsha") == 0
 	})
 	if exists(t, server, id) {
-		t.Fatal("a claim arrived after it was given up")
+		t.Fatal("the claim was delivered after it timed out")
 	}
 }
 
@@ -77,7 +77,7 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	works("TLS for Sentinels alone", alone)
 
 	must(t, admin.Do(t.Context(), "acl", "setuser", "default", "resetpass", ">redis").Err())
-	works("the password of Redis", base)
+	works("same password as Redis", base)
 	must(t, admin.Do(t.Context(), "acl", "setuser", "default", "resetpass", ">sentinel").Err())
 	err := try(t.Context(), open(t, base, prefix, patient))
 	wantNotApplied(t, err)
@@ -86,13 +86,13 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	}
 	own := base
 	own.Sentinel.Password = "sentinel"
-	works("a password of their own", own)
+	works("separate Sentinel password", own)
 	if info := master.Client().Info(t.Context(), "keyspace").Val(); !strings.Contains(info, "db3:keys=5") || strings.Contains(info, "db0") {
 		t.Errorf("the claims are not in database 3: %s", info)
 	}
 }
 
-// behindTLS is an address where a server speaks TLS.
+// startTLSProxy starts a TLS-terminating proxy in front of target and returns its address.
 func behindTLS(t *testing.T, target, cert, key string) string {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(cert, key)

@@ -10,10 +10,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// letters are the states in an entry.
+// stateLetters holds the stored letter for each driver.State, indexed by state.
 const letters = " cur"
 
-// encodeVersion is how an entry begins; nothing if there is none.
+// encodeVersion returns the prefix of an entry with version v, or "" for a free ID.
 func encodeVersion(v driver.Version) string {
 	if v == (driver.Version{}) {
 		return ""
@@ -21,7 +21,7 @@ func encodeVersion(v driver.Version) string {
 	return "id2" + letters[v.State:v.State+1] + string(v.Token)
 }
 
-// swapArgs are the arguments of luaSwap.
+// swapArgs returns the arguments for luaSwap.
 func swapArgs(seen driver.Version, next driver.Entry) ([]any, error) {
 	if next.State == driver.Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil {
 		return []any{encodeVersion(seen), ""}, nil
@@ -55,7 +55,7 @@ func swapArgs(seen driver.Version, next driver.Entry) ([]any, error) {
 	return append(args, ttl, append(value, next.Data...)), nil
 }
 
-// millis is d as scripts take it; 0 stays 0.
+// millis converts d to milliseconds for a script, preserving 0.
 func millis(d time.Duration) int64 {
 	if d == 0 {
 		return 0
@@ -63,7 +63,7 @@ func millis(d time.Duration) int64 {
 	return driver.Millis(d)
 }
 
-// decode reads what a script says is there.
+// decode parses the entry in a reply from luaGet or luaSwap.
 func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if reply == int64(0) {
 		return driver.Entry{}, nil
@@ -86,7 +86,7 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 	e := driver.Entry{
 		ID: id, State: driver.State(state), Token: driver.Token(value[4:versionLength]),
-		TTL:  ms(max(ttl, 1)), // in its last millisecond Redis says 0
+		TTL:  ms(max(ttl, 1)), // PTTL is 0 during a key's last millisecond
 		Size: int(size) - headerLength,
 	}
 	if int64(len(value)) == size {

@@ -14,14 +14,14 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// behindShim opens a store with one connection, which a shim can count and cut.
+// openWithShim opens a store with a single connection through a fault-injecting TCP shim.
 func behindShim(t *testing.T, server *testenv.RedisServer) (*redisstore.Store, *testenv.Shim) {
 	t.Helper()
 	shim := testenv.StartShim(t, server.Addr())
 	c := at(shim.Addr())
 	c.PoolSize = 1
 	s := open(t, c, prefix, patient)
-	must(t, try(t.Context(), s)) // connects, and the server learns the scripts
+	must(t, try(t.Context(), s)) // connect and load the scripts
 	_, err := s.Get(t.Context(), newID())
 	must(t, err)
 	return s, shim
@@ -38,7 +38,7 @@ func TestEachCallIsOneRoundTrip(t *testing.T) {
 	_, err := s.Get(t.Context(), id)
 	must(t, err)
 	if n := shim.Trips() - before; n != 5 {
-		t.Fatalf("5 calls made %d round trips", n)
+		t.Fatalf("got %d round trips for 5 calls, want 5", n)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 		shim.LoseReplies("evalsha", 1)
 		swap(t, s, id, step.seen, step.next)
 		if shim.Lost() != i+1 {
-			t.Fatalf("%d replies were lost, want %d", shim.Lost(), i+1)
+			t.Fatalf("got %d lost replies, want %d", shim.Lost(), i+1)
 		}
 	}
 	shim.LoseReplies("evalsha", 1000)
@@ -68,11 +68,10 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 	wantOpen(t, err)
 	shim.LoseReplies("", 0)
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Claimed {
-		t.Fatalf("there is %+v, error %v: this test shows nothing", e, err)
+		t.Fatalf("Get = %+v, %v; want the claim to have been applied", e, err)
 	}
 }
 
-// TestLargeRecordsHoldNobodyUp: requests that wait for large records leave the way free for claims.
 func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 	server := testenv.StartRedis(t)
 	shim := testenv.StartShim(t, server.Addr())
@@ -97,17 +96,17 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 	defer cancel()
 	for range 20 {
 		if _, swapped, err := s.Swap(ctx, newID(), driver.Version{}, claim()); !swapped || err != nil {
-			t.Fatalf("a claim waits for large records: %v", err)
+			t.Fatalf("claim failed while large records were being read: %v", err)
 		}
 	}
 }
 
-// TestSlowRoundTrips: where one takes more than half of the timeout, nobody has time to wait for
-// another's first.
+// When a round trip takes more than half of the timeout, commands must not queue behind one
+// another.
 func TestSlowRoundTrips(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
-	_, err := open(t, at(server.Addr()), prefix, patient).Get(t.Context(), newID()) // the server learns the script
+	_, err := open(t, at(server.Addr()), prefix, patient).Get(t.Context(), newID()) // load the script
 	must(t, err)
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, at(shim.Addr()), prefix, 3*time.Second)
@@ -125,15 +124,14 @@ func TestSlowRoundTrips(t *testing.T) {
 	calls.Wait()
 }
 
-// TestRefusalAfterALostReply: an attempt whose reply was lost may have been applied, whatever
-// the reply to the next one is.
+// An attempt whose reply was lost may have been applied, even if the retry is rejected.
 func TestRefusalAfterALostReply(t *testing.T) {
 	readonly := testenv.StartRedis(t, "--replicaof", "127.0.0.1 1")
 	s, shim := behindShim(t, testenv.StartRedis(t))
 	shim.Redirect(readonly.Addr())
 	shim.LoseReplies("evalsha", 1)
 	wantOpen(t, try(t.Context(), s))
-	wantNotApplied(t, try(t.Context(), s)) // nothing lost: refused is refused
+	wantNotApplied(t, try(t.Context(), s)) // without a lost reply, the rejection is conclusive
 }
 
 func TestForgottenScriptsAreSentAgain(t *testing.T) {
@@ -150,12 +148,12 @@ func TestForgottenScriptsAreSentAgain(t *testing.T) {
 	}
 }
 
-// TestServerThatNeverReplies: every call ends by its own time.
+// Every call times out if the server never replies.
 func TestServerThatNeverReplies(t *testing.T) {
 	server := testenv.StartRedis(t)
 	const timeout = 200 * time.Millisecond
 	warm, never := open(t, at(server.Addr()), prefix, timeout), open(t, at(server.Addr()), prefix, time.Hour)
-	await(t, "a claim in time", func() bool { return try(t.Context(), warm) == nil })
+	await(t, "a successful claim", func() bool { return try(t.Context(), warm) == nil })
 	must(t, try(t.Context(), never))
 	server.Pause()
 	for _, s := range []*redisstore.Store{warm, open(t, at(server.Addr()), prefix, timeout)} {
@@ -163,13 +161,13 @@ func TestServerThatNeverReplies(t *testing.T) {
 		for range 100 { // more than the pool holds
 			crowd.Go(func() {
 				if err := try(t.Context(), s); err == nil {
-					t.Error("a claim without a server")
+					t.Error("Swap succeeded while the server was paused")
 				}
 			})
 		}
 		crowd.Wait()
 		if _, _, err := s.List(t.Context(), driver.Free, "", 10); err == nil {
-			t.Error("a list without a server")
+			t.Error("List succeeded while the server was paused")
 		}
 	}
 	client, cancel := context.WithTimeout(t.Context(), timeout)
@@ -184,7 +182,7 @@ func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
 	c := at(server.Addr())
 	c.PoolSize = 1
 	s := open(t, c, prefix, time.Second)
-	await(t, "a claim in time", func() bool { return try(t.Context(), s) == nil })
+	await(t, "a successful claim", func() bool { return try(t.Context(), s) == nil })
 	server.Pause()
 	errs := make(chan error, 2)
 	for range 2 {
@@ -192,20 +190,20 @@ func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
 	}
 	first, second := <-errs, <-errs
 	if errors.Is(first, driver.ErrNotApplied) == errors.Is(second, driver.ErrNotApplied) {
-		t.Fatalf("errors %v and %v, want one not applied and the other open", first, second)
+		t.Fatalf("got %v and %v, want exactly one ErrNotApplied", first, second)
 	}
 }
 
 func TestServerThatIsDown(t *testing.T) {
 	server := testenv.StartRedis(t)
 	server.Kill()
-	s := open(t, at(server.Addr()), prefix, patient) // opens all the same
+	s := open(t, at(server.Addr()), prefix, patient) // Open must succeed without a server
 	for range 2 {
 		wantNotApplied(t, try(t.Context(), s))
 		server.Restart()
-		await(t, "a claim after the start", func() bool { return try(t.Context(), s) == nil })
+		await(t, "a claim after the restart", func() bool { return try(t.Context(), s) == nil })
 		server.Kill()
-		await(t, "a refusal", func() bool { return errors.Is(try(t.Context(), s), driver.ErrNotApplied) })
+		await(t, "ErrNotApplied", func() bool { return errors.Is(try(t.Context(), s), driver.ErrNotApplied) })
 	}
 }
 

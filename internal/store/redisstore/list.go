@@ -14,8 +14,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// List implements dedup.Store. It asks by SCAN, one master after the other, and then for what
-// it found in one round trip. A cursor is the address of a master, and SCAN's own.
+// List implements driver.Store. It runs SCAN on one master at a time and fetches each page's
+// entries in one pipeline. The cursor is a master's address and its SCAN cursor.
 func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
@@ -36,7 +36,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 	}), next, nil
 }
 
-// scan returns the entries of one SCAN.
+// scan runs one SCAN and returns the entries for its keys.
 func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 	addresses := slices.Sorted(maps.Keys(masters))
 	n, found := slices.BinarySearch(addresses, address)
 	if !found {
-		at = 0 // of the first there is, or of the next one where this one is no master any more
+		at = 0 // this is the first page, or the cursor's server is no longer a master
 	}
 	if n == len(addresses) {
 		return nil, "", nil
@@ -65,8 +65,9 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 	return page, next, err
 }
 
-// getAll gets the entries of operations among some keys. It asks one by one for those that a
-// pipeline does not get: slots may be moving, or the server not know the script yet.
+// getAll fetches the entries for those keys that belong to operations. It retries individually any
+// key that fails in the pipeline, because its slot may be migrating or the script may not be cached
+// yet.
 func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]driver.Entry, error) {
 	const size = headerLength + driver.MaxListedData
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
@@ -78,7 +79,7 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	for i, key := range keys {
 		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
 	}
-	_, _ = pipe.Exec(ctx) // a command that failed has no reply, and not always an error
+	_, _ = pipe.Exec(ctx) // failures are detected by a nil reply, because the error is not always set
 	page := make([]driver.Entry, 0, len(keys))
 	for i, key := range keys {
 		id := driver.ID(key[len(s.keyPrefix):])
@@ -94,10 +95,11 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	return page, nil
 }
 
-// isListed leaves out what other programs have under a longer prefix, too.
+// isListed reports whether id is an operation's ID. The length check excludes the keys of other
+// applications whose prefix starts with this store's.
 func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
 
-// globEscape makes a prefix match nothing but itself in a pattern of SCAN.
+// globEscape escapes prefix so that it matches literally in a SCAN pattern.
 func globEscape(prefix string) string {
 	var b strings.Builder
 	for i := range len(prefix) {

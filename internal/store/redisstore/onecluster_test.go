@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestClusterBehindOneAddress: managed services hand out one address, with TLS and a user. The
-// last node does not know HELLO, so it can't say that it is one of a Cluster.
+// Managed services expose a Cluster through one address, with TLS and an ACL user. The last node
+// has HELLO disabled, so the store has to detect the Cluster from a MOVED reply.
 func TestClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	ca, key := certificate(t, t.TempDir())
@@ -55,7 +55,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 				must(t, try(t.Context(), s))
 			}
 			if n := listed(t, open(t, c, prefix, patient)); n != 20 && name != "without HELLO" {
-				t.Errorf("%d of 20 entries are listed by a store that has just been opened", n)
+				t.Errorf("a newly opened store listed %d entries, want 20", n)
 			}
 		})
 	}
@@ -71,21 +71,21 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	})
 	for i, node := range nodes {
 		if stats := node.Client().Info(t.Context(), "commandstats").Val(); strings.Contains(stats, "cmdstat_command:") || !strings.Contains(stats, "evalsha") {
-			t.Errorf("node %d was asked for COMMAND, or for nothing:\n%s", i, stats)
+			t.Errorf("node %d: want EVALSHA and no COMMAND calls, got:\n%s", i, stats)
 		}
 	}
-	t.Run("a master is away", func(t *testing.T) {
+	t.Run("a master is down", func(t *testing.T) {
 		s := open(t, redisstore.Config{URL: setting.Secret(url + addrs[0]), TLS: tls}, prefix, 2*time.Second)
-		await(t, "ready", func() bool { _, err := s.Check(t.Context()); return err == nil })
+		await(t, "Check to succeed", func() bool { _, err := s.Check(t.Context()); return err == nil })
 		nodes[1].Kill()
-		await(t, "not ready", func() bool {
+		await(t, "Check to report the master", func() bool {
 			_, err := s.Check(t.Context())
 			return err != nil && strings.Contains(err.Error(), addrs[1])
 		})
 	})
 }
 
-// listed counts all entries.
+// countEntries returns the number of entries that List returns across all pages.
 func listed(t *testing.T, s driver.Store) (n int) {
 	t.Helper()
 	for cursor := ""; ; {

@@ -1,5 +1,5 @@
-// Package redisstore keeps entries in Redis or Valkey: one server, a Sentinel group or a
-// Cluster, shared by all replicas of the program.
+// Package redisstore implements a store in Redis or Valkey that all instances share. It supports a
+// single server, Sentinel and Cluster.
 package redisstore
 
 import (
@@ -17,30 +17,31 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Store is the dedup.Store in Redis. Time is that of the server that has the entry. A failover
-// can lose what the old master had acknowledged and not yet replicated: see Config.WaitReplicas.
+// Store is a driver.Store backed by Redis. Leases and TTLs use the clock of the server that holds
+// the entry. A failover can lose acknowledged writes that were not yet replicated; see
+// Config.WaitReplicas.
 //
-// A cancellation during a round trip is noticed when the round trip ends. Deadlines are kept.
+// Context deadlines interrupt a round trip, but cancellation may not be noticed until it completes.
 type Store struct {
 	connection        atomic.Pointer[connection]
 	swap, get         *script
 	keyPrefix         string
 	timeout           time.Duration
 	waitReplicas      int
-	waiting           sync.Map // for the address of each master, a channel: see admitWait
+	waiting           sync.Map // master address -> semaphore; see acquireWaitSlot
 	requireNoeviction bool
-	saysNoeviction    bool // the operator, of a server that doesn't
+	saysNoeviction    bool // set by Config.EvictionPolicy
 	watched           watched
 	safety            safety
 
 	mu         sync.Mutex
 	closed     bool
-	newCluster func() *redis.ClusterClient // nil if there is nothing to find out
+	newCluster func() *redis.ClusterClient // nil once the topology is known
 }
 
-// Open opens a Store, whose operations take no longer than timeout. It connects when it is used,
-// so it succeeds while the server is down. It fails if a file that c names can't be read or makes
-// no sense.
+// Open returns a Store that prepends keyPrefix to every ID and limits each operation to timeout. It
+// succeeds even if the server is down, but fails if a file that c refers to is unreadable or
+// invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
@@ -48,7 +49,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
 		saysNoeviction: c.EvictionPolicy == noeviction, watched: watched{masters: map[string]master{}},
 	}
-	s.mu.Lock() // the client connects at once, and may call toCluster
+	s.mu.Lock() // the client starts connecting immediately, and may call switchToCluster
 	defer s.mu.Unlock()
 	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.toCluster)
 	if err != nil {
@@ -63,8 +64,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// Swap implements dedup.Store. A claim or record that has to wait for replicas takes a second round trip.
-// A master that failed its configuration check accepts every change except a new claim.
+// Swap implements driver.Store. Waiting for replicas to acknowledge a claim or record takes a
+// second round trip. A master that failed its configuration check accepts every change except a new
+// claim.
 func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -97,16 +99,16 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, seen driver.Versi
 		if err == nil {
 			found, err = s.whole(ctx, id, found)
 		}
-		if err == nil && found.State == driver.Free && seen == (driver.Version{}) { // it expired just now
+		if err == nil && found.State == driver.Free && seen == (driver.Version{}) { // the conflicting entry has just expired
 			return s.swapAndWait(ctx, id, seen, next)
 		}
 		return found, false, err
 	}
-	err = s.confirm(ctx, id, seen, next) // also if an earlier attempt made the change
+	err = s.confirm(ctx, id, seen, next) // needed even if an earlier attempt made the change
 	return found, err == nil, err
 }
 
-// Get implements dedup.Store.
+// Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.getUpTo(ctx, id, driver.MaxListedData)
 	if err == nil {
@@ -118,15 +120,19 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return e, nil
 }
 
-// whole gets what is there now, if this entry came without its Data because that is large.
+// withData returns e, or fetches the current entry in full if e's Data was omitted because of its
+// size.
 func (s *Store) whole(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil
 	}
-	return s.getUpTo(ctx, id, math.MaxInt64)
+	return s.getUpTo(ctx, id, noSizeLimit)
 }
 
-// getUpTo gets an entry, without its Data if the entry is larger than size.
+// noSizeLimit makes getUpTo return Data of any size.
+const noSizeLimit = math.MaxInt
+
+// getUpTo fetches an entry, omitting its Data if the stored value is larger than size bytes.
 func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -137,7 +143,7 @@ func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Ent
 	return decode(id, reply)
 }
 
-// Close implements dedup.Store.
+// Close implements driver.Store.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	s.closed = true

@@ -18,7 +18,7 @@ import (
 
 const (
 	prefix = "idem:"
-	// patient is a timeout that a busy machine does not reach.
+	// longTimeout is long enough not to expire on a busy machine.
 	patient = 30 * time.Second
 )
 
@@ -30,7 +30,7 @@ func open(t *testing.T, c redisstore.Config, keyPrefix string, timeout time.Dura
 	return s
 }
 
-// at is the configuration for one server.
+// configFor returns the configuration for a single server at addr.
 func at(addr string) redisstore.Config {
 	return redisstore.Config{URL: setting.Secret("redis://" + addr)}
 }
@@ -52,7 +52,7 @@ func record(data string) driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte(data)}
 }
 
-// try claims a free ID.
+// tryClaim claims a new ID.
 func try(ctx context.Context, s driver.Store) error {
 	_, _, err := s.Swap(ctx, newID(), driver.Version{}, claim())
 	return err
@@ -61,45 +61,46 @@ func try(ctx context.Context, s driver.Store) error {
 func swap(t *testing.T, s driver.Store, id driver.ID, seen driver.Version, next driver.Entry) {
 	t.Helper()
 	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
-		t.Fatalf("Swap of state %d for state %d: %v, error %v, found %+v", seen.State, next.State, swapped, err, found)
+		t.Fatalf("Swap from state %d to %d = %+v, %v, %v; want success", seen.State, next.State, found, swapped, err)
 	}
 }
 
-// replays expects a claim to find a record.
+// wantReplay checks that an attempt to claim id finds a record with the given data.
 func replays(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
 	found, swapped, err := s.Swap(t.Context(), id, driver.Version{}, claim())
 	if err != nil || swapped || found.State != driver.Recorded || string(found.Data) != data {
-		t.Fatalf("a claim of what is recorded: %v, error %v, found %+v", swapped, err, found)
+		t.Fatalf("Swap = %+v, %v, %v; want a conflict with the record", found, swapped, err)
 	}
 }
 
 func wantNotApplied(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, driver.ErrNotApplied) {
-		t.Fatalf("error %v, want %v", err, driver.ErrNotApplied)
+		t.Fatalf("got %v, want %v", err, driver.ErrNotApplied)
 	}
 }
 
-// wantOpen expects an error that leaves open whether something was changed.
+// wantInDoubt checks that err is an error that does not wrap driver.ErrNotApplied.
 func wantOpen(t *testing.T, err error) {
 	t.Helper()
 	if err == nil || errors.Is(err, driver.ErrNotApplied) {
-		t.Fatalf("error %v, want one that leaves open whether it was applied", err)
+		t.Fatalf("got %v, want an error without ErrNotApplied", err)
 	}
 }
 
-// await waits until something is so.
+// eventually polls until cond returns true, and fails the test after a minute.
 func await(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("still not: %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// suite runs the suite under prefixes of its own. The client is for planting.
+// runSuite runs the conformance suite with a unique prefix for each test. It uses client to write
+// raw entries.
 func suite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		prefix := prefix + string(driver.NewToken()) + ":"
@@ -119,11 +120,12 @@ func TestStore(t *testing.T) {
 	suite(t, at(server.Addr()), server.Client())
 }
 
-// TestStoreElsewhere runs the suite against a server of your choice, such as a Valkey.
+// TestExternalServer runs the conformance suite against the URL in TEST_REDIS, such as a Valkey
+// server.
 func TestStoreElsewhere(t *testing.T) {
 	url := os.Getenv("TEST_REDIS")
 	if url == "" {
-		t.Skip("TEST_REDIS names no server")
+		t.Skip("TEST_REDIS is not set")
 	}
 	opts, err := redis.ParseURL(url)
 	must(t, err)

@@ -19,7 +19,8 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, seen driver.Version, 
 	case isNewClaim(seen, next):
 		return s.confirmClaim(ctx, id, seen, next.Version())
 	case next.State == driver.Recorded && byHolder && s.waitReplicas > 0:
-		// The record stays after an error. The holder tries again: on the next master, if need be.
+		// On error the record is not rolled back. The holder retries, on the new master after a
+		// failover.
 		return s.awaitReplicas(ctx, id, driver.Version{Token: seen.Token, State: driver.Recorded})
 	case seen.State == driver.Recorded && next.State == driver.Free && next.TTL > 0 && s.waitReplicas > 0:
 		return s.awaitReplicas(ctx, id, seen)
@@ -41,17 +42,17 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, seen, claim driv
 	defer cancel()
 	back := driver.Entry{}
 	if seen.State != driver.Free {
-		back.State = driver.Unknown // as it was, though with this claim's token
+		back.State = driver.Unknown // restore the previous state, but keep this claim's token
 	}
 	if _, _, failed := s.Swap(ctx, id, claim, back); failed != nil {
-		// %v: that this was not applied does not mean that the claim was not.
-		return fmt.Errorf("%w; taking the claim back failed: %v", err, failed)
+		// Use %v, because an ErrNotApplied from the rollback must not be attributed to the claim.
+		return fmt.Errorf("%w; rolling back the claim failed: %v", err, failed)
 	}
-	return driver.NotApplied(fmt.Errorf("%w; the claim was taken back", err))
+	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))
 }
 
-// awaitReplicas waits until enough replicas have an entry. They get half of the timeout for that.
-// WAIT counts for what its own connection has written, so the entry is touched on that connection.
+// awaitReplicas waits up to half of the timeout for enough replicas to acknowledge an entry. WAIT
+// covers only the writes of its own connection, so the entry is first touched in the same pipeline.
 func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.Version) error {
 	_, master, err := s.masterOf(ctx, id)
 	if err != nil {
@@ -67,22 +68,22 @@ func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout/2))
 	_, err = pipe.Exec(ctx)
 	if touch.Err() == nil && serverReply(wait.Err()) != "" {
-		return fmt.Errorf("redis refuses WAIT, so with wait_replicas no request is executed: remove wait_replicas, or allow the command: %w", wait.Err())
+		return fmt.Errorf("redis rejected the WAIT command, which wait_replicas needs for every claim: allow the command or remove wait_replicas: %w", wait.Err())
 	}
 	if err != nil {
 		return fmt.Errorf("wait for replicas: %w", err)
 	}
 	if touch.Val() != int64(1) {
-		return errors.New("the entry was lost before a replica had it")
+		return errors.New("the entry was lost before it was replicated")
 	}
 	if n, _ := wait.Int(); n < s.waitReplicas {
-		return fmt.Errorf("%d of %d replicas have the entry", n, s.waitReplicas)
+		return fmt.Errorf("only %d of %d replicas acknowledged the entry", n, s.waitReplicas)
 	}
 	return nil
 }
 
-// admitWait lets only half of the connections to a master wait for its replicas. While those are away,
-// replays and renewals need the other half.
+// acquireWaitSlot limits WAIT commands to half of a master's connections, so that replays and
+// renewals still work while its replicas are unreachable.
 func (s *Store) admitWait(ctx context.Context, master *redis.Options) (done func(), err error) {
 	found, _ := s.waiting.LoadOrStore(master.Addr, make(chan struct{}, (master.PoolSize+1)/2))
 	waiting := found.(chan struct{})
@@ -90,7 +91,7 @@ func (s *Store) admitWait(ctx context.Context, master *redis.Options) (done func
 	case waiting <- struct{}{}:
 		return func() { <-waiting }, nil
 	case <-time.After(s.timeout / 2):
-		return nil, errors.New("half of pool_size waits for them already")
+		return nil, errors.New("half of the connections (pool_size) are already waiting for replicas")
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

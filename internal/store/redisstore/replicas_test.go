@@ -14,7 +14,7 @@ import (
 
 func portOf(s *testenv.RedisServer) string { return strconv.Itoa(s.Port()) }
 
-// startPair starts a master and its replica, which is in step.
+// startPair starts a master and a replica, and waits until they are in sync.
 func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 	t.Helper()
 	master = testenv.StartRedis(t)
@@ -23,12 +23,12 @@ func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 	return master, replica
 }
 
-// inStep waits until a replica has everything.
+// waitForSync waits until a replica has acknowledged all of master's writes.
 func inStep(t *testing.T, master *testenv.RedisServer) {
 	t.Helper()
-	conn := master.Client().Conn() // WAIT is for what its own connection wrote
+	conn := master.Client().Conn() // WAIT covers only its own connection's writes
 	defer conn.Close()
-	await(t, "a replica in step", func() bool {
+	await(t, "the replica to catch up", func() bool {
 		must(t, conn.Set(t.Context(), "the last write", "x", 0).Err())
 		n, err := conn.Do(t.Context(), "wait", 1, 1000).Int()
 		return err == nil && n == 1
@@ -52,32 +52,32 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 	id, c := newID(), claim()
 	swap(t, s, id, driver.Version{}, c)
 	if !exists(t, replica, id) {
-		t.Fatal("the claim counts, but the replica does not have it")
+		t.Fatal("the claim succeeded, but the replica does not have it")
 	}
 	replica.Kill()
 	_, _, err := s.Swap(t.Context(), id, c.Version(), record("response"))
-	wantOpen(t, err) // the record stays, and its holder must try again
+	wantOpen(t, err) // the record is not rolled back, and its holder must retry
 	replays(t, s, id, "response")
 
 	_, _, err = s.Swap(t.Context(), newID(), driver.Version{}, c)
 	wantNotApplied(t, err)
-	id = newID() // of an earlier attempt
+	id = newID() // simulate a claim written by an earlier attempt
 	swap(t, plain, id, driver.Version{}, c)
 	_, _, err = s.Swap(t.Context(), id, driver.Version{}, c)
 	wantNotApplied(t, err)
 	if exists(t, master, id) {
-		t.Fatal("the claim was not taken back")
+		t.Fatal("the claim was not rolled back")
 	}
 	swap(t, plain, id, driver.Version{}, c)
 	swap(t, plain, id, c.Version(), driver.Entry{State: driver.Unknown})
 	_, _, err = s.Swap(t.Context(), id, driver.Version{Token: c.Token, State: driver.Unknown}, claim())
 	wantNotApplied(t, err)
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Unknown {
-		t.Fatalf("the unknown outcome has become %+v, error %v", e, err)
+		t.Fatalf("Get = %+v, %v; want the unknown outcome to be restored", e, err)
 	}
 }
 
-// TestClaimThatCanNotBeTakenBack may be there: the error must not deny it.
+// If the rollback fails, the claim may still exist, so the error must not wrap ErrNotApplied.
 func TestClaimThatCanNotBeTakenBack(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
@@ -88,7 +88,7 @@ func TestClaimThatCanNotBeTakenBack(t *testing.T) {
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
 	wantOpen(t, err)
 	if !exists(t, master, id) {
-		t.Fatal("the claim is not there: this test shows nothing")
+		t.Fatal("the claim does not exist, want the rollback to have failed")
 	}
 }
 
@@ -96,7 +96,7 @@ func TestSentinelFailover(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
 	sentinel := testenv.StartSentinel(t, "mymaster", master)
-	await(t, "Sentinel knows the replica", func() bool {
+	await(t, "Sentinel to discover the replica", func() bool {
 		replicas, _ := sentinel.Client().Do(t.Context(), "sentinel", "replicas", "mymaster").Slice()
 		return len(replicas) == 1
 	})
@@ -107,13 +107,13 @@ func TestSentinelFailover(t *testing.T) {
 	await(t, "a renewal on the new master", func() bool {
 		_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour})
 		if err == nil && !swapped {
-			t.Fatal("the claim is lost")
+			t.Fatal("the claim was lost in the failover")
 		}
 		return swapped
 	})
 	sentinel.Kill()
 	replica.Kill()
-	await(t, "a refusal for want of Sentinels", func() bool {
+	await(t, "an error about unreachable Sentinels", func() bool {
 		err := try(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "sentinel") {
 			return false
@@ -123,8 +123,8 @@ func TestSentinelFailover(t *testing.T) {
 	})
 }
 
-// TestFailoverBehindOneAddress: a master that was demoted refuses writes on connections that
-// live on. They are dropped, so that the name leads to the new master.
+// A demoted master rejects writes on existing connections. The store must drop those connections,
+// so that the address leads to the new master.
 func TestFailoverBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	old, replica := startPair(t)
@@ -151,7 +151,7 @@ func TestFailoverBehindOneAddress(t *testing.T) {
 		}
 		wantNotApplied(t, err)
 		if failures == 8 {
-			t.Fatal("still on the old master")
+			t.Fatal("still connected to the old master")
 		}
 	}
 	replays(t, s, id, "kept")

@@ -17,25 +17,25 @@ import (
 )
 
 const (
-	// maxRepeats is how often an operation is repeated after its first attempt failed.
+	// maxRetries is the number of retries after the first attempt.
 	maxRepeats = 2
-	// firstBackoff is the pause before the first repetition; each further one doubles it.
+	// firstBackoff is the delay before the first retry. It doubles with each further retry.
 	firstBackoff = 5 * time.Millisecond
 )
 
-// A onceCmd is a command that go-redis sends once: repeating is Store.run's business, which
-// has to know whether an attempt may have been applied.
+// A onceCmd is a command that go-redis must not retry. Store.run retries instead, because it has to
+// track whether any attempt may have been applied.
 type onceCmd struct{ *redis.Cmd }
 
 // NoRetry implements redis.Cmder.
 func (onceCmd) NoRetry() bool { return true }
 
-// A processor sends a command: a client, or a batcher before it.
+// A processor sends commands. It is either a client or a batcher.
 type processor interface {
 	Process(ctx context.Context, cmd redis.Cmder) error
 }
 
-// eval runs a script: by its name, or with its text on a server that does not know it yet.
+// eval runs a script with EVALSHA, and falls back to EVAL if the server has not cached it.
 func (s *Store) eval(ctx context.Context, sc *script, key string, args []any) (any, error) {
 	reply, err := s.send(ctx, "evalsha", &sc.sha, key, args)
 	if err != nil && redis.HasErrorPrefix(err, "NOSCRIPT") {
@@ -49,16 +49,16 @@ func (s *Store) send(ctx context.Context, command any, script *string, key strin
 	cmd := redis.NewCmd(ctx, append(all, args...)...)
 	cmd.SetFirstKeyPos(3)
 	if err := s.connection.Load().via.Process(ctx, onceCmd{cmd}); err != nil {
-		return nil, err // a batch that was given up may be writing to cmd
+		return nil, err // do not read cmd: an abandoned batch may still be writing to it
 	}
 	return cmd.Val(), nil
 }
 
-// run runs a script until it has a response, at most 1+maxRepeats times and as long as ctx
-// lasts. Every script may be repeated, since a Swap finds what it has done.
+// run executes a script, retrying transient failures up to maxRetries times or until ctx is done.
+// Retries are safe because Swap is idempotent.
 //
-// An error wraps driver.ErrNotApplied only if no attempt may have been applied: a repetition
-// that was refused says nothing about an attempt whose reply was lost.
+// The error wraps driver.ErrNotApplied only if no attempt can have been applied: a rejected retry
+// proves nothing about an earlier attempt whose reply was lost.
 func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) (any, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) 
 			return reply, nil
 		}
 		maybeApplied = maybeApplied || !refused(err)
-		if strings.HasPrefix(serverReply(err), "MOVED") { // from a server that did not say what it is
+		if strings.HasPrefix(serverReply(err), "MOVED") { // a Cluster node that did not identify itself in HELLO
 			s.toCluster()
 		}
 		if attempt == maxRepeats || !worthRepeating(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
@@ -79,7 +79,7 @@ func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) 
 	}
 }
 
-// storeError turns an error of go-redis into what dedup.Store promises.
+// storeError maps a go-redis error to the errors of package driver.
 func storeError(err error, maybeApplied bool) error {
 	reply := serverReply(err)
 	switch {
@@ -96,7 +96,7 @@ func storeError(err error, maybeApplied bool) error {
 	}
 }
 
-// serverReply is the server's error reply, or empty if the error is not one.
+// serverReply returns the text of a Redis error reply, or "" for any other error.
 func serverReply(err error) string {
 	var reply redis.Error
 	if errors.As(err, &reply) && !errors.Is(err, redis.Nil) {
@@ -105,9 +105,9 @@ func serverReply(err error) string {
 	return ""
 }
 
-// beforeRunning is how the errors begin that Redis returns before it has changed anything. A proxy
-// in front of it says "upstream failure" or "ERR Connection timed out" also of a command that it
-// has sent on, so other errors prove nothing.
+// notAppliedCodes lists the errors that Redis returns before it changes anything. Other errors
+// prove nothing, because a proxy in front of Redis may reply "upstream failure" or "ERR Connection
+// timed out" after it has forwarded the command.
 var beforeRunning = []string{
 	"OOM", "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "NOREPLICAS", "MISCONF", "NOPERM", "NOAUTH", "WRONGPASS",
 	"NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "BUSY", "WRONGTYPE", "ERR unknown command", "ERR max number of clients",
@@ -117,27 +117,27 @@ func hasCode(reply string, codes ...string) bool {
 	return slices.ContainsFunc(codes, func(code string) bool { return strings.HasPrefix(reply, code+" ") })
 }
 
-// refused reports whether the attempt was provably not applied: the server said so, or
-// the command was never sent.
+// isNotApplied reports whether an attempt was provably not applied: the server rejected the
+// command, or it was never sent.
 func refused(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, beforeRunning...)
 	}
-	var file *fs.PathError // of a password that could not be read
+	var file *fs.PathError // the password file could not be read
 	return dialFailed(err) || gotNoConnection(err) || errors.Is(err, errNotTaken) ||
 		errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, redis.ErrClosed) ||
 		errors.As(err, &file)
 }
 
-// gotNoConnection reports whether the context ended while the command waited for a connection:
-// go-redis returns the context's own error only then.
+// gotNoConnection reports whether the context was done while the command waited for a connection.
+// That is the only case in which go-redis returns the context's error unwrapped.
 func gotNoConnection(err error) bool {
-	//nolint:errorlint // what wraps it says something else
+	//nolint:errorlint // a wrapped context error may come from a command that was sent
 	return err == context.DeadlineExceeded || err == context.Canceled
 }
 
-// worthRepeating reports whether the next attempt may do better at once: the connection
-// broke, or the server is not itself for a moment.
+// isTransient reports whether an immediate retry may succeed: the connection broke, or the server
+// is loading, failing over or resharding.
 func worthRepeating(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK")
@@ -146,8 +146,8 @@ func worthRepeating(err error) bool {
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE))
 }
 
-// dialFailed reports whether there was no connection to send anything on. go-redis has no
-// error of its own for Sentinels that are all away.
+// dialFailed reports whether no connection could be established. It has to match on text, because
+// go-redis has no error value for unreachable Sentinels.
 func dialFailed(err error) bool {
 	return errors.As(err, new(dialError)) || strings.Contains(err.Error(), "all sentinels specified in configuration are unreachable")
 }

@@ -6,23 +6,24 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An entry is one string, whose own expiry is the entry's. It begins with
+// An entry is stored as one Redis string that expires with the entry. Its header has these fields,
+// with sizes in bytes, and is followed by Data:
 //
-//	id2     the version of the layout
-//	c|u|r   claimed, unknown, recorded
-//	22      the token
-//	14      of a claim: how many ms before the entry its lease ends, in decimal; else zeros
+//	3   the format version, "id2"
+//	1   the state: c (claimed), u (unknown) or r (recorded)
+//	22  the token
+//	14  the margin: for a claim, TTL minus lease in decimal milliseconds; otherwise zeros
 //
-// and Data follows. So what is left of a lease is PTTL less the margin, and Redis' clock counts.
+// The remaining lease is PTTL minus the margin, so only the Redis server's clock matters.
 const (
-	versionLength = len("id2c") + driver.TokenLength // what a dedup.Version is compared with
+	versionLength = len("id2c") + driver.TokenLength // the prefix that encodes a driver.Version
 	headerLength  = versionLength + 14
 )
 
-// A script is a Lua script with one key. It uses plain commands of Redis 6.0.
+// A script is a Lua script that operates on one key, using only commands available in Redis 6.0.
 type script struct {
 	source string
-	sha    string // the name the server knows it by
+	sha    string // SHA-1 of source, for EVALSHA
 }
 
 func newScript(source string) *script {
@@ -30,9 +31,9 @@ func newScript(source string) *script {
 	return &script{source, redis.NewScript(source).Hash()}
 }
 
-// luaFail begins every script. fail returns an error of redis.pcall to the client. Redis before
-// 7 puts the place in the script before the code ("@user_script: 5: -OOM …"), which would hide
-// the code.
+// luaFail is prepended to every script. Its fail function returns an error from redis.pcall to the
+// client. It strips the script position that Redis 6 puts before the error code ("@user_script: 5:
+// -OOM …").
 const luaFail = `
 local key = KEYS[1]
 local function fail(e)
@@ -41,17 +42,17 @@ local function fail(e)
 end
 `
 
-// luaSwap takes
+// luaSwap implements Swap. Its arguments are:
 //
-//	1  the first 26 bytes of the entry that was seen, or nothing
-//	2  those of the next one, or nothing
-//	3  its TTL in ms; 0 if that stays
-//	4  the next entry; only its Data if 5 is there
-//	5  its lease in ms, 0 if that stays: for changes that leave something as it was
-//	6  1 if Data stays
+//	1  the expected version, or "" for a free ID
+//	2  the next version, or "" to delete the entry
+//	3  the TTL in ms, or 0 to keep it
+//	4  the complete next entry, or only its Data in a partial update
+//	5  only in a partial update: the lease in ms, or 0 to keep it
+//	6  only in a partial update: 1 to keep the stored Data
 //
-// It returns 1 if that is what is there now, 0 if nothing is there, or what is there as luaGet does up to
-// driver.MaxListedData: what is larger is for a round trip of its own.
+// It returns 1 on success. On a conflict it replies like luaGet with a limit of
+// driver.MaxListedData, so that a larger entry has to be fetched in a separate round trip.
 const luaSwap = `
 local function found(left, v) return {left, #v > 65536 and string.sub(v, 1, 40) or v, #v} end
 local seen, next, ttl, value = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
@@ -71,7 +72,7 @@ if version ~= seen then
     and left <= tonumber(string.sub(v, 27, 40))
   if not leaseEnded then
     if version ~= next then return found(left, v) end
-    return 1 -- done before
+    return 1 -- already applied by an earlier attempt
   end
 end
 
@@ -94,23 +95,24 @@ if ARGV[5] then
 end
 local r = redis.pcall('SET', key, value, 'PX', ttl)
 if r.err and string.find(r.err, 'OOM', 1, true) then
-  -- At maxmemory Redis refuses a script's first write, but not its second.
+  -- At maxmemory Redis rejects SET only if it is the script's first write.
   redis.call('PEXPIRE', key, ttl)
   r = redis.pcall('SET', key, value, 'PX', ttl)
 end
 return r.err and fail(r) or 1
 `
 
-// luaTouch takes the first 26 bytes of an entry. If that is there, it makes a write that changes
-// nothing, and returns 1. It is sent as text, since the WAIT behind it can't wait for a second attempt.
+// luaTouch performs a no-op write if the entry has the version given as its argument, and returns 1
+// if it did. It is always sent with EVAL, because the WAIT pipelined after it rules out a retry on
+// NOSCRIPT.
 const luaTouch = `
 local left = redis.call('PTTL', KEYS[1])
 if left < 1 or redis.call('GETRANGE', KEYS[1], 0, 25) ~= ARGV[1] then return 0 end
 return redis.call('PEXPIRE', KEYS[1], left)
 `
 
-// luaGet takes the size up to which the whole entry is returned, above it only its header. It
-// returns 0 if nothing is there, or what is left of the TTL in ms, the entry, and its size.
+// luaGet returns an entry's remaining TTL in ms, its value and its size, or 0 if it does not exist.
+// If the size exceeds the script's argument, the value is truncated to the header.
 const luaGet = `
 local size, v = redis.pcall('STRLEN', key), nil
 if type(size) == 'table' then return fail(size) end

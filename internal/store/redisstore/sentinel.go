@@ -8,13 +8,14 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// newFailoverClient makes a client that asks Sentinels where the master is.
+// newFailoverClient returns a client that discovers the master through Sentinels.
 func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *redis.Client {
 	failover := opts.Failover()
-	// go-redis dials Sentinels and master by the same function. What it dials for the master
-	// passes masterHook; the others log in as Sentinels when they are used.
+	// go-redis uses the same Dialer for Sentinels and the master. Connections to the master pass
+	// through masterHook, which authenticates them; the others authenticate with the Sentinel
+	// credentials on first use.
 	failover.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout) // subscriptions have none
+		ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout) // Pub/Sub connections are dialed without a deadline
 		defer cancel()
 		conn, err := connect(ctx, network, addr)
 		if err != nil {
@@ -22,13 +23,13 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 		}
 		return &sentinelConn{Conn: conn, addr: addr, dialer: sentinels, timeout: opts.DialTimeout}, nil
 	}
-	failover.MinIdleConns = 0 // they would be dialled before the hook is there
+	failover.MinIdleConns = 0 // idle connections would be dialed before the hook is installed
 	client := redis.NewFailoverClient(failover)
 	client.AddHook(masterHook{master})
 	return client
 }
 
-// A masterHook logs in at the master that Sentinels named.
+// A masterHook authenticates new connections to the master.
 type masterHook struct{ dialer }
 
 // DialHook implements redis.Hook.
@@ -51,7 +52,7 @@ func (masterHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proc
 	return next
 }
 
-// A sentinelConn logs in before the first command.
+// A sentinelConn is a connection to a Sentinel that authenticates before its first write.
 type sentinelConn struct {
 	net.Conn
 	addr    string

@@ -13,14 +13,15 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// withUser makes the user that docs/stores.md describes, and changes to its rights.
+// withUser creates the ACL user documented in docs/stores.md, applies the additional ACL rules in
+// changes, and returns a configuration for that user.
 func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisstore.Config {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "stores.md"))
 	must(t, err)
 	_, rest, found := strings.Cut(string(text), "\nACL SETUSER ")
 	if !found {
-		t.Fatal("docs/stores.md has no line ACL SETUSER")
+		t.Fatal("docs/stores.md has no ACL SETUSER line")
 	}
 	line, _, _ := strings.Cut(rest, "\n")
 	args := []any{"acl", "setuser"}
@@ -33,8 +34,8 @@ func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisst
 	return c
 }
 
-// TestFull: at maxmemory new IDs are refused, and what is there can change, with no more rights
-// than docs/stores.md asks for.
+// At maxmemory, new IDs are rejected but existing entries can still change, using only the
+// permissions documented in docs/stores.md.
 func TestFull(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, patient)
@@ -46,10 +47,10 @@ func TestFull(t *testing.T) {
 		_, _, err := s.Swap(t.Context(), fresh, driver.Version{}, next)
 		wantNotApplied(t, err)
 		if !errors.Is(err, driver.ErrFull) {
-			t.Fatalf("error %v, want %v", err, driver.ErrFull)
+			t.Fatalf("got %v, want %v", err, driver.ErrFull)
 		}
 	}
-	swap(t, s, id, driver.Version{}, c) // again
+	swap(t, s, id, driver.Version{}, c) // repeating an existing claim succeeds
 	swap(t, s, id, c.Version(), driver.Entry{Lease: 2 * time.Hour})
 	swap(t, s, id, c.Version(), driver.Entry{State: driver.Unknown})
 	next := claim()
@@ -58,21 +59,22 @@ func TestFull(t *testing.T) {
 	swap(t, s, id, next.Version(), record(large))
 	replays(t, s, id, large)
 	if left := server.Client().PTTL(t.Context(), prefix+string(id)).Val(); left <= 0 || left > time.Hour {
-		t.Fatalf("the record has %v left", left)
+		t.Fatalf("got TTL %v, want a positive one of at most 1h", left)
 	}
 	swap(t, s, id, driver.Version{Token: next.Token, State: driver.Recorded}, driver.Entry{})
 	if exists(t, server, fresh) || exists(t, server, id) {
-		t.Fatal("there is what was refused, or removed")
+		t.Fatal("a rejected or deleted entry exists")
 	}
 	if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
 		t.Fatalf("List: %v", err)
 	}
 	if denied, err := server.Client().Do(t.Context(), "acl", "log").Slice(); err != nil || len(denied) > 0 {
-		t.Fatalf("the user may not do %v, error %v", denied, err)
+		t.Fatalf("ACL LOG = %v, %v; want no denied commands", denied, err)
 	}
 }
 
-// TestForeignKeys: what the suite can't plant is unreadable too, and stays.
+// Keys of another type, with an empty value or without a TTL are unreadable and left intact. The
+// conformance suite cannot create these.
 func TestForeignKeys(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s, client, ctx := open(t, at(server.Addr()), prefix, patient), server.Client(), t.Context()
@@ -87,15 +89,15 @@ func TestForeignKeys(t *testing.T) {
 		_, _, removed := s.Swap(ctx, id, driver.Version{}, driver.Entry{})
 		for _, err := range []error{get, claimed, removed} {
 			if !errors.Is(err, driver.ErrUnreadable) {
-				t.Errorf("error %v, want %v", err, driver.ErrUnreadable)
+				t.Errorf("got %v, want %v", err, driver.ErrUnreadable)
 			}
 		}
 		if !exists(t, server, id) {
-			t.Error("a foreign key is gone")
+			t.Error("a foreign key was deleted")
 		}
 	}
 	if page, _, err := s.List(ctx, driver.Free, "", 100); err != nil || len(page) != 0 {
-		t.Errorf("foreign keys are listed: %+v, error %v", page, err)
+		t.Errorf("List = %+v, %v; want no entries", page, err)
 	}
 }
 
@@ -110,21 +112,21 @@ func TestCheck(t *testing.T) {
 		warnings, err := open(t, c, prefix, patient).Check(t.Context())
 		must(t, err)
 		if len(warnings) != len(want) {
-			t.Fatalf("%s: warnings %q, want %q", what, warnings, want)
+			t.Fatalf("%s: got warnings %q, want %q", what, warnings, want)
 		}
 		for i, w := range want {
 			if !strings.Contains(warnings[i], w) {
-				t.Errorf("%s: warning %q, want %q", what, warnings[i], w)
+				t.Errorf("%s: got warning %q, want %q", what, warnings[i], w)
 			}
 		}
 		for c, ok := range map[*redisstore.Config]bool{&strict: required, &assured: vouched} {
 			if _, err := open(t, *c, prefix, patient).Check(t.Context()); (err == nil) != ok {
-				t.Errorf("%s, noeviction required, and said to be so %q: error %v", what, c.EvictionPolicy, err)
+				t.Errorf("%s with require_noeviction and eviction_policy %q: got error %v, want success: %v", what, c.EvictionPolicy, err, ok)
 			}
 		}
 	}
 	set := func(name, value string) { must(t, server.Client().ConfigSet(t.Context(), name, value).Err()) }
-	check("without the right to ask", []string{"does not report its maxmemory-policy (NOPERM"}, false, true)
+	check("INFO not permitted", []string{"does not report its maxmemory-policy (NOPERM"}, false, true)
 	withUser(t, server, "+info")
 	check("noeviction", nil, true, true)
 	set("maxmemory-policy", "volatile-lru")
@@ -139,7 +141,7 @@ func TestCheck(t *testing.T) {
 	check("a replica that accepts writes", []string{"a replica that accepts writes"}, true, true)
 }
 
-// TestForbiddenCommands: managed servers forbid what asks about the server.
+// The store works without the administrative commands that managed services often disable.
 func TestForbiddenCommands(t *testing.T) {
 	var args []string
 	for _, command := range []string{"config", "info", "client", "command", "hello", "script", "wait"} {

@@ -16,22 +16,22 @@ func cases() []testCase {
 	return []testCase{
 		{"a free ID is claimed once", claimsOnce},
 		{"a claim is renewed, completed and replaced", life},
-		{"a lease that has ended is an unknown outcome", leaseEnds},
-		{"a holder completes after its lease", completesLate},
+		{"an expired lease is an unknown outcome", leaseEnds},
+		{"a holder can complete after its lease expires", completesLate},
 		{"an unknown outcome is taken over once", takenOver},
-		{"a lease is set, not added", leaseIsSet},
+		{"renewal replaces the lease", leaseIsSet},
 		{"no entry expires before its lease", livesAsLongAsItsLease},
-		{"what has expired is free", expires},
-		{"zero fields stay as they were", zeroFieldsStay},
-		{"an entry is removed by whoever saw it", removes},
-		{"bytes survive", bytesSurvive},
-		{"of many claims one succeeds", oneOfMany},
-		{"no change is lost", noChangeIsLost},
+		{"an expired ID is free", expires},
+		{"zero fields keep their stored values", zeroFieldsStay},
+		{"deletion requires the current version", removes},
+		{"binary data is preserved", bytesSurvive},
+		{"one concurrent claim succeeds", oneOfMany},
+		{"no concurrent update is lost", noChangeIsLost},
 		{"entries are listed", lists},
-		{"a long list has pages", listsPages},
-		{"nothing is done for a client who is gone", clientGone},
-		{"a closed store says so", closed},
-		{"foreign entries are unreadable, and stay", foreign},
+		{"listing is paginated", listsPages},
+		{"a canceled context changes nothing", clientGone},
+		{"a closed store returns ErrClosed", closed},
+		{"foreign entries are unreadable and preserved", foreign},
 	}
 }
 
@@ -39,10 +39,10 @@ func claimsOnce(s *subject) {
 	id, c := newID(), claim()
 	s.has(id, driver.Free, "", "")
 	s.swap(id, free, c)
-	s.swap(id, free, c) // its reply was lost
+	s.swap(id, free, c) // retry after a lost reply
 	found := s.refuse(id, free, claim())
 	s.is(found, driver.Claimed, c.Token, "claim")
-	s.about("the lease", found.Lease, long)
+	s.about("lease", found.Lease, long)
 	s.has(id, driver.Claimed, c.Token, "claim")
 }
 
@@ -50,12 +50,12 @@ func life(s *subject) {
 	id, c := newID(), claim()
 	s.swap(id, free, c)
 	s.swap(id, c.Version(), driver.Entry{Lease: long})
-	s.refuse(id, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, record("of another"))
+	s.refuse(id, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, record("wrong token"))
 	s.swap(id, c.Version(), record("response"))
-	s.swap(id, c.Version(), record("response")) // its reply was lost
+	s.swap(id, c.Version(), record("response")) // retry after a lost reply
 	found := s.refuse(id, free, claim())
 	s.is(found, driver.Recorded, c.Token, "response")
-	s.about("the record", found.TTL, long)
+	s.about("record TTL", found.TTL, long)
 	s.refuse(id, c.Version(), driver.Entry{State: driver.Unknown})
 	s.refuse(id, c.Version(), driver.Entry{Lease: long})
 	next := driver.NewToken()
@@ -71,7 +71,7 @@ func leaseEnds(s *subject) {
 	found := s.await(id, driver.Unknown)
 	s.is(found, driver.Unknown, c.Token, "claim")
 	s.is(s.refuse(id, free, claim()), driver.Unknown, c.Token, "claim")
-	s.swap(id, c.Version(), driver.Entry{Lease: long}) // the holder lives
+	s.swap(id, c.Version(), driver.Entry{Lease: long}) // the holder can still renew
 	s.is(s.refuse(id, found.Version(), claim()), driver.Claimed, c.Token, "claim")
 }
 
@@ -98,9 +98,9 @@ func takenOver(s *subject) {
 		}
 		unknown := driver.Version{Token: c.Token, State: driver.Unknown}
 		s.swap(id, unknown, next)
-		s.swap(id, unknown, next) // its reply was lost
+		s.swap(id, unknown, next) // retry after a lost reply
 		s.refuse(id, unknown, claim())
-		s.refuse(id, c.Version(), record("of the old holder"))
+		s.refuse(id, c.Version(), record("stale holder"))
 		s.refuse(id, c.Version(), driver.Entry{Lease: long})
 		s.refuse(id, c.Version(), driver.Entry{})
 		s.has(id, driver.Claimed, next.Token, "claim")
@@ -112,17 +112,17 @@ func leaseIsSet(s *subject) {
 	s.swap(id, free, c)
 	s.swap(id, c.Version(), driver.Entry{Lease: long / 2})
 	e := s.has(id, driver.Claimed, c.Token, "claim")
-	s.about("the lease", e.Lease, long/2)
-	s.about("the claim", e.TTL, long)
+	s.about("lease", e.Lease, long/2)
+	s.about("claim TTL", e.TTL, long)
 }
 
 func livesAsLongAsItsLease(s *subject) {
 	id, c := newID(), claim()
 	c.TTL = short
 	s.swap(id, free, c)
-	s.about("the claim", s.has(id, driver.Claimed, c.Token, "claim").TTL, long)
+	s.about("claim TTL", s.has(id, driver.Claimed, c.Token, "claim").TTL, long)
 	s.swap(id, c.Version(), driver.Entry{Lease: 2 * long})
-	s.about("the claim", s.has(id, driver.Claimed, c.Token, "claim").TTL, 2*long)
+	s.about("claim TTL", s.has(id, driver.Claimed, c.Token, "claim").TTL, 2*long)
 }
 
 func expires(s *subject) {
@@ -144,9 +144,9 @@ func zeroFieldsStay(s *subject) {
 	s.swap(id, free, c)
 	s.swap(id, c.Version(), driver.Entry{State: driver.Unknown})
 	e := s.has(id, driver.Unknown, c.Token, "claim")
-	s.about("the unknown outcome", e.TTL, long)
+	s.about("unknown outcome TTL", e.TTL, long)
 	s.swap(id, e.Version(), driver.Entry{State: driver.Recorded, Data: []byte("response")})
-	s.about("the record", s.has(id, driver.Recorded, c.Token, "response").TTL, long)
+	s.about("record TTL", s.has(id, driver.Recorded, c.Token, "response").TTL, long)
 }
 
 func removes(s *subject) {
@@ -156,7 +156,7 @@ func removes(s *subject) {
 	s.refuse(id, free, driver.Entry{})
 	s.refuse(id, driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
 	s.swap(id, c.Version(), driver.Entry{})
-	s.swap(id, c.Version(), driver.Entry{}) // its reply was lost
+	s.swap(id, c.Version(), driver.Entry{}) // retry after a lost reply
 	s.has(id, driver.Free, "", "")
 	s.swap(id, free, c)
 }
@@ -176,7 +176,7 @@ func bytesSurvive(s *subject) {
 	}
 }
 
-// together runs n functions at the same time, on both processes by turns.
+// concurrently calls run in n goroutines, alternating between Store and Peer, and waits for them.
 func (s *subject) together(n int, run func(i int, store driver.Store)) {
 	var all sync.WaitGroup
 	for i := range n {
@@ -198,16 +198,16 @@ func oneOfMany(s *subject) {
 			if swapped {
 				won.Add(1)
 			} else if err != nil || found.State != driver.Claimed {
-				s.Errorf("found %+v, %v", found, err)
+				s.Errorf("got %+v, %v; want a conflict with the winning claim", found, err)
 			}
 		})
 		if won.Load() != 1 {
-			s.Errorf("%d claims of one ID succeeded", won.Load())
+			s.Errorf("got %d successful claims, want 1", won.Load())
 		}
 	}
 }
 
-// noChangeIsLost counts by Swap, on an entry that many write.
+// testConcurrentUpdates increments a shared counter from several goroutines.
 func noChangeIsLost(s *subject) {
 	const writers, each = 8, 10
 	id := driver.ID(".counter")
@@ -224,24 +224,23 @@ func noChangeIsLost(s *subject) {
 				}
 			}
 			if err != nil {
-				s.Errorf("count: %v", err)
+				s.Errorf("increment: %v", err)
 				return
 			}
 		}
 	})
 	if e, err := s.Store.Get(s.Context(), id); err != nil || string(e.Data) != fmt.Sprint(writers*each) {
-		s.Errorf("%d writers counted to %s, %v", writers*each, e.Data, err)
+		s.Errorf("got counter %s, %v; want %d", e.Data, err, writers*each)
 	}
 }
 
-// clientGone: with a context that is over, nothing is changed, and the error says so.
 func clientGone(s *subject) {
 	cancelled, cancel := context.WithCancel(s.Context())
 	cancel()
 	id := newID()
 	for name, err := range everyCall(cancelled, s.Store, id) {
 		if !errors.Is(err, context.Canceled) || !errors.Is(err, driver.ErrNotApplied) {
-			s.Errorf("%s: %v", name, err)
+			s.Errorf("%s: got %v, want context.Canceled and ErrNotApplied", name, err)
 		}
 	}
 	s.has(id, driver.Free, "", "")
@@ -255,7 +254,7 @@ func closed(s *subject) {
 	}
 	for name, err := range everyCall(s.Context(), s.Store, newID()) {
 		if !errors.Is(err, driver.ErrClosed) {
-			s.Errorf("%s after Close: %v", name, err)
+			s.Errorf("%s after Close: got %v, want ErrClosed", name, err)
 		}
 	}
 }
@@ -269,23 +268,23 @@ func everyCall(ctx context.Context, store driver.Store, id driver.ID) map[string
 
 func foreign(s *subject) {
 	if s.Plant == nil {
-		s.Skip("nobody else can write to this store")
+		s.Skip("the harness cannot write raw entries")
 	}
-	for _, raw := range []string{"x", `{"status":200}`, "\x00\xff", "id1", strings.Repeat("a string of somebody else's program, ", 5)} {
+	for _, raw := range []string{"x", `{"status":200}`, "\x00\xff", "id1", strings.Repeat("a value written by another program, ", 5)} {
 		id := newID()
 		s.Plant(s.T, id, []byte(raw))
-		for range 2 { // what can't be read must not have been repaired or removed
+		for range 2 { // the first round must not repair or delete the entry
 			for name, err := range everyCall(s.Context(), s.Store, id) {
 				if name != "List" && !errors.Is(err, driver.ErrUnreadable) {
-					s.Errorf("%s of %.20q: %v", name, raw, err)
+					s.Errorf("%s of %.20q: got %v, want ErrUnreadable", name, raw, err)
 				}
 			}
 			if _, _, err := s.Store.Swap(s.Context(), id, free, driver.Entry{}); !errors.Is(err, driver.ErrUnreadable) {
-				s.Errorf("removal of %.20q: %v", raw, err)
+				s.Errorf("delete %.20q: got %v, want ErrUnreadable", raw, err)
 			}
 		}
 		if entries := s.list(driver.Free, 10); len(entries) != 0 {
-			s.Errorf("%.20q is listed: %v", raw, entries)
+			s.Errorf("List with %.20q: got %v, want no entries", raw, entries)
 		}
 	}
 }

@@ -9,18 +9,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Harness is one store, empty, made for one test.
+// A Harness provides an empty store for one test.
 type Harness struct {
-	// Store is under test. Whoever made it closes it when the test ends; a test may close it too.
+	// Store is the store under test. Its creator must close it when the test ends, even though some
+	// tests close it earlier.
 	Store driver.Store
-	// Peer is the same store as another process has it open. Nil means Store.
+	// Peer is a second handle to the same store, as another instance would open it. If nil, Store
+	// is used.
 	Peer driver.Store
-	// Plant writes raw bytes where the store keeps the ID's entry. Nil skips the tests of foreign
-	// and damaged entries: nobody else can write to such a store.
+	// Plant writes raw bytes as the entry for id, bypassing the store. If nil, the test of foreign
+	// and corrupt entries is skipped.
 	Plant func(t *testing.T, id driver.ID, raw []byte)
 }
 
-// Run runs the suite, its cases side by side. It calls open once for each case.
+// Run runs the conformance suite as parallel subtests, calling open once for each.
 func Run(t *testing.T, open func(t *testing.T) Harness) {
 	t.Helper()
 	for _, c := range cases() {
@@ -31,8 +33,8 @@ func Run(t *testing.T, open func(t *testing.T) Harness) {
 	}
 }
 
-// RunInBubble runs each case of the suite in a testing/synctest bubble, in which time costs
-// nothing: for stores in the memory of the process.
+// RunInBubble is like Run, but runs each subtest in a testing/synctest bubble with a fake clock. It
+// is for stores that do no I/O.
 func RunInBubble(t *testing.T, open func(t *testing.T) Harness) {
 	t.Helper()
 	for _, c := range cases() {
@@ -42,20 +44,20 @@ func RunInBubble(t *testing.T, open func(t *testing.T) Harness) {
 	}
 }
 
-// A testCase is one thing that a correct store does.
+// A testCase checks one requirement of driver.Store.
 type testCase struct {
 	name string
 	run  func(s *subject)
 }
 
-// Durations of the suite. Nothing may be over within a test that lasts long. What is short
-// is only ever waited for: on a busy machine it may be over at once.
+// A long duration never elapses during a test. A short one may elapse at any moment on a busy
+// machine, so tests wait for it but never rely on it still running.
 const (
 	long  = time.Hour
 	short = 20 * time.Millisecond
 )
 
-// A subject is a store under test.
+// A tester wraps a store under test with assertion helpers.
 type subject struct {
 	*testing.T
 	Harness
@@ -68,43 +70,43 @@ func newSubject(t *testing.T, h Harness) *subject {
 	return &subject{t, h}
 }
 
-// newID returns the ID of an operation that nobody has had before.
+// newID returns a random ID with the format of an operation's ID.
 func newID() driver.ID {
 	return driver.ID(driver.NewToken()) + driver.ID(driver.NewToken()[:driver.TokenLength-1])
 }
 
-// free is what somebody saw who saw nothing.
+// free is the version of an ID that has no entry.
 var free driver.Version
 
-// claim is a new claim that lives long.
+// newClaim returns a claim with a new token and a long lease and TTL.
 func claim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: long, TTL: long, Data: []byte("claim")}
 }
 
-// record is a record that lives long.
+// newRecord returns a record with a long TTL.
 func record(data string) driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: long, Data: []byte(data)}
 }
 
-// swap swaps, and fails the test unless that succeeds.
+// mustSwap calls Swap and fails the test unless it succeeds.
 func (s *subject) swap(id driver.ID, seen driver.Version, next driver.Entry) {
 	s.Helper()
 	if found, swapped, err := s.Store.Swap(s.Context(), id, seen, next); err != nil || !swapped {
-		s.Fatalf("Swap of %v: %v, %v, found %+v; want it done", seen, swapped, err, found)
+		s.Fatalf("Swap(%v) = %+v, %v, %v; want success", seen, found, swapped, err)
 	}
 }
 
-// refuse swaps, and fails the test unless something else is there, which it returns.
+// wantConflict calls Swap on the peer, checks that it conflicts, and returns the entry found.
 func (s *subject) refuse(id driver.ID, seen driver.Version, next driver.Entry) driver.Entry {
 	s.Helper()
 	found, swapped, err := s.Peer.Swap(s.Context(), id, seen, next)
 	if err != nil || swapped {
-		s.Fatalf("Swap of %v: %v, %v; want it refused", seen, swapped, err)
+		s.Fatalf("Swap(%v): got swapped %v, error %v; want a conflict", seen, swapped, err)
 	}
 	return found
 }
 
-// has expects an entry, as both processes get it.
+// wantStored checks that both Store and Peer return the given entry for id.
 func (s *subject) has(id driver.ID, state driver.State, token driver.Token, data string) driver.Entry {
 	s.Helper()
 	var e driver.Entry
@@ -118,18 +120,18 @@ func (s *subject) has(id driver.ID, state driver.State, token driver.Token, data
 	return e
 }
 
-// is expects what an entry says.
+// wantEntry checks e's fields, and that its lease and TTL are consistent with its state.
 func (s *subject) is(e driver.Entry, state driver.State, token driver.Token, data string) {
 	s.Helper()
 	if e.State != state || e.Token != token || !bytes.Equal(e.Data, []byte(data)) {
-		s.Fatalf("there is state %d, token %q, %d bytes %.60q; want %d, %q, %d bytes %.60q", e.State, e.Token, len(e.Data), e.Data, state, token, len(data), data)
+		s.Fatalf("got state %d, token %q, %d bytes %.60q; want %d, %q, %d bytes %.60q", e.State, e.Token, len(e.Data), e.Data, state, token, len(data), data)
 	}
 	if (e.Lease > 0) != (state == driver.Claimed) || (e.TTL > 0) != (state != driver.Free) || e.Lease > e.TTL {
-		s.Fatalf("state %d has a lease of %v and a TTL of %v", state, e.Lease, e.TTL)
+		s.Fatalf("got state %d with inconsistent lease %v and TTL %v", state, e.Lease, e.TTL)
 	}
 }
 
-// await gets an entry until it is in a state.
+// waitForState polls the entry for id until it has the given state.
 func (s *subject) await(id driver.ID, state driver.State) driver.Entry {
 	s.Helper()
 	for {
@@ -144,10 +146,10 @@ func (s *subject) await(id driver.ID, state driver.State) driver.Entry {
 	}
 }
 
-// about expects what is left of a duration that began during this test.
+// wantRemaining checks that got is at most want, and within 10% of it.
 func (s *subject) about(what string, got, want time.Duration) {
 	s.Helper()
 	if got > want || got < want-want/10 {
-		s.Fatalf("%s has %v left, want about %v", what, got, want)
+		s.Fatalf("%s: got %v remaining, want about %v", what, got, want)
 	}
 }

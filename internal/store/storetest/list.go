@@ -7,7 +7,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// list returns all that is listed. It fails if something is listed twice.
+// list returns the entries of all pages, and fails the test if one is repeated.
 func (s *subject) list(only driver.State, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
 	all := map[driver.ID]driver.Entry{}
@@ -39,7 +39,7 @@ func lists(s *subject) {
 	s.await(ended, driver.Unknown)
 	large := make([]byte, driver.MaxListedData+1)
 	for i := range large {
-		large[i] = byte(rand.Uint32()) // nothing that could be compressed
+		large[i] = byte(rand.Uint32()) // incompressible
 	}
 	s.swap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
 	for state, want := range map[driver.State][]driver.ID{
@@ -47,7 +47,7 @@ func lists(s *subject) {
 	} {
 		got := s.list(state, 2)
 		if len(got) != len(want) {
-			s.Errorf("in state %d there are %d entries, want %d", state, len(got), len(want))
+			s.Errorf("state %d: got %d entries, want %d", state, len(got), len(want))
 		}
 		for _, id := range want {
 			e, data := got[id], "claim"
@@ -56,16 +56,17 @@ func lists(s *subject) {
 			}
 			s.is(e, s.await(id, e.State).State, c.Token, data)
 			if id == recorded && e.Size < len(large) {
-				s.Errorf("the size of %d bytes is %d", len(large), e.Size)
+				s.Errorf("got size %d, want at least %d", e.Size, len(large))
 			}
 		}
 	}
 	if _, _, err := s.Store.List(s.Context(), driver.Free, "\x00 no cursor", 10); !errors.Is(err, driver.ErrCursor) {
-		s.Errorf("List after no cursor: %v", err)
+		s.Errorf("List with an invalid cursor: got %v, want ErrCursor", err)
 	}
 }
 
-// listsPages: what is there all the while is listed, whatever comes and goes.
+// testListPagination checks that an entry that exists throughout an iteration is listed, even if
+// other entries are added and deleted between pages.
 func listsPages(s *subject) {
 	stays := map[driver.ID]bool{}
 	var goes []driver.ID
@@ -101,6 +102,6 @@ func listsPages(s *subject) {
 		}
 	}
 	if len(stays) > 0 || pages < 5 {
-		s.Errorf("%d entries are on none of %d pages", len(stays), pages)
+		s.Errorf("got %d missing entries and %d pages, want none missing and at least 5 pages", len(stays), pages)
 	}
 }

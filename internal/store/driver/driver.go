@@ -1,0 +1,156 @@
+// Package driver defines the interface that stores implement, and the helpers that they share.
+//
+// A [Store] is a key-value store with expiration and a single write operation, an atomic
+// compare-and-swap. It contains no idempotency policy: package dedup builds the whole key
+// lifecycle from these calls to Swap.
+//
+//	operation  expected version  next entry
+//	claim      Version{}         Entry{State: Claimed, Token: t, Lease: l, TTL: d, Data: b}
+//	renew      {t, Claimed}      Entry{Lease: l}
+//	complete   {t, Claimed}      Entry{State: Recorded, TTL: d, Data: b}
+//	give up    {t, Claimed}      Entry{State: Unknown}
+//	release    {t, Claimed}      Entry{}
+//	take over  {t, Unknown}      Entry{State: Claimed, Token: t2, Lease: l, TTL: d, Data: b}
+//
+// # Implementing a store
+//
+// [Stored.Swap] is the reference implementation of the compare-and-swap rules. A store that can
+// run Go code while it holds a lock should call it; other stores must reproduce it on their server.
+// Every store must pass the conformance suite in package storetest.
+package driver
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"time"
+)
+
+// A Store holds entries until they expire.
+//
+// All methods are safe for concurrent use and respect their context's deadline. Data slices are
+// shared between the caller and the store, so neither may modify one after passing or receiving it.
+type Store interface {
+	// Swap atomically applies next to the entry for id if that entry has the expected version,
+	// normally in one round trip. The zero Version expects that no entry exists. Zero fields in
+	// next keep their stored values, and the zero Entry deletes the entry.
+	//
+	// If the version does not match, Swap changes nothing and returns the current entry, with
+	// swapped set to false. Swap is idempotent, so it can be retried after a lost reply: swapped
+	// is also true if the entry already has the token and state that next would give it, or if
+	// next is a deletion and no entry exists.
+	//
+	// A full store rejects new IDs with ErrFull, but accepts changes to existing entries. An error
+	// that wraps ErrNotApplied guarantees that nothing changed. After any other error, the change
+	// may have been applied or may still be applied later.
+	Swap(ctx context.Context, id ID, expected Version, next Entry) (found Entry, swapped bool, err error)
+
+	// Get returns the entry for id. A missing or expired entry is not an error: its State is Free.
+	Get(ctx context.Context, id ID) (Entry, error)
+
+	// List returns one page of the entries whose state is filter, or of all entries if filter is
+	// Free. Pass an empty cursor for the first page, and the returned next for each later page,
+	// until next is empty. A malformed cursor results in ErrCursor.
+	//
+	// Each call examines about limit entries before filtering, so any page may be empty. An entry
+	// that exists throughout the iteration is returned at least once. List skips internal IDs and
+	// omits Data larger than MaxListedData; use Get to read those.
+	List(ctx context.Context, filter State, cursor string, limit int) (entries []Entry, next string, err error)
+
+	// Close releases the store's resources in this process. It may be called more than once.
+	// After Close, the other methods return ErrClosed.
+	Close() error
+}
+
+// A Checker is a Store that can detect problems that Swap does not reveal, such as a server that
+// is configured to evict entries.
+type Checker interface {
+	// Check returns warnings for the operator. An error means that the store cannot be relied on.
+	Check(ctx context.Context) (warnings []string, err error)
+}
+
+// Errors returned by a Store. They are usually wrapped, so test for them with [errors.Is].
+var (
+	// ErrFull means that the store is working but has no capacity for a new ID.
+	ErrFull = errors.New("store is full")
+	// ErrUnreadable means that the stored value is corrupt, cannot be decrypted, or was written
+	// by another program or an incompatible version. Such an ID must never be treated as free.
+	ErrUnreadable = errors.New("stored entry is unreadable")
+	// ErrClosed means that Close has been called.
+	ErrClosed = errors.New("store is closed")
+	// ErrCursor means that the cursor passed to List is malformed.
+	ErrCursor = errors.New("invalid cursor")
+	// ErrUnsafe means that the server is configured in a way that can lose acknowledged writes.
+	ErrUnsafe = errors.New("store may lose claims")
+	// ErrNotApplied accompanies another error and guarantees that the call changed nothing.
+	ErrNotApplied = errors.New("not applied")
+)
+
+// MaxListedData is the size in bytes of the largest Data that List includes in an entry.
+const MaxListedData = 64 << 10
+
+// An Entry is the value stored for an ID. In an entry passed to Swap, zero fields keep their
+// stored values.
+type Entry struct {
+	// ID is set by the store, and ignored by Swap.
+	ID    ID
+	State State
+	// Token identifies the holder. A caller that modifies an entry other than its own claim must
+	// set a new token, unless it only renews the lease.
+	Token Token
+	// Lease is the time until a claim becomes Unknown, and TTL is the time until the entry
+	// expires. Both are measured by the store's clock and rounded up to milliseconds. A claim's
+	// TTL is extended to cover its lease. Returned entries carry the remaining times, and Lease is
+	// zero unless State is Claimed.
+	Lease, TTL time.Duration
+	// Data is opaque to the store. It is an encoded dedup.Record, except under internal IDs.
+	Data []byte
+	// Size is the stored length of Data in bytes, after compression and encryption. The store
+	// sets it even if List omits Data.
+	Size int
+}
+
+// Version returns the version that a Swap must expect in order to modify e.
+func (e Entry) Version() Version { return Version{e.Token, e.State} }
+
+// A Version is the part of an entry that Swap compares. The zero Version matches a free ID.
+//
+// A claim whose lease has expired is returned as Unknown, but matches both Claimed and Unknown.
+// Its holder can therefore still renew or complete it until another caller takes it over.
+type Version struct {
+	Token Token
+	State State
+}
+
+// State is the stage of an operation's lifecycle. Stores persist the numeric values.
+type State byte
+
+// The states of an entry.
+const (
+	Free     State = iota // no entry exists
+	Claimed               // a request is in progress
+	Unknown               // the request ended or its lease expired, and its outcome is unknown
+	Recorded              // the request completed, and Data holds its response
+)
+
+// An ID is the key of an entry.
+//
+// An operation's ID is the SHA-256 of its scope and idempotency key, encoded as 43 characters of
+// unpadded base64url (RFC 4648, section 5), so it reveals nothing that the client sent. All other
+// IDs are internal and begin with a dot.
+type ID string
+
+// A Token is a fencing token: 128 random bits in unpadded base64url. Swap rejects a holder whose
+// token has been replaced.
+type Token string
+
+// TokenLength is the length of every Token in bytes.
+const TokenLength = 22
+
+// NewToken returns a new random Token.
+func NewToken() Token {
+	var b [16]byte
+	rand.Read(b[:]) // never returns an error
+	return Token(base64.RawURLEncoding.EncodeToString(b[:]))
+}
