@@ -20,8 +20,8 @@ const (
 // maxRatio is the highest compression ratio accepted for large entries.
 const maxRatio = 256
 
-// maxInflated limits the decompressed size of n bytes, as a defense against decompression bombs.
-func maxInflated(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
+// maxDecompressed limits the decompressed size of n bytes, as a defense against decompression bombs.
+func maxDecompressed(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
 // encoded wraps a store to compress and encrypt Data as configured.
 //
@@ -35,11 +35,11 @@ type encoded struct {
 
 // An encoding converts Data to and from its stored form.
 type encoding struct {
-	ring     keyRing
-	plain    bool         // whether unencrypted data is accepted
-	above    setting.Size // compression threshold; 0 disables compression
-	deflater *zstd.Encoder
-	inflater *zstd.Decoder
+	ring          keyRing
+	acceptPlain   bool         // whether unencrypted data is accepted
+	compressAbove setting.Size // compression threshold; 0 disables compression
+	compressor    *zstd.Encoder
+	decompressor  *zstd.Decoder
 }
 
 // newEncoding returns the configured encoding. It fails if an encryption key is unreadable or invalid.
@@ -58,16 +58,16 @@ func newEncoding(c Config) (*encoding, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create decompressor: %w", err)
 	}
-	return &encoding{ring: ring, plain: len(ring) == 0 || c.Encryption.AcceptPlain, above: c.CompressAbove, deflater: deflater, inflater: inflater}, nil
+	return &encoding{ring: ring, acceptPlain: len(ring) == 0 || c.Encryption.AcceptPlain, compressAbove: c.CompressAbove, compressor: deflater, decompressor: inflater}, nil
 }
 
 // Swap implements driver.Store. It returns driver.ErrUnreadable if it finds a record that cannot be
 // decoded.
-func (s encoded) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.Data != nil {
 		next.Data = s.encode(id, next.Data)
 	}
-	found, swapped, err := s.Store.Swap(ctx, id, seen, next)
+	found, swapped, err := s.Store.Swap(ctx, id, expected, next)
 	if err != nil || found.Data == nil {
 		return found, swapped, err
 	}
@@ -88,8 +88,8 @@ func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 }
 
 // List implements driver.Store.
-func (s encoded) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
-	entries, next, err := s.Store.List(ctx, only, cursor, limit)
+func (s encoded) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+	entries, next, err := s.Store.List(ctx, filter, cursor, limit)
 	for i := range entries {
 		entries[i].Data, _ = s.decode(entries[i].ID, entries[i].Data)
 	}
@@ -105,18 +105,18 @@ func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	_, looksCompressed := cutMagic(data, compressedMagic)
 	_, looksSealed := cutMagic(data, sealedMagic)
 	ambiguous := looksCompressed || looksSealed
-	if ambiguous || c.above > 0 && int64(len(data)) > int64(c.above) {
-		if wrapped := c.deflate(data); ambiguous || len(wrapped) < len(data) {
+	if ambiguous || c.compressAbove > 0 && int64(len(data)) > int64(c.compressAbove) {
+		if wrapped := c.compress(data); ambiguous || len(wrapped) < len(data) {
 			data = wrapped
 		}
 	}
 	return c.ring.seal(id, data)
 }
 
-// deflate wraps data in a compression envelope, padded if necessary to satisfy maxInflated.
-func (c *encoding) deflate(data []byte) []byte {
-	b := c.deflater.EncodeAll(data, []byte(compressedMagic))
-	if uint64(len(data)) <= maxInflated(len(b)-len(compressedMagic)) {
+// compress wraps data in a compression envelope, padded if necessary to satisfy maxDecompressed.
+func (c *encoding) compress(data []byte) []byte {
+	b := c.compressor.EncodeAll(data, []byte(compressedMagic))
+	if uint64(len(data)) <= maxDecompressed(len(b)-len(compressedMagic)) {
 		return b
 	}
 	const skippableFrame = 0x184D2A50 // RFC 8878, section 3.1.2
@@ -127,7 +127,7 @@ func (c *encoding) deflate(data []byte) []byte {
 }
 
 func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
-	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.plain {
+	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.acceptPlain {
 		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, set store.encryption.accept_plain until its ttl has passed: %w", driver.ErrUnreadable)
 	}
 	b, err := c.ring.open(id, b)
@@ -135,15 +135,15 @@ func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 		return nil, err
 	}
 	if rest, ok := cutMagic(b, compressedMagic); ok {
-		if b, err = c.inflate(rest); err != nil {
+		if b, err = c.decompress(rest); err != nil {
 			return nil, fmt.Errorf("decompress record: %w: %w", driver.ErrUnreadable, err)
 		}
 	}
 	return b, nil
 }
 
-// inflate decompresses a zstd frame, allocating no more than maxInflated allows.
-func (c *encoding) inflate(b []byte) ([]byte, error) {
+// decompress decompresses a zstd frame, allocating no more than maxDecompressed allows.
+func (c *encoding) decompress(b []byte) ([]byte, error) {
 	var header zstd.Header
 	if err := header.Decode(b); err != nil {
 		return nil, err
@@ -151,10 +151,10 @@ func (c *encoding) inflate(b []byte) ([]byte, error) {
 	if !header.HasFCS {
 		header.FrameContentSize = 256 // 0.1.0 omitted the size of content smaller than this
 	}
-	if header.FrameContentSize > maxInflated(len(b)) {
+	if header.FrameContentSize > maxDecompressed(len(b)) {
 		return nil, zstd.ErrDecoderSizeExceeded
 	}
-	return c.inflater.DecodeAll(b, make([]byte, 0, header.FrameContentSize))
+	return c.decompressor.DecodeAll(b, make([]byte, 0, header.FrameContentSize))
 }
 
 func cutMagic(b []byte, magic string) ([]byte, bool) {

@@ -30,10 +30,10 @@ func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above sett
 	for i, c := range encodings {
 		_, _ = c.decode("id", data) // arbitrary stored bytes must not cause a panic
 		writer := *c
-		writer.above = above
+		writer.compressAbove = above
 		stored := writer.encode("id", data)
 		for j, reader := range encodings {
-			if len(writer.ring) > len(reader.ring) || len(writer.ring) == 0 && !reader.plain {
+			if len(writer.ring) > len(reader.ring) || len(writer.ring) == 0 && !reader.acceptPlain {
 				continue
 			}
 			if got, err := reader.decode("id", stored); err != nil || !bytes.Equal(got, data) {
@@ -49,7 +49,7 @@ func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above sett
 
 func FuzzEncodingRoundTrip(f *testing.F) {
 	encodings := allEncodings(f)
-	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", string(encodings[0].deflate([]byte("nested")))} {
+	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", string(encodings[0].compress([]byte("nested")))} {
 		for _, zeros := range []uint16{0, 150, 255, 256, 1024, 65535} {
 			f.Add([]byte(prefix), zeros, uint16(0))
 			f.Add([]byte(prefix), zeros, uint16(128))

@@ -72,14 +72,14 @@ func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, re
 	t.Helper()
 	s := open(t, change)
 	record(t, s, "id", data)
-	below := store.Below(s)
+	below := store.Unwrap(s)
 	e, err := below.Get(t.Context(), "id")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return e.Data, func(id driver.ID, raw []byte) (string, error) {
 		other := open(t, change)
-		record(t, store.Below(other), id, string(raw))
+		record(t, store.Unwrap(other), id, string(raw))
 		return retried(t, other, id)
 	}
 }

@@ -52,7 +52,7 @@ func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	nonce := b[len(b) : len(b)+key.aead.NonceSize()]
 	rand.Read(nonce) // never returns an error
 	b = b[:len(b)+len(nonce)]
-	return key.aead.Seal(b, nonce, plain, associated(id, key.id))
+	return key.aead.Seal(b, nonce, plain, additionalData(id, key.id))
 }
 
 // open decrypts the output of seal. Unencrypted data is returned unchanged.
@@ -74,7 +74,7 @@ func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 		if len(rest) < size {
 			return nil, fmt.Errorf("decrypt record: data is truncated: %w", driver.ErrUnreadable)
 		}
-		plain, err := key.aead.Open(nil, rest[:size], rest[size:], associated(id, keyID))
+		plain, err := key.aead.Open(nil, rest[:size], rest[size:], additionalData(id, keyID))
 		if err != nil {
 			return nil, fmt.Errorf("decrypt record: %w: it was modified, moved, or encrypted with a different key that has the same id", driver.ErrUnreadable)
 		}
@@ -84,7 +84,7 @@ func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 }
 
 // additionalData returns the authenticated data that binds a ciphertext to its entry and key.
-func associated(id driver.ID, keyID string) []byte {
+func additionalData(id driver.ID, keyID string) []byte {
 	return []byte("idemproxy record 1\x00" + keyID + "\x00" + string(id))
 }
 
@@ -114,22 +114,22 @@ type EncryptionKey struct {
 const maxKeyID = 64
 
 func (c EncryptionConfig) validate() setting.Errors {
-	var f setting.Errors
-	f.Require(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect without keys")
+	var errs setting.Errors
+	errs.Require(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect without keys")
 	seen := make(map[string]bool)
 	for i, k := range c.Keys {
 		at := fmt.Sprintf("keys[%d].", i)
 		notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-		f.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d printable ASCII characters without spaces", maxKeyID)
-		f.Require(!seen[k.ID], at+"id", "is already used by another key")
+		errs.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d printable ASCII characters without spaces", maxKeyID)
+		errs.Require(!seen[k.ID], at+"id", "is already used by another key")
 		seen[k.ID] = true
-		f.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key: set only one of them")
-		f.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set: use 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
+		errs.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key: set only one of them")
+		errs.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set: use 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
 		if _, err := parseKey([]byte(k.Key.Reveal())); k.Key != "" && k.KeyFile == "" {
-			f.Require(err == nil, at+"key", "%v", err)
+			errs.Require(err == nil, at+"key", "%v", err)
 		}
 	}
-	return f
+	return errs
 }
 
 // keyLength is the length of an AES-256 key in bytes.

@@ -96,7 +96,7 @@ func Open(c Config) (driver.Store, error) {
 // including evictions of other applications' keys. It is always 0 for stores other than Redis.
 func Evicted(s driver.Store) int64 {
 	switch s := s.(type) {
-	case measured:
+	case instrumented:
 		return Evicted(s.Store)
 	case encoded:
 		return Evicted(s.Store)
@@ -109,15 +109,15 @@ func Evicted(s driver.Store) int64 {
 // Validate returns all validation errors, with paths relative to the section, such as "redis.url".
 // Messages never include secrets.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
-	f.Require(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
+	var errs setting.Errors
+	errs.Require(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
 	notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-	f.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be non-empty printable ASCII without spaces")
-	f.Require(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
-	f.Nest("encryption", c.Encryption.validate())
+	errs.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be non-empty printable ASCII without spaces")
+	errs.Require(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
+	errs.Nest("encryption", c.Encryption.validate())
 	sections := []struct {
 		name    string
-		faults  setting.Errors
+		errs    setting.Errors
 		isUnset bool
 	}{
 		{"memory", c.Memory.Validate(), isDefault(c.Memory, memstore.DefaultConfig())},
@@ -129,15 +129,15 @@ func (c Config) Validate() setting.Errors {
 	for _, s := range sections {
 		known = known || s.name == c.Type
 	}
-	f.Require(known, "type", "unknown store: use memory, file, redis or postgres")
+	errs.Require(known, "type", "unknown store: use memory, file, redis or postgres")
 	for _, s := range sections {
-		f.Nest(s.name, s.faults)
-		f.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or remove this section", c.Type, s.name)
+		errs.Nest(s.name, s.errs)
+		errs.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or remove this section", c.Type, s.name)
 	}
-	return f
+	return errs
 }
 
-func isDefault(section, byDefault any) bool { return reflect.DeepEqual(section, byDefault) }
+func isDefault(section, defaults any) bool { return reflect.DeepEqual(section, defaults) }
 
 // MultiInstanceWarnings returns warnings about settings that are unsafe on Kubernetes, where
 // multiple instances are likely. Paths are relative to the section.

@@ -20,8 +20,8 @@ func DefaultConfig() Config { return Config{Path: "/var/lib/idemproxy/idemproxy.
 
 // Validate returns all validation errors, with paths relative to the section.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
-	f.Require(c.Path != "" && !strings.ContainsRune(c.Path, 0), "path", "must be a file path")
-	f.Require(c.MaxSize == 0 || c.MaxSize >= setting.MiB, "max_size", "must be at least 1MiB, or 0 for no limit")
-	return f
+	var errs setting.Errors
+	errs.Require(c.Path != "" && !strings.ContainsRune(c.Path, 0), "path", "must be a file path")
+	errs.Require(c.MaxSize == 0 || c.MaxSize >= setting.MiB, "max_size", "must be at least 1MiB, or 0 for no limit")
+	return errs
 }

@@ -27,13 +27,13 @@ const (
 // A file is an open database file and its in-memory index.
 type file struct {
 	index
-	db          *bbolt.DB
-	raw         *os.File  // the file underlying db
-	last        uint64    // highest entry number; only the writer modifies this and the following fields
-	transaction int       // ID of the last durable transaction
-	written     int64     // bytes for which disk space is allocated
-	isNew       bool      // the file was missing or empty
-	changed     time.Time // modification time before the file was opened
+	db        *bbolt.DB
+	raw       *os.File  // the file underlying db
+	last      uint64    // highest entry number; only the writer modifies this and the following fields
+	txID      int       // ID of the last durable transaction
+	allocated int64     // bytes for which disk space is allocated
+	isNew     bool      // the file was missing or empty
+	modTime   time.Time // modification time before the file was opened
 
 	// committing is a lock that is held from the first write of a commit until the index matches
 	// the file. During that time, a new transaction could see data that is not yet durable.
@@ -45,12 +45,12 @@ type file struct {
 func openFile(path string, before *file) (f *file, err error) {
 	f = &file{committing: make(chan struct{}, 1)}
 	err = recoverPanics(func() error {
-		err := f.read(path)
+		err := f.loadIndex(path)
 		f.isNew = errors.Is(err, fs.ErrNotExist)
 		if err != nil && (before != nil || !f.isNew) {
 			return err
 		}
-		if before != nil && f.transaction < before.transaction {
+		if before != nil && f.txID < before.txID {
 			return fmt.Errorf("committed changes are missing: %w", driver.ErrUnreadable)
 		}
 		return f.open(path, before == nil)
@@ -71,7 +71,7 @@ func openFile(path string, before *file) (f *file, err error) {
 
 // loadIndex builds the index from the file. It opens the file read-only, because in read-write mode
 // bbolt scans all pages in a separate goroutine, where a corrupt page would crash the process.
-func (f *file) read(path string) error {
+func (f *file) loadIndex(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (f *file) read(path string) error {
 	if info.IsDir() {
 		return errors.New("is a directory; set the path to a file inside it, which will be created")
 	}
-	f.changed = info.ModTime()
+	f.modTime = info.ModTime()
 	if info.Size() == 0 {
 		return fmt.Errorf("file is empty: %w", fs.ErrNotExist)
 	}
@@ -89,7 +89,7 @@ func (f *file) read(path string) error {
 	}
 	defer db.Close()
 	return db.View(func(tx *bbolt.Tx) error {
-		f.transaction = tx.ID()
+		f.txID = tx.ID()
 		if info.Size() < tx.Size() {
 			return fmt.Errorf("file is truncated: %w", driver.ErrUnreadable)
 		}
@@ -116,7 +116,7 @@ func (f *file) add(k, v []byte) error {
 	if err != nil {
 		return err
 	}
-	f.put(digestOf(e.id), place{f.last, e.Expiry})
+	f.put(digestOf(e.id), location{f.last, e.Expiry})
 	return nil
 }
 
@@ -141,12 +141,12 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	f.written = info.Size()
+	f.allocated = info.Size()
 	err = f.db.Update(func(tx *bbolt.Tx) error {
-		if f.transaction != 0 && tx.ID() != f.transaction+1 {
+		if f.txID != 0 && tx.ID() != f.txID+1 {
 			return boltErrors.ErrTimeout // another process modified the file since loadIndex
 		}
-		f.transaction = tx.ID()
+		f.txID = tx.ID()
 		_, err := tx.CreateBucketIfNotExists([]byte(bucketName))
 		return err
 	})
@@ -194,7 +194,7 @@ func (f *file) snapshot(ctx context.Context) (*bbolt.Tx, error) {
 	}
 	defer f.unlock()
 	tx, err := f.db.Begin(false)
-	if err == nil && tx.ID() != f.transaction {
+	if err == nil && tx.ID() != f.txID {
 		_ = tx.Rollback()
 		return nil, boltErrors.ErrDatabaseNotOpen // a commit failed, so the file is about to be closed
 	}
@@ -215,16 +215,16 @@ func (f *file) isUnchanged() bool {
 // extend allocates disk space up to the offset end, for a database that currently uses size bytes.
 // It preallocates extra space if possible, but not beyond maxSize.
 func (f *file) extend(size, end, maxSize int64) error {
-	if end <= f.written {
+	if end <= f.allocated {
 		return nil
 	}
 	more := end + growth
 	if end <= maxSize {
 		more = min(more, maxSize)
 	}
-	err := f.writeZeros(max(f.written, size), more)
+	err := f.writeZeros(max(f.allocated, size), more)
 	if isFull(err) {
-		err = f.writeZeros(max(f.written, size), end)
+		err = f.writeZeros(max(f.allocated, size), end)
 	}
 	if isFull(err) {
 		return fmt.Errorf("%w: %w", driver.ErrFull, err)
@@ -239,7 +239,7 @@ func (f *file) writeZeros(from, to int64) error {
 	if err := f.raw.Sync(); err != nil {
 		return err
 	}
-	f.written = to
+	f.allocated = to
 	return nil
 }
 

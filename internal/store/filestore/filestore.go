@@ -30,21 +30,21 @@ import (
 // Changes to the wall clock have no effect while the process runs. Changes between runs shift all
 // leases and expiration times.
 type Store struct {
-	config  Config
-	timeout time.Duration
-	start   time.Time
-	behind  time.Duration // how far the clock was behind the file's modification time at Open
-	isNew   atomic.Bool   // Open created the file, and Check has not reported it yet
-	current atomic.Pointer[opened]
-	swaps   chan *pendingSwap
-	expired chan []expired
-	closing sync.Once
-	stop    chan struct{}
-	stopped sync.WaitGroup
+	config      Config
+	timeout     time.Duration
+	start       time.Time
+	clockBehind time.Duration // how far the clock was behind the file's modification time at Open
+	isNew       atomic.Bool   // Open created the file, and Check has not reported it yet
+	current     atomic.Pointer[fileState]
+	swaps       chan *pendingSwap
+	expired     chan []expiredEntry
+	closing     sync.Once
+	stop        chan struct{}
+	stopped     sync.WaitGroup
 }
 
 // fileState holds either the open file or the error that makes it unavailable.
-type opened struct {
+type fileState struct {
 	*file
 	err error
 }
@@ -52,7 +52,7 @@ type opened struct {
 // Open opens the store, creating the file and its parent directory if necessary. It fails
 // immediately if another process has the file open. timeout limits each operation.
 func Open(c Config, timeout time.Duration) (*Store, error) {
-	if err := makeFolder(filepath.Dir(c.Path)); err != nil {
+	if err := makeDir(filepath.Dir(c.Path)); err != nil {
 		return nil, err
 	}
 	f, err := openFile(c.Path, nil)
@@ -60,19 +60,19 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		config: c, timeout: timeout, start: time.Now(), behind: time.Until(f.changed),
-		swaps: make(chan *pendingSwap, batchSize), expired: make(chan []expired, 16), stop: make(chan struct{}),
+		config: c, timeout: timeout, start: time.Now(), clockBehind: time.Until(f.modTime),
+		swaps: make(chan *pendingSwap, batchSize), expired: make(chan []expiredEntry, 16), stop: make(chan struct{}),
 	}
 	s.isNew.Store(f.isNew)
-	s.current.Store(&opened{file: f})
-	s.stopped.Go(s.write)
-	s.stopped.Go(s.findExpired)
+	s.current.Store(&fileState{file: f})
+	s.stopped.Go(s.writeLoop)
+	s.stopped.Go(s.expireLoop)
 	return s, nil
 }
 
 // makeDir creates a missing directory, but not its parents. Otherwise a mistyped path or an
 // unmounted volume would silently result in an empty store.
-func makeFolder(path string) error {
+func makeDir(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return nil // openFile reports any other problem
 	}
@@ -87,23 +87,23 @@ func makeFolder(path string) error {
 
 // Swap implements driver.Store. An attempt to claim an existing ID is handled as a read, without
 // waiting for the writer.
-func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
-	if seen == (driver.Version{}) {
-		h, err := s.read(ctx, id)
+func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if expected == (driver.Version{}) {
+		stored, err := s.read(ctx, id)
 		if err != nil {
 			return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 		}
 		now := s.now()
-		switch _, change := h.Swap(now, seen, next); change {
+		switch _, change := stored.Swap(now, expected, next); change {
 		case driver.Conflict:
-			return h.Entry(id, now), false, nil
+			return stored.Entry(id, now), false, nil
 		case driver.Repeated:
 			return driver.Entry{}, true, nil
 		default:
 		}
 	}
-	sw := &pendingSwap{id: id, digest: digestOf(id), seen: seen, next: next, done: make(chan struct{})}
-	if err := s.do(ctx, sw); err != nil {
+	sw := &pendingSwap{id: id, digest: digestOf(id), expected: expected, next: next, done: make(chan struct{})}
+	if err := s.submit(ctx, sw); err != nil {
 		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	return sw.found, sw.swapped, nil
@@ -111,11 +111,11 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, nex
 
 // Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	h, err := s.read(ctx, id)
+	stored, err := s.read(ctx, id)
 	if err != nil {
 		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
-	return h.Entry(id, s.now()), nil
+	return stored.Entry(id, s.now()), nil
 }
 
 // read returns the entry for id, or nil if there is none.
@@ -124,7 +124,7 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 	if err != nil {
 		return nil, err
 	}
-	h, err := f.get(id)
+	stored, err := f.get(id)
 	if errors.Is(err, errMoved) { // wait for the current commit to update the index
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
@@ -132,9 +132,9 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 			return nil, err
 		}
 		defer f.unlock()
-		h, err = f.get(id)
+		stored, err = f.get(id)
 	}
-	return h, s.explain(err)
+	return stored, s.readError(err)
 }
 
 // begin returns the open file, or an error if the store is closed or unavailable or ctx is done.
@@ -147,7 +147,7 @@ func (s *Store) begin(ctx context.Context) (*file, error) {
 }
 
 // readError translates bbolt's error for a closed database, and returns other errors unchanged.
-func (s *Store) explain(err error) error {
+func (s *Store) readError(err error) error {
 	switch {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):
 		return err
@@ -169,7 +169,7 @@ func (s *Store) isClosed() bool {
 
 // List implements driver.Store. The cursor is the number of the last entry examined. An entry that
 // changes during the iteration gets a higher number, so it may be returned again.
-func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
+func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
@@ -191,7 +191,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 		for ; k != nil && limit > 0; k, v = c.Next() {
 			limit--
 			after = binary.BigEndian.Uint64(k)
-			if e := listed(after, v, now); e.State != driver.Free && (only == driver.Free || e.State == only) {
+			if e := listedEntry(after, v, now); e.State != driver.Free && (filter == driver.Free || e.State == filter) {
 				page = append(page, e)
 			}
 		}
@@ -201,14 +201,14 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 		return nil
 	})
 	if err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", s.explain(err))
+		return nil, "", fmt.Errorf("list entries: %w", s.readError(err))
 	}
 	return page, next, nil
 }
 
 // listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or
 // corrupt.
-func listed(number uint64, value []byte, now int64) driver.Entry {
+func listedEntry(number uint64, value []byte, now int64) driver.Entry {
 	st, err := decode(number, value)
 	if err != nil || !driver.IsListed(st.id) {
 		return driver.Entry{}
@@ -229,8 +229,8 @@ func (s *Store) Check(context.Context) (warnings []string, err error) {
 	if s.isNew.Swap(false) {
 		warnings = append(warnings, fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore it; otherwise completed requests may be executed again", s.config.Path))
 	}
-	if s.behind >= time.Second {
-		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s: correct the clock and restart. Records written until then will expire too early by that amount, so their requests may be executed again", s.behind.Round(time.Second), s.config.Path))
+	if s.clockBehind >= time.Second {
+		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s: correct the clock and restart. Records written until then will expire too early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path))
 	}
 	return warnings, nil
 }
@@ -259,20 +259,20 @@ func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).M
 var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
 // get returns a copy of the entry for id, or nil if there is none.
-func (f *file) get(id driver.ID) (h *driver.Stored, err error) {
+func (f *file) get(id driver.ID) (stored *driver.Stored, err error) {
 	p := f.find(digestOf(id))
 	if p.number == 0 {
 		return nil, nil
 	}
 	err = recoverPanics(func() error {
 		return f.db.View(func(tx *bbolt.Tx) error {
-			if h, err = load(tx, p.number); err == nil {
-				h.Data = bytes.Clone(h.Data)
+			if stored, err = load(tx, p.number); err == nil {
+				stored.Data = bytes.Clone(stored.Data)
 			}
 			return err
 		})
 	})
-	return h, err
+	return stored, err
 }
 
 // load returns the entry with the given number. Its Data is memory-mapped and valid only until tx

@@ -12,7 +12,7 @@ import (
 
 // reservedSpace is the number of bytes that must remain free after an entry grows. A new ID must
 // leave twice as much.
-const spareRoom = 256 << 10
+const reservedSpace = 256 << 10
 
 // A transaction is a write transaction and its pending index updates.
 type transaction struct {
@@ -21,28 +21,28 @@ type transaction struct {
 	entries *bbolt.Bucket
 	now     int64
 	maxSize int64
-	grown   int64            // estimated bytes needed so far
-	changed map[digest]place // applied to the index after the commit
-	err     error            // accumulated write errors
+	grown   int64               // estimated bytes needed so far
+	changed map[digest]location // applied to the index after the commit
+	err     error               // accumulated write errors
 }
 
 // commit applies as many swaps from batch as fit in one transaction, and deletes the expired
 // entries in old. It returns the number of swaps processed.
-func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err error) {
+func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int, err error) {
 	err = recoverPanics(func() error {
 		tx, err := f.db.Begin(true)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = tx.Rollback() }()
-		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: s.now(), maxSize: int64(s.config.MaxSize), changed: map[digest]place{}}
+		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: s.now(), maxSize: int64(s.config.MaxSize), changed: map[digest]location{}}
 		t.entries.FillPercent = 0.9 // entries are appended, so pages can be nearly full
 		for n < len(batch) && t.swap(batch[n]) {
 			n++
 		}
 		for _, e := range old {
 			if p := t.find(e.digest); p.number == e.number {
-				t.replace(e.digest, p, place{}, nil)
+				t.replace(e.digest, p, location{}, nil)
 			}
 		}
 		if t.err != nil || len(t.changed) == 0 {
@@ -54,7 +54,7 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expired) (n int, err
 		if err := tx.Commit(); err != nil {
 			return err
 		}
-		f.transaction = id
+		f.txID = id
 		f.update(t.changed)
 		return nil
 	})
@@ -74,7 +74,7 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 			return true
 		}
 	}
-	then, change := before.Swap(t.now, sw.seen, sw.next)
+	updated, change := before.Swap(t.now, sw.expected, sw.next)
 	sw.swapped = change != driver.Conflict
 	switch change {
 	case driver.Conflict:
@@ -82,11 +82,11 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 		sw.found.Data = bytes.Clone(sw.found.Data)
 	case driver.Repeated:
 	case driver.Removed:
-		t.replace(sw.digest, old, place{}, nil)
+		t.replace(sw.digest, old, location{}, nil)
 	case driver.Put:
 		number := t.file.last + 1
-		value := encode(number, sw.id, then)
-		if err := t.grow(len(value), before, then); err != nil {
+		value := encode(number, sw.id, updated)
+		if err := t.grow(len(value), before, updated); err != nil {
 			if t.grown > 0 && errors.Is(err, driver.ErrFull) {
 				return false
 			}
@@ -94,7 +94,7 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 			return true
 		}
 		t.file.last = number
-		t.replace(sw.digest, old, place{number, then.Expiry}, value)
+		t.replace(sw.digest, old, location{number, updated.Expiry}, value)
 	}
 	return true
 }
@@ -112,9 +112,9 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	end, spare := t.Size()+need, int64(0)
 	switch {
 	case old == nil:
-		spare = 2 * spareRoom
+		spare = 2 * reservedSpace
 	case len(next.Data) > len(old.Data):
-		spare = spareRoom
+		spare = reservedSpace
 	}
 	stats := t.file.db.Stats() // the previous transaction's pending pages are free by now
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
@@ -133,7 +133,7 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 }
 
 // find returns an ID's location, taking this transaction's changes into account.
-func (t *transaction) find(d digest) place {
+func (t *transaction) find(d digest) location {
 	if p, ok := t.changed[d]; ok {
 		return p
 	}
@@ -142,7 +142,7 @@ func (t *transaction) find(d digest) place {
 
 // replace deletes the entry at old and writes value at next. Either location may be zero. Errors
 // accumulate in t.err.
-func (t *transaction) replace(d digest, old, next place, value []byte) {
+func (t *transaction) replace(d digest, old, next location, value []byte) {
 	var err error
 	n := t.entries.Sequence()
 	if old.number != 0 {

@@ -12,20 +12,20 @@ import (
 )
 
 const (
-	batchSize    = 512             // maximum swaps per transaction
-	removedEach  = 32              // expired entries deleted per transaction, plus one per swap
-	cleanUpEvery = 2 * time.Second // time between scans for expired entries
-	reopenEvery  = 3 * time.Second // time between attempts to reopen a failed file
+	batchSize      = 512             // maximum swaps per transaction
+	expireBatch    = 32              // expired entries deleted per transaction, plus one per swap
+	expireInterval = 2 * time.Second // time between scans for expired entries
+	reopenInterval = 3 * time.Second // time between attempts to reopen a failed file
 )
 
 // A pendingSwap is a Swap queued for the writer.
 type pendingSwap struct {
-	id     driver.ID
-	digest digest
-	seen   driver.Version
-	next   driver.Entry
-	taken  atomic.Bool // set by the writer or by the caller giving up, whichever comes first
-	done   chan struct{}
+	id       driver.ID
+	digest   digest
+	expected driver.Version
+	next     driver.Entry
+	taken    atomic.Bool // set by the writer or by the caller giving up, whichever comes first
+	done     chan struct{}
 
 	// The result is valid once done is closed.
 	found   driver.Entry
@@ -36,7 +36,7 @@ type pendingSwap struct {
 func (sw *pendingSwap) fail(err error) { sw.found, sw.swapped, sw.err = driver.Entry{}, false, err }
 
 // submit queues sw for the writer and waits until it is committed.
-func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
+func (s *Store) submit(ctx context.Context, sw *pendingSwap) error {
 	if _, err := s.begin(ctx); err != nil {
 		return err
 	}
@@ -70,13 +70,13 @@ func (s *Store) do(ctx context.Context, sw *pendingSwap) error {
 
 // writeLoop is the only goroutine that modifies the file. It implements group commit without a
 // timer: swaps that arrive during one commit share the next transaction.
-func (s *Store) write() {
-	reopen := time.NewTicker(reopenEvery)
+func (s *Store) writeLoop() {
+	reopen := time.NewTicker(reopenInterval)
 	defer reopen.Stop()
 	f := s.current.Load().file
 	for {
 		var batch []*pendingSwap
-		var old []expired
+		var old []expiredEntry
 		select {
 		case <-s.stop:
 			return
@@ -86,15 +86,15 @@ func (s *Store) write() {
 		case <-reopen.C:
 			if s.current.Load().err != nil {
 				f = s.reopen(f)
-				reopen.Reset(reopenEvery)
+				reopen.Reset(reopenInterval)
 			}
 			continue
 		}
-		for len(old) < removedEach+len(batch) && len(s.expired) > 0 {
+		for len(old) < expireBatch+len(batch) && len(s.expired) > 0 {
 			old = append(old, <-s.expired...)
 		}
 		if err := s.commitAll(f, batch, old); err != nil {
-			s.current.Store(&opened{err: driver.NotApplied(s.failed(err))})
+			s.current.Store(&fileState{err: driver.NotApplied(s.failed(err))})
 			_ = f.close()
 			f = s.reopen(f)
 		}
@@ -120,26 +120,26 @@ func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 func (s *Store) reopen(before *file) *file {
 	f, err := openFile(s.config.Path, before)
 	if err != nil {
-		s.current.Store(&opened{err: driver.NotApplied(s.failed(err))})
+		s.current.Store(&fileState{err: driver.NotApplied(s.failed(err))})
 		return before
 	}
-	s.current.Store(&opened{file: f})
+	s.current.Store(&fileState{file: f})
 	return f
 }
 
 func (s *Store) failed(err error) error {
-	return fmt.Errorf("%s failed and will be reopened every %v; if the error persists, check the disk: %w", s.config.Path, reopenEvery, err)
+	return fmt.Errorf("%s failed and will be reopened every %v; if the error persists, check the disk: %w", s.config.Path, reopenInterval, err)
 }
 
 // commitAll applies batch, in one transaction if possible, and deletes the expired entries in old.
 // An error means that the file must be reopened before further use.
-func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
+func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expiredEntry) error {
 	if err := s.current.Load().err; err != nil {
 		finish(batch, err)
 		return nil
 	}
-	for most := len(batch); len(batch) > 0 || len(old) > 0; old = nil {
-		n, err := s.commit(f, batch[:min(most, len(batch))], old)
+	for batchLimit := len(batch); len(batch) > 0 || len(old) > 0; old = nil {
+		n, err := s.commit(f, batch[:min(batchLimit, len(batch))], old)
 		switch {
 		case err == nil:
 		case !f.isUnchanged():
@@ -150,7 +150,7 @@ func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expired) error {
 			finish(batch, driver.NotApplied(s.failed(err)))
 			return err
 		case n+len(old) > 1:
-			most = 1 // retry individually, so that one large swap does not fail the others
+			batchLimit = 1 // retry individually, so that one large swap does not fail the others
 			continue
 		default:
 			err = driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
@@ -172,8 +172,8 @@ func finish(batch []*pendingSwap, err error) {
 }
 
 // expireLoop periodically scans the index and sends expired entries to the writer for deletion.
-func (s *Store) findExpired() {
-	ticker := time.NewTicker(cleanUpEvery)
+func (s *Store) expireLoop() {
+	ticker := time.NewTicker(expireInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -185,9 +185,9 @@ func (s *Store) findExpired() {
 		if f == nil {
 			continue
 		}
-		for some := range slices.Chunk(f.expired(s.now()), removedEach) {
+		for chunk := range slices.Chunk(f.expired(s.now()), expireBatch) {
 			select {
-			case s.expired <- some:
+			case s.expired <- chunk:
 			case <-s.stop:
 				return
 			}

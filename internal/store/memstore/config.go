@@ -26,9 +26,9 @@ func DefaultConfig() Config {
 
 // Validate returns all validation errors, with paths relative to the section.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
-	f.Require(c.MaxEntries > 0, "max_entries", "must be greater than 0")
-	f.Require(c.MaxBytes >= 0, "max_bytes", "must not be negative")
-	f.Require(c.CleanupInterval > 0, "cleanup_interval", "must be greater than 0")
-	return f
+	var errs setting.Errors
+	errs.Require(c.MaxEntries > 0, "max_entries", "must be greater than 0")
+	errs.Require(c.MaxBytes >= 0, "max_bytes", "must not be negative")
+	errs.Require(c.CleanupInterval > 0, "cleanup_interval", "must be greater than 0")
+	return errs
 }

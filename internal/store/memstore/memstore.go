@@ -40,21 +40,21 @@ func Open(c Config) *Store {
 		s.shards[i].usage, s.shards[i].now = &s.usage, s.now
 		s.shards[i].clear()
 	}
-	go s.cleanUp(c.CleanupInterval)
+	go s.expireLoop(c.CleanupInterval)
 	return s
 }
 
 // Swap implements driver.Store. A swap that changes nothing takes only a read lock.
-func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	sh, d := s.shard(id)
-	if found, change := sh.look(id, d, seen, next); change == driver.Conflict || change == driver.Repeated {
+	if found, change := sh.peek(id, d, expected, next); change == driver.Conflict || change == driver.Repeated {
 		return found, change == driver.Repeated, nil
 	}
 	for nothingExpired := false; ; nothingExpired = !s.removeExpired() {
-		found, change, fits := sh.swap(id, d, seen, next)
+		found, change, fits := sh.swap(id, d, expected, next)
 		if fits {
 			return found, change != driver.Conflict, nil
 		}
@@ -75,25 +75,25 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 
 // List implements driver.Store. The cursor is a shard index and the number of entries remaining in
 // that shard.
-func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
 	n, left := 0, -1
 	if cursor != "" {
 		number, rest, _ := strings.Cut(cursor, " ")
-		var err, bad error
+		var err, leftErr error
 		n, err = strconv.Atoi(number)
-		left, bad = strconv.Atoi(rest)
-		if err != nil || bad != nil || n < 0 || n >= shards || left < 0 {
+		left, leftErr = strconv.Atoi(rest)
+		if err != nil || leftErr != nil || n < 0 || n >= shards || left < 0 {
 			return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
 		}
 	}
 	var page []driver.Entry
 	for ; n < shards; n, left = n+1, -1 {
-		var looked int
-		page, looked, left = s.shards[n].listSome(page, only, left, limit)
-		if limit -= looked; left > 0 {
+		var examined int
+		page, examined, left = s.shards[n].list(page, filter, left, limit)
+		if limit -= examined; left > 0 {
 			return page, fmt.Sprintf("%d %d", n, left), nil
 		}
 	}
@@ -115,15 +115,15 @@ func (s *Store) Close() error {
 // removeExpired deletes one batch of expired entries from each shard, and reports whether it
 // deleted any.
 func (s *Store) removeExpired() bool {
-	some := false
+	removed := false
 	for i := range s.shards {
-		some = s.shards[i].removeExpired() || some
+		removed = s.shards[i].removeExpired() || removed
 	}
-	return some
+	return removed
 }
 
 // expireLoop deletes expired entries periodically until the store is closed.
-func (s *Store) cleanUp(interval time.Duration) {
+func (s *Store) expireLoop(interval time.Duration) {
 	defer close(s.stopped)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

@@ -32,8 +32,8 @@ func TestFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, memstore.Config{MaxEntries: 2, MaxBytes: 10 * setting.KiB, CleanupInterval: time.Hour})
 		claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}
-		swap := func(id driver.ID, seen driver.Version, next driver.Entry) error {
-			_, swapped, err := s.Swap(t.Context(), id, seen, next)
+		swap := func(id driver.ID, expected driver.Version, next driver.Entry) error {
+			_, swapped, err := s.Swap(t.Context(), id, expected, next)
 			if err == nil && !swapped {
 				t.Fatalf("Swap(%s): got a conflict, want success", id)
 			}
@@ -126,10 +126,10 @@ func TestRenewedWhileReleased(t *testing.T) {
 		default:
 		}
 		for _, change := range []struct {
-			seen driver.Version
-			next driver.Entry
+			expected driver.Version
+			next     driver.Entry
 		}{{driver.Version{}, claim}, {claim.Version(), driver.Entry{}}} {
-			if _, swapped, err := s.Swap(t.Context(), "id", change.seen, change.next); err != nil || !swapped {
+			if _, swapped, err := s.Swap(t.Context(), "id", change.expected, change.next); err != nil || !swapped {
 				t.Fatalf("Swap: got %v, %v; want success", swapped, err)
 			}
 		}

@@ -20,27 +20,27 @@ type shard struct {
 func (s *shard) clear() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, h := range s.table.items {
-		s.usage.remove(h.size())
+	for _, it := range s.table.items {
+		s.usage.remove(it.size())
 	}
-	s.table = table{places: make(map[digest]int32)}
-	s.noteEarliest()
+	s.table = table{slots: make(map[digest]int32)}
+	s.updateEarliest()
 }
 
 // get returns the entry for id.
 func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	h := s.table.find(d)
-	return h.Entry(id, s.now())
+	it := s.table.find(d)
+	return it.Entry(id, s.now())
 }
 
 // peek evaluates a Swap without applying it. On a conflict, it returns the current entry.
-func (s *shard) look(id driver.ID, d digest, seen driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
+func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	now, found := s.now(), s.table.find(d)
-	_, change := found.Swap(now, seen, next)
+	_, change := found.Swap(now, expected, next)
 	if change == driver.Conflict {
 		return found.Entry(id, now), change
 	}
@@ -48,46 +48,46 @@ func (s *shard) look(id driver.ID, d digest, seen driver.Version, next driver.En
 }
 
 // swap applies a Swap. fits is false if the store has no capacity for a new entry.
-func (s *shard) swap(id driver.ID, d digest, seen driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
+func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, old := s.now(), s.table.find(d)
-	then, change := old.Swap(now, seen, next)
-	place, there := s.table.places[d]
+	updated, change := old.Swap(now, expected, next)
+	slot, exists := s.table.slots[d]
 	switch {
 	case change == driver.Conflict:
 		return old.Entry(id, now), change, true
 	case change == driver.Repeated:
 		return found, change, true
 	case change == driver.Put && old.Alive(now):
-		s.replace(place, newItem(id, then))
+		s.replace(slot, newItem(id, updated))
 		return found, change, true
-	case there:
-		s.remove(place)
+	case exists:
+		s.remove(slot)
 	}
-	return found, change, change == driver.Removed || s.add(d, newItem(id, then))
+	return found, change, change == driver.Removed || s.add(d, newItem(id, updated))
 }
 
 // add inserts a new item, or returns false if the store is full.
-func (s *shard) add(d digest, h item) bool {
-	if !s.usage.add(h.size()) {
+func (s *shard) add(d digest, it item) bool {
+	if !s.usage.add(it.size()) {
 		return false
 	}
-	s.table.add(d, h)
-	s.noteEarliest()
+	s.table.add(d, it)
+	s.updateEarliest()
 	return true
 }
 
-func (s *shard) replace(place int32, h item) {
-	s.usage.grow(h.size() - s.table.items[place].size())
-	s.table.replace(place, h)
-	s.noteEarliest()
+func (s *shard) replace(slot int32, it item) {
+	s.usage.grow(it.size() - s.table.items[slot].size())
+	s.table.replace(slot, it)
+	s.updateEarliest()
 }
 
-func (s *shard) remove(place int32) {
-	s.usage.remove(s.table.items[place].size())
-	s.table.remove(place)
-	s.noteEarliest()
+func (s *shard) remove(slot int32) {
+	s.usage.remove(s.table.items[slot].size())
+	s.table.remove(slot)
+	s.updateEarliest()
 }
 
 // list examines up to limit of the first left items, or of all items if left is -1, and appends the
@@ -95,19 +95,19 @@ func (s *shard) remove(place int32) {
 //
 // It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
 // only moves the last item to a lower slot.
-func (s *shard) listSome(page []driver.Entry, only driver.State, left, limit int) ([]driver.Entry, int, int) {
+func (s *shard) list(page []driver.Entry, filter driver.State, left, limit int) ([]driver.Entry, int, int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	now, looked := s.now(), 0
+	now, examined := s.now(), 0
 	if left < 0 || left > len(s.table.items) {
 		left = len(s.table.items)
 	}
-	for ; left > 0 && looked < limit; looked++ {
+	for ; left > 0 && examined < limit; examined++ {
 		left--
-		h := &s.table.items[left]
-		stored := h.stored()
-		e := stored.Entry(driver.ID(h.id()), now)
-		if e.State == driver.Free || only != driver.Free && e.State != only || !driver.IsListed(e.ID) {
+		it := &s.table.items[left]
+		stored := it.stored()
+		e := stored.Entry(driver.ID(it.id()), now)
+		if e.State == driver.Free || filter != driver.Free && e.State != filter || !driver.IsListed(e.ID) {
 			continue
 		}
 		if e.Size > driver.MaxListedData {
@@ -115,11 +115,11 @@ func (s *shard) listSome(page []driver.Entry, only driver.State, left, limit int
 		}
 		page = append(page, e)
 	}
-	return page, looked, left
+	return page, examined, left
 }
 
 // expireBatch limits the number of expired entries deleted per lock acquisition.
-const removedAtOnce = 32
+const expireBatch = 32
 
 // removeExpired deletes up to expireBatch expired entries, and reports whether it deleted any.
 func (s *shard) removeExpired() bool {
@@ -129,13 +129,13 @@ func (s *shard) removeExpired() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n, now := 0, s.now()
-	for ; n < removedAtOnce && s.table.earliest() <= now; n++ {
+	for ; n < expireBatch && s.table.earliest() <= now; n++ {
 		s.remove(s.table.byExpiry[0])
 	}
 	return n > 0
 }
 
-func (s *shard) noteEarliest() { s.earliest.Store(s.table.earliest()) }
+func (s *shard) updateEarliest() { s.earliest.Store(s.table.earliest()) }
 
 // usage tracks the total size of all shards against the store's limits.
 type usage struct {

@@ -23,21 +23,21 @@ type item struct {
 	state            driver.State
 }
 
-func newItem(id driver.ID, h driver.Stored) item {
-	b := make([]byte, 0, len(id)+len(h.Token)+len(h.Data))
-	b = append(append(append(b, id...), h.Token...), h.Data...)
-	return item{bytes: b, leaseEnd: h.LeaseEnd, expiry: h.Expiry, idLength: uint16(len(id)), tokenLength: uint8(len(h.Token)), state: h.State}
+func newItem(id driver.ID, it driver.Stored) item {
+	b := make([]byte, 0, len(id)+len(it.Token)+len(it.Data))
+	b = append(append(append(b, id...), it.Token...), it.Data...)
+	return item{bytes: b, leaseEnd: it.LeaseEnd, expiry: it.Expiry, idLength: uint16(len(id)), tokenLength: uint8(len(it.Token)), state: it.State}
 }
 
-func (h *item) id() []byte { return h.bytes[:h.idLength] }
+func (it *item) id() []byte { return it.bytes[:it.idLength] }
 
-func (h *item) stored() driver.Stored {
-	data := int(h.idLength) + int(h.tokenLength)
-	return driver.Stored{State: h.state, Token: driver.Token(h.bytes[h.idLength:data]), LeaseEnd: h.leaseEnd, Expiry: h.expiry, Data: h.bytes[data:]}
+func (it *item) stored() driver.Stored {
+	data := int(it.idLength) + int(it.tokenLength)
+	return driver.Stored{State: it.state, Token: driver.Token(it.bytes[it.idLength:data]), LeaseEnd: it.leaseEnd, Expiry: it.expiry, Data: it.bytes[data:]}
 }
 
 // size returns the number of bytes that the item counts toward Config.MaxBytes.
-func (h *item) size() int64 { return int64(len(h.bytes)) + entryOverhead }
+func (it *item) size() int64 { return int64(len(it.bytes)) + entryOverhead }
 
 // A digest is a pointer-free map key for an ID.
 type digest [sha256.Size]byte
@@ -47,14 +47,14 @@ func digestOf(id []byte) digest { return sha256.Sum256(id) }
 // A table holds a shard's entries. A slot is an index into items.
 type table struct {
 	items    []item
-	places   map[digest]int32
+	slots    map[digest]int32
 	byExpiry []int32 // min-heap of slots, ordered by expiration time
 }
 
 // find returns the entry for d, even if it has expired, or the zero Stored if there is none.
 func (t *table) find(d digest) driver.Stored {
-	if place, there := t.places[d]; there {
-		return t.items[place].stored()
+	if slot, exists := t.slots[d]; exists {
+		return t.items[slot].stored()
 	}
 	return driver.Stored{}
 }
@@ -67,26 +67,26 @@ func (t *table) earliest() int64 {
 	return t.items[t.byExpiry[0]].expiry
 }
 
-func (t *table) add(d digest, h item) {
-	t.places[d] = int32(len(t.items))
-	t.items = append(t.items, h)
+func (t *table) add(d digest, it item) {
+	t.slots[d] = int32(len(t.items))
+	t.items = append(t.items, it)
 	heap.Push(t, nil)
 }
 
-func (t *table) replace(place int32, h item) {
-	h.heapIndex = t.items[place].heapIndex
-	t.items[place] = h
-	heap.Fix(t, int(h.heapIndex))
+func (t *table) replace(slot int32, it item) {
+	it.heapIndex = t.items[slot].heapIndex
+	t.items[slot] = it
+	heap.Fix(t, int(it.heapIndex))
 }
 
 // remove deletes the item in slot, and moves the last item into the gap.
-func (t *table) remove(place int32) {
-	heap.Remove(t, int(t.items[place].heapIndex))
-	delete(t.places, digestOf(t.items[place].id()))
+func (t *table) remove(slot int32) {
+	heap.Remove(t, int(t.items[slot].heapIndex))
+	delete(t.slots, digestOf(t.items[slot].id()))
 	last := len(t.items) - 1
-	if int(place) != last {
+	if int(slot) != last {
 		moved := t.items[last]
-		t.items[place], t.places[digestOf(moved.id())], t.byExpiry[moved.heapIndex] = moved, place, place
+		t.items[slot], t.slots[digestOf(moved.id())], t.byExpiry[moved.heapIndex] = moved, slot, slot
 	}
 	t.items[last] = item{}
 	t.items = t.items[:last]

@@ -13,23 +13,23 @@ import (
 )
 
 const (
-	purgedAtOnce = 500
+	purgeBatch   = 500
 	purgeTimeout = 10 * time.Second
 	// fullPurgeEvery is how often a purge restarts from the oldest entry, to pick up rows that were
 	// locked earlier. The other purges resume where the previous one stopped, because a
 	// long-running transaction anywhere in the database keeps deleted rows in the index, and every
 	// purge would have to scan them again.
-	wholePurge = 10
+	fullPurgeEvery = 10
 )
 
 // health holds the state that Check reports.
 type health struct {
 	server atomic.Pointer[[]string] // warnings about the server's settings, cached once the table exists
 
-	mu     sync.Mutex
-	purge  error // first error of the current run of failed purges, or nil
-	since  time.Time
-	report func(took time.Duration, err error)
+	mu       sync.Mutex
+	purgeErr error // first error of the current run of failed purges, or nil
+	since    time.Time
+	report   func(took time.Duration, err error)
 }
 
 // OnPurge registers a function to call with the duration and result of each purge of expired rows.
@@ -45,32 +45,32 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	h := &s.health
 	warnings := h.server.Load()
 	if warnings == nil {
-		warnings = s.look(ctx)
+		warnings = s.checkServer(ctx)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.purge == nil {
+	if h.purgeErr == nil {
 		return *warnings, nil
 	}
 	// Each distinct warning is logged once, so including the hours repeats this one hourly.
 	hours := time.Since(h.since).Truncate(time.Hour)
-	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purge)), nil
+	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)), nil
 }
 
 // checkServer returns warnings about server settings that can lose or duplicate claims.
-func (s *Store) look(ctx context.Context) *[]string {
+func (s *Store) checkServer(ctx context.Context) *[]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	syncs, copied := true, false
-	err := s.queryRow(ctx, s.sql.look, nil, &syncs, &copied)
+	fsync, bidirectional := true, false
+	err := s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional)
 	var warnings []string
-	if !syncs {
+	if !fsync {
 		warnings = append(warnings, "PostgreSQL MAY LOSE CLAIMS if its host crashes, which causes duplicate executions: fsync is off, turn it on")
 	}
-	if copied {
+	if bidirectional {
 		warnings = append(warnings, "PostgreSQL REPLICATES BOTH WAYS, so a key that reaches two servers concurrently is executed twice: connect all idemproxy instances to the same server, or exclude the table from replication")
 	}
-	if s.found.Load() && (err == nil || sqlState(err) != "" && !mayPass(err)) {
+	if s.tableSeen.Load() && (err == nil || sqlState(err) != "" && !isTransient(err)) {
 		s.health.server.Store(&warnings)
 	}
 	return &warnings
@@ -78,8 +78,8 @@ func (s *Store) look(ctx context.Context) *[]string {
 
 // recordPurge records the result of a purge. It ignores an unreachable server and a missing table,
 // because regular requests already report those.
-func (h *health) purged(took time.Duration, err error) {
-	if isMissing(err) || mayPass(err) || errors.As(err, new(*pgconn.ConnectError)) {
+func (h *health) recordPurge(took time.Duration, err error) {
+	if isMissing(err) || isTransient(err) || errors.As(err, new(*pgconn.ConnectError)) {
 		err = nil
 	}
 	h.mu.Lock()
@@ -87,35 +87,35 @@ func (h *health) purged(took time.Duration, err error) {
 	if h.report != nil {
 		h.report(took, err)
 	}
-	if err == nil || h.purge == nil {
-		h.purge, h.since = err, time.Now()
+	if err == nil || h.purgeErr == nil {
+		h.purgeErr, h.since = err, time.Now()
 	}
 }
 
 // purgeLoop deletes expired rows periodically until the store is closed.
-func (s *Store) purge(interval time.Duration) {
+func (s *Store) purgeLoop(interval time.Duration) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	var from time.Time
 	for n := 1; ; n++ {
 		select {
-		case <-s.life.Done():
+		case <-s.ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		if n%wholePurge == 0 {
+		if n%fullPurgeEvery == 0 {
 			from = time.Time{}
 		}
 		start := time.Now()
 		var err error
-		for removed := purgedAtOnce; err == nil && removed == purgedAtOnce; {
-			ctx, cancel := context.WithTimeout(s.life, purgeTimeout)
-			err = s.queryRow(ctx, s.sql.purge, []any{purgedAtOnce, from}, &removed, &from)
+		for removed := purgeBatch; err == nil && removed == purgeBatch; {
+			ctx, cancel := context.WithTimeout(s.ctx, purgeTimeout)
+			err = s.queryRow(ctx, s.sql.purge, []any{purgeBatch, from}, &removed, &from)
 			cancel()
 		}
-		if s.life.Err() != nil {
+		if s.ctx.Err() != nil {
 			return
 		}
-		s.health.purged(time.Since(start), err)
+		s.health.recordPurge(time.Since(start), err)
 	}
 }

@@ -26,9 +26,9 @@ type Store struct {
 	timeout     time.Duration
 	autoMigrate bool
 	migration   singleflight.Group
-	found       atomic.Bool     // once set, a missing table is not recreated, because its claims would be lost
-	life        context.Context // canceled by Close
-	end         context.CancelFunc
+	tableSeen   atomic.Bool     // once set, a missing table is not recreated, because its claims would be lost
+	ctx         context.Context // canceled by Close
+	cancel      context.CancelFunc
 	purging     sync.WaitGroup
 	health      health
 }
@@ -36,13 +36,13 @@ type Store struct {
 // Open returns a Store that prepends keyPrefix to every ID and limits each call to timeout. It
 // succeeds even if the server is down, but fails if the URL or a file that c refers to is invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
-	pool, err := c.connect()
+	pool, err := c.newPool()
 	if err != nil {
 		return nil, err
 	}
 	s := &Store{pool: pool, sql: newStatements(c.Table), prefix: keyPrefix, timeout: timeout, autoMigrate: c.AutoMigrate}
-	s.life, s.end = context.WithCancel(context.Background())
-	s.purging.Go(func() { s.purge(c.PurgeInterval) })
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.purging.Go(func() { s.purgeLoop(c.PurgeInterval) })
 	return s, nil
 }
 
@@ -66,30 +66,30 @@ func (r *row) stored() (*driver.Stored, error) {
 		}
 		return 0
 	}
-	h := &driver.Stored{State: driver.State(r.State), Token: driver.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
-	if h.Alive(0) && (r.State < int16(driver.Claimed) || r.State > int16(driver.Recorded)) {
+	stored := &driver.Stored{State: driver.State(r.State), Token: driver.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
+	if stored.Alive(0) && (r.State < int16(driver.Claimed) || r.State > int16(driver.Recorded)) {
 		return nil, fmt.Errorf("invalid state %d: %w", r.State, driver.ErrUnreadable)
 	}
-	return h, nil
+	return stored, nil
 }
 
 // Swap implements driver.Store. A swap that changes nothing takes no row lock and writes nothing.
-func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
-	sql, args := s.swap(id, seen, next)
+func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
+	sql, args := s.swapStatement(id, expected, next)
 	err = s.run(ctx, sql, args, func(rows []row) error {
-		var h *driver.Stored
+		var stored *driver.Stored
 		if len(rows) > 0 {
 			if swapped = rows[0].Changed; swapped {
 				return nil
 			}
-			if h, err = rows[0].stored(); err != nil {
+			if stored, err = rows[0].stored(); err != nil {
 				return err
 			}
 		}
-		switch _, change := h.Swap(0, seen, next); {
+		switch _, change := stored.Swap(0, expected, next); {
 		case change == driver.Conflict:
-			found = h.Entry(id, 0)
-		case change == driver.Repeated, change == driver.Removed && !h.Alive(0):
+			found = stored.Entry(id, 0)
+		case change == driver.Repeated, change == driver.Removed && !stored.Alive(0):
 			swapped = true
 		default:
 			return errChanged
@@ -103,18 +103,18 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, nex
 }
 
 // swapStatement returns the SQL statement and arguments for a Swap.
-func (s *Store) swap(id driver.ID, seen driver.Version, next driver.Entry) (sql string, args []any) {
-	was := &driver.Stored{State: seen.State, Token: seen.Token, Expiry: 1}
-	then, change := was.Swap(0, seen, next)
+func (s *Store) swapStatement(id driver.ID, expected driver.Version, next driver.Entry) (sql string, args []any) {
+	current := &driver.Stored{State: expected.State, Token: expected.Token, Expiry: 1}
+	updated, change := current.Swap(0, expected, next)
 	args = []any{s.prefix + string(id)}
-	if seen == (driver.Version{}) && change == driver.Put {
-		return s.sql.insert, append(args, int16(then.State), string(then.Token), then.LeaseEnd, then.Expiry, next.Data)
+	if expected == (driver.Version{}) && change == driver.Put {
+		return s.sql.insert, append(args, int16(updated.State), string(updated.Token), updated.LeaseEnd, updated.Expiry, next.Data)
 	}
-	args = append(args, int16(seen.State), string(seen.Token))
+	args = append(args, int16(expected.State), string(expected.Token))
 	if change == driver.Removed {
 		return s.sql.remove, args
 	}
-	return s.sql.update, append(args, int16(then.State), string(then.Token), millis(next.Lease), millis(next.TTL), next.Data)
+	return s.sql.update, append(args, int16(updated.State), string(updated.Token), millis(next.Lease), millis(next.TTL), next.Data)
 }
 
 // millis returns d in milliseconds, or nil (SQL NULL) if d is 0.
@@ -131,8 +131,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 		if len(rows) == 0 {
 			return nil
 		}
-		h, err := rows[0].stored()
-		e = h.Entry(id, 0)
+		stored, err := rows[0].stored()
+		e = stored.Entry(id, 0)
 		return err
 	})
 	if err != nil {
@@ -145,18 +145,18 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 const idLength = 43
 
 // List implements driver.Store. The cursor is the last ID of the previous page.
-func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
+func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	// IDs are printable ASCII, so "\x7f" sorts after all of them.
 	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit}
 	err = s.run(ctx, s.sql.list, args, func(rows []row) error {
 		for _, r := range rows {
 			id := driver.ID(strings.TrimPrefix(r.ID, s.prefix))
-			h, err := r.stored()
-			if err != nil || !h.Alive(0) || len(id) != idLength || !driver.IsListed(id) {
+			stored, err := r.stored()
+			if err != nil || !stored.Alive(0) || len(id) != idLength || !driver.IsListed(id) {
 				continue
 			}
-			e := h.Entry(id, 0)
-			if e.Size = r.Size; only == driver.Free || only == e.State {
+			e := stored.Entry(id, 0)
+			if e.Size = r.Size; filter == driver.Free || filter == e.State {
 				page = append(page, e)
 			}
 		}
@@ -176,7 +176,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 
 // Close implements driver.Store. It waits for calls in progress to finish.
 func (s *Store) Close() error {
-	s.end()
+	s.cancel()
 	s.purging.Wait()
 	s.pool.Close()
 	return nil

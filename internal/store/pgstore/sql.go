@@ -66,7 +66,7 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
   WHERE e.expires_at <= clock_timestamp()` + orFound
 
 	// whereExpected takes the ID and the expected state and token.
-	seen = `
+	whereExpected = `
   WHERE id = $1::text AND token = $3::text AND expires_at > clock_timestamp()
     AND (state = $2::smallint OR $2::smallint = 2 AND state = 1 AND lease_until <= clock_timestamp())` + durable
 
@@ -77,10 +77,10 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
     lease_until = coalesce(clock_timestamp() + $6::bigint * interval '1 ms', lease_until),
     expires_at = greatest(coalesce(clock_timestamp() + $7::bigint * interval '1 ms', expires_at),
       CASE $4::smallint WHEN 1 THEN coalesce(clock_timestamp() + $6::bigint * interval '1 ms', lease_until) END),
-    data = coalesce($8::bytea, data)` + seen + orFound
+    data = coalesce($8::bytea, data)` + whereExpected + orFound
 
 	// sqlDelete takes the parameters of whereExpected.
-	sqlDelete = `WITH changed AS (DELETE FROM {table}` + seen + orFound
+	sqlDelete = `WITH changed AS (DELETE FROM {table}` + whereExpected + orFound
 
 	// sqlList takes the exclusive lower and upper bounds of the ID range, the maximum size of data
 	// to return, and the row limit.
@@ -96,33 +96,33 @@ SELECT count(*), coalesce(max(expires_at), $2::timestamptz) FROM gone`
 
 	// sqlCheck returns whether fsync is on, and whether the table may be replicated
 	// bidirectionally.
-	sqlLook = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
+	sqlCheck = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
   OR EXISTS (SELECT FROM pg_publication_tables WHERE format('"%s"."%s"', schemaname, tablename) = '{table}')
   AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database()))`
 )
 
 // statements holds the SQL for one table.
-type statements struct{ migrate, get, insert, update, remove, list, purge, look string }
+type statements struct{ migrate, get, insert, update, remove, list, purge, check string }
 
 func newStatements(table string) statements {
-	r := names(table)
+	r := nameReplacer(table)
 	return statements{
 		migrate: r.Replace(sqlMigrate), get: r.Replace(sqlGet), insert: r.Replace(sqlInsert), update: r.Replace(sqlUpdate),
 		remove: r.Replace(sqlDelete), list: r.Replace(sqlList), purge: r.Replace(sqlPurge),
-		look: r.Replace(sqlLook),
+		check: r.Replace(sqlCheck),
 	}
 }
 
 // Schema returns the SQL that creates the table name, given as schema.table. It is the manual
 // equivalent of Config.AutoMigrate.
 func Schema(name string) string {
-	return names(name).Replace("CREATE SCHEMA IF NOT EXISTS {schema};\n" + createTable)
+	return nameReplacer(name).Replace("CREATE SCHEMA IF NOT EXISTS {schema};\n" + createTable)
 }
 
 // nameReplacer substitutes the quoted schema, table and index names into SQL. Statements always
 // qualify the table, because search_path depends on the user and, behind a pooler, on the
 // connection's previous client.
-func names(table string) *strings.Replacer {
+func nameReplacer(table string) *strings.Replacer {
 	schema, name, _ := strings.Cut(table, ".")
 	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(),
 		"{table}", pgx.Identifier{schema, name}.Sanitize(), "{index}", pgx.Identifier{name + "_expires_at"}.Sanitize())

@@ -14,10 +14,10 @@ import (
 const (
 	// maxInFlight is the number of concurrent round trips at which new commands start to queue for
 	// a batch. Below it, a command is sent immediately on its own.
-	maxUnderWay = 2
+	maxInFlight = 2
 	// maxInFlightSlow replaces maxInFlight while round trips take more than a quarter of the
 	// timeout, because a queued command would have too little time left for its own round trip.
-	maxSlow = 32
+	maxInFlightSlow = 32
 	// maxBatch is the maximum number of commands in one pipeline.
 	maxBatch = 128
 	// largeArgument is the size in bytes at which a command bypasses batching, so that it does not
@@ -26,7 +26,7 @@ const (
 )
 
 // errNotSent means that a command timed out in the queue and was never sent.
-var errNotTaken = errors.New("timed out before the command was sent to redis")
+var errNotSent = errors.New("timed out before the command was sent to redis")
 
 // A batcher pipelines concurrent commands into shared round trips. Under load, most of a command's
 // cost is system calls and waiting for a connection. A batcher talks to a single server, so it is
@@ -37,9 +37,9 @@ type batcher struct {
 	large   chan struct{} // semaphore for large commands
 
 	mu       sync.Mutex
-	underWay int
-	most     int // maxInFlight or maxInFlightSlow
-	waiting  []*batched
+	inFlight int
+	limit    int // maxInFlight or maxInFlightSlow
+	waiting  []*queuedCmd
 }
 
 func newBatcher(c *redis.Client, timeout time.Duration) *batcher {
@@ -47,7 +47,7 @@ func newBatcher(c *redis.Client, timeout time.Duration) *batcher {
 }
 
 // A queuedCmd is a command waiting to be sent in a batch.
-type batched struct {
+type queuedCmd struct {
 	cmd  redis.Cmder
 	done chan struct{} // closed when cmd has its reply or error
 }
@@ -60,49 +60,49 @@ func (b *batcher) Process(ctx context.Context, cmd redis.Cmder) error {
 			defer func() { <-b.large }()
 			return b.client.Process(ctx, cmd)
 		case <-ctx.Done():
-			return errNotTaken
+			return errNotSent
 		}
 	}
 	b.mu.Lock()
-	if b.underWay < max(b.most, maxUnderWay) {
-		b.underWay++
+	if b.inFlight < max(b.limit, maxInFlight) {
+		b.inFlight++
 		b.mu.Unlock()
 		defer b.next(time.Now(), cmd)
 		return b.client.Process(ctx, cmd)
 	}
-	w := &batched{cmd, make(chan struct{})}
+	w := &queuedCmd{cmd, make(chan struct{})}
 	b.waiting = append(b.waiting, w)
 	b.mu.Unlock()
 	select {
 	case <-w.done:
 		return cmd.Err()
 	case <-ctx.Done():
-		return b.leave(ctx, w)
+		return b.abandon(ctx, w)
 	}
 }
 
 // abandon stops waiting for w. If the command has already been sent, it may still be applied.
-func (b *batcher) leave(ctx context.Context, w *batched) error {
+func (b *batcher) abandon(ctx context.Context, w *queuedCmd) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at := slices.Index(b.waiting, w); at >= 0 {
 		b.waiting = slices.Delete(b.waiting, at, at+1)
-		return errNotTaken
+		return errNotSent
 	}
 	return fmt.Errorf("wait for redis to reply: %w", ctx.Err())
 }
 
 // next is called when the round trip for cmd completes. It adjusts the concurrency limit and sends
 // the next batch, if any commands are queued.
-func (b *batcher) next(began time.Time, cmd redis.Cmder) {
+func (b *batcher) next(start time.Time, cmd redis.Cmder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.most = maxUnderWay
-	if cmd.Err() == nil && time.Since(began) > b.timeout/4 { // an unresponsive server does not raise the limit
-		b.most = maxSlow
+	b.limit = maxInFlight
+	if cmd.Err() == nil && time.Since(start) > b.timeout/4 { // an unresponsive server does not raise the limit
+		b.limit = maxInFlightSlow
 	}
 	if len(b.waiting) == 0 {
-		b.underWay--
+		b.inFlight--
 		return
 	}
 	n := min(len(b.waiting), maxBatch)
@@ -111,7 +111,7 @@ func (b *batcher) next(began time.Time, cmd redis.Cmder) {
 	go b.send(batch)
 }
 
-func (b *batcher) send(batch []*batched) {
+func (b *batcher) send(batch []*queuedCmd) {
 	defer b.next(time.Now(), batch[0].cmd)
 	ctx, cancel := context.WithTimeout(context.Background(), b.timeout)
 	defer cancel()

@@ -21,35 +21,35 @@ const noeviction = "noeviction"
 
 // Messages reported by Check.
 const (
-	evicting    = "REDIS MAY EVICT CLAIMS, which causes duplicate executions: its maxmemory-policy is %s, set it to noeviction"
-	notReported = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the user to run INFO, or confirm in your provider's console that the policy is noeviction and set store.redis.eviction_policy"
-	hasEvicted  = "Redis has evicted keys, which can cause duplicate executions: set its maxmemory-policy to noeviction, then restart idemproxy"
-	severalOf   = "Redis is one of several masters (its role is %s) that can each accept the same key, which causes duplicate executions: use a deployment with a single master"
-	lostToSync  = "Redis is a replica that accepts writes: the next synchronization with its master deletes all claims, which causes duplicate executions. Connect to the master"
-	noDisk      = "Redis writes nothing to disk: a restart loses all keys, so retries are executed again. Set appendonly yes"
+	msgEvictionPolicy  = "REDIS MAY EVICT CLAIMS, which causes duplicate executions: its maxmemory-policy is %s, set it to noeviction"
+	msgPolicyUnknown   = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the user to run INFO, or confirm in your provider's console that the policy is noeviction and set store.redis.eviction_policy"
+	msgEvicted         = "Redis has evicted keys, which can cause duplicate executions: set its maxmemory-policy to noeviction, then restart idemproxy"
+	msgMultiMaster     = "Redis is one of several masters (its role is %s) that can each accept the same key, which causes duplicate executions: use a deployment with a single master"
+	msgWritableReplica = "Redis is a replica that accepts writes: the next synchronization with its master deletes all claims, which causes duplicate executions. Connect to the master"
+	msgNoPersistence   = "Redis writes nothing to disk: a restart loses all keys, so retries are executed again. Set appendonly yes"
 )
 
 // masterInfo is the most recently observed state of a master.
-type master struct {
-	run     string // changes when the server restarts
-	asked   time.Time
-	evicted int64
-	noSave  bool // RDB snapshots are disabled
+type masterInfo struct {
+	runID     string // changes when the server restarts
+	checkedAt time.Time
+	evicted   int64
+	noSave    bool // RDB snapshots are disabled
 }
 
 // observations holds the state that Check keeps between calls.
-type watched struct {
+type observations struct {
 	mu      sync.Mutex
-	masters map[string]master // by address
+	masters map[string]masterInfo // by address
 	evicted int64
 }
 
 // Evicted returns the number of evictions that Check has observed on the masters, including
 // evictions of other applications' keys.
 func (s *Store) Evicted() int64 {
-	s.watched.mu.Lock()
-	defer s.watched.mu.Unlock()
-	return s.watched.evicted
+	s.observed.mu.Lock()
+	defer s.observed.mu.Unlock()
+	return s.observed.evicted
 }
 
 // Check implements driver.Checker. It checks each master's eviction policy, persistence and role,
@@ -61,7 +61,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find masters: %w", err)
 	}
-	failure := s.claimOnEach(ctx, len(masters))
+	failure := s.probeMasters(ctx, len(masters))
 	var warnings []string
 	for address, client := range masters { // continue after a failure, to refresh every verdict
 		found, err := s.checkMaster(ctx, address, client)
@@ -80,7 +80,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 // checkMaster checks a master's configuration and records the verdict for new claims. It uses
 // INFO, which more managed services allow than CONFIG.
 func (s *Store) checkMaster(ctx context.Context, address string, client *redis.Client) (warnings []string, err error) {
-	asked, opened := time.Now(), s.safety.connections.Load()
+	checkedAt, opened := time.Now(), s.safety.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)
 	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // inconclusive: the previous verdict stands
@@ -96,13 +96,13 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		info[name] = value
 	}
 	if strings.HasPrefix(info["role"], "active") { // KeyDB
-		return nil, fmt.Errorf("%w: "+severalOf, driver.ErrUnsafe, info["role"])
+		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])
 	}
 	if info["role"] == "slave" && info["slave_read_only"] == "0" {
-		warnings = append(warnings, lostToSync)
+		warnings = append(warnings, msgWritableReplica)
 	}
-	if err == nil && s.see(ctx, address, client, info, asked).noSave && info["aof_enabled"] == "0" {
-		warnings = append(warnings, noDisk)
+	if err == nil && s.observe(ctx, address, client, info, checkedAt).noSave && info["aof_enabled"] == "0" {
+		warnings = append(warnings, msgNoPersistence)
 	}
 	evicts, err := s.checkEviction(info["maxmemory_policy"], err)
 	if evicts != "" {
@@ -113,28 +113,28 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 
 // observe records a master's INFO output, counts new evictions, and returns the master's latest
 // state.
-func (s *Store) see(ctx context.Context, address string, client *redis.Client, info map[string]string, asked time.Time) master {
-	s.watched.mu.Lock()
-	last, known := s.watched.masters[address]
-	s.watched.mu.Unlock()
-	now := master{run: info["run_id"], asked: asked, noSave: last.noSave}
+func (s *Store) observe(ctx context.Context, address string, client *redis.Client, info map[string]string, checkedAt time.Time) masterInfo {
+	s.observed.mu.Lock()
+	last, known := s.observed.masters[address]
+	s.observed.mu.Unlock()
+	now := masterInfo{runID: info["run_id"], checkedAt: checkedAt, noSave: last.noSave}
 	now.evicted, _ = strconv.ParseInt(info["evicted_keys"], 10, 64)
-	if !known || now.run != last.run { // run CONFIG once per server start, because denials fill the ACL log
+	if !known || now.runID != last.runID { // run CONFIG once per server start, because denials fill the ACL log
 		save, err := client.ConfigGet(ctx, "save").Result()
 		value, ok := save["save"]
 		now.noSave = err == nil && ok && value == ""
 	}
 
-	s.watched.mu.Lock()
-	defer s.watched.mu.Unlock()
-	last, known = s.watched.masters[address]
-	if known && asked.Before(last.asked) {
+	s.observed.mu.Lock()
+	defer s.observed.mu.Unlock()
+	last, known = s.observed.masters[address]
+	if known && checkedAt.Before(last.checkedAt) {
 		return last // a concurrent check has newer data
 	}
-	if known && now.run == last.run {
-		s.watched.evicted += max(now.evicted-last.evicted, 0)
+	if known && now.runID == last.runID {
+		s.observed.evicted += max(now.evicted-last.evicted, 0)
 	}
-	s.watched.masters[address] = now
+	s.observed.masters[address] = now
 	return now
 }
 
@@ -149,16 +149,16 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 	case policy == noeviction:
 		return "", nil
 	case policy != "" && s.requireNoeviction:
-		return "", fmt.Errorf("%w, which require_noeviction forbids: "+evicting, driver.ErrUnsafe, policy)
+		return "", fmt.Errorf("%w, which require_noeviction forbids: "+msgEvictionPolicy, driver.ErrUnsafe, policy)
 	case policy != "":
-		return fmt.Sprintf(evicting, policy), nil
+		return fmt.Sprintf(msgEvictionPolicy, policy), nil
 	case s.requireNoeviction && s.Evicted() > 0:
-		return "", fmt.Errorf("%w, which require_noeviction forbids: "+hasEvicted, driver.ErrUnsafe)
-	case s.saysNoeviction:
+		return "", fmt.Errorf("%w, which require_noeviction forbids: "+msgEvicted, driver.ErrUnsafe)
+	case s.declaredNoeviction:
 		return "", nil
 	case s.requireNoeviction:
-		return "", fmt.Errorf("require_noeviction: "+notReported, reason)
+		return "", fmt.Errorf("require_noeviction: "+msgPolicyUnknown, reason)
 	default:
-		return fmt.Sprintf(notReported, reason), nil
+		return fmt.Sprintf(msgPolicyUnknown, reason), nil
 	}
 }

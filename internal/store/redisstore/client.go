@@ -27,7 +27,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	server.opened = opened
 	redis.SetLogger(&logging.VoidLogger{}) // go-redis would log errors to stderr as well as returning them
 	if c.MasterName != "" {
-		sentinels, err := c.sentinels(server)
+		sentinels, err := c.sentinelDialer(server)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -35,7 +35,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	}
 	node := server
 	if host, _, _ := net.SplitHostPort(opts.Addrs[0]); net.ParseIP(host) == nil {
-		node.certified = host
+		node.certHost = host
 	}
 	newCluster = func() *redis.ClusterClient {
 		cluster := opts.Cluster()
@@ -50,7 +50,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	if c.Cluster == "false" {
 		newCluster = nil
 	} else {
-		server.greeted = func(mode string) error {
+		server.onHello = func(mode string) error {
 			if mode == "cluster" && opts.DB != 0 {
 				return fmt.Errorf("the server is part of a Cluster, which supports only database 0: remove database %d from the configuration", opts.DB)
 			}
@@ -86,7 +86,7 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
 	opts.MinIdleConns = min(2, opts.PoolSize)
-	if err := locate(opts, c); err != nil {
+	if err := setEndpoint(opts, c); err != nil {
 		return nil, dialer{}, err
 	}
 	login := credentials{opts.Username, setting.Secret(opts.Password), ""}
@@ -109,15 +109,15 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 
 // sentinelDialer derives the dialer for Sentinels from the one for Redis, applying the overrides in
 // c.Sentinel.
-func (c Config) sentinels(redis dialer) (dialer, error) {
+func (c Config) sentinelDialer(redis dialer) (dialer, error) {
 	d := redis
-	d.sentinel, d.guest = true, true
+	d.sentinel, d.optionalAuth = true, true
 	if own := c.Sentinel; own.Password != "" || own.PasswordFile != "" {
 		login := credentials{own.Username, own.Password, own.PasswordFile}
 		if _, _, err := login.read(context.Background()); err != nil {
 			return dialer{}, fmt.Errorf("read redis.sentinel.password_file: %w", err)
 		}
-		d.credentials, d.guest = login.read, false
+		d.credentials, d.optionalAuth = login.read, false
 	}
 	if c.Sentinel.TLS == nil {
 		return d, nil
@@ -133,7 +133,7 @@ func (c Config) sentinels(redis dialer) (dialer, error) {
 
 // setEndpoint sets the addresses and database in opts, and any credentials and TLS mode from the
 // URL.
-func locate(opts *redis.UniversalOptions, c Config) error {
+func setEndpoint(opts *redis.UniversalOptions, c Config) error {
 	if len(c.Addresses) > 0 {
 		opts.Addrs, opts.MasterName, opts.DB = c.Addresses, c.MasterName, c.DB
 		return nil

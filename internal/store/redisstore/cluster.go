@@ -15,7 +15,7 @@ import (
 // A connection is a client for a single server, a Sentinel group or a Cluster.
 type connection struct {
 	redis.UniversalClient
-	via processor // the client itself, or a batcher in front of it
+	sender processor // the client itself, or a batcher in front of it
 }
 
 // client returns the current client, which changes if switchToCluster is called.
@@ -23,7 +23,7 @@ func (s *Store) client() redis.UniversalClient { return s.connection.Load().Univ
 
 // switchToCluster replaces the single-server client after the server turns out to be a Cluster
 // node. The old client stays open until the operations that use it have timed out.
-func (s *Store) toCluster() {
+func (s *Store) switchToCluster() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newCluster == nil || s.closed {
@@ -54,15 +54,15 @@ func (s *Store) masterOf(ctx context.Context, id driver.ID) (string, *redis.Clie
 
 // masters returns a client for each master, keyed by address.
 func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
-	if single, is := s.client().(*redis.Client); is {
+	if single, ok := s.client().(*redis.Client); ok {
 		if single.PoolStats().TotalConns == 0 { // connect first, to detect whether the server is a Cluster node
 			if _, err := s.getUpTo(ctx, ".", 0); err != nil {
 				return nil, err
 			}
 		}
 	}
-	cluster, is := s.client().(*redis.ClusterClient)
-	if !is {
+	cluster, ok := s.client().(*redis.ClusterClient)
+	if !ok {
 		return map[string]*redis.Client{soleMaster: s.client().(*redis.Client)}, nil
 	}
 	masters := map[string]*redis.Client{}
@@ -78,9 +78,9 @@ func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 
 // probeMasters creates and deletes a claim on each master of a Cluster. For other topologies it
 // does nothing, because the regular health probe already reaches the only master.
-func (s *Store) claimOnEach(ctx context.Context, masters int) error {
-	cluster, is := s.client().(*redis.ClusterClient)
-	if !is {
+func (s *Store) probeMasters(ctx context.Context, masters int) error {
+	cluster, ok := s.client().(*redis.ClusterClient)
+	if !ok {
 		return nil
 	}
 	var claims errgroup.Group

@@ -104,63 +104,63 @@ func DefaultConfig() Config { return Config{Cluster: "auto", ConnectTimeout: def
 // Validate returns all validation errors, with paths relative to the section. It opens no files or
 // connections.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
-	f.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url: set only one of them")
-	f.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url: set only one of them")
+	var errs setting.Errors
+	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url: set only one of them")
+	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url: set only one of them")
 	for i, a := range c.Addresses {
 		_, port, err := net.SplitHostPort(a)
-		f.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
+		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
 	}
-	f.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in addresses")
-	f.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only to addresses: append /%d to url instead", c.DB)
-	f.Require(c.DB >= 0, "db", "must not be negative")
-	f = append(f, c.validateCluster()...)
-	f.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
-	f.Nest("sentinel", c.Sentinel.validate())
+	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in addresses")
+	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only to addresses: append /%d to url instead", c.DB)
+	errs.Require(c.DB >= 0, "db", "must not be negative")
+	errs = append(errs, c.validateCluster()...)
+	errs.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
+	errs.Nest("sentinel", c.Sentinel.validate())
 	hasPassword := c.Password != "" || c.PasswordFile != ""
-	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
-	f.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
+	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
+	errs.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
 	if c.URL != "" {
 		u, err := parseURL(c.URL)
 		if err != nil {
-			f.Add("url", "%s", err)
+			errs.Add("url", "%s", err)
 		} else {
-			f.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
-			f.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
-			f.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file: set them in only one place")
+			errs.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
+			errs.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
+			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file: set them in only one place")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
-	f.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so the other tls settings have no effect")
-	f.Nest("tls", c.TLS.validate())
-	f.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
-	f.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
-	f.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
-	f.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset: every other policy may evict claims", noeviction)
-	return f
+	errs.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so the other tls settings have no effect")
+	errs.Nest("tls", c.TLS.validate())
+	errs.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
+	errs.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
+	errs.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
+	errs.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset: every other policy may evict claims", noeviction)
+	return errs
 }
 
 func (c Config) validateCluster() setting.Errors {
-	var f setting.Errors
+	var errs setting.Errors
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
-		f.Require(c.MasterName == "", "cluster", "conflicts with master_name: a Cluster has no Sentinels")
-		f.Require(c.DB == 0, "db", "must be 0: a Cluster supports only database 0")
+		errs.Require(c.MasterName == "", "cluster", "conflicts with master_name: a Cluster has no Sentinels")
+		errs.Require(c.DB == 0, "db", "must be 0: a Cluster supports only database 0")
 	case "false":
-		f.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "conflicts with addresses: several addresses imply a Cluster")
+		errs.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "conflicts with addresses: several addresses imply a Cluster")
 	default:
-		f.Add("cluster", "must be auto, true or false")
+		errs.Add("cluster", "must be auto, true or false")
 	}
-	f.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0: several addresses imply a Cluster, which supports only database 0")
-	return f
+	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0: several addresses imply a Cluster, which supports only database 0")
+	return errs
 }
 
 func (c SentinelConfig) validate() setting.Errors {
-	var f setting.Errors
-	f.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
-	f.Require(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
-	return f
+	var errs setting.Errors
+	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
+	errs.Require(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
+	return errs
 }
 
 // enabled reports whether to use TLS. byURL is true if the URL's scheme is rediss.
@@ -172,8 +172,8 @@ func (c TLSConfig) enabled(byURL bool) bool {
 }
 
 func (c TLSConfig) validate() setting.Errors {
-	var f setting.Errors
-	f.Require((c.CertFile == "") == (c.KeyFile == ""), "cert_file", "cert_file and key_file must be set together")
-	f.Require(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect with insecure_skip_verify")
-	return f
+	var errs setting.Errors
+	errs.Require((c.CertFile == "") == (c.KeyFile == ""), "cert_file", "cert_file and key_file must be set together")
+	errs.Require(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect with insecure_skip_verify")
+	return errs
 }

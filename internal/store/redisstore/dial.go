@@ -24,13 +24,13 @@ type dialer struct {
 	tls         *tls.Config // nil disables TLS
 	// certHost is the name to verify in the certificates of nodes that a Cluster identifies by IP
 	// address.
-	certified string
+	certHost string
 	// sentinel is set when dialing Sentinels. optionalAuth is also set if they are given the Redis
 	// credentials, which they may not recognize.
-	sentinel, guest bool
+	sentinel, optionalAuth bool
 	// onHello, if set, receives the mode from the HELLO reply, which is "cluster" for a Cluster
 	// node.
-	greeted func(mode string) error
+	onHello func(mode string) error
 	// opened, if set, counts connections to Redis before their first use.
 	opened *atomic.Int64
 }
@@ -78,7 +78,7 @@ func (d dialer) login(ctx context.Context, conn net.Conn, addr string) (net.Conn
 	if d.opened != nil && !d.sentinel {
 		d.opened.Add(1)
 	}
-	ready := &greetedConn{Conn: conn, reply: reply}
+	ready := &helloConn{Conn: conn, reply: reply}
 	if socket, ok := conn.(syscall.Conn); ok {
 		return plainConn{ready, socket}, nil
 	}
@@ -89,8 +89,8 @@ func (d dialer) tlsFor(addr string) *tls.Config {
 	c := d.tls.Clone()
 	if c.ServerName == "" {
 		c.ServerName, _, _ = net.SplitHostPort(addr)
-		if d.certified != "" && net.ParseIP(c.ServerName) != nil {
-			c.ServerName = d.certified
+		if d.certHost != "" && net.ParseIP(c.ServerName) != nil {
+			c.ServerName = d.certHost
 		}
 	}
 	return c
@@ -111,9 +111,9 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	if password != "" {
 		args = append(args, "auth", cmp.Or(username, "default"), password)
 	}
-	reply, err := ask(conn, args)
-	if d.guest && bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
-		reply, err = ask(conn, args[:2])
+	reply, err := roundTrip(conn, args)
+	if d.optionalAuth && bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
+		reply, err = roundTrip(conn, args[:2])
 	}
 	switch text := string(reply); {
 	case errors.Is(err, io.EOF):
@@ -124,10 +124,10 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 		return nil, errors.New(strings.TrimSpace(text[1:])) // the server closes the connection after these errors
 	case d.sentinel && (strings.HasPrefix(text, "-NOAUTH") || strings.HasPrefix(text, "-WRONGPASS")):
 		return nil, errors.New("authentication with a Sentinel failed: set redis.sentinel.password and, if it uses ACLs, redis.sentinel.username")
-	case d.greeted != nil:
+	case d.onHello != nil:
 		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // the value follows as a bulk string, such as "$7\r\ncluster"
 		if mode := strings.Split(rest, "\r\n"); len(mode) > 1 {
-			if err := d.greeted(mode[1]); err != nil {
+			if err := d.onHello(mode[1]); err != nil {
 				return nil, err
 			}
 		}
@@ -136,7 +136,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 }
 
 // roundTrip sends a command and returns the raw RESP2 reply.
-func ask(conn net.Conn, args []string) ([]byte, error) {
+func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 	request := fmt.Appendf(nil, "*%d\r\n", len(args))
 	for _, arg := range args {
 		request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(arg), arg)
@@ -174,16 +174,16 @@ func ask(conn net.Conn, args []string) ([]byte, error) {
 // A helloConn is a connection on which HELLO has already been sent. go-redis sends its own HELLO on
 // first use, which would count against that operation's timeout, so helloConn intercepts it and
 // replays the saved reply.
-type greetedConn struct {
+type helloConn struct {
 	net.Conn
-	reply []byte
-	asked bool
+	reply   []byte
+	written bool
 }
 
 // Write implements net.Conn.
-func (c *greetedConn) Write(b []byte) (int, error) {
-	if !c.asked {
-		c.asked = true
+func (c *helloConn) Write(b []byte) (int, error) {
+	if !c.written {
+		c.written = true
 		if _, command, _ := bytes.Cut(b, []byte("\r\n")); bytes.HasPrefix(command, []byte("$5\r\nhello\r\n")) {
 			return len(b), nil
 		}
@@ -193,7 +193,7 @@ func (c *greetedConn) Write(b []byte) (int, error) {
 }
 
 // Read implements net.Conn.
-func (c *greetedConn) Read(b []byte) (int, error) {
+func (c *helloConn) Read(b []byte) (int, error) {
 	if len(c.reply) == 0 {
 		return c.Conn.Read(b)
 	}
@@ -205,7 +205,7 @@ func (c *greetedConn) Read(b []byte) (int, error) {
 // A plainConn exposes the socket of a non-TLS connection, so that go-redis can check whether it is
 // still open.
 type plainConn struct {
-	*greetedConn
+	*helloConn
 	socket syscall.Conn
 }
 

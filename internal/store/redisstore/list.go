@@ -16,7 +16,7 @@ import (
 
 // List implements driver.Store. It runs SCAN on one master at a time and fetches each page's
 // entries in one pipeline. The cursor is a master's address and its SCAN cursor.
-func (s *Store) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
@@ -32,7 +32,7 @@ func (s *Store) List(ctx context.Context, only driver.State, cursor string, limi
 		return nil, "", fmt.Errorf("list entries: %w", storeError(err, false))
 	}
 	return slices.DeleteFunc(page, func(e driver.Entry) bool {
-		return e.State == driver.Free || only != driver.Free && e.State != only
+		return e.State == driver.Free || filter != driver.Free && e.State != filter
 	}), next, nil
 }
 

@@ -23,16 +23,16 @@ import (
 //
 // Context deadlines interrupt a round trip, but cancellation may not be noticed until it completes.
 type Store struct {
-	connection        atomic.Pointer[connection]
-	swap, get         *script
-	keyPrefix         string
-	timeout           time.Duration
-	waitReplicas      int
-	waiting           sync.Map // master address -> semaphore; see acquireWaitSlot
-	requireNoeviction bool
-	saysNoeviction    bool // set by Config.EvictionPolicy
-	watched           watched
-	safety            safety
+	connection         atomic.Pointer[connection]
+	swap, get          *script
+	keyPrefix          string
+	timeout            time.Duration
+	waitReplicas       int
+	waitSlots          sync.Map // master address -> semaphore; see acquireWaitSlot
+	requireNoeviction  bool
+	declaredNoeviction bool // set by Config.EvictionPolicy
+	observed           observations
+	safety             safety
 
 	mu         sync.Mutex
 	closed     bool
@@ -47,11 +47,11 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 		swap: newScript(luaSwap), get: newScript(luaGet),
 		keyPrefix: keyPrefix, timeout: timeout,
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
-		saysNoeviction: c.EvictionPolicy == noeviction, watched: watched{masters: map[string]master{}},
+		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
 	}
 	s.mu.Lock() // the client starts connecting immediately, and may call switchToCluster
 	defer s.mu.Unlock()
-	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.toCluster)
+	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.switchToCluster)
 	if err != nil {
 		return nil, err
 	}
@@ -67,24 +67,24 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 // Swap implements driver.Store. Waiting for replicas to acknowledge a claim or record takes a
 // second round trip. A master that failed its configuration check accepts every change except a new
 // claim.
-func (s *Store) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	found, swapped, err := s.swapAndWait(ctx, id, seen, next)
+	found, swapped, err := s.swapAndWait(ctx, id, expected, next)
 	if err != nil {
 		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	return found, swapped, nil
 }
 
-func (s *Store) swapAndWait(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
-	args, err := swapArgs(seen, next)
+func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
+	args, err := swapArgs(expected, next)
 	if err != nil {
 		return found, false, driver.NotApplied(err)
 	}
-	if isNewClaim(seen, next) {
+	if isNewClaim(expected, next) {
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
-			if found, err = s.Get(ctx, id); err == nil && found.Version() != seen {
+			if found, err = s.Get(ctx, id); err == nil && found.Version() != expected {
 				return found, false, nil // a duplicate needs no new claim
 			}
 			return driver.Entry{}, false, driver.NotApplied(cmp.Or(err, unsafe))
@@ -97,14 +97,14 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, seen driver.Versi
 	if reply != int64(1) {
 		found, err = decode(id, reply)
 		if err == nil {
-			found, err = s.whole(ctx, id, found)
+			found, err = s.withData(ctx, id, found)
 		}
-		if err == nil && found.State == driver.Free && seen == (driver.Version{}) { // the conflicting entry has just expired
-			return s.swapAndWait(ctx, id, seen, next)
+		if err == nil && found.State == driver.Free && expected == (driver.Version{}) { // the conflicting entry has just expired
+			return s.swapAndWait(ctx, id, expected, next)
 		}
 		return found, false, err
 	}
-	err = s.confirm(ctx, id, seen, next) // needed even if an earlier attempt made the change
+	err = s.confirm(ctx, id, expected, next) // needed even if an earlier attempt made the change
 	return found, err == nil, err
 }
 
@@ -112,7 +112,7 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, seen driver.Versi
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.getUpTo(ctx, id, driver.MaxListedData)
 	if err == nil {
-		e, err = s.whole(ctx, id, e)
+		e, err = s.withData(ctx, id, e)
 	}
 	if err != nil {
 		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
@@ -122,7 +122,7 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 
 // withData returns e, or fetches the current entry in full if e's Data was omitted because of its
 // size.
-func (s *Store) whole(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
+func (s *Store) withData(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil
 	}

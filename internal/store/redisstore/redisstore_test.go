@@ -58,10 +58,10 @@ func try(ctx context.Context, s driver.Store) error {
 	return err
 }
 
-func swap(t *testing.T, s driver.Store, id driver.ID, seen driver.Version, next driver.Entry) {
+func swap(t *testing.T, s driver.Store, id driver.ID, expected driver.Version, next driver.Entry) {
 	t.Helper()
-	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
-		t.Fatalf("Swap from state %d to %d = %+v, %v, %v; want success", seen.State, next.State, found, swapped, err)
+	if found, swapped, err := s.Swap(t.Context(), id, expected, next); err != nil || !swapped {
+		t.Fatalf("Swap from state %d to %d = %+v, %v, %v; want success", expected.State, next.State, found, swapped, err)
 	}
 }
 
@@ -90,9 +90,9 @@ func wantOpen(t *testing.T, err error) {
 }
 
 // eventually polls until cond returns true, and fails the test after a minute.
-func await(t *testing.T, what string, is func() bool) {
+func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for %s", what)
 		}

@@ -41,8 +41,8 @@ func (s *safety) of(address string) *masterSafety {
 }
 
 // isNewClaim reports whether a Swap creates a claim, as opposed to renewing or ending one.
-func isNewClaim(seen driver.Version, next driver.Entry) bool {
-	return next.State == driver.Claimed && seen.State != driver.Claimed
+func isNewClaim(expected driver.Version, next driver.Entry) bool {
+	return next.State == driver.Claimed && expected.State != driver.Claimed
 }
 
 // isProbe reports whether id belongs to a health probe. Probes may claim on an unsafe master,

@@ -14,187 +14,187 @@ import (
 
 func cases() []testCase {
 	return []testCase{
-		{"a free ID is claimed once", claimsOnce},
-		{"a claim is renewed, completed and replaced", life},
-		{"an expired lease is an unknown outcome", leaseEnds},
-		{"a holder can complete after its lease expires", completesLate},
-		{"an unknown outcome is taken over once", takenOver},
-		{"renewal replaces the lease", leaseIsSet},
-		{"no entry expires before its lease", livesAsLongAsItsLease},
-		{"an expired ID is free", expires},
-		{"zero fields keep their stored values", zeroFieldsStay},
-		{"deletion requires the current version", removes},
-		{"binary data is preserved", bytesSurvive},
-		{"one concurrent claim succeeds", oneOfMany},
-		{"no concurrent update is lost", noChangeIsLost},
-		{"entries are listed", lists},
-		{"listing is paginated", listsPages},
-		{"a canceled context changes nothing", clientGone},
-		{"a closed store returns ErrClosed", closed},
-		{"foreign entries are unreadable and preserved", foreign},
+		{"a free ID is claimed once", testClaimOnce},
+		{"a claim is renewed, completed and replaced", testLifecycle},
+		{"an expired lease is an unknown outcome", testLeaseExpiry},
+		{"a holder can complete after its lease expires", testLateCompletion},
+		{"an unknown outcome is taken over once", testTakeover},
+		{"renewal replaces the lease", testRenewalReplacesLease},
+		{"no entry expires before its lease", testTTLCoversLease},
+		{"an expired ID is free", testExpiry},
+		{"zero fields keep their stored values", testPartialUpdate},
+		{"deletion requires the current version", testDelete},
+		{"binary data is preserved", testBinaryData},
+		{"one concurrent claim succeeds", testConcurrentClaims},
+		{"no concurrent update is lost", testConcurrentUpdates},
+		{"entries are listed", testList},
+		{"listing is paginated", testListPagination},
+		{"a canceled context changes nothing", testCanceledContext},
+		{"a closed store returns ErrClosed", testClosed},
+		{"foreign entries are unreadable and preserved", testForeignEntries},
 	}
 }
 
-func claimsOnce(s *subject) {
-	id, c := newID(), claim()
-	s.has(id, driver.Free, "", "")
-	s.swap(id, free, c)
-	s.swap(id, free, c) // retry after a lost reply
-	found := s.refuse(id, free, claim())
-	s.is(found, driver.Claimed, c.Token, "claim")
-	s.about("lease", found.Lease, long)
-	s.has(id, driver.Claimed, c.Token, "claim")
+func testClaimOnce(s *tester) {
+	id, c := newID(), newClaim()
+	s.wantStored(id, driver.Free, "", "")
+	s.mustSwap(id, free, c)
+	s.mustSwap(id, free, c) // retry after a lost reply
+	found := s.wantConflict(id, free, newClaim())
+	s.wantEntry(found, driver.Claimed, c.Token, "claim")
+	s.wantRemaining("lease", found.Lease, long)
+	s.wantStored(id, driver.Claimed, c.Token, "claim")
 }
 
-func life(s *subject) {
-	id, c := newID(), claim()
-	s.swap(id, free, c)
-	s.swap(id, c.Version(), driver.Entry{Lease: long})
-	s.refuse(id, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, record("wrong token"))
-	s.swap(id, c.Version(), record("response"))
-	s.swap(id, c.Version(), record("response")) // retry after a lost reply
-	found := s.refuse(id, free, claim())
-	s.is(found, driver.Recorded, c.Token, "response")
-	s.about("record TTL", found.TTL, long)
-	s.refuse(id, c.Version(), driver.Entry{State: driver.Unknown})
-	s.refuse(id, c.Version(), driver.Entry{Lease: long})
+func testLifecycle(s *tester) {
+	id, c := newID(), newClaim()
+	s.mustSwap(id, free, c)
+	s.mustSwap(id, c.Version(), driver.Entry{Lease: long})
+	s.wantConflict(id, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, newRecord("wrong token"))
+	s.mustSwap(id, c.Version(), newRecord("response"))
+	s.mustSwap(id, c.Version(), newRecord("response")) // retry after a lost reply
+	found := s.wantConflict(id, free, newClaim())
+	s.wantEntry(found, driver.Recorded, c.Token, "response")
+	s.wantRemaining("record TTL", found.TTL, long)
+	s.wantConflict(id, c.Version(), driver.Entry{State: driver.Unknown})
+	s.wantConflict(id, c.Version(), driver.Entry{Lease: long})
 	next := driver.NewToken()
-	s.swap(id, found.Version(), driver.Entry{State: driver.Recorded, Token: next, Data: []byte("changed")})
-	s.has(id, driver.Recorded, next, "changed")
-	s.refuse(id, found.Version(), record("too late"))
+	s.mustSwap(id, found.Version(), driver.Entry{State: driver.Recorded, Token: next, Data: []byte("changed")})
+	s.wantStored(id, driver.Recorded, next, "changed")
+	s.wantConflict(id, found.Version(), newRecord("too late"))
 }
 
-func leaseEnds(s *subject) {
-	id, c := newID(), claim()
+func testLeaseExpiry(s *tester) {
+	id, c := newID(), newClaim()
 	c.Lease = short
-	s.swap(id, free, c)
-	found := s.await(id, driver.Unknown)
-	s.is(found, driver.Unknown, c.Token, "claim")
-	s.is(s.refuse(id, free, claim()), driver.Unknown, c.Token, "claim")
-	s.swap(id, c.Version(), driver.Entry{Lease: long}) // the holder can still renew
-	s.is(s.refuse(id, found.Version(), claim()), driver.Claimed, c.Token, "claim")
+	s.mustSwap(id, free, c)
+	found := s.waitForState(id, driver.Unknown)
+	s.wantEntry(found, driver.Unknown, c.Token, "claim")
+	s.wantEntry(s.wantConflict(id, free, newClaim()), driver.Unknown, c.Token, "claim")
+	s.mustSwap(id, c.Version(), driver.Entry{Lease: long}) // the holder can still renew
+	s.wantEntry(s.wantConflict(id, found.Version(), newClaim()), driver.Claimed, c.Token, "claim")
 }
 
-func completesLate(s *subject) {
-	id, c := newID(), claim()
+func testLateCompletion(s *tester) {
+	id, c := newID(), newClaim()
 	c.Lease = short
-	s.swap(id, free, c)
-	s.await(id, driver.Unknown)
-	s.swap(id, c.Version(), record("late"))
-	s.has(id, driver.Recorded, c.Token, "late")
+	s.mustSwap(id, free, c)
+	s.waitForState(id, driver.Unknown)
+	s.mustSwap(id, c.Version(), newRecord("late"))
+	s.wantStored(id, driver.Recorded, c.Token, "late")
 }
 
-func takenOver(s *subject) {
+func testTakeover(s *tester) {
 	for _, marked := range []bool{true, false} {
-		id, c, next := newID(), claim(), claim()
+		id, c, next := newID(), newClaim(), newClaim()
 		if marked {
-			s.swap(id, free, c)
-			s.swap(id, c.Version(), driver.Entry{State: driver.Unknown, Data: []byte("cause")})
-			s.is(s.refuse(id, c.Version(), record("too late")), driver.Unknown, c.Token, "cause")
+			s.mustSwap(id, free, c)
+			s.mustSwap(id, c.Version(), driver.Entry{State: driver.Unknown, Data: []byte("cause")})
+			s.wantEntry(s.wantConflict(id, c.Version(), newRecord("too late")), driver.Unknown, c.Token, "cause")
 		} else {
 			c.Lease = short
-			s.swap(id, free, c)
-			s.await(id, driver.Unknown)
+			s.mustSwap(id, free, c)
+			s.waitForState(id, driver.Unknown)
 		}
 		unknown := driver.Version{Token: c.Token, State: driver.Unknown}
-		s.swap(id, unknown, next)
-		s.swap(id, unknown, next) // retry after a lost reply
-		s.refuse(id, unknown, claim())
-		s.refuse(id, c.Version(), record("stale holder"))
-		s.refuse(id, c.Version(), driver.Entry{Lease: long})
-		s.refuse(id, c.Version(), driver.Entry{})
-		s.has(id, driver.Claimed, next.Token, "claim")
+		s.mustSwap(id, unknown, next)
+		s.mustSwap(id, unknown, next) // retry after a lost reply
+		s.wantConflict(id, unknown, newClaim())
+		s.wantConflict(id, c.Version(), newRecord("stale holder"))
+		s.wantConflict(id, c.Version(), driver.Entry{Lease: long})
+		s.wantConflict(id, c.Version(), driver.Entry{})
+		s.wantStored(id, driver.Claimed, next.Token, "claim")
 	}
 }
 
-func leaseIsSet(s *subject) {
-	id, c := newID(), claim()
-	s.swap(id, free, c)
-	s.swap(id, c.Version(), driver.Entry{Lease: long / 2})
-	e := s.has(id, driver.Claimed, c.Token, "claim")
-	s.about("lease", e.Lease, long/2)
-	s.about("claim TTL", e.TTL, long)
+func testRenewalReplacesLease(s *tester) {
+	id, c := newID(), newClaim()
+	s.mustSwap(id, free, c)
+	s.mustSwap(id, c.Version(), driver.Entry{Lease: long / 2})
+	e := s.wantStored(id, driver.Claimed, c.Token, "claim")
+	s.wantRemaining("lease", e.Lease, long/2)
+	s.wantRemaining("claim TTL", e.TTL, long)
 }
 
-func livesAsLongAsItsLease(s *subject) {
-	id, c := newID(), claim()
+func testTTLCoversLease(s *tester) {
+	id, c := newID(), newClaim()
 	c.TTL = short
-	s.swap(id, free, c)
-	s.about("claim TTL", s.has(id, driver.Claimed, c.Token, "claim").TTL, long)
-	s.swap(id, c.Version(), driver.Entry{Lease: 2 * long})
-	s.about("claim TTL", s.has(id, driver.Claimed, c.Token, "claim").TTL, 2*long)
+	s.mustSwap(id, free, c)
+	s.wantRemaining("claim TTL", s.wantStored(id, driver.Claimed, c.Token, "claim").TTL, long)
+	s.mustSwap(id, c.Version(), driver.Entry{Lease: 2 * long})
+	s.wantRemaining("claim TTL", s.wantStored(id, driver.Claimed, c.Token, "claim").TTL, 2*long)
 }
 
-func expires(s *subject) {
+func testExpiry(s *tester) {
 	for _, state := range []driver.State{driver.Claimed, driver.Unknown, driver.Recorded} {
-		id, c := newID(), claim()
-		s.swap(id, free, c)
-		s.swap(id, c.Version(), driver.Entry{State: state, Lease: short, TTL: short})
-		s.await(id, driver.Free)
-		s.has(id, driver.Free, "", "")
-		s.is(s.refuse(id, c.Version(), record("too late")), driver.Free, "", "")
-		next := claim()
-		s.swap(id, free, next)
-		s.has(id, driver.Claimed, next.Token, "claim")
+		id, c := newID(), newClaim()
+		s.mustSwap(id, free, c)
+		s.mustSwap(id, c.Version(), driver.Entry{State: state, Lease: short, TTL: short})
+		s.waitForState(id, driver.Free)
+		s.wantStored(id, driver.Free, "", "")
+		s.wantEntry(s.wantConflict(id, c.Version(), newRecord("too late")), driver.Free, "", "")
+		next := newClaim()
+		s.mustSwap(id, free, next)
+		s.wantStored(id, driver.Claimed, next.Token, "claim")
 	}
 }
 
-func zeroFieldsStay(s *subject) {
-	id, c := newID(), claim()
-	s.swap(id, free, c)
-	s.swap(id, c.Version(), driver.Entry{State: driver.Unknown})
-	e := s.has(id, driver.Unknown, c.Token, "claim")
-	s.about("unknown outcome TTL", e.TTL, long)
-	s.swap(id, e.Version(), driver.Entry{State: driver.Recorded, Data: []byte("response")})
-	s.about("record TTL", s.has(id, driver.Recorded, c.Token, "response").TTL, long)
+func testPartialUpdate(s *tester) {
+	id, c := newID(), newClaim()
+	s.mustSwap(id, free, c)
+	s.mustSwap(id, c.Version(), driver.Entry{State: driver.Unknown})
+	e := s.wantStored(id, driver.Unknown, c.Token, "claim")
+	s.wantRemaining("unknown outcome TTL", e.TTL, long)
+	s.mustSwap(id, e.Version(), driver.Entry{State: driver.Recorded, Data: []byte("response")})
+	s.wantRemaining("record TTL", s.wantStored(id, driver.Recorded, c.Token, "response").TTL, long)
 }
 
-func removes(s *subject) {
-	id, c := newID(), claim()
-	s.swap(id, free, driver.Entry{})
-	s.swap(id, free, c)
-	s.refuse(id, free, driver.Entry{})
-	s.refuse(id, driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
-	s.swap(id, c.Version(), driver.Entry{})
-	s.swap(id, c.Version(), driver.Entry{}) // retry after a lost reply
-	s.has(id, driver.Free, "", "")
-	s.swap(id, free, c)
+func testDelete(s *tester) {
+	id, c := newID(), newClaim()
+	s.mustSwap(id, free, driver.Entry{})
+	s.mustSwap(id, free, c)
+	s.wantConflict(id, free, driver.Entry{})
+	s.wantConflict(id, driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
+	s.mustSwap(id, c.Version(), driver.Entry{})
+	s.mustSwap(id, c.Version(), driver.Entry{}) // retry after a lost reply
+	s.wantStored(id, driver.Free, "", "")
+	s.mustSwap(id, free, c)
 }
 
-func bytesSurvive(s *subject) {
-	var every strings.Builder
+func testBinaryData(s *tester) {
+	var allBytes strings.Builder
 	for b := range 256 {
-		every.WriteByte(byte(b))
+		allBytes.WriteByte(byte(b))
 	}
-	for _, data := range []string{every.String(), "\x00", "\r\n$-1\r\n", strings.Repeat("0123456789abcdef", 1<<16)} {
-		id, c := newID(), claim()
+	for _, data := range []string{allBytes.String(), "\x00", "\r\n$-1\r\n", strings.Repeat("0123456789abcdef", 1<<16)} {
+		id, c := newID(), newClaim()
 		c.Data = []byte(data)
-		s.swap(id, free, c)
-		s.has(id, driver.Claimed, c.Token, data)
-		s.swap(id, c.Version(), record(data))
-		s.is(s.refuse(id, free, claim()), driver.Recorded, c.Token, data)
+		s.mustSwap(id, free, c)
+		s.wantStored(id, driver.Claimed, c.Token, data)
+		s.mustSwap(id, c.Version(), newRecord(data))
+		s.wantEntry(s.wantConflict(id, free, newClaim()), driver.Recorded, c.Token, data)
 	}
 }
 
 // concurrently calls run in n goroutines, alternating between Store and Peer, and waits for them.
-func (s *subject) together(n int, run func(i int, store driver.Store)) {
-	var all sync.WaitGroup
+func (s *tester) concurrently(n int, run func(i int, store driver.Store)) {
+	var wg sync.WaitGroup
 	for i := range n {
 		store := s.Store
 		if i%2 == 1 {
 			store = s.Peer
 		}
-		all.Go(func() { run(i, store) })
+		wg.Go(func() { run(i, store) })
 	}
-	all.Wait()
+	wg.Wait()
 }
 
-func oneOfMany(s *subject) {
+func testConcurrentClaims(s *tester) {
 	for range 10 {
 		id := newID()
 		var won atomic.Int64
-		s.together(20, func(_ int, store driver.Store) {
-			found, swapped, err := store.Swap(s.Context(), id, free, claim())
+		s.concurrently(20, func(_ int, store driver.Store) {
+			found, swapped, err := store.Swap(s.Context(), id, free, newClaim())
 			if swapped {
 				won.Add(1)
 			} else if err != nil || found.State != driver.Claimed {
@@ -208,14 +208,14 @@ func oneOfMany(s *subject) {
 }
 
 // testConcurrentUpdates increments a shared counter from several goroutines.
-func noChangeIsLost(s *subject) {
+func testConcurrentUpdates(s *tester) {
 	const writers, each = 8, 10
 	id := driver.ID(".counter")
-	s.together(writers, func(_ int, store driver.Store) {
+	s.concurrently(writers, func(_ int, store driver.Store) {
 		for done := 0; done < each; {
 			e, err := store.Get(s.Context(), id)
 			n, _ := strconv.Atoi(string(e.Data))
-			next := record(strconv.Itoa(n + 1))
+			next := newRecord(strconv.Itoa(n + 1))
 			next.Token = driver.NewToken()
 			if err == nil {
 				var swapped bool
@@ -234,39 +234,39 @@ func noChangeIsLost(s *subject) {
 	}
 }
 
-func clientGone(s *subject) {
-	cancelled, cancel := context.WithCancel(s.Context())
+func testCanceledContext(s *tester) {
+	canceled, cancel := context.WithCancel(s.Context())
 	cancel()
 	id := newID()
-	for name, err := range everyCall(cancelled, s.Store, id) {
+	for name, err := range callAll(canceled, s.Store, id) {
 		if !errors.Is(err, context.Canceled) || !errors.Is(err, driver.ErrNotApplied) {
 			s.Errorf("%s: got %v, want context.Canceled and ErrNotApplied", name, err)
 		}
 	}
-	s.has(id, driver.Free, "", "")
+	s.wantStored(id, driver.Free, "", "")
 }
 
-func closed(s *subject) {
+func testClosed(s *tester) {
 	for range 2 {
 		if err := s.Store.Close(); err != nil {
 			s.Fatalf("Close: %v", err)
 		}
 	}
-	for name, err := range everyCall(s.Context(), s.Store, newID()) {
+	for name, err := range callAll(s.Context(), s.Store, newID()) {
 		if !errors.Is(err, driver.ErrClosed) {
 			s.Errorf("%s after Close: got %v, want ErrClosed", name, err)
 		}
 	}
 }
 
-func everyCall(ctx context.Context, store driver.Store, id driver.ID) map[string]error {
-	_, _, swap := store.Swap(ctx, id, free, claim())
+func callAll(ctx context.Context, store driver.Store, id driver.ID) map[string]error {
+	_, _, swap := store.Swap(ctx, id, free, newClaim())
 	_, get := store.Get(ctx, id)
 	_, _, list := store.List(ctx, driver.Free, "", 10)
 	return map[string]error{"Swap": swap, "Get": get, "List": list}
 }
 
-func foreign(s *subject) {
+func testForeignEntries(s *tester) {
 	if s.Plant == nil {
 		s.Skip("the harness cannot write raw entries")
 	}
@@ -274,7 +274,7 @@ func foreign(s *subject) {
 		id := newID()
 		s.Plant(s.T, id, []byte(raw))
 		for range 2 { // the first round must not repair or delete the entry
-			for name, err := range everyCall(s.Context(), s.Store, id) {
+			for name, err := range callAll(s.Context(), s.Store, id) {
 				if name != "List" && !errors.Is(err, driver.ErrUnreadable) {
 					s.Errorf("%s of %.20q: got %v, want ErrUnreadable", name, raw, err)
 				}

@@ -28,7 +28,7 @@ func Run(t *testing.T, open func(t *testing.T) Harness) {
 	for _, c := range cases() {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			c.run(newSubject(t, open(t)))
+			c.run(newTester(t, open(t)))
 		})
 	}
 }
@@ -39,7 +39,7 @@ func RunInBubble(t *testing.T, open func(t *testing.T) Harness) {
 	t.Helper()
 	for _, c := range cases() {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { c.run(newSubject(t, open(t))) })
+			synctest.Test(t, func(t *testing.T) { c.run(newTester(t, open(t))) })
 		})
 	}
 }
@@ -47,7 +47,7 @@ func RunInBubble(t *testing.T, open func(t *testing.T) Harness) {
 // A testCase checks one requirement of driver.Store.
 type testCase struct {
 	name string
-	run  func(s *subject)
+	run  func(s *tester)
 }
 
 // A long duration never elapses during a test. A short one may elapse at any moment on a busy
@@ -58,16 +58,16 @@ const (
 )
 
 // A tester wraps a store under test with assertion helpers.
-type subject struct {
+type tester struct {
 	*testing.T
 	Harness
 }
 
-func newSubject(t *testing.T, h Harness) *subject {
+func newTester(t *testing.T, h Harness) *tester {
 	if h.Peer == nil {
 		h.Peer = h.Store
 	}
-	return &subject{t, h}
+	return &tester{t, h}
 }
 
 // newID returns a random ID with the format of an operation's ID.
@@ -79,35 +79,35 @@ func newID() driver.ID {
 var free driver.Version
 
 // newClaim returns a claim with a new token and a long lease and TTL.
-func claim() driver.Entry {
+func newClaim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: long, TTL: long, Data: []byte("claim")}
 }
 
 // newRecord returns a record with a long TTL.
-func record(data string) driver.Entry {
+func newRecord(data string) driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: long, Data: []byte(data)}
 }
 
 // mustSwap calls Swap and fails the test unless it succeeds.
-func (s *subject) swap(id driver.ID, seen driver.Version, next driver.Entry) {
+func (s *tester) mustSwap(id driver.ID, expected driver.Version, next driver.Entry) {
 	s.Helper()
-	if found, swapped, err := s.Store.Swap(s.Context(), id, seen, next); err != nil || !swapped {
-		s.Fatalf("Swap(%v) = %+v, %v, %v; want success", seen, found, swapped, err)
+	if found, swapped, err := s.Store.Swap(s.Context(), id, expected, next); err != nil || !swapped {
+		s.Fatalf("Swap(%v) = %+v, %v, %v; want success", expected, found, swapped, err)
 	}
 }
 
 // wantConflict calls Swap on the peer, checks that it conflicts, and returns the entry found.
-func (s *subject) refuse(id driver.ID, seen driver.Version, next driver.Entry) driver.Entry {
+func (s *tester) wantConflict(id driver.ID, expected driver.Version, next driver.Entry) driver.Entry {
 	s.Helper()
-	found, swapped, err := s.Peer.Swap(s.Context(), id, seen, next)
+	found, swapped, err := s.Peer.Swap(s.Context(), id, expected, next)
 	if err != nil || swapped {
-		s.Fatalf("Swap(%v): got swapped %v, error %v; want a conflict", seen, swapped, err)
+		s.Fatalf("Swap(%v): got swapped %v, error %v; want a conflict", expected, swapped, err)
 	}
 	return found
 }
 
 // wantStored checks that both Store and Peer return the given entry for id.
-func (s *subject) has(id driver.ID, state driver.State, token driver.Token, data string) driver.Entry {
+func (s *tester) wantStored(id driver.ID, state driver.State, token driver.Token, data string) driver.Entry {
 	s.Helper()
 	var e driver.Entry
 	for _, store := range []driver.Store{s.Store, s.Peer} {
@@ -115,13 +115,13 @@ func (s *subject) has(id driver.ID, state driver.State, token driver.Token, data
 		if e, err = store.Get(s.Context(), id); err != nil {
 			s.Fatalf("Get: %v", err)
 		}
-		s.is(e, state, token, data)
+		s.wantEntry(e, state, token, data)
 	}
 	return e
 }
 
 // wantEntry checks e's fields, and that its lease and TTL are consistent with its state.
-func (s *subject) is(e driver.Entry, state driver.State, token driver.Token, data string) {
+func (s *tester) wantEntry(e driver.Entry, state driver.State, token driver.Token, data string) {
 	s.Helper()
 	if e.State != state || e.Token != token || !bytes.Equal(e.Data, []byte(data)) {
 		s.Fatalf("got state %d, token %q, %d bytes %.60q; want %d, %q, %d bytes %.60q", e.State, e.Token, len(e.Data), e.Data, state, token, len(data), data)
@@ -132,7 +132,7 @@ func (s *subject) is(e driver.Entry, state driver.State, token driver.Token, dat
 }
 
 // waitForState polls the entry for id until it has the given state.
-func (s *subject) await(id driver.ID, state driver.State) driver.Entry {
+func (s *tester) waitForState(id driver.ID, state driver.State) driver.Entry {
 	s.Helper()
 	for {
 		e, err := s.Peer.Get(s.Context(), id)
@@ -147,7 +147,7 @@ func (s *subject) await(id driver.ID, state driver.State) driver.Entry {
 }
 
 // wantRemaining checks that got is at most want, and within 10% of it.
-func (s *subject) about(what string, got, want time.Duration) {
+func (s *tester) wantRemaining(what string, got, want time.Duration) {
 	s.Helper()
 	if got > want || got < want-want/10 {
 		s.Fatalf("%s: got %v remaining, want about %v", what, got, want)

@@ -8,11 +8,11 @@ import (
 )
 
 // list returns the entries of all pages, and fails the test if one is repeated.
-func (s *subject) list(only driver.State, limit int) map[driver.ID]driver.Entry {
+func (s *tester) list(filter driver.State, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
 	all := map[driver.ID]driver.Entry{}
 	for cursor := ""; ; {
-		page, next, err := s.Store.List(s.Context(), only, cursor, limit)
+		page, next, err := s.Store.List(s.Context(), filter, cursor, limit)
 		if err != nil {
 			s.Fatalf("List: %v", err)
 		}
@@ -28,22 +28,22 @@ func (s *subject) list(only driver.State, limit int) map[driver.ID]driver.Entry 
 	}
 }
 
-func lists(s *subject) {
-	claimed, unknown, recorded, ended := newID(), newID(), newID(), newID()
-	c := claim()
-	for _, id := range []driver.ID{claimed, unknown, recorded, ended, ".hidden"} {
-		s.swap(id, free, c)
+func testList(s *tester) {
+	claimed, unknown, recorded, expired := newID(), newID(), newID(), newID()
+	c := newClaim()
+	for _, id := range []driver.ID{claimed, unknown, recorded, expired, ".hidden"} {
+		s.mustSwap(id, free, c)
 	}
-	s.swap(unknown, c.Version(), driver.Entry{State: driver.Unknown})
-	s.swap(ended, c.Version(), driver.Entry{Lease: short})
-	s.await(ended, driver.Unknown)
+	s.mustSwap(unknown, c.Version(), driver.Entry{State: driver.Unknown})
+	s.mustSwap(expired, c.Version(), driver.Entry{Lease: short})
+	s.waitForState(expired, driver.Unknown)
 	large := make([]byte, driver.MaxListedData+1)
 	for i := range large {
 		large[i] = byte(rand.Uint32()) // incompressible
 	}
-	s.swap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
+	s.mustSwap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
 	for state, want := range map[driver.State][]driver.ID{
-		driver.Free: {claimed, unknown, recorded, ended}, driver.Claimed: {claimed}, driver.Unknown: {unknown, ended}, driver.Recorded: {recorded},
+		driver.Free: {claimed, unknown, recorded, expired}, driver.Claimed: {claimed}, driver.Unknown: {unknown, expired}, driver.Recorded: {recorded},
 	} {
 		got := s.list(state, 2)
 		if len(got) != len(want) {
@@ -54,7 +54,7 @@ func lists(s *subject) {
 			if id == recorded {
 				data = ""
 			}
-			s.is(e, s.await(id, e.State).State, c.Token, data)
+			s.wantEntry(e, s.waitForState(id, e.State).State, c.Token, data)
 			if id == recorded && e.Size < len(large) {
 				s.Errorf("got size %d, want at least %d", e.Size, len(large))
 			}
@@ -67,17 +67,17 @@ func lists(s *subject) {
 
 // testListPagination checks that an entry that exists throughout an iteration is listed, even if
 // other entries are added and deleted between pages.
-func listsPages(s *subject) {
-	stays := map[driver.ID]bool{}
-	var goes []driver.ID
-	c := claim()
+func testListPagination(s *tester) {
+	permanent := map[driver.ID]bool{}
+	var temporary []driver.ID
+	c := newClaim()
 	for i := range 200 {
 		id := newID()
-		s.swap(id, free, c)
+		s.mustSwap(id, free, c)
 		if i%2 == 0 {
-			stays[id] = true
+			permanent[id] = true
 		} else {
-			goes = append(goes, id)
+			temporary = append(temporary, id)
 		}
 	}
 	cursor, pages := "", 0
@@ -87,21 +87,21 @@ func listsPages(s *subject) {
 			s.Fatalf("List: %v", err)
 		}
 		for _, e := range page {
-			delete(stays, e.ID)
+			delete(permanent, e.ID)
 		}
 		pages++
-		if len(goes) > 5 {
-			for _, id := range goes[:5] {
-				s.swap(id, c.Version(), driver.Entry{})
+		if len(temporary) > 5 {
+			for _, id := range temporary[:5] {
+				s.mustSwap(id, c.Version(), driver.Entry{})
 			}
-			goes = goes[5:]
-			s.swap(newID(), free, c)
+			temporary = temporary[5:]
+			s.mustSwap(newID(), free, c)
 		}
 		if cursor = next; cursor == "" {
 			break
 		}
 	}
-	if len(stays) > 0 || pages < 5 {
-		s.Errorf("got %d missing entries and %d pages, want none missing and at least 5 pages", len(stays), pages)
+	if len(permanent) > 0 || pages < 5 {
+		s.Errorf("got %d missing entries and %d pages, want none missing and at least 5 pages", len(permanent), pages)
 	}
 }

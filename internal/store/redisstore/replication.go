@@ -13,24 +13,24 @@ import (
 
 // confirm checks that Redis will keep a new claim, the record that completes a claim, or a record's
 // new TTL. Other changes need no confirmation, because losing them cannot cause a duplicate execution.
-func (s *Store) confirm(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) error {
-	byHolder := seen.State == driver.Claimed && next.Token == ""
+func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
+	byHolder := expected.State == driver.Claimed && next.Token == ""
 	switch {
-	case isNewClaim(seen, next):
-		return s.confirmClaim(ctx, id, seen, next.Version())
+	case isNewClaim(expected, next):
+		return s.confirmClaim(ctx, id, expected, next.Version())
 	case next.State == driver.Recorded && byHolder && s.waitReplicas > 0:
 		// On error the record is not rolled back. The holder retries, on the new master after a
 		// failover.
-		return s.awaitReplicas(ctx, id, driver.Version{Token: seen.Token, State: driver.Recorded})
-	case seen.State == driver.Recorded && next.State == driver.Free && next.TTL > 0 && s.waitReplicas > 0:
-		return s.awaitReplicas(ctx, id, seen)
+		return s.awaitReplicas(ctx, id, driver.Version{Token: expected.Token, State: driver.Recorded})
+	case expected.State == driver.Recorded && next.State == driver.Free && next.TTL > 0 && s.waitReplicas > 0:
+		return s.awaitReplicas(ctx, id, expected)
 	}
 	return nil
 }
 
 // confirmClaim checks that a new claim is on a safe master and on enough replicas. Otherwise it
 // rolls the claim back and returns an error, which wraps driver.ErrNotApplied if the rollback succeeded.
-func (s *Store) confirmClaim(ctx context.Context, id driver.ID, seen, claim driver.Version) error {
+func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim driver.Version) error {
 	err := s.verifyMaster(ctx, id)
 	if err == nil && s.waitReplicas > 0 {
 		err = s.awaitReplicas(ctx, id, claim)
@@ -40,13 +40,13 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, seen, claim driv
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout/2)
 	defer cancel()
-	back := driver.Entry{}
-	if seen.State != driver.Free {
-		back.State = driver.Unknown // restore the previous state, but keep this claim's token
+	rollback := driver.Entry{}
+	if expected.State != driver.Free {
+		rollback.State = driver.Unknown // restore the previous state, but keep this claim's token
 	}
-	if _, _, failed := s.Swap(ctx, id, claim, back); failed != nil {
+	if _, _, rollbackErr := s.Swap(ctx, id, claim, rollback); rollbackErr != nil {
 		// Use %v, because an ErrNotApplied from the rollback must not be attributed to the claim.
-		return fmt.Errorf("%w; rolling back the claim failed: %v", err, failed)
+		return fmt.Errorf("%w; rolling back the claim failed: %v", err, rollbackErr)
 	}
 	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))
 }
@@ -58,7 +58,7 @@ func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.
 	if err != nil {
 		return err
 	}
-	done, err := s.admitWait(ctx, master.Options())
+	done, err := s.acquireWaitSlot(ctx, master.Options())
 	if err != nil {
 		return fmt.Errorf("wait for replicas: %w", err)
 	}
@@ -84,8 +84,8 @@ func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.
 
 // acquireWaitSlot limits WAIT commands to half of a master's connections, so that replays and
 // renewals still work while its replicas are unreachable.
-func (s *Store) admitWait(ctx context.Context, master *redis.Options) (done func(), err error) {
-	found, _ := s.waiting.LoadOrStore(master.Addr, make(chan struct{}, (master.PoolSize+1)/2))
+func (s *Store) acquireWaitSlot(ctx context.Context, master *redis.Options) (done func(), err error) {
+	found, _ := s.waitSlots.LoadOrStore(master.Addr, make(chan struct{}, (master.PoolSize+1)/2))
 	waiting := found.(chan struct{})
 	select {
 	case waiting <- struct{}{}:

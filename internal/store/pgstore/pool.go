@@ -27,22 +27,22 @@ const (
 // Known URL parameters.
 var (
 	// driverParams are interpreted by pgx, whose errors mention them by name.
-	checked = strings.Fields(`sslmode sslnegotiation sslrootcert sslcertmode sslcert sslkey channel_binding connect_timeout
+	driverParams = strings.Fields(`sslmode sslnegotiation sslrootcert sslcertmode sslcert sslkey channel_binding connect_timeout
 		target_session_attrs min_protocol_version max_protocol_version require_auth pool_`)
 	// serverParams are sent to the server, which rejects connections with unknown settings.
-	settings = strings.Fields(`application_name client_encoding datestyle idle_in_transaction_session_timeout lock_timeout
+	serverParams = strings.Fields(`application_name client_encoding datestyle idle_in_transaction_session_timeout lock_timeout
 		options role statement_timeout timezone`)
 	// ignoredParams are meant for other clients, but appear in the URLs that hosting providers
 	// generate. search_path is ignored because poolers reject it and all statements name their
 	// schema.
-	ignored = strings.Fields(`binary_parameters connection_limit fallback_application_name gssencmode keepalives keepalives_count
+	ignoredParams = strings.Fields(`binary_parameters connection_limit fallback_application_name gssencmode keepalives keepalives_count
 		keepalives_idle keepalives_interval load_balance_hosts pgbouncer pool_timeout prepare_threshold prepared_statements
 		schema search_path statement_cache_size supa tcp_user_timeout uselibpqcompat workaround`)
 )
 
 // newPool creates the connection pool. Connections are established on demand in the background, so
 // if one caller times out, the next caller can use the connection.
-func (c Config) connect() (*pgxpool.Pool, error) {
+func (c Config) newPool() (*pgxpool.Pool, error) {
 	pool, err := c.parse()
 	if err != nil {
 		return nil, err
@@ -53,15 +53,15 @@ func (c Config) connect() (*pgxpool.Pool, error) {
 	// prepared statements cannot be reused.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
 	pool.ConnConfig.StatementCacheCapacity, pool.ConnConfig.DescriptionCacheCapacity = 0, 0
-	several := slices.ContainsFunc(pool.ConnConfig.Fallbacks, func(f *pgconn.FallbackConfig) bool {
+	multiHost := slices.ContainsFunc(pool.ConnConfig.Fallbacks, func(f *pgconn.FallbackConfig) bool {
 		return f.Host != pool.ConnConfig.Host || f.Port != pool.ConnConfig.Port
 	})
-	if several && pool.ConnConfig.ValidateConnect == nil {
+	if multiHost && pool.ConnConfig.ValidateConnect == nil {
 		pool.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	}
 	if pool.ConnConfig.ConnectTimeout == 0 {
 		pool.ConnConfig.ConnectTimeout = c.ConnectTimeout
-		if several {
+		if multiHost {
 			pool.ConnConfig.ConnectTimeout = min(c.ConnectTimeout, hostTimeout)
 		}
 	}
@@ -114,7 +114,7 @@ func parseURL(address string) (*pgxpool.Config, error) {
 		}
 		message := err.Error()
 		message = message[strings.LastIndexByte(message, '`')+1:] // strip the quoted URL
-		for _, name := range checked {
+		for _, name := range driverParams {
 			if strings.Contains(message, name) {
 				return nil, fmt.Errorf("unsupported value for %s in the PostgreSQL URL", name)
 			}
@@ -123,9 +123,9 @@ func parseURL(address string) (*pgxpool.Config, error) {
 	}
 	for name := range parsed.ConnConfig.RuntimeParams {
 		switch {
-		case slices.Contains(ignored, name):
+		case slices.Contains(ignoredParams, name):
 			delete(parsed.ConnConfig.RuntimeParams, name)
-		case !slices.Contains(settings, strings.ToLower(name)):
+		case !slices.Contains(serverParams, strings.ToLower(name)):
 			return nil, fmt.Errorf("unknown parameter %s in the PostgreSQL URL: remove it or, if it is a server setting, write options=-c%%20%s%%3D…", name, name)
 		}
 	}

@@ -11,34 +11,34 @@ import (
 )
 
 // stateLetters holds the stored letter for each driver.State, indexed by state.
-const letters = " cur"
+const stateLetters = " cur"
 
 // encodeVersion returns the prefix of an entry with version v, or "" for a free ID.
 func encodeVersion(v driver.Version) string {
 	if v == (driver.Version{}) {
 		return ""
 	}
-	return "id2" + letters[v.State:v.State+1] + string(v.Token)
+	return "id2" + stateLetters[v.State:v.State+1] + string(v.Token)
 }
 
 // swapArgs returns the arguments for luaSwap.
-func swapArgs(seen driver.Version, next driver.Entry) ([]any, error) {
+func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 	if next.State == driver.Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil {
-		return []any{encodeVersion(seen), ""}, nil
+		return []any{encodeVersion(expected), ""}, nil
 	}
 	version := next.Version()
 	if version.State == driver.Free {
-		version.State = seen.State
+		version.State = expected.State
 	}
 	if version.Token == "" {
-		version.Token = seen.Token
+		version.Token = expected.Token
 	}
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("an entry needs a state and a token")
 	}
-	args := append(make([]any, 0, 6), encodeVersion(seen), encodeVersion(version))
+	args := append(make([]any, 0, 6), encodeVersion(expected), encodeVersion(version))
 	claims := version.State == driver.Claimed
-	if seen.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
+	if expected.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
 		args = append(args, millis(next.TTL), append([]byte{}, next.Data...), millis(next.Lease))
 		if next.Data == nil {
 			args = append(args, 1)
@@ -78,7 +78,7 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if ttl < 0 || len(value) < headerLength || value[:3] != "id2" {
 		return driver.Entry{}, driver.ErrUnreadable
 	}
-	state := strings.IndexByte(letters, value[3])
+	state := strings.IndexByte(stateLetters, value[3])
 	margin, err := strconv.ParseUint(value[versionLength:headerLength], 10, 63)
 	if state <= 0 || err != nil {
 		return driver.Entry{}, driver.ErrUnreadable

@@ -60,10 +60,10 @@ func TestMaxSize(t *testing.T) {
 	}
 	full, err := os.Stat(path)
 	must(t, err)
-	for more := 0; more < len(claimed); {
+	for growDisk := 0; growDisk < len(claimed); {
 		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, claim())
 		if err == nil {
-			more++
+			growDisk++
 			continue
 		}
 		isFull(t, err)
@@ -76,7 +76,7 @@ func TestMaxSize(t *testing.T) {
 
 // testFullDisk checks that a full disk fails only the writes that do not fit, and loses no data.
 // growDisk must add disk space.
-func fullDisk(t *testing.T, path string, more func()) {
+func fullDisk(t *testing.T, path string, growDisk func()) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
 	claimed := untilFull(t, s)
@@ -96,7 +96,7 @@ func fullDisk(t *testing.T, path string, more func()) {
 	}
 	all.Wait()
 	has(t, s, id, "response")
-	more()
+	growDisk()
 	for id, c := range claimed {
 		must(t, record(t, s, id, c, 10_000, time.Hour))
 	}

@@ -47,8 +47,8 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 	id, c := newID(), claim()
 	recorded := driver.Version{Token: c.Token, State: driver.Recorded}
 	for i, step := range []struct {
-		seen driver.Version
-		next driver.Entry
+		expected driver.Version
+		next     driver.Entry
 	}{
 		{driver.Version{}, c},
 		{c.Version(), driver.Entry{Lease: time.Minute}},
@@ -57,7 +57,7 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 		{driver.Version{}, c},
 	} {
 		shim.LoseReplies("evalsha", 1)
-		swap(t, s, id, step.seen, step.next)
+		swap(t, s, id, step.expected, step.next)
 		if shim.Lost() != i+1 {
 			t.Fatalf("got %d lost replies, want %d", shim.Lost(), i+1)
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // instrumented wraps a store to record the latency and failures of its calls.
-type measured struct {
+type instrumented struct {
 	driver.Store
 	metrics *metrics.Metrics
 }
@@ -26,14 +26,14 @@ func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
 			pg.OnPurge(func(took time.Duration, err error) { m.StoreOperation(metrics.OpPurge, took, err != nil) })
 		}
 	}
-	return measured{s, m}
+	return instrumented{s, m}
 }
 
 // Swap implements driver.Store.
-func (s measured) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s instrumented) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	start := time.Now()
-	found, swapped, err := s.Store.Swap(ctx, id, seen, next)
-	op := operation(id, next)
+	found, swapped, err := s.Store.Swap(ctx, id, expected, next)
+	op := swapOperation(id, next)
 	s.report(op, start, err)
 	if swapped && op == metrics.OpComplete && next.State == driver.Recorded {
 		s.metrics.RecordSize(len(next.Data))
@@ -42,7 +42,7 @@ func (s measured) Swap(ctx context.Context, id driver.ID, seen driver.Version, n
 }
 
 // swapOperation classifies a Swap for the op metric label.
-func operation(id driver.ID, next driver.Entry) string {
+func swapOperation(id driver.ID, next driver.Entry) string {
 	switch {
 	case strings.HasPrefix(string(id), ".probe."):
 		return metrics.OpProbe
@@ -60,7 +60,7 @@ func operation(id driver.ID, next driver.Entry) string {
 }
 
 // Get implements driver.Store.
-func (s measured) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+func (s instrumented) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	start := time.Now()
 	e, err := s.Store.Get(ctx, id)
 	s.report(metrics.OpGet, start, err)
@@ -68,17 +68,17 @@ func (s measured) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 }
 
 // List implements driver.Store.
-func (s measured) List(ctx context.Context, only driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s instrumented) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	start := time.Now()
-	entries, next, err := s.Store.List(ctx, only, cursor, limit)
+	entries, next, err := s.Store.List(ctx, filter, cursor, limit)
 	s.report(metrics.OpList, start, err)
 	return entries, next, err
 }
 
 // Check implements driver.Checker.
-func (s measured) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
+func (s instrumented) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
-func (s measured) report(op string, start time.Time, err error) {
+func (s instrumented) report(op string, start time.Time, err error) {
 	failed := err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, context.Canceled)
 	s.metrics.StoreOperation(op, time.Since(start), failed)
 }

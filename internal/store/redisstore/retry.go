@@ -18,7 +18,7 @@ import (
 
 const (
 	// maxRetries is the number of retries after the first attempt.
-	maxRepeats = 2
+	maxRetries = 2
 	// firstBackoff is the delay before the first retry. It doubles with each further retry.
 	firstBackoff = 5 * time.Millisecond
 )
@@ -48,7 +48,7 @@ func (s *Store) send(ctx context.Context, command any, script *string, key strin
 	all := append(make([]any, 0, 9), command, script, 1, key)
 	cmd := redis.NewCmd(ctx, append(all, args...)...)
 	cmd.SetFirstKeyPos(3)
-	if err := s.connection.Load().via.Process(ctx, onceCmd{cmd}); err != nil {
+	if err := s.connection.Load().sender.Process(ctx, onceCmd{cmd}); err != nil {
 		return nil, err // do not read cmd: an abandoned batch may still be writing to it
 	}
 	return cmd.Val(), nil
@@ -69,11 +69,11 @@ func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) 
 		if err == nil {
 			return reply, nil
 		}
-		maybeApplied = maybeApplied || !refused(err)
+		maybeApplied = maybeApplied || !isNotApplied(err)
 		if strings.HasPrefix(serverReply(err), "MOVED") { // a Cluster node that did not identify itself in HELLO
-			s.toCluster()
+			s.switchToCluster()
 		}
-		if attempt == maxRepeats || !worthRepeating(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
+		if attempt == maxRetries || !isTransient(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
 			return nil, storeError(err, maybeApplied)
 		}
 	}
@@ -108,7 +108,7 @@ func serverReply(err error) string {
 // notAppliedCodes lists the errors that Redis returns before it changes anything. Other errors
 // prove nothing, because a proxy in front of Redis may reply "upstream failure" or "ERR Connection
 // timed out" after it has forwarded the command.
-var beforeRunning = []string{
+var notAppliedCodes = []string{
 	"OOM", "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "NOREPLICAS", "MISCONF", "NOPERM", "NOAUTH", "WRONGPASS",
 	"NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "BUSY", "WRONGTYPE", "ERR unknown command", "ERR max number of clients",
 }
@@ -119,12 +119,12 @@ func hasCode(reply string, codes ...string) bool {
 
 // isNotApplied reports whether an attempt was provably not applied: the server rejected the
 // command, or it was never sent.
-func refused(err error) bool {
+func isNotApplied(err error) bool {
 	if reply := serverReply(err); reply != "" {
-		return hasCode(reply, beforeRunning...)
+		return hasCode(reply, notAppliedCodes...)
 	}
 	var file *fs.PathError // the password file could not be read
-	return dialFailed(err) || gotNoConnection(err) || errors.Is(err, errNotTaken) ||
+	return dialFailed(err) || gotNoConnection(err) || errors.Is(err, errNotSent) ||
 		errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, redis.ErrClosed) ||
 		errors.As(err, &file)
 }
@@ -138,7 +138,7 @@ func gotNoConnection(err error) bool {
 
 // isTransient reports whether an immediate retry may succeed: the connection broke, or the server
 // is loading, failing over or resharding.
-func worthRepeating(err error) bool {
+func isTransient(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK")
 	}

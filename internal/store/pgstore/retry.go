@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	maxRepeats       = 2 // after a transient failure
-	firstPause       = 5 * time.Millisecond
+	maxRetries       = 2 // after a transient failure
+	firstBackoff     = 5 * time.Millisecond
 	migrationTimeout = time.Minute
 )
 
@@ -28,41 +28,41 @@ var errChanged = errors.New("entry changed concurrently")
 // after transient failures and when read returns errChanged. The error wraps driver.ErrNotApplied
 // only if no attempt can have been applied.
 func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row) error) error {
-	if err := driver.CheckOpen(ctx, s.life.Err() != nil); err != nil {
+	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	maybeApplied := false
 	for failures := 0; ; {
-		existed := s.found.Load() // read first: a concurrent call may create the table during the query
+		existed := s.tableSeen.Load() // read first: a concurrent call may create the table during the query
 		var rows []row
 		sent, err := s.query(ctx, sql, args, func(result pgx.Rows) (err error) {
 			rows, err = pgx.CollectRows(result, pgx.RowToStructByPos[row])
 			return err
 		})
 		if err == nil {
-			s.found.Store(true)
+			s.tableSeen.Store(true)
 			if err = read(rows); errors.Is(err, errChanged) {
 				continue
 			}
 			return err
 		}
-		maybeApplied = maybeApplied || sent && !isRefused(err)
-		again := failures < maxRepeats
+		maybeApplied = maybeApplied || sent && !isNotApplied(err)
+		retry := failures < maxRetries
 		failures++
 		switch {
-		case again && s.autoMigrate && !existed && isMissing(err):
+		case retry && s.autoMigrate && !existed && isMissing(err):
 			err = s.migrate(ctx)
-			again = err == nil
-		case mayPass(err):
+			retry = err == nil
+		case isTransient(err):
 			s.pool.Reset() // the other connections are probably broken too
-			again = again && driver.Sleep(ctx, firstPause<<failures)
+			retry = retry && driver.Sleep(ctx, firstBackoff<<failures)
 		default:
-			again = false
+			retry = false
 		}
-		if !again {
-			return s.explain(err, maybeApplied)
+		if !retry {
+			return s.storeError(err, maybeApplied)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx
 // migrate creates the table. The migration continues after ctx ends, because it may outlast a request.
 func (s *Store) migrate(ctx context.Context) error {
 	done := s.migration.DoChan("", func() (any, error) {
-		ctx, cancel := context.WithTimeout(s.life, migrationTimeout)
+		ctx, cancel := context.WithTimeout(s.ctx, migrationTimeout)
 		defer cancel()
 		_, err := s.pool.Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT", pgx.QueryExecModeSimpleProtocol)
 		return nil, err
@@ -111,11 +111,11 @@ const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UP
 	"If another user created them, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
 
 // storeError maps a pgx error to the errors of package driver, and adds the remedy if one is known.
-func (s *Store) explain(err error, maybeApplied bool) error {
+func (s *Store) storeError(err error, maybeApplied bool) error {
 	switch state := sqlState(err); {
 	case maybeApplied:
 		return err
-	case s.life.Err() != nil:
+	case s.ctx.Err() != nil:
 		return driver.NotApplied(driver.ErrClosed)
 	case state == "53000" || state == "53100" || state == "53200": // insufficient_resources, disk_full, out_of_memory
 		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
@@ -142,23 +142,23 @@ func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err
 // isDisconnect reports whether err is a server error that closes the connection, such as a
 // shutdown, an idle timeout, or a pooler losing its server connection. The statement may have been
 // applied.
-func ended(err error) bool {
+func isDisconnect(err error) bool {
 	var reply *pgconn.PgError
 	return errors.As(err, &reply) && (cmp.Or(reply.SeverityUnlocalized, reply.Severity) != "ERROR" || strings.HasPrefix(reply.Code, "08"))
 }
 
 // isNotApplied reports whether the statement was provably not applied: the server rolled it back,
 // or nothing was sent.
-func isRefused(err error) bool {
+func isNotApplied(err error) bool {
 	if state := sqlState(err); state != "" {
-		return !ended(err) && state != "40003"
+		return !isDisconnect(err) && state != "40003"
 	}
 	return pgconn.SafeToRetry(err)
 }
 
 // isTransient reports whether an immediate retry may succeed: the connection broke, the server is a
 // standby, or the statement hit a serialization failure or deadlock.
-func mayPass(err error) bool {
+func isTransient(err error) bool {
 	if errors.As(err, new(*pgconn.ConnectError)) {
 		return false
 	}
@@ -168,6 +168,6 @@ func mayPass(err error) bool {
 	case "25006", "40001", "40P01":
 		return true
 	default:
-		return ended(err)
+		return isDisconnect(err)
 	}
 }

@@ -38,16 +38,16 @@ type decoded struct {
 
 func key(number uint64) []byte { return binary.BigEndian.AppendUint64(nil, number) }
 
-func encode(number uint64, id driver.ID, h driver.Stored) []byte {
-	b := make([]byte, 4, headerFixed+len(h.Token)+len(id)+len(h.Data))
-	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(h.Data, castagnoli()))
-	b = append(b, byte(h.State))
-	b = binary.BigEndian.AppendUint64(b, uint64(h.LeaseEnd))
-	b = binary.BigEndian.AppendUint64(b, uint64(h.Expiry))
-	b = append(append(b, byte(len(h.Token))), h.Token...)
+func encode(number uint64, id driver.ID, stored driver.Stored) []byte {
+	b := make([]byte, 4, headerFixed+len(stored.Token)+len(id)+len(stored.Data))
+	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(stored.Data, castagnoli()))
+	b = append(b, byte(stored.State))
+	b = binary.BigEndian.AppendUint64(b, uint64(stored.LeaseEnd))
+	b = binary.BigEndian.AppendUint64(b, uint64(stored.Expiry))
+	b = append(append(b, byte(len(stored.Token))), stored.Token...)
 	b = append(binary.BigEndian.AppendUint16(b, uint16(len(id))), id...)
 	binary.BigEndian.PutUint32(b, headerSum(number, b))
-	return append(b, h.Data...)
+	return append(b, stored.Data...)
 }
 
 // decode parses and verifies an entry's header. The returned Data aliases b and is not verified.
