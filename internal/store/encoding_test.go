@@ -17,7 +17,7 @@ import (
 )
 
 // testKeys returns a key for each one-character ID. The key is that character repeated.
-func keys(ids ...string) (ring []store.EncryptionKey) {
+func testKeys(ids ...string) (ring []store.EncryptionKey) {
 	for _, id := range ids {
 		key := base64.StdEncoding.EncodeToString(bytes.Repeat([]byte(id), 32))
 		ring = append(ring, store.EncryptionKey{ID: id, Key: setting.Secret(key)})
@@ -27,7 +27,7 @@ func keys(ids ...string) (ring []store.EncryptionKey) {
 
 // A record is readable as long as its key is in the ring, regardless of which key encrypts. An
 // unreadable record is never treated as a free ID.
-func TestEncryptionRotates(t *testing.T) {
+func TestEncryptionKeyRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	with := func(ring ...string) driver.Store {
 		return open(t, func(c *store.Config) {
@@ -35,12 +35,12 @@ func TestEncryptionRotates(t *testing.T) {
 			if plain {
 				ring = ring[1:]
 			}
-			c.Type, c.File.Path, c.Encryption = "file", path, store.EncryptionConfig{Keys: keys(ring...), AcceptPlain: plain}
+			c.Type, c.File.Path, c.Encryption = "file", path, store.EncryptionConfig{Keys: testKeys(ring...), AcceptPlain: plain}
 		})
 	}
 	for _, written := range []struct{ id, ring string }{{"plain", ""}, {"old", "a"}, {"young", "b a"}} {
 		s := with(strings.Fields(written.ring)...)
-		record(t, s, driver.ID(written.id), "the response, "+written.id)
+		mustRecord(t, s, driver.ID(written.id), "the response, "+written.id)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -48,7 +48,7 @@ func TestEncryptionRotates(t *testing.T) {
 	for ring, readable := range map[string]string{"plain b a": "plain old young", "b a": "old young", "a b": "old young", "b": "young", "": "plain"} {
 		s := with(strings.Fields(ring)...)
 		for _, id := range []string{"plain", "old", "young"} {
-			got, err := retried(t, s, driver.ID(id))
+			got, err := retry(t, s, driver.ID(id))
 			if strings.Contains(readable, id) && got != "the response, "+id || !strings.Contains(readable, id) && !errors.Is(err, driver.ErrUnreadable) {
 				t.Errorf("keys %q, ID %s: got %q, %v; want only %q to be readable", ring, id, got, err, readable)
 			}
@@ -68,24 +68,24 @@ func TestEncryptionRotates(t *testing.T) {
 
 // storedForm returns the encoded bytes of a record, and a function that writes raw bytes to a new
 // store and reads them back through the same encoding.
-func kept(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id driver.ID, raw []byte) (string, error)) {
+func storedForm(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id driver.ID, raw []byte) (string, error)) {
 	t.Helper()
 	s := open(t, change)
-	record(t, s, "id", data)
-	below := store.Unwrap(s)
-	e, err := below.Get(t.Context(), "id")
+	mustRecord(t, s, "id", data)
+	underlying := store.Unwrap(s)
+	e, err := underlying.Get(t.Context(), "id")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return e.Data, func(id driver.ID, raw []byte) (string, error) {
 		other := open(t, change)
-		record(t, store.Unwrap(other), id, string(raw))
-		return retried(t, other, id)
+		mustRecord(t, store.Unwrap(other), id, string(raw))
+		return retry(t, other, id)
 	}
 }
 
 func TestChangedOrMovedRecordsAreUnreadable(t *testing.T) {
-	raw, read := kept(t, func(c *store.Config) { c.Encryption.Keys = keys("a") }, "response")
+	raw, read := storedForm(t, func(c *store.Config) { c.Encryption.Keys = testKeys("a") }, "response")
 	if got, err := read("id", raw); got != "response" || err != nil {
 		t.Fatalf("unmodified record: got %q, %v; want the response", got, err)
 	}
@@ -107,11 +107,11 @@ func TestChangedOrMovedRecordsAreUnreadable(t *testing.T) {
 func TestCompression(t *testing.T) {
 	compress := func(c *store.Config) { c.CompressAbove = 4 * setting.KiB }
 	text := strings.Repeat("a response that says the same again and again. ", 1000)
-	raw, read := kept(t, compress, text)
+	raw, read := storedForm(t, compress, text)
 	if got, err := read("id", raw); len(raw) > len(text)/10 || got != text || err != nil {
 		t.Errorf("wrote %d bytes, stored %d, read %d, %v; want a round trip with 10:1 compression", len(text), len(raw), len(got), err)
 	}
-	if raw, _ := kept(t, compress, text[:4096]); string(raw) != text[:4096] {
+	if raw, _ := storedForm(t, compress, text[:4096]); string(raw) != text[:4096] {
 		t.Error("a record at the threshold was not stored verbatim")
 	}
 	encoder, err := zstd.NewWriter(nil)

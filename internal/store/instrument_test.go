@@ -16,29 +16,29 @@ import (
 )
 
 // slowStore takes one second for each call and returns err.
-type slow struct {
+type slowStore struct {
 	driver.Store
 	err error
 }
 
-func (s slow) Swap(context.Context, driver.ID, driver.Version, driver.Entry) (driver.Entry, bool, error) {
+func (s slowStore) Swap(context.Context, driver.ID, driver.Version, driver.Entry) (driver.Entry, bool, error) {
 	time.Sleep(time.Second)
 	return driver.Entry{}, s.err == nil, s.err
 }
 
-func (s slow) Get(context.Context, driver.ID) (driver.Entry, error) {
+func (s slowStore) Get(context.Context, driver.ID) (driver.Entry, error) {
 	time.Sleep(time.Second)
 	return driver.Entry{}, s.err
 }
 
-func (s slow) List(context.Context, driver.State, string, int) ([]driver.Entry, string, error) {
+func (s slowStore) List(context.Context, driver.State, string, int) ([]driver.Entry, string, error) {
 	time.Sleep(time.Second)
 	return nil, "", s.err
 }
 
 // Each call is timed under its op label. Errors that do not reflect the store's health are not
 // counted as failures.
-func TestMeasured(t *testing.T) {
+func TestInstrument(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, tc := range []struct {
 			err    error
@@ -51,7 +51,7 @@ func TestMeasured(t *testing.T) {
 			{fmt.Errorf("%w: %w", driver.ErrNotApplied, context.Canceled), 0},
 		} {
 			m := metrics.New("test")
-			s := store.Instrument(slow{err: tc.err}, m)
+			s := store.Instrument(slowStore{err: tc.err}, m)
 			for id, changes := range map[driver.ID][]driver.Entry{
 				"id":       {{State: driver.Claimed}, {Lease: time.Second}, {State: driver.Recorded}, {}},
 				".probe.1": {{State: driver.Claimed}},

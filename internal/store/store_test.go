@@ -29,7 +29,7 @@ func TestStore(t *testing.T) {
 	storetest.RunInBubble(t, func(t *testing.T) storetest.Harness {
 		return storetest.Harness{Store: open(t, func(c *store.Config) {
 			c.CompressAbove = 16
-			c.Encryption.Keys = keys("a", "b")
+			c.Encryption.Keys = testKeys("a", "b")
 		})}
 	})
 }
@@ -55,7 +55,7 @@ func TestValidate(t *testing.T) {
 		"postgres": {func(c *store.Config) { c.Type = "postgres" }, "postgres.url"},
 		"plain":    {func(c *store.Config) { c.Encryption.AcceptPlain = true }, "encryption.accept_plain"},
 		"keys": {func(c *store.Config) {
-			good := keys("a")[0]
+			good := testKeys("a")[0]
 			c.Encryption.Keys = []store.EncryptionKey{
 				good, good, {ID: "b"}, {ID: "c", Key: secret}, {ID: "d", Key: good.Key, KeyFile: "/f"}, {ID: "e e", Key: good.Key},
 			}
@@ -86,7 +86,7 @@ func TestValidate(t *testing.T) {
 }
 
 // mustRecord stores a record under a free ID.
-func record(t *testing.T, s driver.Store, id driver.ID, data string) {
+func mustRecord(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
 	next := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: time.Hour, Data: []byte(data)}
 	if _, swapped, err := s.Swap(t.Context(), id, driver.Version{}, next); err != nil || !swapped {
@@ -95,7 +95,7 @@ func record(t *testing.T, s driver.Store, id driver.ID, data string) {
 }
 
 // retry attempts to claim id, as a retried request would, and returns the data that it finds.
-func retried(t *testing.T, s driver.Store, id driver.ID) (string, error) {
+func retry(t *testing.T, s driver.Store, id driver.ID) (string, error) {
 	t.Helper()
 	found, _, err := s.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")})
 	return string(found.Data), err

@@ -21,7 +21,7 @@ func BenchmarkClaimAndRecord(b *testing.B) {
 				go func() {
 					var failed error
 					for range todo {
-						id, c := newID(), claim()
+						id, c := newID(), newClaim()
 						_, _, err := s.Swap(b.Context(), id, driver.Version{}, c)
 						if err == nil {
 							_, _, err = s.Swap(b.Context(), id, c.Version(), driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: make([]byte, 350)})

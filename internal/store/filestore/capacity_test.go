@@ -13,15 +13,15 @@ import (
 )
 
 // fill adds claims until the store is full, and returns them.
-func untilFull(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
+func fill(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 	t.Helper()
 	claimed := map[driver.ID]driver.Entry{}
 	for range 10_000 {
-		id, c := newID(), claim()
+		id, c := newID(), newClaim()
 		c.Data = make([]byte, 7000)
 		_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 		if err != nil {
-			isFull(t, err)
+			wantFull(t, err)
 			return claimed
 		}
 		claimed[id] = c
@@ -30,7 +30,7 @@ func untilFull(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 	return nil
 }
 
-func isFull(t *testing.T, err error) {
+func wantFull(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("got %v, want ErrFull and ErrNotApplied", err)
@@ -51,7 +51,7 @@ func TestMaxSize(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	s := open(t, path, setting.MiB)
-	claimed := untilFull(t, s)
+	claimed := fill(t, s)
 	if info, err := os.Stat(path); err != nil || info.Size() > int64(setting.MiB) || len(claimed) < 50 {
 		t.Errorf("got %d bytes and %d claims, %v; want at most 1 MiB and at least 50 claims", info.Size(), len(claimed), err)
 	}
@@ -61,12 +61,12 @@ func TestMaxSize(t *testing.T) {
 	full, err := os.Stat(path)
 	must(t, err)
 	for growDisk := 0; growDisk < len(claimed); {
-		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, newClaim())
 		if err == nil {
 			growDisk++
 			continue
 		}
-		isFull(t, err)
+		wantFull(t, err)
 		time.Sleep(10 * time.Millisecond)
 	}
 	if now, err := os.Stat(path); err != nil || now.Size() > full.Size() {
@@ -76,63 +76,63 @@ func TestMaxSize(t *testing.T) {
 
 // testFullDisk checks that a full disk fails only the writes that do not fit, and loses no data.
 // growDisk must add disk space.
-func fullDisk(t *testing.T, path string, growDisk func()) {
+func testFullDisk(t *testing.T, path string, growDisk func()) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
-	claimed := untilFull(t, s)
-	var all sync.WaitGroup
+	claimed := fill(t, s)
+	var wg sync.WaitGroup
 	large := true
 	for id, c := range claimed {
 		if size := 8 << 20; large {
 			large = false
-			all.Go(func() { isFull(t, record(t, s, id, c, size, time.Hour)) })
+			wg.Go(func() { wantFull(t, record(t, s, id, c, size, time.Hour)) })
 			continue
 		}
-		all.Go(func() {
+		wg.Go(func() {
 			if _, _, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour}); err != nil {
 				t.Errorf("renewal on a full disk: %v", err)
 			}
 		})
 	}
-	all.Wait()
-	has(t, s, id, "response")
+	wg.Wait()
+	wantRecord(t, s, id, "response")
 	growDisk()
 	for id, c := range claimed {
 		must(t, record(t, s, id, c, 10_000, time.Hour))
 	}
 	must(t, s.Close())
 	s = open(t, path, 0)
-	has(t, s, id, "response")
+	wantRecord(t, s, id, "response")
 	for id := range claimed {
-		has(t, s, id, string(make([]byte, 10_000)))
+		wantRecord(t, s, id, string(make([]byte, 10_000)))
 	}
 }
 
 // The error from a Swap that times out is consistent with the stored state, and concurrent readers
 // always see complete entries.
-func TestTogether(t *testing.T) {
+func TestConcurrentAccess(t *testing.T) {
 	t.Parallel()
 	s := open(t, newPath(t), 0)
 	shared := put(t, s, []byte("response"))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for range 64 {
-		all.Go(func() {
+		wg.Go(func() {
 			for range 20 {
 				e, err := s.Get(t.Context(), shared)
 				if err != nil || string(e.Data) != "response" {
 					t.Errorf("Get = state %d, %v; want the complete record", e.State, err)
 				}
-				hurried, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
-				_, _, _ = s.Swap(hurried, shared, e.Version(), driver.Entry{Token: driver.NewToken()})
+				shortCtx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
+				_, _, _ = s.Swap(shortCtx, shared, e.Version(), driver.Entry{Token: driver.NewToken()})
 				id := newID()
-				_, _, err = s.Swap(hurried, id, driver.Version{}, claim())
+				_, _, err = s.Swap(shortCtx, id, driver.Version{}, newClaim())
 				cancel()
-				e, gone := s.Get(t.Context(), id)
-				if gone != nil || err == nil && e.State != driver.Claimed || errors.Is(err, driver.ErrNotApplied) && e.State != driver.Free {
-					t.Errorf("claim returned %v, but Get = state %d, %v", err, e.State, gone)
+				e, getErr := s.Get(t.Context(), id)
+				if getErr != nil || err == nil && e.State != driver.Claimed || errors.Is(err, driver.ErrNotApplied) && e.State != driver.Free {
+					t.Errorf("claim returned %v, but Get = state %d, %v", err, e.State, getErr)
 				}
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }

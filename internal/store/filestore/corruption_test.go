@@ -15,23 +15,23 @@ import (
 
 // A corrupt entry is never treated as a free ID. If the corruption makes the ID unrecoverable, Open
 // fails.
-func TestDamage(t *testing.T) {
+func TestCorruptFile(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	s := open(t, path, 0)
 	id := put(t, s, []byte("the response"))
 	must(t, s.Close())
-	whole, err := os.ReadFile(path)
+	intact, err := os.ReadFile(path)
 	must(t, err)
-	damage := map[string]func([]byte) []byte{
+	corruptions := map[string]func([]byte) []byte{
 		"ID":    func(b []byte) []byte { return bytes.ReplaceAll(b, []byte(id), []byte(newID())) },
 		"data":  func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("the response"), []byte("the respons_")) },
 		"end":   func(b []byte) []byte { return b[:4*os.Getpagesize()] },
 		"all":   func(b []byte) []byte { return bytes.Repeat([]byte("x"), len(b)) },
 		"start": func(b []byte) []byte { return b[:100] },
 	}
-	for name, do := range damage {
-		must(t, os.WriteFile(path, do(bytes.Clone(whole)), 0o600))
+	for name, do := range corruptions {
+		must(t, os.WriteFile(path, do(bytes.Clone(intact)), 0o600))
 		s, err := filestore.Open(filestore.Config{Path: path}, time.Minute)
 		if (err == nil) != (name == "data") {
 			t.Errorf("Open with corrupt %s: got %v, want an error unless only the data is corrupt", name, err)
@@ -57,7 +57,7 @@ func TestFailedWrite(t *testing.T) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
 	swap := func() error {
-		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), newID(), driver.Version{}, newClaim())
 		return err
 	}
 
@@ -65,13 +65,13 @@ func TestFailedWrite(t *testing.T) {
 	if err := swap(); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), path) {
 		t.Errorf("Swap with a broken disk: got %v, want ErrNotApplied with the path", err)
 	}
-	resumes := func() {
+	waitForRecovery := func() {
 		for swap() != nil {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-	resumes()
-	has(t, s, id, "response")
+	waitForRecovery()
+	wantRecord(t, s, id, "response")
 
 	aside := filepath.Join(t.TempDir(), "aside")
 	must(t, os.Rename(path, aside))
@@ -82,6 +82,6 @@ func TestFailedWrite(t *testing.T) {
 		}
 	}
 	must(t, os.Rename(aside, path))
-	resumes()
-	has(t, s, id, "response")
+	waitForRecovery()
+	wantRecord(t, s, id, "response")
 }

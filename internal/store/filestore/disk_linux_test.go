@@ -13,7 +13,7 @@ func TestFullDisk(t *testing.T) {
 		t.Skipf("cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() { must(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
-	fullDisk(t, filepath.Join(dir, "idemproxy.db"), func() {
+	testFullDisk(t, filepath.Join(dir, "idemproxy.db"), func() {
 		must(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=64m"))
 	})
 }

@@ -243,7 +243,7 @@ func (f *file) writeZeros(from, to int64) error {
 	return nil
 }
 
-// isFull reports whether err is caused by a full disk, a disk quota or a file size limit.
+// wantFull reports whether err is caused by a full disk, a disk quota or a file size limit.
 func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }

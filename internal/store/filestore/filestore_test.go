@@ -34,7 +34,7 @@ func must(t testing.TB, err error) {
 func TestStore(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		path := newPath(t)
-		s := &reopened{open(t, path, 0)}
+		s := &reopenable{open(t, path, 0)}
 		return storetest.Harness{Store: s, Plant: func(t *testing.T, id driver.ID, raw []byte) {
 			t.Helper()
 			must(t, s.Close())
@@ -45,9 +45,9 @@ func TestStore(t *testing.T) {
 }
 
 // reopenable lets a test replace the store after closing it.
-type reopened struct{ driver.Store }
+type reopenable struct{ driver.Store }
 
-func TestOneProcess(t *testing.T) {
+func TestOpenFailsWhileFileIsInUse(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	open(t, path, 0)
@@ -59,7 +59,7 @@ func TestOneProcess(t *testing.T) {
 
 // Check warns once if the file was missing or empty. Open fails if more than the last directory of
 // the path is missing.
-func TestWhereThereIsNoFile(t *testing.T) {
+func TestMissingFile(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	warnings := func() int {
@@ -74,8 +74,8 @@ func TestWhereThereIsNoFile(t *testing.T) {
 		}
 		return len(first)
 	}
-	if made, found := warnings(), warnings(); made != 1 || found != 0 {
-		t.Errorf("got %d warnings for a new file and %d for an existing one, want 1 and 0", made, found)
+	if created, found := warnings(), warnings(); created != 1 || found != 0 {
+		t.Errorf("got %d warnings for a new file and %d for an existing one, want 1 and 0", created, found)
 	}
 	must(t, os.Truncate(path, 0))
 	if n := warnings(); n != 1 {
@@ -88,7 +88,7 @@ func TestWhereThereIsNoFile(t *testing.T) {
 }
 
 // Check warns if the clock was set back while the file was closed.
-func TestTheClockWasSetBack(t *testing.T) {
+func TestClockSetBack(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
 	for _, tc := range []struct {
@@ -108,11 +108,11 @@ func TestTheClockWasSetBack(t *testing.T) {
 }
 
 func TestValidate(t *testing.T) {
-	if faults := filestore.DefaultConfig().Validate(); len(faults) != 0 {
-		t.Errorf("defaults: got %v, want no errors", faults)
+	if errs := filestore.DefaultConfig().Validate(); len(errs) != 0 {
+		t.Errorf("defaults: got %v, want no errors", errs)
 	}
-	if faults := (filestore.Config{MaxSize: 1000}).Validate(); len(faults) != 2 {
-		t.Errorf("no path and a tiny max_size: got %v, want 2 errors", faults)
+	if errs := (filestore.Config{MaxSize: 1000}).Validate(); len(errs) != 2 {
+		t.Errorf("no path and a tiny max_size: got %v, want 2 errors", errs)
 	}
 }
 
@@ -120,7 +120,7 @@ func newID() driver.ID {
 	return driver.ID(driver.NewToken()) + driver.ID(driver.NewToken()[:driver.TokenLength-1])
 }
 
-func claim() driver.Entry {
+func newClaim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
@@ -133,7 +133,7 @@ func put(t testing.TB, s driver.Store, data []byte) driver.ID {
 	return id
 }
 
-func has(t testing.TB, s driver.Store, id driver.ID, data string) {
+func wantRecord(t testing.TB, s driver.Store, id driver.ID, data string) {
 	t.Helper()
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Recorded || string(e.Data) != data {
 		t.Errorf("got state %d with %d bytes, %v; want a record with %d bytes", e.State, len(e.Data), err, len(data))

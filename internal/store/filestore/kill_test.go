@@ -16,10 +16,10 @@ import (
 
 // writerPathEnv is the environment variable that turns the test binary into a helper process. The
 // helper writes to the named file and prints each acknowledged change to standard output.
-const writerPath = "TEST_FILE_WRITER"
+const writerPathEnv = "TEST_FILE_WRITER"
 
 func TestMain(m *testing.M) {
-	if path := os.Getenv(writerPath); path != "" {
+	if path := os.Getenv(writerPathEnv); path != "" {
 		writeForever(path)
 	}
 	os.Exit(m.Run())
@@ -34,7 +34,7 @@ func writeForever(path string) {
 	for range 16 {
 		go func() {
 			for {
-				id, c := newID(), claim()
+				id, c := newID(), newClaim()
 				if _, _, err := s.Swap(context.Background(), id, driver.Version{}, c); err != nil {
 					continue
 				}
@@ -53,10 +53,10 @@ func writeForever(path string) {
 func TestKill(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
-	told := map[driver.ID]bool{} // true if the record was acknowledged, false if only the claim was
+	acked := map[driver.ID]bool{} // true if the record was acknowledged, false if only the claim was
 	for range 3 {
 		cmd := exec.Command(os.Args[0])
-		cmd.Env = append(os.Environ(), writerPath+"="+path)
+		cmd.Env = append(os.Environ(), writerPathEnv+"="+path)
 		cmd.Stderr = os.Stderr
 		out, err := cmd.StdoutPipe()
 		must(t, err)
@@ -64,7 +64,7 @@ func TestKill(t *testing.T) {
 		lines := bufio.NewScanner(out)
 		for n := 0; lines.Scan(); n++ {
 			if words := strings.Fields(lines.Text()); len(words) == 2 && len(words[1]) == len(newID()) {
-				told[driver.ID(words[1])] = told[driver.ID(words[1])] || words[0] == "recorded"
+				acked[driver.ID(words[1])] = acked[driver.ID(words[1])] || words[0] == "recorded"
 			}
 			if n == 300 {
 				must(t, cmd.Process.Kill())
@@ -74,7 +74,7 @@ func TestKill(t *testing.T) {
 	}
 	s := open(t, path, 0)
 	records := 0
-	for id, recorded := range told {
+	for id, recorded := range acked {
 		e, err := s.Get(t.Context(), id)
 		must(t, err)
 		switch {
@@ -84,7 +84,7 @@ func TestKill(t *testing.T) {
 			t.Errorf("%s was acknowledged (recorded: %v), but has state %d", id, recorded, e.State)
 		}
 	}
-	if len(told) < 300 || records == 0 {
-		t.Errorf("got %d acknowledged IDs and %d records, want at least 300 and 1", len(told), records)
+	if len(acked) < 300 || records == 0 {
+		t.Errorf("got %d acknowledged IDs and %d records, want at least 300 and 1", len(acked), records)
 	}
 }

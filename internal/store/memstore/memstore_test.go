@@ -44,41 +44,41 @@ func TestFull(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		full := func(id driver.ID) {
+		wantFull := func(id driver.ID) {
 			t.Helper()
 			if err := swap(id, driver.Version{}, claim); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 				t.Fatalf("claim in a full store: got %v, want ErrFull and ErrNotApplied", err)
 			}
 		}
-		full("c")
+		wantFull("c")
 		if err := swap("a", claim.Version(), driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: make([]byte, 20<<10)}); err != nil {
 			t.Fatalf("complete a claim in a full store: %v", err)
 		}
 		if err := swap("b", claim.Version(), driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		full("c") // now over MaxBytes rather than MaxEntries
+		wantFull("c") // now over MaxBytes rather than MaxEntries
 		time.Sleep(time.Hour)
 		for _, id := range []driver.ID{"c", "d"} {
 			if err := swap(id, driver.Version{}, claim); err != nil {
 				t.Fatalf("claim after all entries expired: %v", err)
 			}
 		}
-		full("e")
+		wantFull("e")
 	})
 }
 
 // A full store stays within MaxBytes, and uses about one heap object per record.
-func TestMemory(t *testing.T) {
+func TestMemoryUsage(t *testing.T) {
 	heap := func() (m runtime.MemStats) {
 		runtime.GC()
 		runtime.GC() // finishes the sweep from the first cycle
 		runtime.ReadMemStats(&m)
 		return m
 	}
-	const most = 32 * setting.MiB
+	const maxBytes = 32 * setting.MiB
 	before := heap()
-	s := open(t, memstore.Config{MaxEntries: 1 << 30, MaxBytes: most, CleanupInterval: time.Hour})
+	s := open(t, memstore.Config{MaxEntries: 1 << 30, MaxBytes: maxBytes, CleanupInterval: time.Hour})
 	records := uint64(0)
 	for ; ; records++ {
 		id, c := driver.ID(driver.NewToken()), driver.Entry{State: driver.Claimed, Token: driver.NewToken(), TTL: time.Hour, Data: []byte("claim")}
@@ -91,8 +91,8 @@ func TestMemory(t *testing.T) {
 		}
 	}
 	after := heap()
-	if used := after.HeapAlloc - before.HeapAlloc; used > uint64(most) {
-		t.Errorf("%d records: got %d bytes, want at most %d", records, used, most)
+	if used := after.HeapAlloc - before.HeapAlloc; used > uint64(maxBytes) {
+		t.Errorf("%d records: got %d bytes, want at most %d", records, used, maxBytes)
 	}
 	if objects := after.HeapObjects - before.HeapObjects; objects > records+records/10 {
 		t.Errorf("%d records: got %d heap objects, want about one each", records, objects)
@@ -100,7 +100,7 @@ func TestMemory(t *testing.T) {
 }
 
 // A claim may be released between a renewal's read-locked check and its write.
-func TestRenewedWhileReleased(t *testing.T) {
+func TestConcurrentRenewAndRelease(t *testing.T) {
 	s := open(t, memstore.DefaultConfig())
 	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}
 	var renewals sync.WaitGroup

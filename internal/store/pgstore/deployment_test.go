@@ -18,9 +18,9 @@ import (
 
 // testPoisonedPool checks that the store is unaffected by a search_path that another client left on
 // PgBouncer's server connections.
-func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
+func testPoisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
 	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // as in a hosting provider's URL
-	swap(t, s, "id", free, claim())
+	mustSwap(t, s, "id", free, newClaim())
 	server.Exec("CREATE SCHEMA tenant; CREATE TABLE tenant.idempotency_keys (LIKE idemproxy.idempotency_keys INCLUDING ALL)")
 	var all []pgx.Tx
 	for range 3 { // PgBouncer's pool size
@@ -38,12 +38,12 @@ func poisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
 			t.Fatal(err)
 		}
 	}
-	has(t, s, "id", driver.Claimed)
+	wantState(t, s, "id", driver.Claimed)
 }
 
 // testRotatedPassword checks that password_file is reread for each connection and needs no
 // escaping.
-func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
+func testRotatedPassword(t *testing.T, server *testenv.PostgresServer) {
 	const token = "rds.example:5432/?Action=connect&X=a%2Fb@c#d"
 	server.Exec("SET password_encryption = 'scram-sha-256'; CREATE ROLE token LOGIN SUPERUSER PASSWORD '" + token + "'")
 	server.Exec("COPY (VALUES ('host all token all scram-sha-256'), ('host all all all trust'), ('local all all trust')) TO '" + server.Text("SHOW hba_file") + "'")
@@ -57,7 +57,7 @@ func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 	write("expired")
 	with := func(c *pgstore.Config) { c.Username, c.PasswordFile = "token", path }
 	url := strings.Replace(server.URL(), "postgres@", "", 1)
-	until(t, func() bool { // wait for the server to reload pg_hba.conf
+	eventually(t, func() bool { // wait for the server to reload pg_hba.conf
 		_, err := open(t, url, "", with).Get(t.Context(), "id")
 		return errors.Is(err, driver.ErrNotApplied)
 	})
@@ -66,40 +66,40 @@ func renewedPassword(t *testing.T, server *testenv.PostgresServer) {
 		t.Error("Get with an expired token succeeded, want an error")
 	}
 	write(token)
-	has(t, s, "id", driver.Free)
+	wantState(t, s, "id", driver.Free)
 }
 
 // waitForWarning polls Check until a warning contains text.
-func warned(t *testing.T, s *pgstore.Store, text string) {
+func waitForWarning(t *testing.T, s *pgstore.Store, text string) {
 	t.Helper()
-	until(t, func() bool {
+	eventually(t, func() bool {
 		warnings, err := s.Check(t.Context())
 		return err == nil && strings.Contains(strings.Join(warnings, "\n"), text)
 	})
 }
 
-func warns(t *testing.T, server *testenv.PostgresServer) {
+func testWarnings(t *testing.T, server *testenv.PostgresServer) {
 	table := func(c *pgstore.Config) { c.Table = "copied.keys" }
 	s := open(t, server.URL(), "", table)
-	swap(t, s, "id", free, claim())
+	mustSwap(t, s, "id", free, newClaim())
 	if warnings, err := s.Check(t.Context()); err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "fsync") {
 		t.Errorf("Check = %q, %v; want one warning about fsync", warnings, err)
 	}
 	server.Exec("CREATE PUBLICATION ours FOR TABLE copied.keys")
 	server.Exec("CREATE SUBSCRIPTION theirs CONNECTION 'host=other' PUBLICATION theirs WITH (connect = false)")
-	warned(t, open(t, server.URL(), "", table), "BOTH WAYS")
+	waitForWarning(t, open(t, server.URL(), "", table), "BOTH WAYS")
 
 	server.Exec("CREATE ROLE hoarder LOGIN; GRANT USAGE ON SCHEMA copied TO hoarder; GRANT SELECT, INSERT, UPDATE ON copied.keys TO hoarder")
-	warned(t, open(t, strings.Replace(server.URL(), "postgres@", "hoarder@", 1), "", func(c *pgstore.Config) {
+	waitForWarning(t, open(t, strings.Replace(server.URL(), "postgres@", "hoarder@", 1), "", func(c *pgstore.Config) {
 		c.Table, c.PurgeInterval = "copied.keys", 10*time.Millisecond
 	}), "not being deleted")
 }
 
 // testPurgeResumes checks that purges do not repeatedly scan the dead index entries that a
 // long-running transaction retains.
-func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
+func testPurgeResumes(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
-	has(t, s, "id", driver.Free)
+	wantState(t, s, "id", driver.Free)
 	old, err := connect(t, server.URL()).BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
 		t.Fatal(err)
@@ -108,14 +108,14 @@ func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 		t.Fatal(err)
 	}
 	server.Exec("INSERT INTO onward.keys SELECT n, 3, '', now(), now() - n * interval '1 s', '' FROM generate_series(1, 10000) n; ANALYZE onward.keys")
-	until(t, func() bool { return server.Query("SELECT count(*) FROM onward.keys") == 0 })
+	eventually(t, func() bool { return server.Query("SELECT count(*) FROM onward.keys") == 0 })
 	if err := s.Close(); err != nil { // closing the connections flushes their statistics
 		t.Fatal(err)
 	}
 	read := func() int64 {
 		return server.Query("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'keys_expires_at' AND schemaname = 'onward'")
 	}
-	until(t, func() bool { return read() >= 10000 })
+	eventually(t, func() bool { return read() >= 10000 })
 	if n := read(); n > 30000 {
 		t.Errorf("read %d index entries to delete 10000 rows, want at most 30000", n)
 	}
@@ -123,10 +123,10 @@ func purgesOnward(t *testing.T, server *testenv.PostgresServer) {
 }
 
 // testPoolWait checks that a call stops waiting for a connection after half of its timeout.
-func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
+func testPoolWait(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
-	c := claim()
-	swap(t, open(t, server.URL(), prefix, nil), "id", free, c)
+	c := newClaim()
+	mustSwap(t, open(t, server.URL(), prefix, nil), "id", free, c)
 	cfg := pgstore.DefaultConfig()
 	cfg.URL, cfg.MaxConns = setting.Secret(server.URL()), 1
 	s, err := pgstore.Open(cfg, prefix, 4*time.Second)
@@ -134,13 +134,13 @@ func waitsHalf(t *testing.T, server *testenv.PostgresServer) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	unlock := locked(t, server, prefix)
+	unlock := lockRows(t, server, prefix)
 	first := make(chan error, 1)
 	go func() {
-		_, _, err := s.Swap(t.Context(), "id", c.Version(), record())
+		_, _, err := s.Swap(t.Context(), "id", c.Version(), newRecord())
 		first <- err
 	}()
-	until(t, func() bool {
+	eventually(t, func() bool {
 		_, err = s.Get(t.Context(), "id")
 		return err != nil
 	})
@@ -158,10 +158,10 @@ func TestSeveralHosts(t *testing.T) {
 	t.Parallel()
 	standby, primary := testenv.StartPostgres(t, "default_transaction_read_only=on"), testenv.StartPostgres(t)
 	s := open(t, primary.URLAt(standby.Addr()+","+primary.Addr()), "", nil)
-	swap(t, s, "id", free, claim())
+	mustSwap(t, s, "id", free, newClaim())
 }
 
-func TestURLsOfServices(t *testing.T) {
+func TestProviderURLs(t *testing.T) {
 	for parameters, want := range map[string]string{
 		"sslmode=require&channel_binding=require":                      "",
 		"pgbouncer=true&connection_limit=1&schema=public":              "",
@@ -175,9 +175,9 @@ func TestURLsOfServices(t *testing.T) {
 	} {
 		c := pgstore.DefaultConfig()
 		c.URL = setting.Secret("postgres://u:secret@h:1,g/d?" + parameters)
-		faults := c.Validate(true)
-		if want == "" && len(faults) > 0 || want != "" && (len(faults) != 1 || faults[0].Path != "url" || !strings.Contains(faults[0].Message, want) || strings.Contains(faults[0].Message, "secret")) {
-			t.Errorf("%s: got errors %v, want %q", parameters, faults, want)
+		errs := c.Validate(true)
+		if want == "" && len(errs) > 0 || want != "" && (len(errs) != 1 || errs[0].Path != "url" || !strings.Contains(errs[0].Message, want) || strings.Contains(errs[0].Message, "secret")) {
+			t.Errorf("%s: got errors %v, want %q", parameters, errs, want)
 		}
 	}
 }

@@ -35,24 +35,24 @@ func newPrefix() string { return string(driver.NewToken()) + ":" }
 
 var free driver.Version
 
-func claim() driver.Entry {
+func newClaim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
-func record() driver.Entry {
+func newRecord() driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte("response")}
 }
 
 // mustSwap calls Swap and fails the test unless it succeeds.
-func swap(t testing.TB, s *pgstore.Store, id driver.ID, seen driver.Version, next driver.Entry) {
+func mustSwap(t testing.TB, s *pgstore.Store, id driver.ID, expected driver.Version, next driver.Entry) {
 	t.Helper()
-	if found, swapped, err := s.Swap(t.Context(), id, seen, next); err != nil || !swapped {
-		t.Fatalf("Swap(%v) = %+v, %v, %v; want success", seen, found, swapped, err)
+	if found, swapped, err := s.Swap(t.Context(), id, expected, next); err != nil || !swapped {
+		t.Fatalf("Swap(%v) = %+v, %v, %v; want success", expected, found, swapped, err)
 	}
 }
 
 // wantState checks the state of the entry for id.
-func has(t testing.TB, s *pgstore.Store, id driver.ID, want driver.State) {
+func wantState(t testing.TB, s *pgstore.Store, id driver.ID, want driver.State) {
 	t.Helper()
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != want {
 		t.Fatalf("Get = state %d, %v; want %d", e.State, err, want)
@@ -64,22 +64,22 @@ func TestStore(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
 	for name, test := range map[string]func(*testing.T, *testenv.PostgresServer){
-		"conformance":                      conforms,
-		"a call is one round trip":         oneRoundTrip,
-		"lost replies are harmless":        lostReplies,
-		"idle session timeout":             idleSessions,
-		"replays take no lock":             replaysTakeNoLock,
-		"expiry during a lock wait":        timeAfterWait,
-		"concurrent migration":             migrates,
-		"manually created table":           tableByHand,
-		"expired rows are removed":         purges,
-		"a full disk rejects new IDs":      fullDisk,
-		"a rotated URL is read again":      rotatedURL,
-		"other prefixes aren't listed":     otherPrefixes,
-		"a rotated password is read again": renewedPassword,
-		"unsafe settings are reported":     warns,
-		"purges do not rescan dead rows":   purgesOnward,
-		"pool wait is half the timeout":    waitsHalf,
+		"conformance":                      testConformance,
+		"a call is one round trip":         testOneRoundTrip,
+		"lost replies are harmless":        testLostReplies,
+		"idle session timeout":             testIdleSessionTimeout,
+		"replays take no lock":             testReplaysTakeNoLock,
+		"expiry during a lock wait":        testExpiryDuringLockWait,
+		"concurrent migration":             testConcurrentMigration,
+		"manually created table":           testManualMigration,
+		"expired rows are removed":         testPurge,
+		"a full disk rejects new IDs":      testFullDisk,
+		"a rotated URL is read again":      testRotatedURL,
+		"other prefixes aren't listed":     testOtherPrefixes,
+		"a rotated password is read again": testRotatedPassword,
+		"unsafe settings are reported":     testWarnings,
+		"purges do not rescan dead rows":   testPurgeResumes,
+		"pool wait is half the timeout":    testPoolWait,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -88,12 +88,12 @@ func TestStore(t *testing.T) {
 	}
 }
 
-func conforms(t *testing.T, server *testenv.PostgresServer) {
+func testConformance(t *testing.T, server *testenv.PostgresServer) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		prefix := newPrefix()
 		s := open(t, server.URL(), prefix, nil)
 		return storetest.Harness{Store: s, Peer: open(t, server.SocketURL(), prefix, nil), Plant: func(t *testing.T, id driver.ID, raw []byte) {
-			has(t, s, id, driver.Free) // creates the table
+			wantState(t, s, id, driver.Free) // creates the table
 			server.Exec(`INSERT INTO idemproxy.idempotency_keys VALUES ($1, $2, '', now(), now() + interval '1 hour', $3)`, prefix+string(id), 256+len(raw)%2, raw)
 		}}
 	})
@@ -102,20 +102,20 @@ func conforms(t *testing.T, server *testenv.PostgresServer) {
 // Tests with PgBouncer in their name run in make test-integration instead of make test.
 func TestPgBouncer(t *testing.T) {
 	t.Parallel()
-	conformsBehindPgBouncer(t, testenv.StartPostgres(t))
+	testConformanceBehindPgBouncer(t, testenv.StartPostgres(t))
 }
 
-func conformsBehindPgBouncer(t *testing.T, server *testenv.PostgresServer) {
+func testConformanceBehindPgBouncer(t *testing.T, server *testenv.PostgresServer) {
 	url := testenv.StartPgBouncer(t, server)
 	t.Run("suite", func(t *testing.T) {
 		storetest.Run(t, func(t *testing.T) storetest.Harness { return storetest.Harness{Store: open(t, url, "", nil)} })
 	})
-	poisonedPool(t, server, url)
+	testPoisonedPool(t, server, url)
 }
 
 // TestExternalServer runs the conformance suite against the URL in TEST_POSTGRES, in a separate
 // schema.
-func TestServer(t *testing.T) {
+func TestExternalServer(t *testing.T) {
 	url := os.Getenv("TEST_POSTGRES")
 	if url == "" {
 		t.Skip("TEST_POSTGRES is not set")

@@ -15,26 +15,26 @@ import (
 	"idemproxy/test/testenv"
 )
 
-func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
+func testOneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", func(c *pgstore.Config) { c.MaxConns = 1 })
-	c := claim()
-	has(t, s, "id", driver.Free) // connects
+	c := newClaim()
+	wantState(t, s, "id", driver.Free) // connects
 	for name, call := range map[string]func(){
 		"life": func() {
-			swap(t, s, "id", free, c)
-			swap(t, s, "id", c.Version(), driver.Entry{Lease: time.Hour})
-			swap(t, s, "id", c.Version(), record())
-			swap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
+			mustSwap(t, s, "id", free, c)
+			mustSwap(t, s, "id", c.Version(), driver.Entry{Lease: time.Hour})
+			mustSwap(t, s, "id", c.Version(), newRecord())
+			mustSwap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
 		},
 		"reads": func() {
-			has(t, s, "other", driver.Free)
+			wantState(t, s, "other", driver.Free)
 			for range 2 {
 				if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
 					t.Fatal(err)
 				}
 			}
-			_, _, _ = s.Swap(t.Context(), "other", c.Version(), record())
+			_, _, _ = s.Swap(t.Context(), "other", c.Version(), newRecord())
 		},
 	} {
 		before := shim.Trips()
@@ -44,19 +44,19 @@ func oneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-func lostReplies(t *testing.T, server *testenv.PostgresServer) {
+func testLostReplies(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", nil)
-	has(t, s, "id", driver.Free)
-	c := claim()
+	wantState(t, s, "id", driver.Free)
+	c := newClaim()
 	shim.LoseReplies("INSERT INTO", 1)
-	swap(t, s, "id", free, c)
+	mustSwap(t, s, "id", free, c)
 	shim.LoseReplies("UPDATE", 1)
-	swap(t, s, "id", c.Version(), record())
-	has(t, s, "id", driver.Recorded)
+	mustSwap(t, s, "id", c.Version(), newRecord())
+	wantState(t, s, "id", driver.Recorded)
 	shim.LoseReplies("DELETE FROM", 1)
-	swap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
-	has(t, s, "id", driver.Free)
+	mustSwap(t, s, "id", driver.Version{Token: c.Token, State: driver.Recorded}, driver.Entry{})
+	wantState(t, s, "id", driver.Free)
 	if shim.Lost() != 3 {
 		t.Errorf("got %d lost replies, want 3", shim.Lost())
 	}
@@ -64,20 +64,20 @@ func lostReplies(t *testing.T, server *testenv.PostgresServer) {
 
 // testIdleSessionTimeout checks that the store reconnects after the server closes an idle
 // connection.
-func idleSessions(t *testing.T, server *testenv.PostgresServer) {
+func testIdleSessionTimeout(t *testing.T, server *testenv.PostgresServer) {
 	if server.Query("SELECT current_setting('server_version_num')::bigint") < 140000 {
 		t.Skip("this version has no idle_session_timeout")
 	}
 	server.Exec("CREATE ROLE idler LOGIN SUPERUSER")
 	server.Exec("ALTER ROLE idler SET idle_session_timeout = '100ms'")
 	s := open(t, strings.Replace(server.URL(), "postgres@", "idler@", 1), "", func(c *pgstore.Config) { c.MaxConns = 1 })
-	has(t, s, "id", driver.Free)
-	until(t, func() bool { return server.Query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'idler'") == 0 })
-	swap(t, s, "id", free, claim())
+	wantState(t, s, "id", driver.Free)
+	eventually(t, func() bool { return server.Query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'idler'") == 0 })
+	mustSwap(t, s, "id", free, newClaim())
 }
 
 // lockRows locks all rows with the given prefix until unlock is called.
-func locked(t *testing.T, server *testenv.PostgresServer, prefix string) (unlock func()) {
+func lockRows(t *testing.T, server *testenv.PostgresServer, prefix string) (unlock func()) {
 	t.Helper()
 	tx, err := connect(t, server.URL()).Begin(t.Context())
 	if err == nil {
@@ -93,49 +93,49 @@ func locked(t *testing.T, server *testenv.PostgresServer, prefix string) (unlock
 	}
 }
 
-func replaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
+func testReplaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
-	c := claim()
-	swap(t, s, "id", free, c)
-	unlock := locked(t, server, prefix)
-	for _, seen := range []driver.Version{free, {Token: c.Token, State: driver.Recorded}} {
-		for _, next := range []driver.Entry{claim(), {}} {
-			if found, swapped, err := s.Swap(t.Context(), "id", seen, next); err != nil || swapped || found.Token != c.Token {
-				t.Errorf("Swap(%v) = %+v, %v, %v; want a conflict with the claim", seen, found, swapped, err)
+	c := newClaim()
+	mustSwap(t, s, "id", free, c)
+	unlock := lockRows(t, server, prefix)
+	for _, expected := range []driver.Version{free, {Token: c.Token, State: driver.Recorded}} {
+		for _, next := range []driver.Entry{newClaim(), {}} {
+			if found, swapped, err := s.Swap(t.Context(), "id", expected, next); err != nil || swapped || found.Token != c.Token {
+				t.Errorf("Swap(%v) = %+v, %v, %v; want a conflict with the claim", expected, found, swapped, err)
 			}
 		}
 	}
 	cfg := pgstore.DefaultConfig()
 	cfg.URL = setting.Secret(server.URL())
-	hasty, err := pgstore.Open(cfg, prefix, 500*time.Millisecond)
+	shortTimeout, err := pgstore.Open(cfg, prefix, 500*time.Millisecond)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer hasty.Close()
-	if _, _, err := hasty.Swap(t.Context(), "id", c.Version(), record()); err == nil || errors.Is(err, driver.ErrNotApplied) {
+	defer shortTimeout.Close()
+	if _, _, err := shortTimeout.Swap(t.Context(), "id", c.Version(), newRecord()); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("Swap on a locked row: got %v, want an error without ErrNotApplied", err)
 	}
 	unlock()
-	swap(t, s, "id", c.Version(), record())
+	mustSwap(t, s, "id", c.Version(), newRecord())
 }
 
 // testExpiryDuringLockWait checks that a renewal fails if the claim expires while the renewal waits
 // for a row lock.
-func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
+func testExpiryDuringLockWait(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
-	c := claim()
+	c := newClaim()
 	c.Lease, c.TTL = time.Second, time.Second
-	swap(t, s, "id", free, c)
-	unlock := locked(t, server, prefix)
+	mustSwap(t, s, "id", free, c)
+	unlock := lockRows(t, server, prefix)
 	var renewal sync.WaitGroup
 	renewal.Go(func() {
 		if found, swapped, err := s.Swap(t.Context(), "id", c.Version(), driver.Entry{Lease: time.Hour}); err != nil || swapped || found.State != driver.Free {
 			t.Errorf("renewal = %+v, %v, %v; want a conflict with a free ID", found, swapped, err)
 		}
 	})
-	until(t, func() bool {
+	eventually(t, func() bool {
 		e, err := s.Get(t.Context(), "id")
 		return err == nil && e.State == driver.Free
 	})
@@ -144,7 +144,7 @@ func timeAfterWait(t *testing.T, server *testenv.PostgresServer) {
 }
 
 // eventually polls until ok returns true, and fails the test after a minute.
-func until(t *testing.T, ok func() bool) {
+func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -153,58 +153,58 @@ func until(t *testing.T, ok func() bool) {
 	}
 }
 
-func migrates(t *testing.T, server *testenv.PostgresServer) {
-	var all sync.WaitGroup
+func testConcurrentMigration(t *testing.T, server *testenv.PostgresServer) {
+	var wg sync.WaitGroup
 	for range 8 {
 		s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.order" })
 		for range 2 {
-			all.Go(func() {
-				if _, swapped, err := s.Swap(t.Context(), driver.ID(driver.NewToken()), free, claim()); err != nil || !swapped {
+			wg.Go(func() {
+				if _, swapped, err := s.Swap(t.Context(), driver.ID(driver.NewToken()), free, newClaim()); err != nil || !swapped {
 					t.Errorf("Swap: got %v, %v; want success", swapped, err)
 				}
 			})
 		}
 	}
-	all.Wait()
+	wg.Wait()
 	server.Exec(pgstore.Schema("public.order"))
 	if n := server.Query(`SELECT count(*) FROM "order"`); n != 16 {
 		t.Errorf("got %d rows, want 16", n)
 	}
 }
 
-func tableByHand(t *testing.T, server *testenv.PostgresServer) {
+func testManualMigration(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec("CREATE ROLE clerk LOGIN")
 	for _, auto := range []bool{false, true} {
 		s := open(t, strings.Replace(server.URL(), "postgres@", "clerk@", 1), "", func(c *pgstore.Config) { c.Table, c.AutoMigrate = "mine.keys", auto })
-		refused := func() {
+		wantRejected := func() {
 			t.Helper()
-			_, _, err := s.Swap(t.Context(), "id", free, claim())
+			_, _, err := s.Swap(t.Context(), "id", free, newClaim())
 			if !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "idemproxy schema postgres") {
 				t.Errorf("without a table: got %v, want ErrNotApplied with the schema command", err)
 			}
 		}
-		refused()
+		wantRejected()
 		server.Exec(pgstore.Schema("mine.keys"))
 		server.Exec("GRANT USAGE ON SCHEMA mine TO clerk; GRANT SELECT, INSERT, UPDATE, DELETE ON mine.keys TO clerk")
-		swap(t, s, "id", free, claim())
+		mustSwap(t, s, "id", free, newClaim())
 		server.Exec("DROP TABLE mine.keys")
-		refused()
+		wantRejected()
 	}
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.lost" })
-	swap(t, s, "id", free, claim())
+	mustSwap(t, s, "id", free, newClaim())
 	server.Exec("DROP TABLE lost")
-	if _, swapped, err := s.Swap(t.Context(), "id", free, claim()); swapped || err == nil {
+	if _, swapped, err := s.Swap(t.Context(), "id", free, newClaim()); swapped || err == nil {
 		t.Errorf("Swap after the table was dropped: got %v, %v; want an error", swapped, err)
 	}
 }
 
 // testPurge checks that a purge skips locked rows without blocking, and deletes them later.
-func purges(t *testing.T, server *testenv.PostgresServer) {
+func testPurge(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)
-	swap(t, s, "stays", free, claim())
+	mustSwap(t, s, "stays", free, newClaim())
 	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT $1 || n, 3, '', now(), now(), '' FROM generate_series(1, 3) n`, prefix+"locked")
-	unlock := locked(t, server, prefix)
+	unlock := lockRows(t, server, prefix)
 	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT $1 || n, 3, '', now(), now(), '' FROM generate_series(1, 2000) n`, prefix)
 	for range 2 {
 		open(t, server.URL(), "", func(c *pgstore.Config) { c.PurgeInterval = 10 * time.Millisecond })
@@ -212,26 +212,26 @@ func purges(t *testing.T, server *testenv.PostgresServer) {
 	rows := func() int64 {
 		return server.Query("SELECT count(*) FROM idemproxy.idempotency_keys WHERE starts_with(id, $1)", prefix)
 	}
-	until(t, func() bool { return rows() == 4 })
+	eventually(t, func() bool { return rows() == 4 })
 	unlock()
-	until(t, func() bool { return rows() == 1 })
-	has(t, s, "stays", driver.Claimed)
+	eventually(t, func() bool { return rows() == 1 })
+	wantState(t, s, "stays", driver.Claimed)
 }
 
-func fullDisk(t *testing.T, server *testenv.PostgresServer) {
+func testFullDisk(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table = "public.full" })
-	c := claim()
-	swap(t, s, "id", free, c)
+	c := newClaim()
+	mustSwap(t, s, "id", free, c)
 	server.Exec(`CREATE FUNCTION full_disk() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 		RAISE EXCEPTION 'could not extend file: No space left on device' USING ERRCODE = 'disk_full'; END $$;
 		CREATE TRIGGER full_disk BEFORE INSERT ON "full" FOR EACH ROW EXECUTE FUNCTION full_disk()`)
-	if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
+	if _, _, err := s.Swap(t.Context(), "new", free, newClaim()); !errors.Is(err, driver.ErrFull) || !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("claim on a full disk: got %v, want ErrFull and ErrNotApplied", err)
 	}
-	swap(t, s, "id", c.Version(), record())
+	mustSwap(t, s, "id", c.Version(), newRecord())
 }
 
-func rotatedURL(t *testing.T, server *testenv.PostgresServer) {
+func testRotatedURL(t *testing.T, server *testenv.PostgresServer) {
 	path := filepath.Join(t.TempDir(), "url")
 	write := func(url string) {
 		if err := os.WriteFile(path, []byte(url+"\n"), 0o600); err != nil {
@@ -244,14 +244,14 @@ func rotatedURL(t *testing.T, server *testenv.PostgresServer) {
 		t.Errorf("Get as a nonexistent user: got %v, want ErrNotApplied", err)
 	}
 	write(server.URL())
-	has(t, s, "id", driver.Free)
+	wantState(t, s, "id", driver.Free)
 }
 
-func otherPrefixes(t *testing.T, server *testenv.PostgresServer) {
+func testOtherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	id := driver.ID(strings.Repeat("x", 43))
 	for _, p := range []string{prefix, prefix + "a:", prefix + "z:", "a" + prefix} {
-		swap(t, open(t, server.URL(), p, nil), id, free, claim())
+		mustSwap(t, open(t, server.URL(), p, nil), id, free, newClaim())
 	}
 	s := open(t, server.URL(), prefix, nil)
 	for _, limit := range []int{2, 10} {
@@ -276,31 +276,31 @@ func TestRestart(t *testing.T) {
 	server := testenv.StartPostgres(t)
 	server.Stop()
 	s := open(t, server.URL(), "", nil)
-	refused := func(when string) {
+	wantRejected := func(when string) {
 		t.Helper()
 		start := time.Now()
-		if _, _, err := s.Swap(t.Context(), "new", free, claim()); !errors.Is(err, driver.ErrNotApplied) {
+		if _, _, err := s.Swap(t.Context(), "new", free, newClaim()); !errors.Is(err, driver.ErrNotApplied) {
 			t.Errorf("%s: got %v, want ErrNotApplied", when, err)
 		}
 		if d := time.Since(start); d > 10*time.Second {
 			t.Errorf("%s: failed after %v, want at most 10s", when, d)
 		}
 	}
-	refused("without a server")
+	wantRejected("without a server")
 	server.Restart()
-	c := claim()
-	swap(t, s, "id", free, c)
-	var all sync.WaitGroup
+	c := newClaim()
+	mustSwap(t, s, "id", free, c)
+	var wg sync.WaitGroup
 	for range 4 { // open several connections for the restart to break
-		all.Go(func() { _, _ = s.Get(t.Context(), "id") })
+		wg.Go(func() { _, _ = s.Get(t.Context(), "id") })
 	}
-	all.Wait()
+	wg.Wait()
 	server.Kill()
 	server.Restart()
-	swap(t, s, "id", c.Version(), record())
+	mustSwap(t, s, "id", c.Version(), newRecord())
 	server.Restart("default_transaction_read_only=on")
-	has(t, s, "id", driver.Recorded)
-	refused("on a standby")
+	wantState(t, s, "id", driver.Recorded)
+	wantRejected("on a standby")
 	server.Restart()
-	swap(t, s, "new", free, claim())
+	mustSwap(t, s, "new", free, newClaim())
 }

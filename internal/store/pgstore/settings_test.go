@@ -14,10 +14,10 @@ var unusualSettings = []string{
 
 func TestUnusualSessionSettings(t *testing.T) {
 	t.Parallel()
-	conforms(t, testenv.StartPostgres(t, unusualSettings...))
+	testConformance(t, testenv.StartPostgres(t, unusualSettings...))
 }
 
 func TestUnusualSessionSettingsBehindPgBouncer(t *testing.T) {
 	t.Parallel()
-	conformsBehindPgBouncer(t, testenv.StartPostgres(t, unusualSettings...))
+	testConformanceBehindPgBouncer(t, testenv.StartPostgres(t, unusualSettings...))
 }

@@ -17,7 +17,7 @@ import (
 // has HELLO disabled, so the store has to detect the Cluster from a MOVED reply.
 func TestClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
-	ca, key := certificate(t, t.TempDir())
+	ca, key := writeCertificate(t, t.TempDir())
 	var nodes []*testenv.RedisServer
 	var addrs, buses []string
 	for i := range 3 {
@@ -36,7 +36,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 		nodes, addrs, buses = append(nodes, node), append(addrs, "127.0.0.1:"+port), append(buses, bus)
 	}
 	for _, node := range nodes {
-		awaitCluster(t, node, len(nodes))
+		waitForCluster(t, node, len(nodes))
 		must(t, node.Client().Do(t.Context(), "acl", "setuser", "default", "-@all", "+info", "+cluster").Err())
 	}
 	tls := redisstore.TLSConfig{CAFile: ca}
@@ -50,23 +50,23 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			prefix := prefix + name + ":"
-			s := open(t, c, prefix, patient)
+			s := open(t, c, prefix, longTimeout)
 			for range 20 {
-				must(t, try(t.Context(), s))
+				must(t, tryClaim(t.Context(), s))
 			}
-			if n := listed(t, open(t, c, prefix, patient)); n != 20 && name != "without HELLO" {
+			if n := countEntries(t, open(t, c, prefix, longTimeout)); n != 20 && name != "without HELLO" {
 				t.Errorf("a newly opened store listed %d entries, want 20", n)
 			}
 		})
 	}
 	t.Run("reachable later", func(t *testing.T) {
 		shim := testenv.StartShim(t, "127.0.0.1:1")
-		s := open(t, redisstore.Config{URL: setting.Secret(url + shim.Addr()), TLS: tls}, prefix, patient)
-		wantNotApplied(t, try(t.Context(), s))
+		s := open(t, redisstore.Config{URL: setting.Secret(url + shim.Addr()), TLS: tls}, prefix, longTimeout)
+		wantNotApplied(t, tryClaim(t.Context(), s))
 		shim.Redirect(addrs[0])
-		await(t, "a claim", func() bool { return try(t.Context(), s) == nil })
+		eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
 		for range 20 {
-			must(t, try(t.Context(), s))
+			must(t, tryClaim(t.Context(), s))
 		}
 	})
 	for i, node := range nodes {
@@ -76,9 +76,9 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	}
 	t.Run("a master is down", func(t *testing.T) {
 		s := open(t, redisstore.Config{URL: setting.Secret(url + addrs[0]), TLS: tls}, prefix, 2*time.Second)
-		await(t, "Check to succeed", func() bool { _, err := s.Check(t.Context()); return err == nil })
+		eventually(t, "Check to succeed", func() bool { _, err := s.Check(t.Context()); return err == nil })
 		nodes[1].Kill()
-		await(t, "Check to report the master", func() bool {
+		eventually(t, "Check to report the master", func() bool {
 			_, err := s.Check(t.Context())
 			return err != nil && strings.Contains(err.Error(), addrs[1])
 		})
@@ -86,7 +86,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 }
 
 // countEntries returns the number of entries that List returns across all pages.
-func listed(t *testing.T, s driver.Store) (n int) {
+func countEntries(t *testing.T, s driver.Store) (n int) {
 	t.Helper()
 	for cursor := ""; ; {
 		page, next, err := s.List(t.Context(), driver.Free, cursor, 100)

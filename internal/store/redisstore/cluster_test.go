@@ -39,25 +39,25 @@ func startCluster(t *testing.T) ([]*testenv.RedisServer, redisstore.Config) {
 		nodes, c.Addresses = append(nodes, node), append(c.Addresses, node.Addr())
 	}
 	for _, node := range nodes {
-		awaitCluster(t, node, len(nodes))
+		waitForCluster(t, node, len(nodes))
 	}
 	return nodes, c
 }
 
-func awaitCluster(t *testing.T, node *testenv.RedisServer, nodes int) {
+func waitForCluster(t *testing.T, node *testenv.RedisServer, nodes int) {
 	t.Helper()
-	await(t, "the Cluster to form", func() bool {
+	eventually(t, "the Cluster to form", func() bool {
 		info := node.Client().ClusterInfo(t.Context()).Val()
 		return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, "cluster_known_nodes:"+strconv.Itoa(nodes))
 	})
 }
 
-func TestStoreOnACluster(t *testing.T) {
+func TestCluster(t *testing.T) {
 	t.Parallel()
 	nodes, c := startCluster(t)
 	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: c.Addresses})
 	t.Cleanup(func() { _ = client.Close() })
-	t.Run("suite", func(t *testing.T) { suite(t, c, client) })
+	t.Run("suite", func(t *testing.T) { runSuite(t, c, client) })
 	t.Run("keys are spread over all nodes", func(t *testing.T) {
 		for i, node := range nodes {
 			if n := node.Client().DBSize(t.Context()).Val(); n == 0 {
@@ -67,7 +67,7 @@ func TestStoreOnACluster(t *testing.T) {
 	})
 	t.Run("every master is checked", func(t *testing.T) {
 		must(t, nodes[2].Client().ConfigSet(t.Context(), "maxmemory-policy", "allkeys-lru").Err())
-		if warnings, err := open(t, c, prefix, patient).Check(t.Context()); err != nil || len(warnings) == 0 || !strings.Contains(warnings[0], "allkeys-lru") {
+		if warnings, err := open(t, c, prefix, longTimeout).Check(t.Context()); err != nil || len(warnings) == 0 || !strings.Contains(warnings[0], "allkeys-lru") {
 			t.Fatalf("Check = %q, %v; want a warning about allkeys-lru", warnings, err)
 		}
 	})
@@ -76,28 +76,28 @@ func TestStoreOnACluster(t *testing.T) {
 		waits.WaitReplicas = 1
 		s := open(t, waits, prefix, 4*time.Second)
 		id := newID()
-		_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
+		_, _, err := s.Swap(t.Context(), id, driver.Version{}, newClaim())
 		wantNotApplied(t, err)
 		if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Free {
 			t.Fatalf("Get = %+v, %v; want a free ID", e, err)
 		}
 	})
-	t.Run("slot migration", func(t *testing.T) { slotsMove(t, nodes, c) })
+	t.Run("slot migration", func(t *testing.T) { testSlotMigration(t, nodes, c) })
 	t.Run("a node is down", func(t *testing.T) {
 		s := open(t, c, prefix, 2*time.Second)
 		nodes[1].Kill()
-		await(t, "a claim to fail", func() bool { return try(t.Context(), s) != nil })
+		eventually(t, "a claim to fail", func() bool { return tryClaim(t.Context(), s) != nil })
 	})
 }
 
 // testSlotMigration checks that the store follows ASK redirects while a slot's keys are split
 // between two nodes.
-func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) {
+func testSlotMigration(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) {
 	const prefix = "idem:{moving}:"
-	ctx, s := t.Context(), open(t, c, prefix, patient)
-	ids, claimed := []driver.ID{newID(), newID(), newID(), newID()}, claim()
+	ctx, s := t.Context(), open(t, c, prefix, longTimeout)
+	ids, claimed := []driver.ID{newID(), newID(), newID(), newID()}, newClaim()
 	for _, id := range ids {
-		swap(t, s, id, driver.Version{}, claimed)
+		mustSwap(t, s, id, driver.Version{}, claimed)
 	}
 	slot := int(nodes[0].Client().ClusterKeySlot(ctx, prefix).Val())
 	at := slot * 3 / slots
@@ -109,32 +109,32 @@ func slotsMove(t *testing.T, nodes []*testenv.RedisServer, c redisstore.Config) 
 	setSlot(to, "importing", from)
 	setSlot(from, "migrating", to)
 	migrate := func(id driver.ID) {
-		must(t, from.Client().Migrate(ctx, "127.0.0.1", portOf(to), prefix+string(id), 0, patient).Err())
+		must(t, from.Client().Migrate(ctx, "127.0.0.1", portOf(to), prefix+string(id), 0, longTimeout).Err())
 	}
 	migrate(ids[0])
 	migrate(ids[1])
 	for i, id := range ids {
-		swap(t, s, id, driver.Version{}, claimed) // repeat the claim on whichever node has the key
-		swap(t, s, id, claimed.Version(), record("response"))
-		replays(t, s, id, "response")
+		mustSwap(t, s, id, driver.Version{}, claimed) // repeat the claim on whichever node has the key
+		mustSwap(t, s, id, claimed.Version(), newRecord("response"))
+		wantReplay(t, s, id, "response")
 		if i >= 2 {
 			migrate(id)
-			replays(t, s, id, "response")
+			wantReplay(t, s, id, "response")
 		}
 	}
 	fresh := newID() // new keys are created on the importing node
-	swap(t, s, fresh, driver.Version{}, claimed)
+	mustSwap(t, s, fresh, driver.Version{}, claimed)
 	setSlot(to, "node", to)
 	setSlot(from, "node", to)
-	swap(t, s, fresh, claimed.Version(), record("response"))
+	mustSwap(t, s, fresh, claimed.Version(), newRecord("response"))
 	for _, id := range append(ids, fresh) {
-		replays(t, s, id, "response")
+		wantReplay(t, s, id, "response")
 	}
 }
 
 // The Cluster client's own retries must not hide that an attempt with a lost reply may have been
 // applied.
-func TestLostReplyOfACluster(t *testing.T) {
+func TestClusterLostReply(t *testing.T) {
 	t.Parallel()
 	shim := testenv.StartShim(t, "127.0.0.1:1")
 	_, port, err := net.SplitHostPort(shim.Addr())
@@ -142,12 +142,12 @@ func TestLostReplyOfACluster(t *testing.T) {
 	node, _ := startNode(t, "--cluster-announce-port", port)
 	shim.Redirect(node.Addr())
 	must(t, node.Client().ClusterAddSlotsRange(t.Context(), 0, slots-1).Err())
-	awaitCluster(t, node, 1)
-	s := open(t, redisstore.Config{Addresses: []string{shim.Addr(), shim.Addr()}, PoolSize: 1}, prefix, patient)
-	must(t, try(t.Context(), s))
+	waitForCluster(t, node, 1)
+	s := open(t, redisstore.Config{Addresses: []string{shim.Addr(), shim.Addr()}, PoolSize: 1}, prefix, longTimeout)
+	must(t, tryClaim(t.Context(), s))
 	shim.Refuse() // makes every retry fail before it is sent
 	shim.LoseReplies("evalsha", 1)
-	if err := try(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
+	if err := tryClaim(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
 		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 1 lost reply", err, shim.Lost())
 	}
 }

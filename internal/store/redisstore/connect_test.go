@@ -34,24 +34,24 @@ func writeFile(t *testing.T, path, text string) string {
 func TestPasswordFile(t *testing.T) {
 	server := testenv.StartRedis(t)
 	shim := testenv.StartShim(t, server.Addr())
-	c := at(shim.Addr())
+	c := configFor(shim.Addr())
 	c.PoolSize, c.PasswordFile = 1, writeFile(t, filepath.Join(t.TempDir(), "password"), "first\n")
 	admin := server.Client().Conn() // connects before there is a password
 	defer admin.Close()
 	must(t, admin.ConfigSet(t.Context(), "requirepass", "first").Err())
-	s := open(t, c, prefix, patient)
-	must(t, try(t.Context(), s))
+	s := open(t, c, prefix, longTimeout)
+	must(t, tryClaim(t.Context(), s))
 	must(t, admin.ConfigSet(t.Context(), "requirepass", "second").Err())
 	shim.Cut()
-	if err := try(t.Context(), s); err == nil || strings.Contains(err.Error(), "first") {
+	if err := tryClaim(t.Context(), s); err == nil || strings.Contains(err.Error(), "first") {
 		t.Fatalf("claim with the old password: got %v, want an error that does not reveal it", err)
 	}
 	writeFile(t, c.PasswordFile, "\ufeffsecond\r\n\n")
-	must(t, try(t.Context(), s))
+	must(t, tryClaim(t.Context(), s))
 	must(t, os.Remove(c.PasswordFile))
 	shim.Cut()
-	await(t, "an error about the missing file", func() bool {
-		err := try(t.Context(), s)
+	eventually(t, "an error about the missing file", func() bool {
+		err := tryClaim(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "no such file") {
 			return false
 		}
@@ -61,16 +61,16 @@ func TestPasswordFile(t *testing.T) {
 }
 
 // Batched claims report a failed login as such, rather than as an unreadable entry.
-func TestRefusedLogin(t *testing.T) {
+func TestAuthenticationFailure(t *testing.T) {
 	server := testenv.StartRedis(t)
 	must(t, server.Client().ConfigSet(t.Context(), "requirepass", "new").Err())
-	c := at(server.Addr())
+	c := configFor(server.Addr())
 	c.Password = "old"
-	s := open(t, c, prefix, patient)
+	s := open(t, c, prefix, longTimeout)
 	var calls sync.WaitGroup
 	for range 100 {
 		calls.Go(func() {
-			if err := try(t.Context(), s); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "WRONGPASS") {
+			if err := tryClaim(t.Context(), s); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "WRONGPASS") {
 				t.Errorf("got %v, want WRONGPASS", err)
 			}
 		})
@@ -78,11 +78,11 @@ func TestRefusedLogin(t *testing.T) {
 	calls.Wait()
 }
 
-func TestUnixSocketFromAURLFile(t *testing.T) {
+func TestUnixSocketFromURLFile(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "redis.sock")
 	server := testenv.StartRedis(t, "--unixsocket", socket)
 	file := writeFile(t, filepath.Join(t.TempDir(), "url"), "unix://"+socket+"?db=3\n")
-	must(t, try(t.Context(), open(t, redisstore.Config{URLFile: file}, prefix, patient)))
+	must(t, tryClaim(t.Context(), open(t, redisstore.Config{URLFile: file}, prefix, longTimeout)))
 	if info := server.Client().Info(t.Context(), "keyspace").Val(); !strings.Contains(info, "db3:keys=1") {
 		t.Fatalf("the claim is not in database 3: %s", info)
 	}
@@ -90,7 +90,7 @@ func TestUnixSocketFromAURLFile(t *testing.T) {
 
 func TestTLS(t *testing.T) {
 	dir := t.TempDir()
-	ca, key := certificate(t, dir)
+	ca, key := writeCertificate(t, dir)
 	port := strconv.Itoa(testenv.FreePort())
 	testenv.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca)
 	for name, c := range map[string]struct {
@@ -107,8 +107,8 @@ func TestTLS(t *testing.T) {
 		"no TLS":                    {"redis", redisstore.TLSConfig{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t, redisstore.Config{URL: setting.Secret(c.scheme + "://127.0.0.1:" + port), TLS: c.tls}, prefix, patient)
-			err := try(t.Context(), s)
+			s := open(t, redisstore.Config{URL: setting.Secret(c.scheme + "://127.0.0.1:" + port), TLS: c.tls}, prefix, longTimeout)
+			err := tryClaim(t.Context(), s)
 			if (err == nil) != c.works {
 				t.Fatalf("got error %v, want success: %v", err, c.works)
 			}
@@ -120,7 +120,7 @@ func TestTLS(t *testing.T) {
 }
 
 // writeCertificate writes a self-signed certificate for 127.0.0.1 and its key to dir.
-func certificate(t *testing.T, dir string) (certFile, keyFile string) {
+func writeCertificate(t *testing.T, dir string) (certFile, keyFile string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -189,7 +189,7 @@ func TestValidate(t *testing.T) {
 
 // A URL from a hosting provider is either accepted, or rejected with an error that explains the
 // remedy.
-func TestURLsOfOthers(t *testing.T) {
+func TestProviderURLs(t *testing.T) {
 	for url, name := range map[string]string{
 		"valkeys://default:s3cret@h:6380":                          "",
 		"rediss://:s3cret%2F%23%3F%40@h:6380/2":                    "",
@@ -206,31 +206,31 @@ func TestURLsOfOthers(t *testing.T) {
 		"redis://:s3cret@a:1,b:2":               "addresses",
 		"redis-sentinel://:s3cret@a:1/m":        "master_name",
 	} {
-		faults := redisstore.Config{URL: setting.Secret(url)}.Validate()
+		errs := redisstore.Config{URL: setting.Secret(url)}.Validate()
 		if name == "" {
-			if len(faults) > 0 {
-				t.Errorf("%s: got %v, want no errors", url, faults)
+			if len(errs) > 0 {
+				t.Errorf("%s: got %v, want no errors", url, errs)
 			}
 			continue
 		}
-		if len(faults) != 1 || !strings.Contains(faults[0].Message, name) || strings.Contains(faults[0].Message, "s3cret") {
-			t.Errorf("%s: got %v, want one error that contains %q", url, faults, name)
+		if len(errs) != 1 || !strings.Contains(errs[0].Message, name) || strings.Contains(errs[0].Message, "s3cret") {
+			t.Errorf("%s: got %v, want one error that contains %q", url, errs, name)
 		}
 	}
 }
 
-func TestOpenFailsForFilesItCanNotRead(t *testing.T) {
+func TestOpenFailsForUnreadableFiles(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	junk := writeFile(t, filepath.Join(t.TempDir(), "junk"), "redis://u:s3cret@h:port")
 	for setting, c := range map[string]redisstore.Config{
-		"url_file":         {URLFile: missing},
-		"redis url":        {URLFile: junk},
-		"password_file":    {PasswordFile: missing},
-		"ca_file":          {TLS: redisstore.TLSConfig{CAFile: missing}},
-		"no certificate":   {TLS: redisstore.TLSConfig{CAFile: junk}},
-		"redis.tls.cert_f": {TLS: redisstore.TLSConfig{CertFile: missing, KeyFile: missing}},
+		"url_file":           {URLFile: missing},
+		"redis url":          {URLFile: junk},
+		"password_file":      {PasswordFile: missing},
+		"ca_file":            {TLS: redisstore.TLSConfig{CAFile: missing}},
+		"no PEM certificate": {TLS: redisstore.TLSConfig{CAFile: junk}},
+		"redis.tls.cert_f":   {TLS: redisstore.TLSConfig{CertFile: missing, KeyFile: missing}},
 	} {
-		_, err := redisstore.Open(c, prefix, patient)
+		_, err := redisstore.Open(c, prefix, longTimeout)
 		if err == nil || !strings.Contains(err.Error(), setting) || strings.Contains(err.Error(), "s3cret") {
 			t.Errorf("got %v, want an error that contains %q and no password", err, setting)
 		}

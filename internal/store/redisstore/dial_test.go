@@ -15,31 +15,31 @@ import (
 )
 
 // A command that times out before it gets a connection fails with ErrNotApplied.
-func TestNoConnectionInTime(t *testing.T) {
+func TestConnectTimeoutIsNotApplied(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections but never replies
 	must(t, err)
 	defer l.Close()
-	s := open(t, at(l.Addr().String()), prefix, 100*time.Millisecond)
+	s := open(t, configFor(l.Addr().String()), prefix, 100*time.Millisecond)
 	for range 3 {
-		wantNotApplied(t, try(t.Context(), s))
+		wantNotApplied(t, tryClaim(t.Context(), s))
 	}
 }
 
 // Data that is still in the kernel's send buffer when a command times out must be discarded, not
 // delivered when the server resumes.
-func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
+func TestTimedOutCommandIsNotDelivered(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
-	s := open(t, at(server.Addr()), prefix, time.Second)
-	await(t, "a claim", func() bool { return try(t.Context(), s) == nil })
+	s := open(t, configFor(server.Addr()), prefix, time.Second)
+	eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
 	server.Pause()
-	id, c := newID(), claim()
+	id, c := newID(), newClaim()
 	c.Data = make([]byte, 1<<20) // larger than the server's receive buffer, smaller than the client's send buffer
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
-	wantOpen(t, err)
+	wantInDoubt(t, err)
 	server.Resume()
-	await(t, "the server to close the connection", func() bool {
+	eventually(t, "the server to close the connection", func() bool {
 		return strings.Count(server.Client().ClientList(t.Context()).Val(), "cmd=evalsha") == 0
 	})
 	if exists(t, server, id) {
@@ -49,7 +49,7 @@ func TestWhatWasGivenUpIsNotDelivered(t *testing.T) {
 
 func TestSentinelsWithPasswords(t *testing.T) {
 	t.Parallel()
-	ca, key := certificate(t, t.TempDir())
+	ca, key := writeCertificate(t, t.TempDir())
 	port := strconv.Itoa(testenv.FreePort())
 	master := testenv.StartRedis(t, "--tls-port", port, "--tls-cert-file", ca, "--tls-key-file", key, "--tls-ca-cert-file", ca, "--tls-auth-clients", "no")
 	must(t, master.Client().Do(t.Context(), "acl", "setuser", "app", "on", ">redis", "~*", "+@all").Err())
@@ -61,7 +61,7 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	base := redisstore.Config{Addresses: []string{sentinel.Addr()}, MasterName: "plain", Password: "redis", DB: 3}
 	works := func(name string, c redisstore.Config) {
 		t.Helper()
-		if err := try(t.Context(), open(t, c, prefix, patient)); err != nil {
+		if err := tryClaim(t.Context(), open(t, c, prefix, longTimeout)); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -72,14 +72,14 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	secure.MasterName, secure.TLS, secure.Sentinel.TLS = "secure", redisstore.TLSConfig{CAFile: ca}, &off
 	works("TLS for Redis alone", secure)
 	on, alone := true, base
-	alone.Addresses = []string{behindTLS(t, sentinel.Addr(), ca, key)}
+	alone.Addresses = []string{startTLSProxy(t, sentinel.Addr(), ca, key)}
 	alone.TLS, alone.Sentinel.TLS = redisstore.TLSConfig{Enabled: &off, CAFile: ca}, &on
 	works("TLS for Sentinels alone", alone)
 
 	must(t, admin.Do(t.Context(), "acl", "setuser", "default", "resetpass", ">redis").Err())
 	works("same password as Redis", base)
 	must(t, admin.Do(t.Context(), "acl", "setuser", "default", "resetpass", ">sentinel").Err())
-	err := try(t.Context(), open(t, base, prefix, patient))
+	err := tryClaim(t.Context(), open(t, base, prefix, longTimeout))
 	wantNotApplied(t, err)
 	if !strings.Contains(err.Error(), "sentinel.password") {
 		t.Errorf("error %v does not name the setting", err)
@@ -93,7 +93,7 @@ func TestSentinelsWithPasswords(t *testing.T) {
 }
 
 // startTLSProxy starts a TLS-terminating proxy in front of target and returns its address.
-func behindTLS(t *testing.T, target, cert, key string) string {
+func startTLSProxy(t *testing.T, target, cert, key string) string {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	must(t, err)

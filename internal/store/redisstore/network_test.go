@@ -15,26 +15,26 @@ import (
 )
 
 // openWithShim opens a store with a single connection through a fault-injecting TCP shim.
-func behindShim(t *testing.T, server *testenv.RedisServer) (*redisstore.Store, *testenv.Shim) {
+func openWithShim(t *testing.T, server *testenv.RedisServer) (*redisstore.Store, *testenv.Shim) {
 	t.Helper()
 	shim := testenv.StartShim(t, server.Addr())
-	c := at(shim.Addr())
+	c := configFor(shim.Addr())
 	c.PoolSize = 1
-	s := open(t, c, prefix, patient)
-	must(t, try(t.Context(), s)) // connect and load the scripts
+	s := open(t, c, prefix, longTimeout)
+	must(t, tryClaim(t.Context(), s)) // connect and load the scripts
 	_, err := s.Get(t.Context(), newID())
 	must(t, err)
 	return s, shim
 }
 
 func TestEachCallIsOneRoundTrip(t *testing.T) {
-	s, shim := behindShim(t, testenv.StartRedis(t))
-	id, c := newID(), claim()
+	s, shim := openWithShim(t, testenv.StartRedis(t))
+	id, c := newID(), newClaim()
 	before := shim.Trips()
-	swap(t, s, id, driver.Version{}, c)
-	swap(t, s, id, c.Version(), driver.Entry{Lease: time.Hour})
-	swap(t, s, id, c.Version(), record("response"))
-	replays(t, s, id, "response")
+	mustSwap(t, s, id, driver.Version{}, c)
+	mustSwap(t, s, id, c.Version(), driver.Entry{Lease: time.Hour})
+	mustSwap(t, s, id, c.Version(), newRecord("response"))
+	wantReplay(t, s, id, "response")
 	_, err := s.Get(t.Context(), id)
 	must(t, err)
 	if n := shim.Trips() - before; n != 5 {
@@ -43,8 +43,8 @@ func TestEachCallIsOneRoundTrip(t *testing.T) {
 }
 
 func TestLostRepliesAreHarmless(t *testing.T) {
-	s, shim := behindShim(t, testenv.StartRedis(t))
-	id, c := newID(), claim()
+	s, shim := openWithShim(t, testenv.StartRedis(t))
+	id, c := newID(), newClaim()
 	recorded := driver.Version{Token: c.Token, State: driver.Recorded}
 	for i, step := range []struct {
 		expected driver.Version
@@ -52,12 +52,12 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 	}{
 		{driver.Version{}, c},
 		{c.Version(), driver.Entry{Lease: time.Minute}},
-		{c.Version(), record("response")},
+		{c.Version(), newRecord("response")},
 		{recorded, driver.Entry{}},
 		{driver.Version{}, c},
 	} {
 		shim.LoseReplies("evalsha", 1)
-		swap(t, s, id, step.expected, step.next)
+		mustSwap(t, s, id, step.expected, step.next)
 		if shim.Lost() != i+1 {
 			t.Fatalf("got %d lost replies, want %d", shim.Lost(), i+1)
 		}
@@ -65,37 +65,37 @@ func TestLostRepliesAreHarmless(t *testing.T) {
 	shim.LoseReplies("evalsha", 1000)
 	id = newID()
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
-	wantOpen(t, err)
+	wantInDoubt(t, err)
 	shim.LoseReplies("", 0)
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Claimed {
 		t.Fatalf("Get = %+v, %v; want the claim to have been applied", e, err)
 	}
 }
 
-func TestLargeRecordsHoldNobodyUp(t *testing.T) {
+func TestLargeRecordsDoNotBlockClaims(t *testing.T) {
 	server := testenv.StartRedis(t)
 	shim := testenv.StartShim(t, server.Addr())
-	c := at(shim.Addr())
+	c := configFor(shim.Addr())
 	c.PoolSize = 4
 	s := open(t, c, prefix, time.Minute)
-	large, first := newID(), claim()
-	swap(t, s, large, driver.Version{}, first)
-	swap(t, s, large, first.Version(), record(strings.Repeat("x", 100<<10)))
+	large, first := newID(), newClaim()
+	mustSwap(t, s, large, driver.Version{}, first)
+	mustSwap(t, s, large, first.Version(), newRecord(strings.Repeat("x", 100<<10)))
 
 	release := shim.HoldLarge()
 	var replays sync.WaitGroup
 	defer replays.Wait()
 	defer release()
 	for range 8 {
-		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, driver.Version{}, claim()) })
+		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, driver.Version{}, newClaim()) })
 	}
 	for shim.Held() < 2 {
 		time.Sleep(time.Millisecond)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patient)
+	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	defer cancel()
 	for range 20 {
-		if _, swapped, err := s.Swap(ctx, newID(), driver.Version{}, claim()); !swapped || err != nil {
+		if _, swapped, err := s.Swap(ctx, newID(), driver.Version{}, newClaim()); !swapped || err != nil {
 			t.Fatalf("claim failed while large records were being read: %v", err)
 		}
 	}
@@ -106,10 +106,10 @@ func TestLargeRecordsHoldNobodyUp(t *testing.T) {
 func TestSlowRoundTrips(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
-	_, err := open(t, at(server.Addr()), prefix, patient).Get(t.Context(), newID()) // load the script
+	_, err := open(t, configFor(server.Addr()), prefix, longTimeout).Get(t.Context(), newID()) // load the script
 	must(t, err)
 	shim := testenv.StartShim(t, server.Addr())
-	s := open(t, at(shim.Addr()), prefix, 3*time.Second)
+	s := open(t, configFor(shim.Addr()), prefix, 3*time.Second)
 	shim.DelayScripts(1600 * time.Millisecond)
 	_, err = s.Get(t.Context(), newID())
 	must(t, err)
@@ -125,22 +125,22 @@ func TestSlowRoundTrips(t *testing.T) {
 }
 
 // An attempt whose reply was lost may have been applied, even if the retry is rejected.
-func TestRefusalAfterALostReply(t *testing.T) {
+func TestRejectionAfterLostReply(t *testing.T) {
 	readonly := testenv.StartRedis(t, "--replicaof", "127.0.0.1 1")
-	s, shim := behindShim(t, testenv.StartRedis(t))
+	s, shim := openWithShim(t, testenv.StartRedis(t))
 	shim.Redirect(readonly.Addr())
 	shim.LoseReplies("evalsha", 1)
-	wantOpen(t, try(t.Context(), s))
-	wantNotApplied(t, try(t.Context(), s)) // without a lost reply, the rejection is conclusive
+	wantInDoubt(t, tryClaim(t.Context(), s))
+	wantNotApplied(t, tryClaim(t.Context(), s)) // without a lost reply, the rejection is conclusive
 }
 
-func TestForgottenScriptsAreSentAgain(t *testing.T) {
+func TestFlushedScriptsAreReloaded(t *testing.T) {
 	server := testenv.StartRedis(t)
-	s := open(t, at(server.Addr()), prefix, patient)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
+	s := open(t, configFor(server.Addr()), prefix, longTimeout)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
-	swap(t, s, id, c.Version(), record("response"))
+	mustSwap(t, s, id, c.Version(), newRecord("response"))
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
 	page, _, err := s.List(t.Context(), driver.Free, "", 10)
 	if err != nil || len(page) != 1 {
@@ -149,44 +149,44 @@ func TestForgottenScriptsAreSentAgain(t *testing.T) {
 }
 
 // Every call times out if the server never replies.
-func TestServerThatNeverReplies(t *testing.T) {
+func TestUnresponsiveServer(t *testing.T) {
 	server := testenv.StartRedis(t)
 	const timeout = 200 * time.Millisecond
-	warm, never := open(t, at(server.Addr()), prefix, timeout), open(t, at(server.Addr()), prefix, time.Hour)
-	await(t, "a successful claim", func() bool { return try(t.Context(), warm) == nil })
-	must(t, try(t.Context(), never))
+	warm, noTimeout := open(t, configFor(server.Addr()), prefix, timeout), open(t, configFor(server.Addr()), prefix, time.Hour)
+	eventually(t, "a successful claim", func() bool { return tryClaim(t.Context(), warm) == nil })
+	must(t, tryClaim(t.Context(), noTimeout))
 	server.Pause()
-	for _, s := range []*redisstore.Store{warm, open(t, at(server.Addr()), prefix, timeout)} {
-		var crowd sync.WaitGroup
+	for _, s := range []*redisstore.Store{warm, open(t, configFor(server.Addr()), prefix, timeout)} {
+		var wg sync.WaitGroup
 		for range 100 { // more than the pool holds
-			crowd.Go(func() {
-				if err := try(t.Context(), s); err == nil {
+			wg.Go(func() {
+				if err := tryClaim(t.Context(), s); err == nil {
 					t.Error("Swap succeeded while the server was paused")
 				}
 			})
 		}
-		crowd.Wait()
+		wg.Wait()
 		if _, _, err := s.List(t.Context(), driver.Free, "", 10); err == nil {
 			t.Error("List succeeded while the server was paused")
 		}
 	}
 	client, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	wantOpen(t, try(client, never))
+	wantInDoubt(t, tryClaim(client, noTimeout))
 	server.Resume()
-	await(t, "a claim after the pause", func() bool { return try(t.Context(), warm) == nil })
+	eventually(t, "a claim after the pause", func() bool { return tryClaim(t.Context(), warm) == nil })
 }
 
-func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
+func TestPoolTimeoutIsNotApplied(t *testing.T) {
 	server := testenv.StartRedis(t)
-	c := at(server.Addr())
+	c := configFor(server.Addr())
 	c.PoolSize = 1
 	s := open(t, c, prefix, time.Second)
-	await(t, "a successful claim", func() bool { return try(t.Context(), s) == nil })
+	eventually(t, "a successful claim", func() bool { return tryClaim(t.Context(), s) == nil })
 	server.Pause()
 	errs := make(chan error, 2)
 	for range 2 {
-		go func() { errs <- try(t.Context(), s) }()
+		go func() { errs <- tryClaim(t.Context(), s) }()
 	}
 	first, second := <-errs, <-errs
 	if errors.Is(first, driver.ErrNotApplied) == errors.Is(second, driver.ErrNotApplied) {
@@ -194,32 +194,32 @@ func TestWhoWaitsForAConnectionIsNotApplied(t *testing.T) {
 	}
 }
 
-func TestServerThatIsDown(t *testing.T) {
+func TestServerDown(t *testing.T) {
 	server := testenv.StartRedis(t)
 	server.Kill()
-	s := open(t, at(server.Addr()), prefix, patient) // Open must succeed without a server
+	s := open(t, configFor(server.Addr()), prefix, longTimeout) // Open must succeed without a server
 	for range 2 {
-		wantNotApplied(t, try(t.Context(), s))
+		wantNotApplied(t, tryClaim(t.Context(), s))
 		server.Restart()
-		await(t, "a claim after the restart", func() bool { return try(t.Context(), s) == nil })
+		eventually(t, "a claim after the restart", func() bool { return tryClaim(t.Context(), s) == nil })
 		server.Kill()
-		await(t, "ErrNotApplied", func() bool { return errors.Is(try(t.Context(), s), driver.ErrNotApplied) })
+		eventually(t, "ErrNotApplied", func() bool { return errors.Is(tryClaim(t.Context(), s), driver.ErrNotApplied) })
 	}
 }
 
-func TestServerThatLoadsItsData(t *testing.T) {
+func TestServerLoading(t *testing.T) {
 	server := testenv.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
-	s := open(t, at(server.Addr()), prefix, patient)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
-	swap(t, s, id, c.Version(), record("kept"))
+	s := open(t, configFor(server.Addr()), prefix, longTimeout)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
+	mustSwap(t, s, id, c.Version(), newRecord("kept"))
 	for i := range 100 {
 		must(t, server.Client().Set(t.Context(), "ballast:"+strconv.Itoa(i), make([]byte, 4096), 0).Err())
 	}
 	must(t, server.Client().Save(t.Context()).Err())
 	server.Restart("--key-load-delay", "20000")
-	wantNotApplied(t, try(t.Context(), s))
+	wantNotApplied(t, tryClaim(t.Context(), s))
 	must(t, server.Client().ConfigSet(t.Context(), "key-load-delay", "0").Err())
-	await(t, "a claim after loading", func() bool { return try(t.Context(), s) == nil })
-	replays(t, s, id, "kept")
+	eventually(t, "a claim after loading", func() bool { return tryClaim(t.Context(), s) == nil })
+	wantReplay(t, s, id, "kept")
 }

@@ -19,7 +19,7 @@ import (
 const (
 	prefix = "idem:"
 	// longTimeout is long enough not to expire on a busy machine.
-	patient = 30 * time.Second
+	longTimeout = 30 * time.Second
 )
 
 func open(t *testing.T, c redisstore.Config, keyPrefix string, timeout time.Duration) *redisstore.Store {
@@ -31,7 +31,7 @@ func open(t *testing.T, c redisstore.Config, keyPrefix string, timeout time.Dura
 }
 
 // configFor returns the configuration for a single server at addr.
-func at(addr string) redisstore.Config {
+func configFor(addr string) redisstore.Config {
 	return redisstore.Config{URL: setting.Secret("redis://" + addr)}
 }
 
@@ -44,21 +44,21 @@ func must(t *testing.T, err error) {
 
 func newID() driver.ID { return driver.ID(driver.NewToken() + driver.NewToken()[1:]) }
 
-func claim() driver.Entry {
+func newClaim() driver.Entry {
 	return driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Hour, TTL: time.Hour, Data: []byte("claim")}
 }
 
-func record(data string) driver.Entry {
+func newRecord(data string) driver.Entry {
 	return driver.Entry{State: driver.Recorded, TTL: time.Hour, Data: []byte(data)}
 }
 
 // tryClaim claims a new ID.
-func try(ctx context.Context, s driver.Store) error {
-	_, _, err := s.Swap(ctx, newID(), driver.Version{}, claim())
+func tryClaim(ctx context.Context, s driver.Store) error {
+	_, _, err := s.Swap(ctx, newID(), driver.Version{}, newClaim())
 	return err
 }
 
-func swap(t *testing.T, s driver.Store, id driver.ID, expected driver.Version, next driver.Entry) {
+func mustSwap(t *testing.T, s driver.Store, id driver.ID, expected driver.Version, next driver.Entry) {
 	t.Helper()
 	if found, swapped, err := s.Swap(t.Context(), id, expected, next); err != nil || !swapped {
 		t.Fatalf("Swap from state %d to %d = %+v, %v, %v; want success", expected.State, next.State, found, swapped, err)
@@ -66,9 +66,9 @@ func swap(t *testing.T, s driver.Store, id driver.ID, expected driver.Version, n
 }
 
 // wantReplay checks that an attempt to claim id finds a record with the given data.
-func replays(t *testing.T, s driver.Store, id driver.ID, data string) {
+func wantReplay(t *testing.T, s driver.Store, id driver.ID, data string) {
 	t.Helper()
-	found, swapped, err := s.Swap(t.Context(), id, driver.Version{}, claim())
+	found, swapped, err := s.Swap(t.Context(), id, driver.Version{}, newClaim())
 	if err != nil || swapped || found.State != driver.Recorded || string(found.Data) != data {
 		t.Fatalf("Swap = %+v, %v, %v; want a conflict with the record", found, swapped, err)
 	}
@@ -82,7 +82,7 @@ func wantNotApplied(t *testing.T, err error) {
 }
 
 // wantInDoubt checks that err is an error that does not wrap driver.ErrNotApplied.
-func wantOpen(t *testing.T, err error) {
+func wantInDoubt(t *testing.T, err error) {
 	t.Helper()
 	if err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("got %v, want an error without ErrNotApplied", err)
@@ -90,9 +90,9 @@ func wantOpen(t *testing.T, err error) {
 }
 
 // eventually polls until cond returns true, and fails the test after a minute.
-func await(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !cond(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for %s", what)
 		}
@@ -101,12 +101,12 @@ func await(t *testing.T, what string, ok func() bool) {
 
 // runSuite runs the conformance suite with a unique prefix for each test. It uses client to write
 // raw entries.
-func suite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
+func runSuite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		prefix := prefix + string(driver.NewToken()) + ":"
 		return storetest.Harness{
-			Store: open(t, c, prefix, patient),
-			Peer:  open(t, c, prefix, patient),
+			Store: open(t, c, prefix, longTimeout),
+			Peer:  open(t, c, prefix, longTimeout),
 			Plant: func(t *testing.T, id driver.ID, raw []byte) {
 				t.Helper()
 				must(t, client.Set(t.Context(), prefix+string(id), raw, time.Hour).Err())
@@ -117,12 +117,12 @@ func suite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {
 
 func TestStore(t *testing.T) {
 	server := testenv.StartRedis(t)
-	suite(t, at(server.Addr()), server.Client())
+	runSuite(t, configFor(server.Addr()), server.Client())
 }
 
 // TestExternalServer runs the conformance suite against the URL in TEST_REDIS, such as a Valkey
 // server.
-func TestStoreElsewhere(t *testing.T) {
+func TestExternalServer(t *testing.T) {
 	url := os.Getenv("TEST_REDIS")
 	if url == "" {
 		t.Skip("TEST_REDIS is not set")
@@ -131,5 +131,5 @@ func TestStoreElsewhere(t *testing.T) {
 	must(t, err)
 	client := redis.NewClient(opts)
 	t.Cleanup(func() { _ = client.Close() })
-	suite(t, redisstore.Config{URL: setting.Secret(url)}, client)
+	runSuite(t, redisstore.Config{URL: setting.Secret(url)}, client)
 }

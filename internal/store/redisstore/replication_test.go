@@ -19,16 +19,16 @@ func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 	t.Helper()
 	master = testenv.StartRedis(t)
 	replica = testenv.StartRedis(t, "--replicaof", "127.0.0.1 "+portOf(master))
-	inStep(t, master)
+	waitForSync(t, master)
 	return master, replica
 }
 
 // waitForSync waits until a replica has acknowledged all of master's writes.
-func inStep(t *testing.T, master *testenv.RedisServer) {
+func waitForSync(t *testing.T, master *testenv.RedisServer) {
 	t.Helper()
 	conn := master.Client().Conn() // WAIT covers only its own connection's writes
 	defer conn.Close()
-	await(t, "the replica to catch up", func() bool {
+	eventually(t, "the replica to catch up", func() bool {
 		must(t, conn.Set(t.Context(), "the last write", "x", 0).Err())
 		n, err := conn.Do(t.Context(), "wait", 1, 1000).Int()
 		return err == nil && n == 1
@@ -45,32 +45,32 @@ func exists(t *testing.T, server *testenv.RedisServer, id driver.ID) bool {
 func TestClaimWaitsForReplicas(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
-	waits := at(master.Addr())
+	waits := configFor(master.Addr())
 	waits.WaitReplicas = 1
 	s := open(t, waits, prefix, 5*time.Second)
-	plain := open(t, at(master.Addr()), prefix, patient)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
+	plain := open(t, configFor(master.Addr()), prefix, longTimeout)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
 	if !exists(t, replica, id) {
 		t.Fatal("the claim succeeded, but the replica does not have it")
 	}
 	replica.Kill()
-	_, _, err := s.Swap(t.Context(), id, c.Version(), record("response"))
-	wantOpen(t, err) // the record is not rolled back, and its holder must retry
-	replays(t, s, id, "response")
+	_, _, err := s.Swap(t.Context(), id, c.Version(), newRecord("response"))
+	wantInDoubt(t, err) // the record is not rolled back, and its holder must retry
+	wantReplay(t, s, id, "response")
 
 	_, _, err = s.Swap(t.Context(), newID(), driver.Version{}, c)
 	wantNotApplied(t, err)
 	id = newID() // simulate a claim written by an earlier attempt
-	swap(t, plain, id, driver.Version{}, c)
+	mustSwap(t, plain, id, driver.Version{}, c)
 	_, _, err = s.Swap(t.Context(), id, driver.Version{}, c)
 	wantNotApplied(t, err)
 	if exists(t, master, id) {
 		t.Fatal("the claim was not rolled back")
 	}
-	swap(t, plain, id, driver.Version{}, c)
-	swap(t, plain, id, c.Version(), driver.Entry{State: driver.Unknown})
-	_, _, err = s.Swap(t.Context(), id, driver.Version{Token: c.Token, State: driver.Unknown}, claim())
+	mustSwap(t, plain, id, driver.Version{}, c)
+	mustSwap(t, plain, id, c.Version(), driver.Entry{State: driver.Unknown})
+	_, _, err = s.Swap(t.Context(), id, driver.Version{Token: c.Token, State: driver.Unknown}, newClaim())
 	wantNotApplied(t, err)
 	if e, err := s.Get(t.Context(), id); err != nil || e.State != driver.Unknown {
 		t.Fatalf("Get = %+v, %v; want the unknown outcome to be restored", e, err)
@@ -78,15 +78,15 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 }
 
 // If the rollback fails, the claim may still exist, so the error must not wrap ErrNotApplied.
-func TestClaimThatCanNotBeTakenBack(t *testing.T) {
+func TestFailedClaimRollback(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
 	c := withUser(t, master, "-del", "+wait")
 	c.WaitReplicas = 1
 	s := open(t, c, prefix, 4*time.Second)
 	id := newID()
-	_, _, err := s.Swap(t.Context(), id, driver.Version{}, claim())
-	wantOpen(t, err)
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, newClaim())
+	wantInDoubt(t, err)
 	if !exists(t, master, id) {
 		t.Fatal("the claim does not exist, want the rollback to have failed")
 	}
@@ -96,15 +96,15 @@ func TestSentinelFailover(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
 	sentinel := testenv.StartSentinel(t, "mymaster", master)
-	await(t, "Sentinel to discover the replica", func() bool {
+	eventually(t, "Sentinel to discover the replica", func() bool {
 		replicas, _ := sentinel.Client().Do(t.Context(), "sentinel", "replicas", "mymaster").Slice()
 		return len(replicas) == 1
 	})
 	s := open(t, redisstore.Config{Addresses: []string{sentinel.Addr()}, MasterName: "mymaster", WaitReplicas: 1}, prefix, 5*time.Second)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
 	master.Kill()
-	await(t, "a renewal on the new master", func() bool {
+	eventually(t, "a renewal on the new master", func() bool {
 		_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour})
 		if err == nil && !swapped {
 			t.Fatal("the claim was lost in the failover")
@@ -113,8 +113,8 @@ func TestSentinelFailover(t *testing.T) {
 	})
 	sentinel.Kill()
 	replica.Kill()
-	await(t, "an error about unreachable Sentinels", func() bool {
-		err := try(t.Context(), s)
+	eventually(t, "an error about unreachable Sentinels", func() bool {
+		err := tryClaim(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "sentinel") {
 			return false
 		}
@@ -129,23 +129,23 @@ func TestFailoverBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	old, replica := startPair(t)
 	shim := testenv.StartShim(t, old.Addr())
-	c := at(shim.Addr())
+	c := configFor(shim.Addr())
 	c.PoolSize = 8
-	s := open(t, c, prefix, patient)
-	id, claimed := newID(), claim()
-	swap(t, s, id, driver.Version{}, claimed)
-	swap(t, s, id, claimed.Version(), record("kept"))
-	var crowd sync.WaitGroup
+	s := open(t, c, prefix, longTimeout)
+	id, claimed := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, claimed)
+	mustSwap(t, s, id, claimed.Version(), newRecord("kept"))
+	var wg sync.WaitGroup
 	for range 8 { // several connections to the old master
-		crowd.Go(func() { _ = try(t.Context(), s) })
+		wg.Go(func() { _ = tryClaim(t.Context(), s) })
 	}
-	crowd.Wait()
-	inStep(t, old)
+	wg.Wait()
+	waitForSync(t, old)
 	must(t, replica.Client().SlaveOf(t.Context(), "NO", "ONE").Err())
 	must(t, old.Client().SlaveOf(t.Context(), "127.0.0.1", portOf(replica)).Err())
 	shim.Redirect(replica.Addr())
 	for failures := 0; ; failures++ {
-		err := try(t.Context(), s)
+		err := tryClaim(t.Context(), s)
 		if err == nil {
 			break
 		}
@@ -154,5 +154,5 @@ func TestFailoverBehindOneAddress(t *testing.T) {
 			t.Fatal("still connected to the old master")
 		}
 	}
-	replays(t, s, id, "kept")
+	wantReplay(t, s, id, "kept")
 }

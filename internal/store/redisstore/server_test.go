@@ -29,7 +29,7 @@ func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisst
 		args = append(args, word)
 	}
 	must(t, server.Client().Do(t.Context(), append(args, changes...)...).Err())
-	c := at(server.Addr())
+	c := configFor(server.Addr())
 	c.Username, c.Password = "idemproxy", "PASSWORD"
 	return c
 }
@@ -38,9 +38,9 @@ func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisst
 // permissions documented in docs/stores.md.
 func TestFull(t *testing.T) {
 	server := testenv.StartRedis(t)
-	s := open(t, withUser(t, server, "-hello", "-client"), prefix, patient)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
+	s := open(t, withUser(t, server, "-hello", "-client"), prefix, longTimeout)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
 	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err()) // less than an empty server uses
 	fresh := newID()
 	for _, next := range []driver.Entry{c, {State: driver.Recorded, Token: c.Token, TTL: time.Hour, Data: []byte("x")}} {
@@ -50,18 +50,18 @@ func TestFull(t *testing.T) {
 			t.Fatalf("got %v, want %v", err, driver.ErrFull)
 		}
 	}
-	swap(t, s, id, driver.Version{}, c) // repeating an existing claim succeeds
-	swap(t, s, id, c.Version(), driver.Entry{Lease: 2 * time.Hour})
-	swap(t, s, id, c.Version(), driver.Entry{State: driver.Unknown})
-	next := claim()
-	swap(t, s, id, driver.Version{Token: c.Token, State: driver.Unknown}, next)
+	mustSwap(t, s, id, driver.Version{}, c) // repeating an existing claim succeeds
+	mustSwap(t, s, id, c.Version(), driver.Entry{Lease: 2 * time.Hour})
+	mustSwap(t, s, id, c.Version(), driver.Entry{State: driver.Unknown})
+	next := newClaim()
+	mustSwap(t, s, id, driver.Version{Token: c.Token, State: driver.Unknown}, next)
 	large := string(make([]byte, 1<<20))
-	swap(t, s, id, next.Version(), record(large))
-	replays(t, s, id, large)
+	mustSwap(t, s, id, next.Version(), newRecord(large))
+	wantReplay(t, s, id, large)
 	if left := server.Client().PTTL(t.Context(), prefix+string(id)).Val(); left <= 0 || left > time.Hour {
 		t.Fatalf("got TTL %v, want a positive one of at most 1h", left)
 	}
-	swap(t, s, id, driver.Version{Token: next.Token, State: driver.Recorded}, driver.Entry{})
+	mustSwap(t, s, id, driver.Version{Token: next.Token, State: driver.Recorded}, driver.Entry{})
 	if exists(t, server, fresh) || exists(t, server, id) {
 		t.Fatal("a rejected or deleted entry exists")
 	}
@@ -77,15 +77,15 @@ func TestFull(t *testing.T) {
 // conformance suite cannot create these.
 func TestForeignKeys(t *testing.T) {
 	server := testenv.StartRedis(t)
-	s, client, ctx := open(t, at(server.Addr()), prefix, patient), server.Client(), t.Context()
-	hash, empty, lasting, c := newID(), newID(), newID(), claim()
+	s, client, ctx := open(t, configFor(server.Addr()), prefix, longTimeout), server.Client(), t.Context()
+	hash, empty, noTTL, c := newID(), newID(), newID(), newClaim()
 	must(t, client.HSet(ctx, prefix+string(hash), "field", "value").Err())
 	must(t, client.Set(ctx, prefix+string(empty), "", 0).Err())
-	swap(t, s, lasting, driver.Version{}, c)
-	must(t, client.Persist(ctx, prefix+string(lasting)).Err())
-	for _, id := range []driver.ID{hash, empty, lasting} {
+	mustSwap(t, s, noTTL, driver.Version{}, c)
+	must(t, client.Persist(ctx, prefix+string(noTTL)).Err())
+	for _, id := range []driver.ID{hash, empty, noTTL} {
 		_, get := s.Get(ctx, id)
-		_, _, claimed := s.Swap(ctx, id, driver.Version{}, claim())
+		_, _, claimed := s.Swap(ctx, id, driver.Version{}, newClaim())
 		_, _, removed := s.Swap(ctx, id, driver.Version{}, driver.Entry{})
 		for _, err := range []error{get, claimed, removed} {
 			if !errors.Is(err, driver.ErrUnreadable) {
@@ -104,12 +104,12 @@ func TestForeignKeys(t *testing.T) {
 func TestCheck(t *testing.T) {
 	server := testenv.StartRedis(t)
 	c := withUser(t, server)
-	strict, assured := c, c
+	strict, declared := c, c
 	strict.RequireNoeviction = true
-	assured.RequireNoeviction, assured.EvictionPolicy = true, "noeviction"
-	check := func(what string, want []string, required, vouched bool) {
+	declared.RequireNoeviction, declared.EvictionPolicy = true, "noeviction"
+	check := func(what string, want []string, strictOK, declaredOK bool) {
 		t.Helper()
-		warnings, err := open(t, c, prefix, patient).Check(t.Context())
+		warnings, err := open(t, c, prefix, longTimeout).Check(t.Context())
 		must(t, err)
 		if len(warnings) != len(want) {
 			t.Fatalf("%s: got warnings %q, want %q", what, warnings, want)
@@ -119,8 +119,8 @@ func TestCheck(t *testing.T) {
 				t.Errorf("%s: got warning %q, want %q", what, warnings[i], w)
 			}
 		}
-		for c, ok := range map[*redisstore.Config]bool{&strict: required, &assured: vouched} {
-			if _, err := open(t, *c, prefix, patient).Check(t.Context()); (err == nil) != ok {
+		for c, ok := range map[*redisstore.Config]bool{&strict: strictOK, &declared: declaredOK} {
+			if _, err := open(t, *c, prefix, longTimeout).Check(t.Context()); (err == nil) != ok {
 				t.Errorf("%s with require_noeviction and eviction_policy %q: got error %v, want success: %v", what, c.EvictionPolicy, err, ok)
 			}
 		}
@@ -147,9 +147,9 @@ func TestForbiddenCommands(t *testing.T) {
 	for _, command := range []string{"config", "info", "client", "command", "hello", "script", "wait"} {
 		args = append(args, "--rename-command", command, "")
 	}
-	s := open(t, at(testenv.StartRedis(t, args...).Addr()), prefix, patient)
-	id, c := newID(), claim()
-	swap(t, s, id, driver.Version{}, c)
-	swap(t, s, id, c.Version(), record("response"))
-	replays(t, s, id, "response")
+	s := open(t, configFor(testenv.StartRedis(t, args...).Addr()), prefix, longTimeout)
+	id, c := newID(), newClaim()
+	mustSwap(t, s, id, driver.Version{}, c)
+	mustSwap(t, s, id, c.Version(), newRecord("response"))
+	wantReplay(t, s, id, "response")
 }
