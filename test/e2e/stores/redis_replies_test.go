@@ -137,7 +137,7 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 	if ready := p.Probe("/readyz"); ready != 503 {
 		t.Errorf("readyz %d although no claim can succeed", ready)
 	}
-	p.AwaitLog(t, `"level":"warn"`, "the store can't be used", "refuses WAIT", "remove wait_replicas")
+	p.AwaitLog(t, `"level":"warn"`, "the store can't be used", "rejected the WAIT command", "remove wait_replicas")
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	up.WantKeyExecutions(t, req.Key, 0)
