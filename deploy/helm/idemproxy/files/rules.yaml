@@ -1,20 +1,20 @@
-# Alerts for idemproxy. Load it by rule_files of Prometheus. The chart makes a PrometheusRule of it (metrics.rules).
-# Each alert says what happened, then what clients get, then what to do first; `runbook` is the page of this repository
-# with the rest. To make links of these, put in the address where your people read that page:
+# Prometheus alerts for idemproxy. Load this file with rule_files, or let the Helm chart create a PrometheusRule (metrics.rules).
+# Each alert describes the problem, its impact on clients, and the first step. `runbook` is the page in this repository
+# with the full procedure. To turn these into links, substitute the URL at which you host that page:
 #   sed -i 's|runbook: docs/operations.md|runbook_url: https://wiki.example.com/idemproxy/operations.md|' rules.yaml
-# The thresholds are for a service that is used all day; make them yours.
+# The thresholds assume steady traffic; tune them for your service.
 groups:
   - name: idemproxy
     rules:
-      - alert: IdemproxyGone
+      - alert: IdemproxyNoInstances
         expr: group by (job) (last_over_time(idemproxy_build_info[1d])) unless group by (job) (idemproxy_build_info)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'No instance of {{ $labels.job }} is left.'
+          summary: 'No instance of {{ $labels.job }} is running.'
           description: >-
-            Clients get no response, or a 502 or 503 of the load balancer. First look why the last one ended: its log has the reason in
-            its last lines, such as a refused configuration.
+            Clients get no response, or a 502 or 503 from the load balancer. First check the end of the last instance's log for the reason
+            it exited, such as an invalid configuration.
           runbook: docs/operations.md#an-instance-is-gone
 
       - alert: IdemproxyInstanceDown
@@ -22,10 +22,10 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} does not respond to Prometheus.'
+          summary: 'Prometheus cannot scrape {{ $labels.instance }}.'
           description: >-
-            Other instances serve its clients; requests that it had running may have an unknown outcome. First look whether its process
-            runs, and at the last lines of its log.
+            Other instances serve its clients, but its in-flight requests may have an unknown outcome. First check that the process is
+            running, and read the end of its log.
           runbook: docs/operations.md#an-instance-is-gone
 
       - alert: IdemproxyNotReady
@@ -33,10 +33,10 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} is not ready: it is waiting for the store, or draining.'
+          summary: '{{ $labels.instance }} is not ready: it is draining or waiting for the store.'
           description: >-
-            Load balancers send it no requests; if no instance is ready, clients get a 502 or 503. First read the reason in
-            its /readyz response.
+            Load balancers send it no traffic. If no instance is ready, clients get a 502 or 503. First read the reason in its /readyz
+            response.
           runbook: docs/operations.md#an-instance-is-not-ready
 
       - alert: IdemproxyUnknownOutcome
@@ -44,11 +44,11 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'Requests of route {{ $labels.route }} may have been executed, and nobody has a response ({{ $labels.cause }}).'
+          summary: 'Requests on route {{ $labels.route }} may have been executed but have no recorded response ({{ $labels.cause }}).'
           description: >-
-            Clients that retry get 409 outcome_unknown until somebody settles it. First list the keys,
-            `idemproxy keys list --state unknown --route {{ $labels.route }}`, and ask the service what it did; then settle each with
-            `idemproxy keys resolve --hash KEY_HASH`, and `--not-executed` or `--as 201 --body-file FILE`.
+            Clients that retry get 409 outcome_unknown until the key is resolved. First list the keys with `idemproxy keys list --state
+            unknown --route {{ $labels.route }}` and check whether the upstream executed them. Then resolve each with `idemproxy keys
+            resolve --hash KEY_HASH` and either `--not-executed` or `--as 201 --body-file FILE`.
           runbook: docs/operations.md#an-outcome-is-unknown
 
       - alert: IdemproxyManyUnknownOutcomes
@@ -58,22 +58,22 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'More than 1 % of the guarded requests of route {{ $labels.route }} have an unknown outcome.'
+          summary: 'More than 1% of guarded requests on route {{ $labels.route }} have an unknown outcome.'
           description: >-
-            Clients get an error, and 409 outcome_unknown when they retry. First look at the label cause of IdemproxyUnknownOutcome:
-            timeout, reset, connection and body are the service, gateway is what stands before it, store is the store.
+            Clients get an error, and then 409 outcome_unknown when they retry. First check the cause label of IdemproxyUnknownOutcome:
+            timeout, reset, connection and body point to the upstream, gateway to a gateway in front of it, and store to the store.
           runbook: docs/operations.md#an-outcome-is-unknown
 
-      - alert: IdemproxyHeldKeysAreAskedFor
+      - alert: IdemproxyHeldKeyRetries
         expr: sum by (job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Clients of route {{ $labels.route }} retry requests whose outcome is unknown.'
+          summary: 'Clients of route {{ $labels.route }} are retrying requests with an unknown outcome.'
           description: >-
-            These clients get 409 outcome_unknown until somebody settles it. First list the keys,
-            `idemproxy keys list --state unknown --route {{ $labels.route }}`, and ask the service what it did; then settle each with
-            `idemproxy keys resolve --hash KEY_HASH`, and `--not-executed` or `--as 201 --body-file FILE`.
+            These clients get 409 outcome_unknown until the key is resolved. First list the keys with `idemproxy keys list --state unknown
+            --route {{ $labels.route }}` and check whether the upstream executed them. Then resolve each with `idemproxy keys resolve --hash
+            KEY_HASH` and either `--not-executed` or `--as 201 --body-file FILE`.
           runbook: docs/operations.md#an-outcome-is-unknown
 
       - alert: IdemproxyUnrecorded
@@ -81,10 +81,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} has {{ $value }} responses in memory that the store has not taken.'
+          summary: '{{ $labels.instance }} holds {{ $value }} responses in memory that are not yet stored.'
           description: >-
-            Their clients have them; if the instance stops now, retries get 409 outcome_unknown. First keep it running, and repair the
-            store.
+            Clients have received these responses, but if the instance stops now, retries get 409 outcome_unknown. First restore the store,
+            and keep the instance running.
           runbook: docs/operations.md#responses-wait-for-the-store
 
       - alert: IdemproxyStuckKeys
@@ -92,10 +92,10 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'The store hung, and may have claimed keys of route {{ $labels.route }} for requests that were never sent.'
+          summary: 'An unresponsive store may have left keys on route {{ $labels.route }} claimed for requests that were never forwarded.'
           description: >-
-            Clients that retry them may get 409 although nothing was executed. First take their key_hash from the log ("key_stuck":true),
-            and free each with `idemproxy keys resolve --hash KEY_HASH --not-executed`.
+            Clients that retry may get 409 although nothing was executed. First find each key_hash in the log ("key_stuck":true), then
+            release it with `idemproxy keys resolve --hash KEY_HASH --not-executed`.
           runbook: docs/operations.md#keys-are-stuck
 
       - alert: IdemproxyStoreDown
@@ -106,10 +106,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} can claim no keys: the store is down, slow, full or unsafe.'
+          summary: '{{ $labels.instance }} cannot claim keys: the store is down, slow, full or unsafe.'
           description: >-
-            Clients get 503 store_unavailable; routes with on_store_failure: pass-through forward their requests WITHOUT a guard. First
-            repair the store, and don't restart the proxy: it goes on by itself.
+            Clients get 503 store_unavailable, and routes with on_store_failure: pass-through forward requests UNGUARDED. First restore the
+            store. Do not restart the proxy; it recovers automatically.
           runbook: docs/operations.md#the-store-is-down
 
       - alert: IdemproxyStoreFailures
@@ -119,20 +119,20 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'More than 1 % of the store operations {{ $labels.op }} fail.'
+          summary: 'More than 1% of store {{ $labels.op }} operations are failing.'
           description: >-
-            Where claim fails, clients get 503 store_unavailable; where others do, retries may get 409 outcome_unknown. First look at the
-            store's memory, disk, connections and failovers.
+            If claim fails, clients get 503 store_unavailable. If other operations fail, retries may get 409 outcome_unknown. First check
+            the store's memory, disk, connections and recent failovers.
           runbook: docs/operations.md#the-store-is-down
 
-      - alert: IdemproxyStoreEvicts
+      - alert: IdemproxyStoreEvictions
         expr: max by (job) (increase(idemproxy_store_evicted_keys_total[15m])) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: 'Redis has evicted {{ $value | humanize }} keys in 15 minutes.'
+          summary: 'Redis evicted {{ $value | humanize }} keys in the last 15 minutes.'
           description: >-
-            Clients that retry a request whose key was among them have it EXECUTED AGAIN. First set maxmemory-policy noeviction, then give
+            If clients retry a request whose key was evicted, it is EXECUTED AGAIN. First set maxmemory-policy to noeviction, then give
             Redis more memory.
           runbook: docs/operations.md#redis-evicts-keys
 
@@ -142,10 +142,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'One in a hundred store operations {{ $labels.op }} takes longer than 250 ms.'
+          summary: 'The p99 latency of store {{ $labels.op }} operations is above 250 ms.'
           description: >-
-            Clients wait that much longer, and get 503 store_unavailable from store.timeout on (500 ms unless set). First look at the
-            store's load, its disk and the network between.
+            Clients see the added latency, and get 503 store_unavailable if it reaches store.timeout (default 500 ms). First check the
+            store's load and disk, and the network path to it.
           runbook: docs/operations.md#the-store-is-slow
 
       - alert: IdemproxyManyConflicts
@@ -155,12 +155,12 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'More than 5 % of the requests of route {{ $labels.route }} are refused with {{ $labels.reason }}.'
+          summary: 'More than 5% of requests on route {{ $labels.route }} are rejected with {{ $labels.reason }}.'
           description: >-
-            Clients get 409 or 422. First find the client in the access log by route and code. in_progress: it retries before the service
-            has responded. key_reuse: it uses one key for different requests. replay_scope: it changes its credentials between two tries.
-            response_not_stored: the request was executed, and its response was larger than max_response_body, or found no room in memory
-            or in the store, or was an event stream that went on too long after its client had left.
+            Clients get 409 or 422. First find the client in the access log by route and code. in_progress: it retries before the upstream
+            has responded. key_reuse: it sends the same key for different requests. replay_scope: its credentials changed between attempts.
+            response_not_stored: the request was executed, but the response exceeded max_response_body, did not fit in memory or the store,
+            or was an SSE stream that ran too long after the client disconnected.
           runbook: docs/operations.md#many-conflicts
 
       - alert: IdemproxyLeaseLost
@@ -168,10 +168,10 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'An instance was paused, or cut off from the store, while it ran a request of route {{ $labels.route }}.'
+          summary: 'An instance was paused or partitioned from the store while executing a request on route {{ $labels.route }}.'
           description: >-
-            Clients that retried meanwhile got 409 outcome_unknown; under on_unknown_outcome: release their request was EXECUTED AGAIN.
-            First look for pauses (CPU limits, swap, stopped processes) and for failures of the store.
+            Clients that retried during that time got 409 outcome_unknown, or, with on_unknown_outcome: release, their request was EXECUTED
+            AGAIN. First check for process pauses (CPU throttling, swapping, stopped processes) and store failures.
           runbook: docs/operations.md#a-lease-was-lost
 
       - alert: IdemproxyBuffersFilling
@@ -179,10 +179,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} holds {{ $value | humanize1024 }}B of bodies in memory.'
+          summary: '{{ $labels.instance }} is buffering {{ $value | humanize1024 }}B of bodies in memory.'
           description: >-
-            At limits.max_buffered_bytes clients get 503 overloaded. First look whether the service or the store is slow; if not, add
-            replicas or memory.
+            Clients get 503 overloaded once limits.max_buffered_bytes is reached. First check whether the upstream or the store is slow. If
+            not, add instances or memory.
           runbook: docs/operations.md#buffers-are-full
 
       - alert: IdemproxyOverloaded
@@ -190,32 +190,32 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} is past limits.max_concurrent or limits.max_buffered_bytes.'
+          summary: '{{ $labels.instance }} has reached limits.max_concurrent or limits.max_buffered_bytes.'
           description: >-
-            Clients of route {{ $labels.route }} get 503 overloaded, and can retry: nothing was executed. First look whether the service
-            or the store is slow; if not, add replicas or raise the limits.
+            Clients of route {{ $labels.route }} get 503 overloaded and can safely retry. First check whether the upstream or the store is
+            slow. If not, add instances or raise the limits.
           runbook: docs/operations.md#buffers-are-full
 
-      - alert: IdemproxyTooManyWaiting
-        expr: sum by (job, route) (rate(idemproxy_waits_total{result="no_room"}[5m])) > 0
+      - alert: IdemproxyWaitQueueFull
+        expr: sum by (job, route) (rate(idemproxy_waits_total{result="queue_full"}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'More requests of route {{ $labels.route }} want to wait for another than there is room for.'
+          summary: 'Too many requests on route {{ $labels.route }} are waiting for an in-progress request with the same key.'
           description: >-
-            The other clients get 409 in_progress at once, and can retry. First look whether the service is slow, or one client sends one
-            key many times: the access log has its key_hash again and again.
+            Additional clients immediately get 409 in_progress and can retry. First check whether the upstream is slow, or whether one
+            client is repeating a key, which shows as a recurring key_hash in the access log.
           runbook: docs/operations.md#too-many-wait
 
-      - alert: IdemproxyReloadRefused
-        expr: increase(idemproxy_config_reloads_total{result="refused"}[15m]) > 0
+      - alert: IdemproxyReloadRejected
+        expr: increase(idemproxy_config_reloads_total{result="rejected"}[15m]) > 0
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has refused its new configuration.'
+          summary: '{{ $labels.instance }} rejected its new configuration.'
           description: >-
-            Clients notice nothing: the old rules stay in force until a restart, which would fail. First run `idemproxy validate FILE`: it
-            says every fault with its place, as the log does.
+            Clients are unaffected because the previous configuration remains active, but a restart would fail. First check the log or run
+            `idemproxy validate FILE`; both list every error with its line and column.
           runbook: docs/operations.md#a-reload-is-refused
 
       - alert: IdemproxyReplayAuthUnavailable
@@ -223,34 +223,34 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'replay_auth of route {{ $labels.route }} does not respond.'
+          summary: 'The replay_auth service for route {{ $labels.route }} is unavailable.'
           description: >-
-            Clients that retry get 503 replay_auth_unavailable; first requests are executed as ever. First look at the service at
-            replay_auth.url, and whether it responds within replay_auth.timeout.
+            Clients that retry get 503 replay_auth_unavailable; new requests are unaffected. First check that the service at replay_auth.url
+            is up and responds within replay_auth.timeout.
           runbook: docs/operations.md#tokens-or-replays-cant-be-checked
 
-      - alert: IdemproxyKeysOfTokensFailing
+      - alert: IdemproxyJWKSFetchFailing
         expr: |
           increase(idemproxy_jwks_fetches_total{result="failure"}[15m]) > 0
             unless ignoring (result) increase(idemproxy_jwks_fetches_total{result="success"}[15m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has not got the keys of tokens for 15 minutes.'
+          summary: '{{ $labels.instance }} has been unable to fetch the JWKS for 15 minutes.'
           description: >-
-            Clients notice nothing until these keys change or the proxy restarts; then they get 503 identity_unavailable. First look
-            whether identity.jwt.jwks_url can be reached from there, over TLS and without a redirect.
+            Clients are unaffected until the signing keys rotate or the proxy restarts, after which they get 503 identity_unavailable. First
+            check that the instance can reach identity.jwt.jwks_url over TLS and without a redirect.
           runbook: docs/operations.md#tokens-or-replays-cant-be-checked
 
-      - alert: IdemproxyNobodyIsKnown
+      - alert: IdemproxyIdentityUnavailable
         expr: sum by (job, route) (rate(idemproxy_rejects_total{reason="identity_unavailable"}[5m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'There are no keys to verify the tokens of route {{ $labels.route }} with, or not the one that they name.'
+          summary: 'The keys needed to verify tokens on route {{ $labels.route }} are unavailable.'
           description: >-
-            Clients get 503 identity_unavailable, and nothing is sent to the service. First look at identity.jwt.jwks_url or jwks_file,
-            and whether the issuer has changed its keys.
+            Clients get 503 identity_unavailable, and their requests are not forwarded. First check identity.jwt.jwks_url or jwks_file, and
+            whether the issuer has rotated its keys.
           runbook: docs/operations.md#tokens-or-replays-cant-be-checked
 
       - alert: IdemproxyRecordsUnreadable
@@ -258,8 +258,8 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: 'The store has records of route {{ $labels.route }} that can not be read.'
+          summary: 'The store contains unreadable records for route {{ $labels.route }}.'
           description: >-
-            Clients that retry get 503 record_unreadable, and nothing is executed twice. First look whether all replicas have the same
-            store.encryption.keys and the same version.
+            Clients that retry get 503 record_unreadable; nothing is executed twice. First check that all instances run the same version and
+            have the same store.encryption.keys.
           runbook: docs/operations.md#records-cant-be-read
