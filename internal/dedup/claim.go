@@ -80,8 +80,8 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 	}
 }
 
-// lease returns the change that starts a new lease. If the holder dies, the entry
-// remains for the full hold time after that lease expires.
+// lease returns the entry update that starts a new lease. If the holder crashes, the entry remains
+// for the full hold time after that lease expires.
 func (c *Claim) lease() driver.Entry {
 	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
 }
@@ -98,8 +98,8 @@ func (c *Claim) encode(r *Record) []byte {
 	return r.Encode()
 }
 
-// finish completes the decision about an attempt to claim, and rolls the attempt
-// back if it failed.
+// finish fills in the rest of d. Unless d grants this claim, it rolls back any write that may have
+// reached the store.
 func (c *Claim) finish(d Decision) Decision {
 	if d.Operation.ID == "" {
 		d.Operation = c.op

@@ -201,7 +201,7 @@ func unavailable(err error) Decision {
 	return Decision{Rejection: r}
 }
 
-// replay decides whether op gets the response in record, which was decoded from found.
+// replay decides whether op may receive the response in record, which was decoded from found.
 func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {
 	switch {
 	case record.Status == 0:

@@ -113,7 +113,7 @@ type quotaWriter struct {
 	store driver.Store
 
 	mu      sync.Mutex
-	pending map[driver.ID][]*quotaChange // has a key while a write is in flight
+	pending map[driver.ID][]*quotaChange // a quota is present in the map while its write is in flight
 }
 
 // submit applies c and waits for the result.

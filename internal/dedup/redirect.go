@@ -240,10 +240,10 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
-// ReleaseUnauthenticated is Release for a request whose credentials the upstream
-// rejected. Frameworks redirect before they authenticate, so a hop's ancestors
-// are bound to those same credentials. They are opened to other credentials, or
-// the client could never retry with a refreshed token.
+// ReleaseUnauthenticated is like Release, for a request whose credentials the upstream rejected.
+// Frameworks redirect before they authenticate, so a hop's ancestors are bound to those same
+// credentials. It opens the ancestors to other credentials, so that the client can retry with a
+// refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
