@@ -191,7 +191,7 @@ func TestDemo(t *testing.T) {
 	b.waitText("#state", "is complete")
 	b.screenshot("demo-end")
 	text := strings.ReplaceAll(js[string](b, shown), "connection broken", "")
-	if !strings.HasPrefix(text, "Response no. 1. I write") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
+	if !strings.HasPrefix(text, "Response no. 1. I am generating") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
 		t.Errorf("got text %q, want the whole response exactly once", text)
 	}
 	if requests := js[string](b, "document.querySelector('#requests').textContent"); requests != "1" {
