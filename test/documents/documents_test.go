@@ -78,7 +78,7 @@ var untested = []string{
 	"CONTRIBUTING.md: sh untested: takes many minutes, and CI runs it",
 	"README.md: text untested: a drawing",
 	"docs/deploying.md: sh untested: it installs; test/deploy/systemd checks the unit",
-	"docs/stores.md: sql untested: TestPostgresUsersThatTakeTurns runs it",
+	"docs/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }
 
 // before are commands that make what a document takes for granted. What they write into the

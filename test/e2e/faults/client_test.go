@@ -15,22 +15,22 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A client may vanish at any time. Before its whole request is here, nothing has happened;
-// from then on its request goes on without it.
+// A client can disconnect at any time. An incomplete request has no effect, but a request that the
+// proxy has received in full runs to completion without its client.
 
-// leave ends a connection: by FIN, or by RST.
-func leave(c net.Conn, reset bool) {
+// disconnect closes c, with RST if reset is set and with FIN otherwise.
+func disconnect(c net.Conn, reset bool) {
 	if reset {
 		_ = c.(*net.TCPConn).SetLinger(0)
 	}
 	c.Close()
 }
 
-func TestFaultAClientVanishesBeforeItsBodyIsComplete(t *testing.T) {
+func TestClientDisconnectsDuringUpload(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawCreated, harness.PaymentsRoute)
-	head := func(k, framing string) string {
-		return fmt.Sprintf("POST /pay HTTP/1.1\r\nHost: x\r\nIdempotency-Key: %s\r\n%s\r\n\r\n", k, framing)
+	head := func(key, framing string) string {
+		return fmt.Sprintf("POST /pay HTTP/1.1\r\nHost: x\r\nIdempotency-Key: %s\r\n%s\r\n\r\n", key, framing)
 	}
 	var keys []string
 	for _, text := range []string{
@@ -38,18 +38,18 @@ func TestFaultAClientVanishesBeforeItsBodyIsComplete(t *testing.T) {
 	} {
 		for _, reset := range []bool{false, true} {
 			framing, body, _ := strings.Cut(text, "|")
-			k := harness.NewKey()
-			keys = append(keys, k)
+			key := harness.NewKey()
+			keys = append(keys, key)
 			c := p.Dial(t)
-			c.Send(t, head(k, framing)+body)
-			leave(c.Conn, reset)
+			c.Send(t, head(key, framing)+body)
+			disconnect(c.Conn, reset)
 		}
 	}
-	for i := range 3 { // over HTTP/2: the stream is reset, or the connection ends
-		k := harness.NewKey()
-		keys = append(keys, k)
+	for i := range 3 { // HTTP/2: reset the stream, close the connection, or reset the connection
+		key := harness.NewKey()
+		keys = append(keys, key)
 		c := harness.NewFrameClient(t, p)
-		c.Post(t, 1, "/pay", k, "only this", false)
+		c.Post(t, 1, "/pay", key, "only this", false)
 		switch i {
 		case 0:
 			if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
@@ -58,54 +58,54 @@ func TestFaultAClientVanishesBeforeItsBodyIsComplete(t *testing.T) {
 		case 1:
 			c.Close()
 		case 2:
-			leave(c.Conn.(*harness.Conn).Conn, true)
+			disconnect(c.Conn.(*harness.Conn).Conn, true)
 		}
 	}
-	harness.Eventually(t, "all of them ended", func() bool { // those that were reset may never have come
+	harness.Eventually(t, "all requests have finished", func() bool { // a request whose connection was reset may never be counted
 		m := p.Metrics(t)
 		ended := m[`idemproxy_requests_total{outcome="rejected",route="payments"}`] + m[`idemproxy_requests_total{outcome="failed",route="payments"}`]
 		return ended >= 6 && m[`idemproxy_in_flight{route="payments"}`] == 0
 	})
-	for _, k := range keys {
-		up.WantKeyExecutions(t, k, 0)
-		first := p.Send(t, harness.Request{Key: k, Body: "another one"}).WantFresh(t, 201)
-		p.Send(t, harness.Request{Key: k, Body: "another one"}).WantReplayOf(t, first)
-		up.WantKeyExecutions(t, k, 1)
+	for _, key := range keys {
+		up.WantKeyExecutions(t, key, 0)
+		first := p.Send(t, harness.Request{Key: key, Body: "another one"}).WantFresh(t, 201)
+		p.Send(t, harness.Request{Key: key, Body: "another one"}).WantReplayOf(t, first)
+		up.WantKeyExecutions(t, key, 1)
 	}
 }
 
-func TestFaultAClientVanishesAfterItsBody(t *testing.T) {
+func TestClientDisconnectDoesNotCancelRequest(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		cancelled := make(chan error, 10)
+		canceled := make(chan error, 10)
 		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 			g.Wait()
-			// A proxy that gave up would have closed the connection.
+			// If the proxy had canceled the request, it would have closed this connection.
 			_ = c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 			_, err := c.Read(make([]byte, 1))
 			if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
-				cancelled <- err
+				canceled <- err
 			}
 			_ = c.SetReadDeadline(time.Time{})
 			harness.RawCreated(c, x)
-			return false // the reader has lost what it read
+			return false // the read above may have consumed a byte, so the connection can't be reused
 		})
 		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		var keys []string
-		begin := func() string {
+		nextKey := func() string {
 			keys = append(keys, harness.NewKey())
 			return keys[len(keys)-1]
 		}
 		for _, body := range []string{"", "x"} {
 			for _, reset := range []bool{false, true} {
-				c := p.Open(t, harness.Request{Key: begin(), Body: body})
+				c := p.Open(t, harness.Request{Key: nextKey(), Body: body})
 				g.AwaitArrival(t)
-				leave(c.Conn, reset)
+				disconnect(c.Conn, reset)
 			}
 		}
 		for i := range 2 {
 			c := harness.NewFrameClient(t, p)
-			c.Post(t, 1, "/pay", begin(), "x", true)
+			c.Post(t, 1, "/pay", nextKey(), "x", true)
 			g.AwaitArrival(t)
 			if i == 0 {
 				if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
@@ -116,20 +116,20 @@ func TestFaultAClientVanishesAfterItsBody(t *testing.T) {
 			}
 		}
 		bodies := []string{"", "", "x", "x", "x", "x"}
-		for i, k := range keys {
-			p.Send(t, harness.Request{Key: k, Body: bodies[i]}).WantRejected(t, 409, "in_progress")
+		for i, key := range keys {
+			p.Send(t, harness.Request{Key: key, Body: bodies[i]}).WantRejected(t, 409, "in_progress")
 		}
 		g.Open()
-		for i, k := range keys {
-			again := p.SendUntilFinal(t, harness.Request{Key: k, Body: bodies[i]})
-			if again.Status != 201 || again.Get(harness.ReplayHeader) != "true" || string(again.Body) != fmt.Sprintf(`{"execution":%d}`, i+1) {
-				t.Errorf("the retry got\n%s", again)
+		for i, key := range keys {
+			retry := p.SendUntilFinal(t, harness.Request{Key: key, Body: bodies[i]})
+			if retry.Status != 201 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != fmt.Sprintf(`{"execution":%d}`, i+1) {
+				t.Errorf("retry: got\n%s\nwant a replay of execution %d", retry, i+1)
 			}
-			up.WantKeyExecutions(t, k, 1)
+			up.WantKeyExecutions(t, key, 1)
 		}
 		select {
-		case err := <-cancelled:
-			t.Errorf("the upstream's request was given up: %v", err)
+		case err := <-canceled:
+			t.Errorf("the proxy canceled the upstream request: %v", err)
 		default:
 		}
 		p.AwaitMetrics(t, map[string]float64{
@@ -140,13 +140,12 @@ func TestFaultAClientVanishesAfterItsBody(t *testing.T) {
 		})
 		p.AwaitLog(t, `"client_gone":true`, `"outcome":"executed"`, `"status":201`)
 		if strings.Contains(p.Log.String(), `"status":502`) {
-			t.Error("the log tells of a 502 that nobody got")
+			t.Error("the log reports a 502, but no client received one")
 		}
 	})
 }
 
-// The upstream is heard under its own deadline, not for ever, when the client is gone.
-func TestFaultAClientVanishesAndTheUpstreamNeverResponds(t *testing.T) {
+func TestResponseTimeoutAppliesAfterClientDisconnect(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewRawUpstream(t, harness.RawStall(g, ""))
@@ -163,11 +162,11 @@ func TestFaultAClientVanishesAndTheUpstreamNeverResponds(t *testing.T) {
 	})
 }
 
-// A client leaves in the middle of a response that is too large to keep, and of one that is
-// kept.
-func TestFaultAClientVanishesDuringALargeResponse(t *testing.T) {
+// TestClientDisconnectsDuringLargeResponse covers both a response that exceeds max_response_body
+// and one that is recorded.
+func TestClientDisconnectsDuringLargeResponse(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // more than sockets take; little to store
+		sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // larger than the socket buffers, but cheap to store
 		part := strings.Repeat("0123456789abcdef", 4<<10)
 		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 			size := sizes[strings.Fields(x.Head)[1]]
@@ -188,12 +187,12 @@ func TestFaultAClientVanishesDuringALargeResponse(t *testing.T) {
 			if _, err := io.ReadFull(c, make([]byte, 100<<10)); err != nil {
 				t.Fatal(err)
 			}
-			leave(c.Conn, true)
-			again := p.SendUntilFinal(t, req)
+			disconnect(c.Conn, true)
+			retry := p.SendUntilFinal(t, req)
 			if target == "/large" {
-				again.WantRejected(t, 409, "response_not_stored")
-			} else if again.Status != 200 || again.Get(harness.ReplayHeader) != "true" || string(again.Body) != strings.Repeat(part, sizes[target]/len(part)) {
-				t.Errorf("the retry got %d bytes: %.300s", len(again.Body), again)
+				retry.WantRejected(t, 409, "response_not_stored")
+			} else if retry.Status != 200 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != strings.Repeat(part, sizes[target]/len(part)) {
+				t.Errorf("retry: got %d bytes: %.300s, want a full replay", len(retry.Body), retry)
 			}
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
@@ -204,8 +203,9 @@ func TestFaultAClientVanishesDuringALargeResponse(t *testing.T) {
 	})
 }
 
-// What no rule guards ends with its client, as behind any reverse proxy.
-func TestFaultAnUnguardedRequestEndsWithItsClient(t *testing.T) {
+// TestClientDisconnectCancelsUnguardedRequest verifies that unguarded requests behave as they do
+// behind any other reverse proxy.
+func TestClientDisconnectCancelsUnguardedRequest(t *testing.T) {
 	t.Parallel()
 	ended := make(chan string, 10)
 	arrived := make(chan struct{}, 10)
@@ -223,8 +223,8 @@ func TestFaultAnUnguardedRequestEndsWithItsClient(t *testing.T) {
 		c := p.Open(t, req)
 		harness.Receive(t, "request at the upstream", arrived)
 		c.Close()
-		if got := harness.Receive(t, "end of the upstream's request", ended); got != target {
-			t.Errorf("%s ended, want %s", got, target)
+		if got := harness.Receive(t, "cancellation of the upstream request", ended); got != target {
+			t.Errorf("canceled request = %s, want %s", got, target)
 		}
 	}
 	up.WantExecutions(t, 2)

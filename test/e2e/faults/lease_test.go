@@ -9,32 +9,31 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A claim is its owner's as long as the owner renews it, and no longer.
-
-// A request that runs longer than its lease, and longer than the ttl, keeps its key, under both
-// policies, against every replica. The ttl of its record runs from its end.
-func TestFaultALeaseIsRenewedWhileTheRequestRuns(t *testing.T) {
+// TestLeaseIsRenewedWhileRequestRuns verifies that a request that outlasts both its lease and the
+// TTL keeps its key, on every instance and with either on_unknown_outcome policy. The record's TTL
+// starts when the request completes.
+func TestLeaseIsRenewedWhileRequestRuns(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: strings.ReplaceAll(harness.OutcomeRoutes(harness.RenewedLease), ", lease", ", ttl: 10s, lease")}
-		p := harness.Start(t, conf)
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: strings.ReplaceAll(harness.OutcomeRoutes(harness.RenewedLease), ", lease", ", ttl: 10s, lease")}
+		p := harness.Start(t, cfg)
 		other := p
 		if s.Shared {
-			other = harness.Start(t, conf)
+			other = harness.Start(t, cfg)
 		}
 		reqs := []harness.Request{{Target: "/hold", Key: harness.NewKey(), Body: "x"}, {Target: "/release", Key: harness.NewKey(), Body: "x"}}
-		var ds []harness.Pending
-		var gs []*harness.Gate
+		var pending []harness.Pending
+		var gates []*harness.Gate
 		for _, req := range reqs {
 			d, g := harness.StartInFlight(t, p, up, req)
-			ds, gs = append(ds, d), append(gs, g)
+			pending, gates = append(pending, d), append(gates, g)
 		}
 		p.AwaitExpiry(t, harness.Request{Target: "/hold", Key: harness.NewKey()})
 		for i, req := range reqs {
 			p.Send(t, req).WantRejected(t, 409, "in_progress")
 			other.Send(t, req).WantRejected(t, 409, "in_progress")
-			gs[i].Open()
-			first := ds[i].Wait(t).WantFresh(t, 201)
+			gates[i].Open()
+			first := pending[i].Wait(t).WantFresh(t, 201)
 			other.Send(t, req).WantReplayOf(t, first)
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
@@ -42,14 +41,14 @@ func TestFaultALeaseIsRenewedWhileTheRequestRuns(t *testing.T) {
 	})
 }
 
-// An owner is killed. When its lease is over, its outcome is unknown: held, or taken over
-// and executed again, as the rule says.
-func TestFaultTheOwnerIsKilled(t *testing.T) {
+// TestKilledOwnerLeavesUnknownOutcome verifies that once a killed instance's lease expires, its key
+// is either held or taken over and executed again, depending on the rule.
+func TestKilledOwnerLeavesUnknownOutcome(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
-		owner, a, b := harness.Start(t, conf), harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		owner, a, b := harness.Start(t, cfg), harness.Start(t, cfg), harness.Start(t, cfg)
 		hold, release := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}, harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		owner.SendAsync(hold)
 		owner.SendAsync(release)
@@ -65,9 +64,9 @@ func TestFaultTheOwnerIsKilled(t *testing.T) {
 		first := responses[0].WantFresh(t, 201)
 		responses[1].WantReplayOf(t, first)
 		if string(first.Body) != `{"execution":3}` {
-			t.Errorf("the successor's response is %q", first.Body)
+			t.Errorf("successor's response = %q, want execution 3", first.Body)
 		}
-		g.Open() // the first execution ends now, and nobody hears it
+		g.Open() // the original executions finish, but their proxy is gone
 		for _, p := range []*harness.Proxy{a, b} {
 			p.Send(t, hold).WantRejected(t, 409, "outcome_unknown")
 			p.Send(t, release).WantReplayOf(t, first)
@@ -79,14 +78,15 @@ func TestFaultTheOwnerIsKilled(t *testing.T) {
 	})
 }
 
-// An owner is paused past its lease, and taken over. When it wakes up, its client gets
-// what it has, and the record is its successor's.
-func TestFaultAPausedOwnerIsTakenOver(t *testing.T) {
+// TestSuspendedOwnerIsTakenOver suspends an instance until its lease expires and another instance
+// takes over the key. After it resumes, its client still gets the original response, but retries
+// get the successor's.
+func TestSuspendedOwnerIsTakenOver(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
-		owner, successor := harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		owner, successor := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		late := owner.SendAsync(req)
 		g.AwaitArrival(t)
@@ -94,13 +94,13 @@ func TestFaultAPausedOwnerIsTakenOver(t *testing.T) {
 		up.SetHandler(harness.RawCreated)
 		second := harness.SendToEach(t, req, successor)[0].WantFresh(t, 201)
 		if string(second.Body) != `{"execution":2}` {
-			t.Fatalf("the successor's response is %q", second.Body)
+			t.Fatalf("successor's response = %q, want execution 2", second.Body)
 		}
 		g.Open()
 		resume()
 		first := late.Wait(t).WantFresh(t, 201)
 		if string(first.Body) != `{"execution":1}` {
-			t.Errorf("the old owner's client got %q", first.Body)
+			t.Errorf("stale owner's response = %q, want execution 1", first.Body)
 		}
 		owner.AwaitMetrics(t, map[string]float64{`lost_leases_total{route="release"}`: 1})
 		successor.Send(t, req).WantReplayOf(t, second)
@@ -114,15 +114,16 @@ func TestFaultAPausedOwnerIsTakenOver(t *testing.T) {
 	})
 }
 
-// The successor still runs when the old owner wakes up: the old one's end does not end the
-// successor's claim.
-func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
+// TestStaleOwnerCannotEndSuccessorsClaim resumes a suspended instance while its successor's request
+// is still running. The successor's claim must survive however the stale request ends.
+func TestStaleOwnerCannotEndSuccessorsClaim(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g, g2 := harness.NewGate(t), harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.RenewedLease)}
-		owner, successor, third := harness.Start(t, conf), harness.Start(t, conf), harness.Start(t, conf)
-		// One ends with a response, one unknown, one with a response that frees its key.
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.RenewedLease)}
+		owner, successor, third := harness.Start(t, cfg), harness.Start(t, cfg), harness.Start(t, cfg)
+		// The three stale requests end with a normal response, an unknown outcome, and a response
+		// that releases the key.
 		ends := map[string]harness.RawHandler{"response": harness.RawCreated, "cut": harness.RawResponse(""), "released": harness.RawResponse("HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")}
 		reqs, late := map[string]harness.Request{}, map[string]harness.Pending{}
 		for name, end := range ends {
@@ -135,7 +136,7 @@ func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
 		up.SetHandler(harness.RawGated(g2, harness.RawCreated))
 		running := map[string]harness.Pending{}
 		for name, req := range reqs {
-			harness.Eventually(t, "taken over", func() bool {
+			harness.Eventually(t, "the successor has taken over the key", func() bool {
 				d := successor.SendAsync(req)
 				select {
 				case <-g2.Arrivals:
@@ -143,7 +144,7 @@ func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
 					return true
 				case got := <-d:
 					if got.Err != nil || harness.ParseProblem(got.Response).Code != "in_progress" {
-						t.Fatalf("%v, %v", got.Response, got.Err)
+						t.Fatalf("got response %v and error %v, want in_progress", got.Response, got.Err)
 					}
 					return false
 				}
@@ -154,7 +155,7 @@ func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
 		for name, d := range late {
 			want := map[string]int{"response": 201, "cut": 502, "released": 429}[name]
 			if res := d.Wait(t); res.Status != want || res.Get(harness.ReplayHeader) != "" {
-				t.Errorf("%s: the old owner's client got\n%s", name, res)
+				t.Errorf("%s: stale owner's client got\n%s\nwant a fresh %d", name, res, want)
 			}
 		}
 		owner.AwaitMetrics(t, map[string]float64{`lost_leases_total{route="release"}`: 3})
@@ -171,32 +172,33 @@ func TestFaultAPausedOwnerWakesUpWhileItsSuccessorRuns(t *testing.T) {
 	})
 }
 
-// An owner is cut off from the store for longer than its lease, while its request runs.
-func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
+// TestPartitionOutlastsLease cuts an instance off from the store for longer than its lease while
+// its requests are running.
+func TestPartitionOutlastsLease(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		k := testenv.StartShim(t, s.Addr)
+		shim := testenv.StartShim(t, s.Addr)
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		owner := harness.Start(t, harness.Config{Store: s.Via(k.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
+		owner := harness.Start(t, harness.Config{Store: s.Via(shim.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
 		other := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)})
 		hold, release := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}, harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		lateHold, lateRelease := owner.SendAsync(hold), owner.SendAsync(release)
 		g.AwaitArrival(t)
 		g.AwaitArrival(t)
 		up.SetHandler(harness.RawCreated)
-		k.Pause()
+		shim.Pause()
 		harness.SendToEach(t, hold, other)[0].WantRejected(t, 409, "outcome_unknown")
 		second := harness.SendToEach(t, release, other)[0].WantFresh(t, 201)
 		owner.AwaitMetricAtLeast(t, `store_failures_total{op="renew"}`, 1)
-		k.Cut()
-		k.Resume()
+		shim.Cut()
+		shim.Resume()
 
 		g.Open()
 		first := lateHold.Wait(t).WantFresh(t, 201)
-		harness.Eventually(t, "recorded", func() bool { return other.Send(t, hold).Get(harness.ReplayHeader) == "true" })
-		other.Send(t, hold).WantReplayOf(t, first) // nobody has taken it over, so its record counts
+		harness.Eventually(t, "the response is recorded", func() bool { return other.Send(t, hold).Get(harness.ReplayHeader) == "true" })
+		other.Send(t, hold).WantReplayOf(t, first) // the key was not taken over, so the late record is accepted
 		if old := lateRelease.Wait(t).WantFresh(t, 201); bytes.Equal(old.Body, second.Body) {
-			t.Errorf("the old owner's client got its successor's response")
+			t.Errorf("stale owner's client got the successor's response, want its own")
 		}
 		other.Send(t, release).WantReplayOf(t, second)
 		owner.Send(t, release).WantReplayOf(t, second)
@@ -206,18 +208,17 @@ func TestFaultAPartitionLongerThanTheLease(t *testing.T) {
 	})
 }
 
-// The replies to renewals get lost, again and again. The lease holds.
-func TestFaultALeaseSurvivesLostRenewals(t *testing.T) {
+func TestLeaseSurvivesLostRenewalReplies(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.RenewedLease)})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.RenewedLease)})
 		p.SendAndReplay(t, harness.Request{Target: "/hold", Key: harness.NewKey()}, 201)
 		req := harness.Request{Target: "/release", Key: harness.NewKey(), Body: "x"}
 		d, g := harness.StartInFlight(t, p, up, req)
 		for range 3 {
-			harness.Receive(t, "loss of a renewal", harness.LoseSwapReply(k, false))
+			harness.Receive(t, "dropped renewal reply", harness.LoseSwapReply(shim, false))
 			const renewals = `store_duration_seconds_count{op="renew"}`
-			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // never two in a row
+			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // avoids dropping two consecutive replies
 			direct.Send(t, req).WantRejected(t, 409, "in_progress")
 		}
 		g.Open()

@@ -8,23 +8,22 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A process that is told to end.
-
-// After SIGTERM the process is not ready, and serves on for the drain delay; then what runs
-// ends and is recorded, and it exits with 0.
-func TestFaultStopLetsRequestsEnd(t *testing.T) {
+// TestShutdownDrainsRequests verifies that after SIGTERM the proxy fails its readiness check but
+// keeps serving for drain_delay. It then completes and records the requests in flight, and exits
+// with status 0.
+func TestShutdownDrainsRequests(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "drain_delay: 10s, shutdown_grace: 1h", Routes: harness.PaymentsRoute}
-		p, other := harness.Start(t, conf), harness.Start(t, harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "drain_delay: 10s, shutdown_grace: 1h", Routes: harness.PaymentsRoute}
+		p, other := harness.Start(t, cfg), harness.Start(t, harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		before, during := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 		d1, g1 := harness.StartInFlight(t, p, up, before)
 		p.Terminate()
-		harness.Eventually(t, "not ready", func() bool { return p.Probe("/readyz") == 503 })
-		if alive := p.Probe("/healthz"); alive != 200 {
-			t.Errorf("healthz %d while it drains", alive)
+		harness.Eventually(t, "/readyz returns 503", func() bool { return p.Probe("/readyz") == 503 })
+		if status := p.Probe("/healthz"); status != 200 {
+			t.Errorf("/healthz = %d while draining, want 200", status)
 		}
-		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "z"}, 201) // it still serves
+		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "z"}, 201) // new requests are still served
 		d2, g2 := harness.StartInFlight(t, p, up, during)
 		p.AwaitListenerClosed(t)
 		other.Send(t, before).WantRejected(t, 409, "in_progress")
@@ -32,7 +31,7 @@ func TestFaultStopLetsRequestsEnd(t *testing.T) {
 		g1.Open()
 		g2.Open()
 		first, second := d1.Wait(t).WantFresh(t, 201), d2.Wait(t).WantFresh(t, 201)
-		p.AwaitExit() // with 0
+		p.AwaitExit() // expects exit status 0
 		other.Send(t, before).WantReplayOf(t, first)
 		other.Send(t, during).WantReplayOf(t, second)
 		up.WantKeyExecutions(t, before.Key, 1)
@@ -40,29 +39,29 @@ func TestFaultStopLetsRequestsEnd(t *testing.T) {
 	})
 }
 
-// What is not recorded yet when the process is told to end is recorded before it does.
-func TestFaultStopWaitsForTheRecord(t *testing.T) {
+func TestShutdownWaitsForUnrecordedResponses(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: harness.PaymentsRoute})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: harness.PaymentsRoute})
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		d, g := harness.StartInFlight(t, p, up, req)
-		k.Pause()
+		shim.Pause()
 		g.Open()
 		first := d.Wait(t).WantFresh(t, 201)
 		p.Terminate()
 		p.AwaitListenerClosed(t)
 		direct.Send(t, req).WantRejected(t, 409, "in_progress")
-		k.Cut()
-		k.Resume()
+		shim.Cut()
+		shim.Resume()
 		p.AwaitExit()
 		direct.Send(t, req).WantReplayOf(t, first)
 		up.WantKeyExecutions(t, req.Key, 1)
 	})
 }
 
-// A store that hung applies the claims of rejected requests when it resumes.
+// TestShutdownRollsBackUnforwardedClaims covers a store that hangs and, when it resumes, applies
+// the claims of requests that were already rejected.
 func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -74,8 +73,8 @@ func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 			key := harness.NewKey()
 			rejected[key] = p.SendAsync(harness.Request{Key: key})
 		}
-		for _, one := range rejected {
-			one.Wait(t).WantRejected(t, 503, "store_unavailable")
+		for _, pending := range rejected {
+			pending.Wait(t).WantRejected(t, 503, "store_unavailable")
 		}
 		p.Terminate()
 		p.AwaitListenerClosed(t)
@@ -99,17 +98,17 @@ func TestShutdownReportsClaimsNotRolledBack(t *testing.T) {
 	p.AwaitLog(t, "claims not rolled back before shutdown", `"claims":1`)
 }
 
-// What can't end within the grace is cut off, and its outcome is unknown at once, not only when its
-// lease is over. The process exits with 0.
-func TestFaultStopExceedsItsGrace(t *testing.T) {
+// TestShutdownGraceExceeded verifies that a request still running after shutdown_grace is aborted,
+// and that its outcome becomes unknown immediately rather than when its lease expires.
+func TestShutdownGraceExceeded(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "shutdown_grace: 300ms", Routes: `  - {name: payments, path: /pay, lease: 1h}`}
-		p, other := harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "shutdown_grace: 300ms", Routes: `  - {name: payments, path: /pay, lease: 1h}`}
+		p, other := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		_, g := harness.StartInFlight(t, p, up, req)
 		p.Terminate()
-		p.AwaitExit() // with 0
+		p.AwaitExit() // expects exit status 0
 		p.AwaitLog(t, `"outcome":"failed"`, `server.shutdown_grace is too short`)
 		g.Open()
 		other.Send(t, req).WantRejected(t, 409, "outcome_unknown")
@@ -117,25 +116,24 @@ func TestFaultStopExceedsItsGrace(t *testing.T) {
 	})
 }
 
-// A second signal ends the process at once, with 1.
-func TestFaultASecondSignalEndsAtOnce(t *testing.T) {
+func TestSecondSignalExitsImmediately(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		conf := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: `  - {name: payments, path: /pay, lease: 6s}`}
-		p, other := harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: `  - {name: payments, path: /pay, lease: 6s}`}
+		p, other := harness.Start(t, cfg), harness.Start(t, cfg)
 		for i, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 			if i > 0 {
-				p = harness.Start(t, conf)
+				p = harness.Start(t, cfg)
 			}
 			req := harness.Request{Key: harness.NewKey(), Body: fmt.Sprint(i)}
 			_, g := harness.StartInFlight(t, p, up, req)
 			p.Terminate()
 			p.AwaitListenerClosed(t)
 			_ = p.Cmd.Process.Signal(second)
-			harness.Receive(t, "end of the proxy", p.Exited)
+			harness.Receive(t, "process exit", p.Exited)
 			p.ExitExpected = true
 			if code := p.Cmd.ProcessState.ExitCode(); code != 1 {
-				t.Errorf("the proxy ended with %v, want exit 1", p.Cmd.ProcessState)
+				t.Errorf("got %v, want exit status 1", p.Cmd.ProcessState)
 			}
 			g.Open()
 			harness.SendToEach(t, req, other)[0].WantRejected(t, 409, "outcome_unknown")

@@ -8,13 +8,11 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests spoil the store.
-
 const bothPolicies = `
   - {name: reject, path: /reject}
   - {name: pass, path: /pass, on_store_failure: pass-through}`
 
-func TestTheStoreIsDownAndComesBack(t *testing.T) {
+func TestStoreOutageAndRecovery(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		up, p := harness.StartWithUpstream(t, s, harness.Created, bothPolicies)
 		req := harness.Request{Target: "/reject", Key: harness.NewKey(), Body: "x"}
@@ -34,16 +32,16 @@ func TestTheStoreIsDownAndComesBack(t *testing.T) {
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="claim"}`, 3)
 
 		srv.Restart()
-		harness.Eventually(t, "served again", func() bool { return p.Send(t, req).Status == 201 })
+		harness.Eventually(t, "guarded requests succeed again", func() bool { return p.Send(t, req).Status == 201 })
 		if got := p.Send(t, req); len(got.Values(harness.ReplayHeader)) != 1 {
-			t.Errorf("no replay after the store came back:\n%s", got)
+			t.Errorf("after the store recovered: got\n%s\nwant a replay", got)
 		}
 		p.AwaitStore()
 		up.WantBodyExecutions(t, "x", 2)
 	})
 }
 
-func TestTheStoreIsDownAtTheStart(t *testing.T) {
+func TestStoreIsDownAtStartup(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		srv.Kill()
 		up := harness.NewUpstream(t, harness.Created)
@@ -51,7 +49,7 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 		req := harness.Request{Target: "/reject", Key: harness.NewKey(), Body: "x"}
 		p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 		if ready := p.Probe("/readyz"); ready != 503 {
-			t.Errorf("readyz %d, want 503", ready)
+			t.Errorf("/readyz = %d, want 503", ready)
 		}
 		up.WantExecutions(t, 0)
 		srv.Restart()
@@ -61,16 +59,17 @@ func TestTheStoreIsDownAtTheStart(t *testing.T) {
 	})
 }
 
-// With ready_requires_store off a replica without its store gets requests: it can pass
-// those through that no rule guards.
-func TestReadyWithoutTheStore(t *testing.T) {
+// TestReadyWithoutStore verifies that with ready_requires_store disabled, an instance becomes ready
+// without its store, so that it can serve unguarded traffic. Start waits for readiness.
+func TestReadyWithoutStore(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	harness.Start(t, harness.Config{Store: harness.RedisStoreAt(testenv.FreeAddr(), harness.StoreTimeout), UpstreamURL: up.URL, Admin: "ready_requires_store: false", Routes: bothPolicies})
 }
 
-// A full store refuses what is new. It forgets nothing that lives.
-func TestAFullMemoryStore(t *testing.T) {
+// TestFullMemoryStore verifies that a full store rejects new keys instead of evicting unexpired
+// ones.
+func TestFullMemoryStore(t *testing.T) {
 	t.Parallel()
 	small := harness.Store{YAML: "type: memory, timeout: 30s, memory: {max_entries: 3}"}
 	up, p := harness.StartWithUpstream(t, small, harness.Created, harness.PaymentsRoute)
@@ -88,22 +87,21 @@ func TestAFullMemoryStore(t *testing.T) {
 	}
 	up.WantExecutions(t, 3)
 
-	// With a short ttl there is room again, but not before it is over.
+	// Capacity becomes available when the TTL expires, and no earlier.
 	_, p = harness.StartWithUpstream(t, small, harness.Created, `  - {name: payments, path: /pay, ttl: 3s}`)
-	began := time.Now()
+	start := time.Now()
 	for _, req := range requests {
 		p.Send(t, req).WantFresh(t, 201)
 	}
-	harness.Eventually(t, "room again, once something expired", func() bool {
+	harness.Eventually(t, "an expired entry has freed capacity", func() bool {
 		return p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).Status == 201
 	})
-	if took := time.Since(began); took < 3*time.Second {
-		t.Errorf("there was room after %v", took)
+	if elapsed := time.Since(start); elapsed < 3*time.Second {
+		t.Errorf("a new key was accepted after %v, want at least 3s", elapsed)
 	}
 }
 
-// A memory store forgets everything when its process ends.
-func TestAMemoryStoreEndsWithItsProcess(t *testing.T) {
+func TestMemoryStoreLosesKeysOnRestart(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -114,8 +112,9 @@ func TestAMemoryStoreEndsWithItsProcess(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-// What Redis forgets of scripts and connections, the proxy knows to make again.
-func TestRedisForgetsScriptsAndConnections(t *testing.T) {
+// TestRedisScriptFlushAndClientKill verifies that the proxy reloads its scripts and reconnects
+// without failing a request.
+func TestRedisScriptFlushAndClientKill(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
 	up := harness.NewUpstream(t, harness.Created)

@@ -9,18 +9,18 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// The reply to a claim is lost after it was applied. It is recognised when it is repeated:
-// the client does not meet itself.
-func TestFaultTheReplyOfAClaimIsLost(t *testing.T) {
+// TestLostClaimReply drops the reply to a claim that the store has applied. When the proxy repeats
+// the claim, it must recognize it as its own instead of reporting a conflict.
+func TestLostClaimReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(30 * time.Second)})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(30 * time.Second)})
 		for _, target := range []string{"/hold", "/release"} {
 			p.SendAndReplay(t, harness.Request{Target: target, Key: harness.NewKey()}, 201)
 			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-			lost := harness.LoseSwapReply(k, false)
+			lost := harness.LoseSwapReply(shim, false)
 			first := p.Send(t, req).WantFresh(t, 201)
-			harness.Receive(t, "loss of the reply", lost)
+			harness.Receive(t, "dropped reply", lost)
 			up.WantKeyExecutions(t, req.Key, 1)
 			direct.Send(t, req).WantReplayOf(t, first)
 			p.Send(t, req).WantReplayOf(t, first)
@@ -30,17 +30,17 @@ func TestFaultTheReplyOfAClaimIsLost(t *testing.T) {
 	})
 }
 
-// The reply to a claim never comes. The client is refused in time, nothing is sent, and
-// the key is not held for a lease: the claim is taken back.
-func TestFaultTheReplyOfAClaimNeverComes(t *testing.T) {
+// TestClaimReplyTimesOut verifies that the request is rejected without being forwarded, and that
+// the claim is rolled back instead of blocking the key until its lease expires.
+func TestClaimReplyTimesOut(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		lost := harness.LoseSwapReply(k, true)
+		lost := harness.LoseSwapReply(shim, true)
 		p.Send(t, req).WantRejected(t, 503, "store_unavailable")
-		harness.Receive(t, "loss of the reply", lost)
+		harness.Receive(t, "dropped reply", lost)
 		up.WantKeyExecutions(t, req.Key, 0)
 		first := direct.SendUntilFinal(t, req).WantFresh(t, 201)
 		p.Send(t, req).WantReplayOf(t, first)
@@ -49,20 +49,20 @@ func TestFaultTheReplyOfAClaimNeverComes(t *testing.T) {
 	})
 }
 
-// The reply to a completion is lost, with its connection or in silence. The completion
-// counts, and is recognised when it is repeated.
-func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
+// TestLostCompletionReply drops the reply to a completion, by closing the connection or by stalling
+// it. The record must remain valid, and repeating the completion must not count as a lost lease.
+func TestLostCompletionReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 		done := map[*harness.Response]harness.Request{}
 		for _, stall := range []bool{false, true} {
 			req := harness.Request{Key: harness.NewKey(), Body: "x"}
 			d, g := harness.StartInFlight(t, p, up, req)
-			lost := harness.LoseSwapReply(k, stall)
+			lost := harness.LoseSwapReply(shim, stall)
 			g.Open()
-			harness.Receive(t, "loss of the reply", lost)
+			harness.Receive(t, "dropped reply", lost)
 			first := d.Wait(t).WantFresh(t, 201)
 			direct.Send(t, req).WantReplayOf(t, first)
 			p.Send(t, req).WantReplayOf(t, first)
@@ -72,7 +72,7 @@ func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
 			`unknown_outcomes_total{cause="store",route="payments"}`: 0,
 			`lost_leases_total{route="payments"}`:                    0,
 		})
-		p.Stop() // nothing is repeated after that
+		p.Stop() // ensures that no store operation is still being retried
 		for first, req := range done {
 			direct.Send(t, req).WantReplayOf(t, first)
 			up.WantKeyExecutions(t, req.Key, 1)
@@ -80,11 +80,12 @@ func TestFaultTheReplyOfACompletionIsLost(t *testing.T) {
 	})
 }
 
-// The same for the two other ends of a claim: unknown, and released.
-func TestFaultTheReplyOfAnotherEndIsLost(t *testing.T) {
+// TestLostUnknownOrReleaseReply is like TestLostCompletionReply for the other two ways to end a
+// claim: marking its outcome unknown, and releasing it.
+func TestLostUnknownOrReleaseReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(30 * time.Second)})
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(30 * time.Second)})
 		p.SendAndReplay(t, harness.Request{Target: "/hold", Key: harness.NewKey()}, 201)
 		successors := map[*harness.Response]harness.Request{}
 		for _, stall := range []bool{false, true} {
@@ -94,9 +95,9 @@ func TestFaultTheReplyOfAnotherEndIsLost(t *testing.T) {
 				req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
 				running := p.SendAsync(req)
 				g.AwaitArrival(t)
-				lost := harness.LoseSwapReply(k, stall)
+				lost := harness.LoseSwapReply(shim, stall)
 				g.Open()
-				harness.Receive(t, "loss of the reply", lost)
+				harness.Receive(t, "dropped reply", lost)
 				running.Wait(t).WantRejected(t, 502, "upstream_failed")
 				up.SetHandler(harness.RawCreated)
 				if target == "/hold" {
@@ -107,19 +108,19 @@ func TestFaultTheReplyOfAnotherEndIsLost(t *testing.T) {
 				}
 			}
 		}
-		p.Stop() // nothing is repeated after that
+		p.Stop() // ensures that no store operation is still being retried
 		for first, req := range successors {
-			direct.Send(t, req).WantReplayOf(t, first) // the repeated release freed nobody else's
+			direct.Send(t, req).WantReplayOf(t, first) // the repeated release didn't delete the successor's entry
 			up.WantKeyExecutions(t, req.Key, 2)
 		}
 	})
 }
 
-// The store accepts connections and never responds, for longer than a lease. Clients are
-// refused in time and nothing is sent. When it goes on, it applies what it was sent in
-// that time; no key is stuck by that.
-// With a pool of one connection all but one wait for that.
-func TestFaultTheStoreAcceptsAndNeverResponds(t *testing.T) {
+// TestUnresponsiveStore covers a store that accepts connections but doesn't reply for longer than a
+// lease. Requests must be rejected without being forwarded. When the store resumes, it applies the
+// claims that it received, which must not leave any key stuck. With a pool size of 1, most requests
+// time out waiting for the connection.
+func TestUnresponsiveStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, pool := range []string{"many connections", map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]} {
 			t.Run(pool, func(t *testing.T) {
@@ -128,23 +129,23 @@ func TestFaultTheStoreAcceptsAndNeverResponds(t *testing.T) {
 				if strings.Contains(pool, ":") {
 					more = []string{pool}
 				}
-				neverResponds(t, s, more...)
+				testUnresponsiveStore(t, s, more...)
 			})
 		}
 	})
 }
 
-func neverResponds(t *testing.T, s harness.Store, more ...string) {
+func testUnresponsiveStore(t *testing.T, s harness.Store, more ...string) {
 	t.Helper()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}, more...)
+	shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}, more...)
 	p.SendUntilFinal(t, harness.Request{Target: "/hold", Key: harness.NewKey()}).WantFresh(t, 201)
-	k.Pause()
+	shim.Pause()
 	var reqs []harness.Request
 	for i := range 40 {
 		reqs = append(reqs, harness.Request{Target: []string{"/hold", "/release"}[i%2], Key: harness.NewKey(), Body: "x"})
 	}
-	for _, wave := range [][]harness.Request{reqs[:1], reqs[1:]} { // one alone, and many at once
+	for _, wave := range [][]harness.Request{reqs[:1], reqs[1:]} { // a single request, then many concurrent ones
 		var all []harness.Pending
 		for _, req := range wave {
 			all = append(all, p.SendAsync(req))
@@ -158,55 +159,56 @@ func neverResponds(t *testing.T, s harness.Store, more ...string) {
 	for _, req := range reqs {
 		up.WantKeyExecutions(t, req.Key, 0)
 	}
-	k.Resume()
+	shim.Resume()
 
 	for _, req := range reqs {
 		var first *harness.Response
-		harness.Eventually(t, "free", func() bool {
+		harness.Eventually(t, "the key is free", func() bool {
 			first = direct.Send(t, req)
 			code := harness.ParseProblem(first).Code
-			return code != "in_progress" && code != "outcome_unknown" // for a moment, until it is withdrawn
+			return code != "in_progress" && code != "outcome_unknown" // both can occur until the claim is rolled back
 		})
 		first.WantFresh(t, 201)
 		up.WantKeyExecutions(t, req.Key, 1)
 	}
 	for _, req := range reqs {
 		if res := p.SendUntilFinal(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
-			t.Errorf("the retry got\n%s", res)
+			t.Errorf("retry: got\n%s\nwant a replayed 201", res)
 		}
 		up.WantKeyExecutions(t, req.Key, 1)
 	}
 	p.AwaitStore()
 }
 
-// The store is cut off again and again, at any moment. Nobody is executed twice.
-func TestFaultTheConnectionsAreCutAgainAndAgain(t *testing.T) {
+// TestRepeatedStoreDisconnects verifies that no request executes twice when store connections are
+// cut at arbitrary moments.
+func TestRepeatedStoreDisconnects(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, lease: 5m}`})
-		firsts := map[string]*harness.Response{}
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, lease: 5m}`})
+		originals := map[string]*harness.Response{}
 		reqs := make([]harness.Request, 60)
 		for i := range reqs {
 			reqs[i] = harness.Request{Key: harness.NewKey(), Body: fmt.Sprint("body ", i)}
-			time.AfterFunc(time.Duration(i%20)*time.Millisecond, k.Cut)
+			time.AfterFunc(time.Duration(i%20)*time.Millisecond, shim.Cut)
 			for _, d := range []harness.Pending{p.SendAsync(reqs[i]), p.SendAsync(reqs[i])} {
 				switch res := d.Wait(t); {
 				case res.Status == 201 && res.Get(harness.ReplayHeader) == "":
-					if firsts[reqs[i].Key] != nil {
-						t.Fatal("a second fresh response")
+					if originals[reqs[i].Key] != nil {
+						t.Fatal("got two fresh responses for the same key")
 					}
-					firsts[reqs[i].Key] = res
+					originals[reqs[i].Key] = res
 				case res.Status != 201 && res.Status != 409 && res.Status != 503:
-					t.Fatalf("the client got\n%s", res)
+					t.Fatalf("got\n%s\nwant status 201, 409 or 503", res)
 				}
 			}
 		}
 		for _, req := range reqs {
 			res := direct.SendUntilFinal(t, req)
-			if first := firsts[req.Key]; first != nil {
+			if first := originals[req.Key]; first != nil {
 				res.WantReplayOf(t, first)
 			} else if res.Status != 201 {
-				t.Errorf("the retry got\n%s", res)
+				t.Errorf("retry: got\n%s\nwant status 201", res)
 			}
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
@@ -214,8 +216,9 @@ func TestFaultTheConnectionsAreCutAgainAndAgain(t *testing.T) {
 	})
 }
 
-// A store that is full takes the record of a claim that it has, and no new claim.
-func TestFaultAFullStoreTakesTheRecordOfAClaim(t *testing.T) {
+// TestFullStoreCompletesExistingClaim verifies that a store records the response of an existing
+// claim even if that exceeds its capacity, and then rejects new claims.
+func TestFullStoreCompletesExistingClaim(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("0123456789abcdef", 8<<10)
 	up, p := harness.StartWithRawUpstream(t, harness.Store{YAML: "type: memory, memory: {max_bytes: 64KiB}"}, harness.RawResponse(fmt.Sprintf("HTTP/1.1 201 Created\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large)), harness.PaymentsRoute)

@@ -7,16 +7,15 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Responses that the store has not taken yet.
-
-// The store is away for longer than the lease. All responses are recorded when it is back, and
-// until then a retry is told that its request is in progress: never that nobody knows.
-func TestFaultResponsesOutliveTheirLease(t *testing.T) {
+// TestUnrecordedResponsesOutliveLease keeps the store down for longer than the lease. All responses
+// must be recorded once it recovers. Until then, a retry may get in_progress, but never
+// outcome_unknown.
+func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
-		p, other := harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		p, other := harness.Start(t, cfg), harness.Start(t, cfg)
 		reqs, running := make([]harness.Request, 20), make([]harness.Pending, 20)
 		for i := range reqs {
 			reqs[i] = harness.Request{Target: []string{"/hold", "/release"}[i%2], Key: harness.NewKey(), Body: "x"}
@@ -26,28 +25,29 @@ func TestFaultResponsesOutliveTheirLease(t *testing.T) {
 		srv.Kill()
 		killed := time.Now()
 		g.Open()
-		var firsts []*harness.Response
+		var originals []*harness.Response
 		for _, d := range running {
-			firsts = append(firsts, d.Wait(t).WantFresh(t, 201))
+			originals = append(originals, d.Wait(t).WantFresh(t, 201))
 		}
 		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 10, `unrecorded{route="release"}`: 10})
-		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // limits.max_buffered_bytes bounds them
+		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // unrecorded responses count toward limits.max_buffered_bytes
 		p.AwaitLog(t, "the store confirms no responses")
-		harness.Eventually(t, "over", func() bool { return time.Since(killed) > 2*harness.ShortLease })
+		harness.Eventually(t, "the leases have expired", func() bool { return time.Since(killed) > 2*harness.ShortLease })
 		srv.Restart()
 		for i, req := range reqs {
-			p.SendUntilFinal(t, req).WantReplayOf(t, firsts[i])
+			p.SendUntilFinal(t, req).WantReplayOf(t, originals[i])
 		}
 		for i, req := range reqs {
-			other.Send(t, req).WantReplayOf(t, firsts[i])
+			other.Send(t, req).WantReplayOf(t, originals[i])
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
 		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 0, `unrecorded{route="release"}`: 0, "buffered_bytes": 0})
 	})
 }
 
-// A replica that must stop before the store is back says which responses are lost.
-func TestFaultStopNamesWhatWasNeverRecorded(t *testing.T) {
+// TestShutdownLogsUnrecordedResponses verifies that an instance that stops during a store outage
+// logs which responses were lost.
+func TestShutdownLogsUnrecordedResponses(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
 		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Server: "shutdown_grace: 300ms", Routes: harness.PaymentsRoute})

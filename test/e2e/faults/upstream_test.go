@@ -19,93 +19,94 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A keyed is a request with a key, in one of the headers by which net/http's Transport
-// takes a request for repeatable.
-func keyed(method, target, header, body string) (harness.Request, string) {
-	k := harness.NewKey()
-	r := harness.Request{Method: method, Target: target, Body: body, Header: []string{header + ": " + k}}
+// keyedRequest returns a request with a new key in the given header, and that key. net/http's
+// Transport considers a request retryable if it has an Idempotency-Key or X-Idempotency-Key header.
+func keyedRequest(method, target, header, body string) (harness.Request, string) {
+	key := harness.NewKey()
+	r := harness.Request{Method: method, Target: target, Body: body, Header: []string{header + ": " + key}}
 	r.Unframed = method == "GET"
-	return r, k
+	return r, key
 }
 
-// dies has an upstream die under a request, after it acted on it, on a connection that
-// was used before. It returns the request's response and its one execution.
-func dies(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, how harness.RawHandler, method, target, header, body string) (harness.Request, *harness.Response, harness.Execution) {
+// failOnReusedConn makes the upstream execute a request on a reused keep-alive connection and then
+// fail by calling handler. It returns the request, the response and the single execution.
+func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, handler harness.RawHandler, method, target, header, body string) (harness.Request, *harness.Response, harness.Execution) {
 	t.Helper()
 	for tries := 0; ; tries++ {
 		if tries == 10 {
-			t.Fatal("no connection was used twice")
+			t.Fatal("no upstream connection was reused in 10 attempts")
 		}
 		up.SetHandler(harness.RawCreated)
-		for range 10 { // connections must stay open before one is used again
-			warm, _ := keyed(method, target, header, body)
+		for range 10 { // the proxy reuses connections only after it has seen them stay open
+			warm, _ := keyedRequest(method, target, header, body)
 			p.Send(t, warm).WantFresh(t, 201)
 		}
 		time.Sleep(time.Duration(tries+1) * 60 * time.Millisecond)
-		up.SetHandler(how)
-		doomed, k := keyed(method, target, header, body)
-		res := p.Send(t, doomed)
-		up.WantKeyExecutions(t, k, 1)
-		if x := up.Executions(k)[0]; x.ConnSeq > 1 {
-			return doomed, res, x
+		up.SetHandler(handler)
+		failing, key := keyedRequest(method, target, header, body)
+		res := p.Send(t, failing)
+		up.WantKeyExecutions(t, key, 1)
+		if x := up.Executions(key)[0]; x.ConnSeq > 1 {
+			return failing, res, x
 		}
 	}
 }
 
-// checkWire checks how a request with a key is written: with its key, and framed as it came.
+// checkWire checks that a request reached the upstream with its key, body and framing intact.
 func checkWire(t *testing.T, x harness.Execution, method, header, body string) {
 	t.Helper()
 	head := strings.ToLower(x.Head)
 	if !strings.Contains(head, "\r\n"+strings.ToLower(header)+": "+x.Key) {
-		t.Errorf("the key is not in %q", x.Head)
+		t.Errorf("key header is missing from %q", x.Head)
 	}
 	if strings.Contains(head, "transfer-encoding") {
-		t.Errorf("sent in chunks: %q", x.Head)
+		t.Errorf("got %q, want no Transfer-Encoding", x.Head)
 	}
-	// A DELETE without a body may go without a length (RFC 9110, 8.6).
+	// A DELETE without a body may omit Content-Length (RFC 9110, section 8.6).
 	length := "\r\ncontent-length: " + strconv.Itoa(len(body)) + "\r\n"
 	if (body != "" || method == "POST" || method == "PUT") && !strings.Contains(head+"\r\n", length) {
-		t.Errorf("sent without a length of %d: %q", len(body), x.Head)
+		t.Errorf("got %q, want Content-Length: %d", x.Head, len(body))
 	}
 	if x.Body != body {
 		t.Errorf("the upstream got %q, want %q", x.Body, body)
 	}
 }
 
-func TestFaultAReusedConnectionDiesUnderAGuardedRequest(t *testing.T) {
+func TestReusedConnFailureDoesNotResendGuardedRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
   - {name: hold, path: /hold}
   - {name: legacy, path: /legacy, header_name: X-Idempotency-Key}`})
-	died := 0.0
+	failures := 0.0
 	for target, header := range map[string]string{"/hold": "Idempotency-Key", "/legacy": "X-Idempotency-Key"} {
 		for _, method := range []string{"POST", "DELETE"} {
 			for _, body := range []string{"", `{"amount":100}`} {
-				for _, how := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
-					doomed, res, x := dies(t, p, up, how, method, target, header, body)
+				for _, handler := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
+					failing, res, x := failOnReusedConn(t, p, up, handler, method, target, header, body)
 					res.WantRejected(t, 502, "upstream_failed")
 					checkWire(t, x, method, header, body)
 					if method == "DELETE" && body == "" && !strings.Contains(x.Head+"\r\n", "Content-Length: 0\r\n") {
-						t.Errorf("a guarded DELETE went without a length: %q", x.Head)
+						t.Errorf("guarded DELETE: got %q, want Content-Length: 0", x.Head)
 					}
 					up.SetHandler(harness.RawCreated)
-					p.Send(t, doomed).WantRejected(t, 409, "outcome_unknown")
+					p.Send(t, failing).WantRejected(t, 409, "outcome_unknown")
 					up.WantKeyExecutions(t, x.Key, 1)
-					died += 0.25
+					failures += 0.25
 				}
 			}
 		}
 	}
 	for _, cause := range []string{"connection", "reset"} {
-		for _, route := range []string{"hold", "legacy"} { // more if a connection died that was new
-			p.AwaitMetricAtLeast(t, fmt.Sprintf(`unknown_outcomes_total{cause=%q,route=%q}`, cause, route), died)
+		for _, route := range []string{"hold", "legacy"} { // the counts are higher if new connections failed too
+			p.AwaitMetricAtLeast(t, fmt.Sprintf(`unknown_outcomes_total{cause=%q,route=%q}`, cause, route), failures)
 		}
 	}
 }
 
-// What has a key and is not guarded is executed once, too.
-func TestFaultAReusedConnectionDiesUnderAnUnguardedRequest(t *testing.T) {
+// TestReusedConnFailureDoesNotResendUnguardedRequest verifies that a key header doesn't cause the
+// transport to resend a request, even if no rule guards it.
+func TestReusedConnFailureDoesNotResendUnguardedRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
@@ -120,8 +121,8 @@ func TestFaultAReusedConnectionDiesUnderAnUnguardedRequest(t *testing.T) {
 				if body != "" && tc.method == "GET" {
 					continue
 				}
-				for _, how := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
-					_, res, x := dies(t, p, up, how, tc.method, tc.target, header, body)
+				for _, handler := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
+					_, res, x := failOnReusedConn(t, p, up, handler, tc.method, tc.target, header, body)
 					res.WantRejected(t, 502, "upstream_failed")
 					checkWire(t, x, tc.method, header, body)
 				}
@@ -130,8 +131,9 @@ func TestFaultAReusedConnectionDiesUnderAnUnguardedRequest(t *testing.T) {
 	}
 }
 
-// Nor is a request executed twice that passes because the store is away.
-func TestFaultAReusedConnectionDiesWhileTheStoreIsAway(t *testing.T) {
+// TestReusedConnFailureDoesNotResendDuringStoreOutage covers requests that are forwarded because of
+// on_store_failure: pass-through.
+func TestReusedConnFailureDoesNotResendDuringStoreOutage(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{
@@ -139,8 +141,8 @@ func TestFaultAReusedConnectionDiesWhileTheStoreIsAway(t *testing.T) {
 		Routes: `  - {name: pass, path: /pass, on_store_failure: pass-through}`,
 	})
 	for _, body := range []string{"", `{"amount":100}`} {
-		for _, how := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
-			_, res, x := dies(t, p, up, how, "POST", "/pass", "Idempotency-Key", body)
+		for _, handler := range []harness.RawHandler{harness.RawResponse(""), harness.RawReset("")} {
+			_, res, x := failOnReusedConn(t, p, up, handler, "POST", "/pass", "Idempotency-Key", body)
 			res.WantRejected(t, 502, "upstream_failed")
 			checkWire(t, x, "POST", "Idempotency-Key", body)
 		}
@@ -148,14 +150,14 @@ func TestFaultAReusedConnectionDiesWhileTheStoreIsAway(t *testing.T) {
 	p.AwaitMetricAtLeast(t, `store_failures_total{op="claim"}`, 8)
 }
 
-// Over HTTP/2 net/http's Transport repeats requests on errors of a stream, with a key or
-// without.
-func TestFaultAnHTTP2StreamDiesAfterTheUpstreamActed(t *testing.T) {
+// TestHTTP2StreamFailureDoesNotResendRequest guards against the behavior of net/http's Transport,
+// which resends requests after some stream errors whether or not they have a key.
+func TestHTTP2StreamFailureDoesNotResendRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: hold, path: /hold}`})
 	unknown := 0.0
-	for _, how := range []harness.FrameHandler{
+	for _, handler := range []harness.FrameHandler{
 		harness.ResetStream(http2.ErrCodeProtocol), harness.ResetStream(http2.ErrCodeInternal), harness.ResetStream(http2.ErrCodeCancel),
 		harness.GoAway(0, http2.ErrCodeNo), harness.GoAway(0, http2.ErrCodeInternal),
 		func(*harness.FrameConn, uint32, harness.Execution) bool { return false },
@@ -167,13 +169,13 @@ func TestFaultAnHTTP2StreamDiesAfterTheUpstreamActed(t *testing.T) {
 		for _, body := range []string{"", `{"amount":100}`} {
 			for _, target := range []string{"/hold", "/free"} {
 				up.SetHandler(harness.FrameCreated)
-				warm, _ := keyed("POST", target, "Idempotency-Key", body)
+				warm, _ := keyedRequest("POST", target, "Idempotency-Key", body)
 				p.Send(t, warm).WantFresh(t, 201)
-				up.SetHandler(how)
-				doomed, k := keyed("POST", target, "Idempotency-Key", body)
-				p.Send(t, doomed).WantRejected(t, 502, "upstream_failed")
-				up.WantKeyExecutions(t, k, 1)
-				if got := up.Executions(k)[0].Body; got != body {
+				up.SetHandler(handler)
+				failing, key := keyedRequest("POST", target, "Idempotency-Key", body)
+				p.Send(t, failing).WantRejected(t, 502, "upstream_failed")
+				up.WantKeyExecutions(t, key, 1)
+				if got := up.Executions(key)[0].Body; got != body {
 					t.Errorf("the upstream got %q, want %q", got, body)
 				}
 				if target == "/free" {
@@ -181,8 +183,8 @@ func TestFaultAnHTTP2StreamDiesAfterTheUpstreamActed(t *testing.T) {
 				}
 				unknown++
 				up.SetHandler(harness.FrameCreated)
-				p.Send(t, doomed).WantRejected(t, 409, "outcome_unknown")
-				up.WantKeyExecutions(t, k, 1)
+				p.Send(t, failing).WantRejected(t, 409, "outcome_unknown")
+				up.WantKeyExecutions(t, key, 1)
 			}
 		}
 	}
@@ -192,29 +194,30 @@ func TestFaultAnHTTP2StreamDiesAfterTheUpstreamActed(t *testing.T) {
 	})
 }
 
-// A stream that the upstream refuses, or that its GOAWAY leaves out, it did not process
-// (RFC 9113, 6.8 and 8.7): the request is sent again, and if that is refused too, the key is free.
-func TestFaultAnHTTP2StreamThatWasNotProcessed(t *testing.T) {
+// TestUnprocessedHTTP2StreamIsResent covers streams that the upstream refuses or excludes in a
+// GOAWAY frame, and so has not processed (RFC 9113, sections 6.8 and 8.7). The proxy resends the
+// request, and releases the key if that is refused too.
+func TestUnprocessedHTTP2StreamIsResent(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 5s", Routes: `  - {name: hold, path: /hold}`})
-	for _, how := range []harness.FrameHandler{harness.ResetStream(http2.ErrCodeRefusedStream), harness.GoAway(2, http2.ErrCodeNo)} {
+	for _, handler := range []harness.FrameHandler{harness.ResetStream(http2.ErrCodeRefusedStream), harness.GoAway(2, http2.ErrCodeNo)} {
 		for _, body := range []string{"", `{"amount":100}`} {
 			for _, target := range []string{"/hold", "/free"} {
-				warm, _ := keyed("POST", target, "Idempotency-Key", body)
+				warm, _ := keyedRequest("POST", target, "Idempotency-Key", body)
 				p.Send(t, warm).WantFresh(t, 201)
 				up.SetHandler(func(c *harness.FrameConn, stream uint32, x harness.Execution) bool {
 					up.SetHandler(harness.FrameCreated)
-					return how(c, stream, x)
+					return handler(c, stream, x)
 				})
-				req, k := keyed("POST", target, "Idempotency-Key", body)
+				req, key := keyedRequest("POST", target, "Idempotency-Key", body)
 				p.Send(t, req).WantFresh(t, 201)
-				up.WantKeyExecutions(t, k, 2) // seen, and refused
+				up.WantKeyExecutions(t, key, 2) // includes the refused attempt
 			}
 		}
 	}
 	up.SetHandler(harness.ResetStream(http2.ErrCodeRefusedStream))
-	req, _ := keyed("POST", "/hold", "Idempotency-Key", "x")
+	req, _ := keyedRequest("POST", "/hold", "Idempotency-Key", "x")
 	p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")
 	up.SetHandler(harness.FrameCreated)
 	first := p.Send(t, req).WantFresh(t, 201)
@@ -222,16 +225,17 @@ func TestFaultAnHTTP2StreamThatWasNotProcessed(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="connection",route="hold"}`: 0})
 }
 
-// What provably was not sent frees its key at once, for every replica.
-func TestFaultWhatWasNotSentFreesTheKey(t *testing.T) {
+// TestUnsentRequestReleasesKey verifies that a request that provably never reached the upstream
+// releases its key immediately, on every instance.
+func TestUnsentRequestReleasesKey(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		well := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		healthy := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		for name, url := range map[string]string{
-			"refused dial": "http://" + harness.LocalAddr(1),
-			"no such host": "http://no-such-host.invalid:80",
-			"refused h2c":  "h2c://" + harness.LocalAddr(1),
-			"no such TLS":  "https://" + strings.TrimPrefix(up.URL, "http://"), // a server that speaks no TLS
+			"connection refused":     "http://" + harness.LocalAddr(1),
+			"no such host":           "http://no-such-host.invalid:80",
+			"h2c connection refused": "h2c://" + harness.LocalAddr(1),
+			"TLS handshake fails":    "https://" + strings.TrimPrefix(up.URL, "http://"), // a plaintext server
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -239,9 +243,9 @@ func TestFaultWhatWasNotSentFreesTheKey(t *testing.T) {
 				for _, body := range []string{"", "x"} {
 					req := harness.Request{Key: harness.NewKey(), Body: body}
 					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")
-					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable") // free, not "in progress"
+					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable") // the key was released, so this is not a 409
 					up.WantKeyExecutions(t, req.Key, 0)
-					first := well.Send(t, req).WantFresh(t, 201)
+					first := healthy.Send(t, req).WantFresh(t, 201)
 					p.Send(t, req).WantReplayOf(t, first)
 					up.WantKeyExecutions(t, req.Key, 1)
 				}
@@ -254,15 +258,16 @@ func TestFaultWhatWasNotSentFreesTheKey(t *testing.T) {
 	})
 }
 
-// A way is one to act and give no complete response, and what it counts as.
-type way struct {
-	do    harness.RawHandler
-	cause string
+// A failureMode is a way for the upstream to execute a request without sending a complete response,
+// along with the cause label that the proxy should report.
+type failureMode struct {
+	handler harness.RawHandler
+	cause   string
 }
 
-func incomplete(g *harness.Gate) map[string]way {
+func failureModes(g *harness.Gate) map[string]failureMode {
 	const head, chunked = "HTTP/1.1 201 Created\r\nContent-Length: 100\r\n\r\n", "HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n"
-	return map[string]way{
+	return map[string]failureMode{
 		"closed":             {harness.RawResponse(""), "connection"},
 		"reset":              {harness.RawReset(""), "reset"},
 		"cut head":           {harness.RawResponse("HTTP/1.1 201 Created\r\nContent-Le"), "connection"},
@@ -284,64 +289,65 @@ func incomplete(g *harness.Gate) map[string]way {
 	}
 }
 
-// Whatever the upstream does instead of a complete response: nobody executes the key again,
-// on no replica, and nothing of the response is recorded.
-func TestFaultAnIncompleteResponseIsUnknownEverywhere(t *testing.T) {
+// TestIncompleteResponseIsUnknownOutcome verifies that every kind of incomplete response leaves an
+// unknown outcome that all instances see, and that no part of the response is delivered or
+// recorded.
+func TestIncompleteResponseIsUnknownOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		cut, late := map[string]way{}, map[string]way{}
-		for name, w := range incomplete(harness.NewGate(t)) {
+		cut, late := map[string]failureMode{}, map[string]failureMode{}
+		for name, w := range failureModes(harness.NewGate(t)) {
 			if strings.HasPrefix(name, "stalled") || name == "silent" {
 				late[name] = w
 			} else {
 				cut[name] = w
 			}
 		}
-		incompleteResponses(t, s, cut, "60s", 502, "upstream_failed")
-		incompleteResponses(t, s, late, "6s", 504, "upstream_timeout")
+		testIncompleteResponses(t, s, cut, "60s", 502, "upstream_failed")
+		testIncompleteResponses(t, s, late, "6s", 504, "upstream_timeout")
 	})
 }
 
-func incompleteResponses(t *testing.T, s harness.Store, ways map[string]way, timeout string, status int, code string) {
+func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]failureMode, timeout string, status int, code string) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	up.SetHandler(func(c net.Conn, x harness.Execution) bool { // the body names the way in which a key fails, once
+	up.SetHandler(func(c net.Conn, x harness.Execution) bool { // the body selects how the key's first execution fails
 		if len(up.Executions(x.Key)) > 1 {
 			return harness.RawCreated(c, x)
 		}
-		return ways[x.Body].do(c, x)
+		return modes[x.Body].handler(c, x)
 	})
-	conf := harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: " + timeout, Routes: `
+	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: " + timeout, Routes: `
   - {name: hold, path: /hold, lease: 1h}
   - {name: release, path: /release, lease: 1h, on_unknown_outcome: release}`}
-	p := harness.Start(t, conf)
+	p := harness.Start(t, cfg)
 	other := p
 	if s.Shared {
-		other = harness.Start(t, conf)
+		other = harness.Start(t, cfg)
 	}
-	reqs, begun := map[string][]harness.Request{}, map[string]harness.Pending{}
-	for name := range ways {
+	reqs, pending := map[string][]harness.Request{}, map[string]harness.Pending{}
+	for name := range modes {
 		reqs[name] = []harness.Request{{Target: "/hold", Key: harness.NewKey(), Body: name}, {Target: "/release", Key: harness.NewKey(), Body: name}}
-		if status == 504 { // all wait for the timeout together
+		if status == 504 { // let the timeouts elapse concurrently
 			for _, req := range reqs[name] {
-				begun[req.Key] = p.SendAsync(req)
+				pending[req.Key] = p.SendAsync(req)
 			}
 		}
 	}
 	want := map[string]float64{}
-	for name, w := range ways {
+	for name, w := range modes {
 		hold, release := reqs[name][0], reqs[name][1]
 		for _, req := range reqs[name] {
-			if begun[req.Key] == nil {
-				begun[req.Key] = p.SendAsync(req)
+			if pending[req.Key] == nil {
+				pending[req.Key] = p.SendAsync(req)
 			}
-			res := begun[req.Key].Wait(t)
+			res := pending[req.Key].Wait(t)
 			res.WantRejected(t, status, code)
 			if bytes.Contains(res.Body, []byte("only this")) {
-				t.Errorf("%s: the client got a part of it:\n%s", name, res)
+				t.Errorf("%s: the client got part of the incomplete response:\n%s", name, res)
 			}
 			want[`unknown_outcomes_total{cause="`+w.cause+`",route="`+req.Target[1:]+`"}`]++
 		}
-		for _, at := range []*harness.Proxy{other, p, other} {
-			at.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // at once: the lease is an hour
+		for _, instance := range []*harness.Proxy{other, p, other} {
+			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // not due to lease expiry, which takes an hour
 		}
 		up.WantKeyExecutions(t, hold.Key, 1)
 
@@ -350,12 +356,12 @@ func incompleteResponses(t *testing.T, s harness.Store, ways map[string]way, tim
 		up.WantKeyExecutions(t, release.Key, 2)
 	}
 	p.AwaitMetrics(t, want)
-	other.AwaitMetricAtLeast(t, `conflicts_total{reason="outcome_unknown",route="hold"}`, float64(2*len(ways)))
+	other.AwaitMetricAtLeast(t, `conflicts_total{reason="outcome_unknown",route="hold"}`, float64(2*len(modes)))
 }
 
-// A service may be busy with another request for long before it reads this one, which is more than
-// its socket takes.
-func TestFaultTheServiceReadsLate(t *testing.T) {
+// TestUpstreamReadsRequestLate covers an upstream that is busy for a long time before it reads a
+// request that is larger than its socket buffer.
+func TestUpstreamReadsRequestLate(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
 	harness.ServeConns(t, l, func(c net.Conn) {
@@ -369,8 +375,9 @@ func TestFaultTheServiceReadsLate(t *testing.T) {
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", harness.MiB)}).WantFresh(t, 201)
 }
 
-// A call may be silent for long. gRPC services end a connection that pings them meanwhile.
-func TestFaultASilentCallIsNotPinged(t *testing.T) {
+// TestIdleHTTP2CallIsNotPinged verifies that the proxy sends no PING while it waits for a slow
+// response, because gRPC servers close connections that ping too often.
+func TestIdleHTTP2CallIsNotPinged(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, func(c *harness.FrameConn, stream uint32, x harness.Execution) bool {
 		_ = c.SetReadDeadline(time.Now().Add(16 * time.Second))
@@ -379,8 +386,8 @@ func TestFaultASilentCallIsNotPinged(t *testing.T) {
 			if err != nil {
 				break
 			}
-			if ping, is := f.(*http2.PingFrame); is && !ping.IsAck() {
-				t.Error("a ping")
+			if ping, ok := f.(*http2.PingFrame); ok && !ping.IsAck() {
+				t.Error("got a PING frame, want none")
 			}
 		}
 		_ = c.SetReadDeadline(time.Time{})
@@ -390,10 +397,9 @@ func TestFaultASilentCallIsNotPinged(t *testing.T) {
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 }
 
-// Over HTTP/2, too, a response that was cut is none.
-func TestFaultAnIncompleteHTTP2ResponseIsUnknown(t *testing.T) {
+func TestIncompleteHTTP2ResponseIsUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	begun := func(then harness.FrameHandler) harness.FrameHandler {
+	partial := func(then harness.FrameHandler) harness.FrameHandler {
 		return func(c *harness.FrameConn, stream uint32, x harness.Execution) bool {
 			_ = c.SendHeaders(stream, false, ":status", "201", "content-length", "100")
 			_ = c.WriteData(stream, false, []byte("only this"))
@@ -402,18 +408,18 @@ func TestFaultAnIncompleteHTTP2ResponseIsUnknown(t *testing.T) {
 	}
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "response_timeout: 6s", Routes: harness.PaymentsRoute})
-	for _, how := range []harness.FrameHandler{
-		begun(harness.ResetStream(http2.ErrCodeInternal)), begun(harness.ResetStream(http2.ErrCodeRefusedStream)), begun(harness.GoAway(0, http2.ErrCodeNo)),
-		begun(func(c *harness.FrameConn, stream uint32, _ harness.Execution) bool {
+	for _, handler := range []harness.FrameHandler{
+		partial(harness.ResetStream(http2.ErrCodeInternal)), partial(harness.ResetStream(http2.ErrCodeRefusedStream)), partial(harness.GoAway(0, http2.ErrCodeNo)),
+		partial(func(c *harness.FrameConn, stream uint32, _ harness.Execution) bool {
 			return c.WriteData(stream, true, nil) == nil
-		}), // too short
-		func(*harness.FrameConn, uint32, harness.Execution) bool { return true }, // never
+		}), // shorter than Content-Length
+		func(*harness.FrameConn, uint32, harness.Execution) bool { return true }, // never responds
 	} {
-		up.SetHandler(how)
+		up.SetHandler(handler)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		res := p.Send(t, req)
 		if !slices.Contains([]int{502, 504}, res.Status) {
-			t.Errorf("the client got\n%s", res)
+			t.Errorf("got\n%s\nwant status 502 or 504", res)
 		}
 		up.SetHandler(harness.FrameCreated)
 		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
@@ -427,45 +433,47 @@ func TestFaultAnIncompleteHTTP2ResponseIsUnknown(t *testing.T) {
 		return unknown >= 5
 	})
 	if unknown != 5 {
-		t.Errorf("%v unknown outcomes counted, want 5", unknown)
+		t.Errorf("got %v unknown outcomes, want 5", unknown)
 	}
 }
 
-// An upstream may refuse a large body before it has read it. Its response is the response.
-func TestFaultAResponseBeforeTheBodyIsSent(t *testing.T) {
+// TestEarlyResponseIsRecorded covers an upstream that rejects a large request before it has read
+// the body.
+func TestEarlyResponseIsRecorded(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
-	const refusal = "HTTP/1.1 422 Unprocessable Content\r\nContent-Length: 7\r\nConnection: close\r\n\r\ntoo big"
-	asked := make(chan struct{}, 100)
+	const rejection = "HTTP/1.1 422 Unprocessable Content\r\nContent-Length: 7\r\nConnection: close\r\n\r\ntoo big"
+	received := make(chan struct{}, 100)
 	harness.ServeConns(t, l, func(c net.Conn) {
 		if _, err := c.Read(make([]byte, 1024)); err != nil {
 			return
 		}
-		asked <- struct{}{}
-		_, _ = c.Write([]byte(refusal))
+		received <- struct{}{}
+		_, _ = c.Write([]byte(rejection))
 		_ = c.(*net.TCPConn).CloseWrite()
-		_, _ = io.Copy(io.Discard, c) // or the response could be lost to a reset
+		_, _ = io.Copy(io.Discard, c) // closing with unread data would send RST, which can discard the response
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + l.Addr().String(), Routes: `  - {name: payments, path: /pay, max_request_body: 32MiB}`})
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("0123456789abcdef", 1<<18)}
 	first := p.Send(t, req).WantFresh(t, 422)
 	if string(first.Body) != "too big" {
-		t.Errorf("the response came as\n%s", first)
+		t.Errorf("got\n%s\nwant the upstream's body", first)
 	}
 	p.Send(t, req).WantReplayOf(t, first)
-	if n := len(asked); n != 1 {
-		t.Errorf("the upstream was asked %d times", n)
+	if n := len(received); n != 1 {
+		t.Errorf("the upstream got %d requests, want 1", n)
 	}
 }
 
-// An upstream that dies while a large request is being sent may have acted on what it got.
-func TestFaultTheUpstreamDiesDuringTheUpload(t *testing.T) {
+// TestUpstreamResetDuringUpload verifies that the outcome is unknown, because the upstream may have
+// acted on the part of the request that it received.
+func TestUpstreamResetDuringUpload(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
-	asked := make(chan struct{}, 100)
+	received := make(chan struct{}, 100)
 	harness.ServeConns(t, l, func(c net.Conn) {
 		if _, err := io.ReadFull(c, make([]byte, 100<<10)); err == nil {
-			asked <- struct{}{}
+			received <- struct{}{}
 			_ = c.(*net.TCPConn).SetLinger(0)
 		}
 	})
@@ -473,19 +481,19 @@ func TestFaultTheUpstreamDiesDuringTheUpload(t *testing.T) {
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("0123456789abcdef", 1<<18)}
 	p.Send(t, req).WantRejected(t, 502, "upstream_failed")
 	p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
-	if n := len(asked); n != 1 {
-		t.Errorf("the upstream was asked %d times", n)
+	if n := len(received); n != 1 {
+		t.Errorf("the upstream got %d requests, want 1", n)
 	}
 }
 
-// An upstream closes connections whenever it likes. A request is sent on another one if it
-// was not sent; never if it was.
-func TestFaultTheUpstreamClosesIdleConnections(t *testing.T) {
+// TestUpstreamClosesIdleConnections verifies that when the upstream closes a keep-alive connection,
+// a request moves to another connection only if none of it has been sent.
+func TestUpstreamClosesIdleConnections(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 		harness.RawCreated(c, x)
 		if x.Seq%4 == 0 {
-			_, _ = c.Read(make([]byte, 1)) // the next request is under way
+			_, _ = c.Read(make([]byte, 1)) // close only when the next request starts to arrive
 		}
 		return false
 	})
@@ -503,17 +511,18 @@ func TestFaultTheUpstreamClosesIdleConnections(t *testing.T) {
 		res.WantRejected(t, 502, "upstream_failed")
 		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
 		if n := len(up.Executions(req.Key)); n > 1 {
-			t.Fatalf("executed %d times", n)
+			t.Fatalf("got %d executions, want at most 1", n)
 		}
 	}
 	if served < 50 {
-		t.Errorf("%d of 100 were served", served)
+		t.Errorf("%d of 100 requests succeeded, want at least 50", served)
 	}
 }
 
-// A response without a length that ends with its connection, as HTTP/1.0 has it, is whole
-// when the connection ends properly. That it was cut there nobody can see; a reset one can.
-func TestFaultAResponseThatEndsWithItsConnection(t *testing.T) {
+// TestCloseDelimitedResponse covers an HTTP/1.0-style response that has no length and ends when the
+// connection closes. After a clean close it counts as complete, because truncation is undetectable.
+// After a reset the outcome is unknown.
+func TestCloseDelimitedResponse(t *testing.T) {
 	t.Parallel()
 	const unframed = "HTTP/1.1 201 Created\r\nContent-Type: text/plain\r\n\r\nthe response, or its first half"
 	up, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawResponse(unframed), harness.PaymentsRoute)

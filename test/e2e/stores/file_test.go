@@ -10,23 +10,21 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// executed is a request and its first response.
+// executed is a request and its original response.
 type executed struct {
 	harness.Request
 	first *harness.Response
 }
 
-// The store in a file: one process at a time, and whatever it said is on the disk.
-
-// The process is killed between claim and completion, and starts again on the same file.
-// What was recorded is there; what ran is in progress until its lease is over, and then
-// unknown.
-func TestFaultTheProcessWithTheFileIsKilled(t *testing.T) {
+// TestFileStoreSurvivesKill kills the proxy with requests in flight and restarts it on the same
+// file. Recorded responses are replayed. Interrupted requests stay in progress until their leases
+// expire, and then have an unknown outcome.
+func TestFileStoreSurvivesKill(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	conf := harness.Config{Store: harness.FileStore(), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease) + `
+	cfg := harness.Config{Store: harness.FileStore(), UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease) + `
   - {name: slow, path: /slow, lease: 1h}`}
-	p := harness.Start(t, conf)
+	p := harness.Start(t, cfg)
 	var done []harness.Request
 	var recorded []*harness.Response
 	for i := range 20 {
@@ -53,13 +51,13 @@ func TestFaultTheProcessWithTheFileIsKilled(t *testing.T) {
 	up.WantKeyExecutions(t, slow.Key, 1)
 }
 
-// Killed again and again under load: nobody is executed twice, and who had a response gets
-// it again.
-func TestFaultTheProcessWithTheFileIsKilledAgainAndAgain(t *testing.T) {
+// TestFileStoreSurvivesRepeatedKills kills the proxy several times under load. No request may
+// execute twice, and every delivered response must be replayed.
+func TestFileStoreSurvivesRepeatedKills(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithRawUpstream(t, harness.FileStore(), harness.RawCreated, `  - {name: payments, path: /pay, lease: 10m}`)
 	var reqs []harness.Request
-	firsts := map[string]*harness.Response{}
+	originals := map[string]*harness.Response{}
 	for round := range 4 {
 		var all []harness.Pending
 		from := len(reqs)
@@ -67,58 +65,58 @@ func TestFaultTheProcessWithTheFileIsKilledAgainAndAgain(t *testing.T) {
 			reqs = append(reqs, harness.Request{Key: harness.NewKey(), Body: fmt.Sprint(round, i)})
 			all = append(all, p.SendAsync(reqs[from+i]))
 		}
-		// The kill comes while some are done and others are not.
+		// Wait for one response, so that the kill interrupts only some of the requests.
 		first := all[round*10]
 		got := harness.Receive(t, "response", first)
 		first <- got
 		p.Kill()
 		for i, d := range all {
-			if got := harness.Receive(t, "end", d); got.Err == nil {
-				firsts[reqs[from+i].Key] = got.Response.WantFresh(t, 201)
+			if got := harness.Receive(t, "response or error", d); got.Err == nil {
+				originals[reqs[from+i].Key] = got.Response.WantFresh(t, 201)
 			}
 		}
 		p.Relaunch()
 	}
-	if len(firsts) == 0 || len(firsts) == len(reqs) {
-		t.Errorf("%d of %d got a response: this shows little", len(firsts), len(reqs))
+	if len(originals) == 0 || len(originals) == len(reqs) {
+		t.Errorf("%d of %d requests got a response, want some but not all", len(originals), len(reqs))
 	}
 	for _, req := range reqs {
 		res := p.Send(t, req)
-		switch first := firsts[req.Key]; {
+		switch first := originals[req.Key]; {
 		case first != nil:
 			res.WantReplayOf(t, first)
 			up.WantKeyExecutions(t, req.Key, 1)
 		case res.Status == 409:
-			res.WantRejected(t, 409, "in_progress") // claimed, and nobody knows more
-		default: // recorded and not delivered, or never claimed
+			res.WantRejected(t, 409, "in_progress") // claimed, but never completed
+		default: // recorded but not delivered, or never claimed
 			if res.Status != 201 {
-				t.Errorf("the retry got\n%s", res)
+				t.Errorf("retry: got\n%s\nwant status 201", res)
 			}
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
 	}
 }
 
-// A second process on the same file ends at once and says which file it is; the first one
-// does not notice.
-func TestFaultASecondProcessOnTheFile(t *testing.T) {
+// TestFileStoreRejectsSecondProcess verifies that a second process exits with an error that names
+// the file, and that the first process is unaffected.
+func TestFileStoreRejectsSecondProcess(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "one.db")
 	up := harness.NewUpstream(t, harness.Created)
-	conf := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
-	p := harness.Start(t, conf)
+	cfg := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := harness.Start(t, cfg)
 	second := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, second, conf.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
+	harness.WriteFile(t, second, cfg.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
 	exit, _, stderr := harness.Run(t, "serve", "--config", second)
 	if exit != 1 || !strings.Contains(stderr, path) || !strings.Contains(stderr, "in use") || strings.Count(stderr, "idemproxy: ") != 1 {
-		t.Errorf("exit %d, want 1 and one line that names the file:\n%s", exit, stderr)
+		t.Errorf("got exit status %d, want 1 and one line that names the file:\n%s", exit, stderr)
 	}
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 }
 
-// There is no room on the disk any more: new claims are refused, nothing else is, and
-// nothing is forgotten. When there is room again, it goes on by itself.
-func TestFaultTheDiskIsFull(t *testing.T) {
+// TestFileStoreOnFullDisk verifies that a full disk causes new claims to be rejected but loses no
+// records, and that the proxy recovers automatically once space is available.
+func TestFileStoreOnFullDisk(t *testing.T) {
 	t.Parallel()
 	d := newSmallDisk(t)
 	up, p := harness.StartWithRawUpstream(t, harness.FileStoreAt(filepath.Join(d.dir, "idemproxy.db")), harness.RawCreatedLarge(), harness.PaymentsRoute)
@@ -135,19 +133,19 @@ func TestFaultTheDiskIsFull(t *testing.T) {
 	up.SetHandler(harness.RawCreatedLarge())
 
 	d.fill(p)
-	var refused harness.Request
+	var rejected harness.Request
 	for i := 0; ; i++ {
 		req := harness.Request{Key: harness.NewKey(), Body: "after"}
 		res := p.Send(t, req)
 		if res.Status == 503 {
 			res.WantRejected(t, 503, "store_unavailable")
 			up.WantKeyExecutions(t, req.Key, 0)
-			refused = req
+			rejected = req
 			break
 		}
 		done = append(done, executed{req, res.WantFresh(t, 201)})
 		if i > 500 {
-			t.Fatal("it never was full")
+			t.Fatal("no request was rejected, want the disk to fill up")
 		}
 	}
 	check := func(all []executed) {
@@ -157,13 +155,13 @@ func TestFaultTheDiskIsFull(t *testing.T) {
 			up.WantKeyExecutions(t, d.Key, 1)
 		}
 	}
-	check(done[:5]) // later responses may still wait for room
+	check(done[:5]) // later responses may not be recorded until space is available
 	g.Open()
 	done = append(done, executed{run, running.Wait(t).WantFresh(t, 201)})
 
 	d.free(p)
-	p.SendUntilFinal(t, refused).WantFresh(t, 201)
-	up.WantKeyExecutions(t, refused.Key, 1)
+	p.SendUntilFinal(t, rejected).WantFresh(t, 201)
+	up.WantKeyExecutions(t, rejected.Key, 1)
 	check(done)
 	p.AwaitStore()
 	for range 20 {

@@ -15,22 +15,20 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// PostgreSQL as services offer it.
-
-// A distance lies before a server: each connection takes a while to come about. Those that are
-// there when it is lost stay open and silent, and new ones work.
-type distance struct {
+// A laggyRelay is a TCP relay that delays each new connection. It can also blackhole the existing
+// connections, which then stay open but carry no data, while new ones work.
+type laggyRelay struct {
 	addr        string
-	count, lost atomic.Int64 // of connections; the first ones are lost
+	count, lost atomic.Int64 // connections are numbered from 1; those up to lost are blackholed
 }
 
-func newDistance(t *testing.T, target string, delay time.Duration) *distance {
+func newLaggyRelay(t *testing.T, target string, delay time.Duration) *laggyRelay {
 	t.Helper()
 	l := harness.Listen(t)
 	t.Cleanup(func() { l.Close() })
-	w := &distance{addr: l.Addr().String()}
-	carry := func(client net.Conn) {
-		n := w.count.Add(1)
+	relay := &laggyRelay{addr: l.Addr().String()}
+	serve := func(client net.Conn) {
+		n := relay.count.Add(1)
 		time.Sleep(delay)
 		server, err := net.Dial("tcp", target)
 		if err != nil {
@@ -38,10 +36,10 @@ func newDistance(t *testing.T, target string, delay time.Duration) *distance {
 			return
 		}
 		t.Cleanup(func() { client.Close(); server.Close() })
-		pass := func(to io.Writer, from io.Reader) {
+		pipe := func(to io.Writer, from io.Reader) {
 			for buf := make([]byte, 64<<10); ; {
 				got, err := from.Read(buf)
-				if w.lost.Load() >= n {
+				if relay.lost.Load() >= n {
 					return
 				}
 				if _, werr := to.Write(buf[:got]); err != nil || werr != nil {
@@ -51,24 +49,24 @@ func newDistance(t *testing.T, target string, delay time.Duration) *distance {
 				}
 			}
 		}
-		go pass(server, client)
-		pass(client, server)
+		go pipe(server, client)
+		pipe(client, server)
 	}
 	go func() {
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
-			go carry(client)
+			go serve(client)
 		}
 	}()
-	return w
+	return relay
 }
 
-func TestPostgresAtADistance(t *testing.T) {
+func TestPostgresSlowToConnect(t *testing.T) {
 	t.Parallel()
 	for _, delay := range []time.Duration{90 * time.Millisecond, 300 * time.Millisecond, time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
 			t.Parallel()
 			s := harness.PostgresStore(t)
-			s = s.Via(newDistance(t, s.Addr, delay).addr, 500*time.Millisecond)
+			s = s.Via(newLaggyRelay(t, s.Addr, delay).addr, 500*time.Millisecond)
 			up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 			req := harness.Request{Key: harness.NewKey(), Body: "x"}
 			first := p.SendUntilFinal(t, req).WantFresh(t, 201)
@@ -78,28 +76,29 @@ func TestPostgresAtADistance(t *testing.T) {
 	}
 }
 
-// A server that vanishes tells nobody. Its connections don't keep those to the next one out.
-func TestStoreThatVanishes(t *testing.T) {
+// TestBlackholedStoreConnection covers a server that disappears without closing its connections. A
+// dead connection must not keep its slot in the pool and block a new one.
+func TestBlackholedStoreConnection(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		w := newDistance(t, s.Addr, 0)
+		relay := newLaggyRelay(t, s.Addr, 0)
 		size := map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]
-		up, p := harness.StartWithUpstream(t, s.Via(w.addr, 500*time.Millisecond, size), harness.Created, harness.PaymentsRoute)
-		w.lost.Store(w.count.Load())
+		up, p := harness.StartWithUpstream(t, s.Via(relay.addr, 500*time.Millisecond, size), harness.Created, harness.PaymentsRoute)
+		relay.lost.Store(relay.count.Load())
 		start := time.Now()
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantRejected(t, 503, "store_unavailable")
 		p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "y"}).WantFresh(t, 201)
-		if d := time.Since(start); d > 10*time.Second { // pgx waits 15 s for the old one's goodbye
-			t.Errorf("it took %v to use the next one", d)
+		if d := time.Since(start); d > 10*time.Second { // pgx waits up to 15 s for the old connection to close
+			t.Errorf("reconnecting took %v, want at most 10s", d)
 		}
 		up.WantBodyExecutions(t, "x", 0)
 		up.WantBodyExecutions(t, "y", 1)
 	})
 }
 
-// Two users take turns, as rotated passwords have it. Each has a schema of its own name, which
-// comes first in its search_path. With what docs/stores.md says, the one that made the table can
-// be dropped.
-func TestPostgresUsersThatTakeTurns(t *testing.T) {
+// TestPostgresAlternatingUsers covers password rotation with two alternating users, each with a
+// personal schema at the front of its search_path. With the setup from docs/stores.md, the user
+// that created the table can be dropped.
+func TestPostgresAlternatingUsers(t *testing.T) {
 	t.Parallel()
 	server := harness.SharedPostgres(t)
 	name := func(s string) string { return strings.ReplaceAll(harness.Unique(s), "-", "_") }
@@ -110,11 +109,11 @@ func TestPostgresUsersThatTakeTurns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, sql, _ := strings.Cut(string(page), "\n```sql untested: TestPostgresUsersThatTakeTurns runs it\n")
+	_, sql, _ := strings.Cut(string(page), "\n```sql untested: TestPostgresAlternatingUsers runs it\n")
 	sql, _, _ = strings.Cut(sql, "```")
 	server.Exec(t, strings.NewReplacer("idemproxy", schema, "app", owner, "payments_a", first, "payments_b", second).Replace(sql))
 	up := harness.NewUpstream(t, harness.Created)
-	as := func(user string) *harness.Proxy {
+	startAs := func(user string) *harness.Proxy {
 		u, err := url.Parse(server.URL)
 		if err != nil {
 			t.Fatal(err)
@@ -123,7 +122,7 @@ func TestPostgresUsersThatTakeTurns(t *testing.T) {
 		s := harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q, table: %s.keys}", u, schema)}
 		return harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	}
-	a, b := as(first), as(second)
+	a, b := startAs(first), startAs(second)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	recorded := a.Send(t, req).WantFresh(t, 201)
 	b.Send(t, req).WantReplayOf(t, recorded)
@@ -134,7 +133,8 @@ func TestPostgresUsersThatTakeTurns(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-// What was acknowledged survives a crash, also where the server is told not to care.
+// TestPostgresWithoutSynchronousCommit verifies that acknowledged writes survive a crash even if
+// the server's default is synchronous_commit=off.
 func TestPostgresWithoutSynchronousCommit(t *testing.T) {
 	t.Parallel()
 	settings := []string{"synchronous_commit=off", "wal_writer_delay=10s"}
@@ -148,8 +148,9 @@ func TestPostgresWithoutSynchronousCommit(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// Entries that can't be removed fill the disk: somebody must hear of it.
-func TestPostgresPurgesThatFail(t *testing.T) {
+// TestPostgresPurgeFailureIsCounted verifies that failed purges show up in the metrics, because
+// expired entries would otherwise fill the disk unnoticed.
+func TestPostgresPurgeFailureIsCounted(t *testing.T) {
 	t.Parallel()
 	server, schema := harness.SharedPostgres(t), strings.ReplaceAll(harness.Unique("kept"), "-", "_")
 	s := harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q, table: %s.keys, purge_interval: 100ms}", server.URL, schema)}
@@ -205,7 +206,7 @@ func TestPostgresSessionSettings(t *testing.T) {
 			up.WantExecutions(t, 21)
 
 			server.Exec(t, "UPDATE "+role+".keys SET expires_at = now()")
-			harness.Eventually(t, "purged", func() bool { return len(server.QueryStrings(t, "SELECT id FROM "+role+".keys")) == 0 })
+			harness.Eventually(t, "the expired rows are purged", func() bool { return len(server.QueryStrings(t, "SELECT id FROM "+role+".keys")) == 0 })
 			p.AwaitMetrics(t, map[string]float64{`store_failures_total{op="purge"}`: 0, `store_failures_total{op="complete"}`: 0})
 		})
 	}

@@ -14,8 +14,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// What stands under a key and can't be read is never taken for a free key: the request is
-// refused, and not executed. Nothing else is lost.
+// TestUnreadableRecords verifies that a corrupt record is never mistaken for a free key. The retry
+// is rejected without being executed, and other keys are unaffected.
 func TestUnreadableRecords(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func([]byte) []byte{
@@ -29,7 +29,7 @@ func TestUnreadableRecords(t *testing.T) {
 				up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 				req := harness.Request{Key: harness.NewKey(), Body: "x"}
 				p.Send(t, req).WantFresh(t, 201)
-				spoilRecord(t, p, s, damage)
+				corruptRecord(t, p, s, damage)
 				p.Send(t, req).WantRejected(t, 503, "record_unreadable")
 				p.Send(t, req).WantRejected(t, 503, "record_unreadable")
 				up.WantExecutions(t, 1)
@@ -39,8 +39,8 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
-// spoilRecord changes the only record of a store.
-func spoilRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]byte) []byte) {
+// corruptRecord applies damage to the only record in s.
+func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]byte) []byte) {
 	t.Helper()
 	switch s.Kind {
 	case "redis":
@@ -68,8 +68,8 @@ func spoilRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]
 			err = db.Update(func(tx *bbolt.Tx) error {
 				entries := tx.Bucket([]byte("entries 1"))
 				k, v := entries.Cursor().First()
-				at := bytes.Index(v, []byte("IDR")) // before it stands whose record it is
-				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:at]), damage(bytes.Clone(v[at:]))...))
+				offset := bytes.Index(v, []byte("IDR")) // the record follows the entry's header
+				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:offset]), damage(bytes.Clone(v[offset:]))...))
 			})
 		}
 		if err != nil {
@@ -104,11 +104,10 @@ func TestEnvelopeRoundTrip(t *testing.T) {
 	}
 }
 
-// Somebody writes to the store who has no encryption key.
-
-// Responses that are not encrypted, or were copied from another key, are not replayed. Nothing is
-// executed either. accept_plain is for the time after keys were set.
-func TestFaultForgedResponsesAreNotReplayed(t *testing.T) {
+// TestForgedResponsesAreNotReplayed simulates an attacker who can write to the store but has no
+// encryption key. A record that is unencrypted or copied from another key is neither replayed nor
+// treated as a free key. accept_plain permits unencrypted records during a migration.
+func TestForgedResponsesAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)
 	redis := harness.SharedRedis(t).Client(t)
@@ -118,14 +117,14 @@ func TestFaultForgedResponsesAreNotReplayed(t *testing.T) {
 		return e
 	}
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
-	forger := harness.Start(t, conf)
-	conf.Store = encrypted("")
-	p := harness.Start(t, conf)
-	conf.Store = encrypted(", accept_plain: true")
-	migrating := harness.Start(t, conf)
+	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	forger := harness.Start(t, cfg)
+	cfg.Store = encrypted("")
+	p := harness.Start(t, cfg)
+	cfg.Store = encrypted(", accept_plain: true")
+	migrating := harness.Start(t, cfg)
 
-	var names []string // of responses in Redis
+	var names []string // Redis keys of the records, in order of creation
 	respond := func(by *harness.Proxy) (harness.Request, *harness.Response) {
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		first := by.Send(t, req).WantFresh(t, 201)

@@ -9,7 +9,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Not even the first request may rely on a server whose policy has not been checked.
+// TestEvictingRedisAppearsAfterStartup verifies that not even the first request relies on a server
+// whose eviction policy has not been checked.
 func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 	t.Parallel()
 	for name, downAtStartup := range map[string]bool{"started late": true, "restarted": false} {
@@ -79,7 +80,7 @@ func TestNoevictionAddsNoRoundTrip(t *testing.T) {
 	server := testenv.StartRedis(t)
 	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
 	client := server.Client()
-	harness.Eventually(t, "claiming without INFO", func() bool { // repeats if a periodic check interferes
+	harness.Eventually(t, "claims run without an INFO command", func() bool { // repeats if a periodic check interferes
 		server.Do("config", "resetstat")
 		for range 5 {
 			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)

@@ -12,11 +12,12 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// What a server in the place of Redis says, and what the proxy makes of it.
+// These tests simulate Redis-compatible servers and proxies whose replies differ from those of
+// Redis.
 
-// replying is a way to a Redis whose replies are changed: change gets each one, with the request
-// before it.
-func replying(t *testing.T, redis string, change func(request, reply []byte) []byte) string {
+// startRewritingRelay starts a TCP relay to Redis and returns its address. It passes each reply,
+// along with the preceding request, through change.
+func startRewritingRelay(t *testing.T, redis string, change func(request, reply []byte) []byte) string {
 	t.Helper()
 	l := harness.Listen(t)
 	harness.ServeConns(t, l, func(client net.Conn) {
@@ -28,13 +29,13 @@ func replying(t *testing.T, redis string, change func(request, reply []byte) []b
 		var request atomic.Value
 		go func() {
 			defer server.Close()
-			each(client, func(b []byte) error {
+			relayChunks(client, func(b []byte) error {
 				request.Store(bytes.Clone(b))
 				_, err := server.Write(b)
 				return err
 			})
 		}()
-		each(server, func(b []byte) error {
+		relayChunks(server, func(b []byte) error {
 			_, err := client.Write(change(request.Load().([]byte), b))
 			return err
 		})
@@ -42,8 +43,9 @@ func replying(t *testing.T, redis string, change func(request, reply []byte) []b
 	return l.Addr().String()
 }
 
-// each hands on what is read, until that fails.
-func each(from net.Conn, to func([]byte) error) {
+// relayChunks calls to with each chunk read from the connection, until a read or the callback
+// fails.
+func relayChunks(from net.Conn, to func([]byte) error) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := from.Read(buf)
@@ -53,13 +55,14 @@ func each(from net.Conn, to func([]byte) error) {
 	}
 }
 
-// A proxy in front of Redis, such as Envoy or twemproxy, says that a command failed, and Redis has
-// run it: the claim is taken back, and the key is not lost.
-func TestAnErrorThatIsNotOfRedis(t *testing.T) {
+// TestErrorFromRedisProxyRollsBackClaim simulates a proxy such as Envoy or twemproxy that reports
+// an error for a command that Redis has executed. The claim must be rolled back so that the key
+// stays usable.
+func TestErrorFromRedisProxyRollsBackClaim(t *testing.T) {
 	t.Parallel()
 	for _, reply := range []string{"-upstream failure\r\n", "-ERR Connection timed out\r\n"} {
 		var fails atomic.Bool
-		addr := replying(t, testenv.StartRedis(t).Addr(), func(request, b []byte) []byte {
+		addr := startRewritingRelay(t, testenv.StartRedis(t).Addr(), func(request, b []byte) []byte {
 			if bytes.Contains(request, []byte("evalsha")) && fails.CompareAndSwap(true, false) {
 				return []byte(reply)
 			}
@@ -76,21 +79,23 @@ func TestAnErrorThatIsNotOfRedis(t *testing.T) {
 	}
 }
 
-// instead changes what INFO tells. Both texts are as long.
-func instead(t *testing.T, of, say string) func(request, reply []byte) []byte {
+// replaceInReplies returns a function that replaces old with replacement in replies, such as the
+// output of INFO. The strings must have the same length to preserve the RESP framing.
+func replaceInReplies(t *testing.T, old, replacement string) func(request, reply []byte) []byte {
 	t.Helper()
-	if len(of) != len(say) {
-		t.Fatalf("%q is not as long as %q", say, of)
+	if len(old) != len(replacement) {
+		t.Fatalf("%q and %q differ in length", replacement, old)
 	}
-	return func(_, reply []byte) []byte { return bytes.ReplaceAll(reply, []byte(of), []byte(say)) }
+	return func(_, reply []byte) []byte { return bytes.ReplaceAll(reply, []byte(old), []byte(replacement)) }
 }
 
-// Redis Cloud evicts by default, and does not say so. What it evicts is executed again, but not in
-// silence, and where that is forbidden the proxy rejects new keys.
-func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
+// TestEvictionWithHiddenPolicy simulates Redis Cloud, which evicts by default but doesn't report
+// its policy. An evicted key is executed again, but the proxy reports the eviction and, with
+// require_noeviction, rejects new keys.
+func TestEvictionWithHiddenPolicy(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-lru")
-	addr := replying(t, server.Addr(), instead(t, "maxmemory_policy", "maxmemory_secret"))
+	addr := startRewritingRelay(t, server.Addr(), replaceInReplies(t, "maxmemory_policy", "maxmemory_secret"))
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	p.AwaitLog(t, `"level":"warn"`, "does not report its maxmemory-policy", "store.redis.eviction_policy")
 	strict := harness.Start(t, harness.Config{
@@ -98,7 +103,7 @@ func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 		UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
 	})
 	if log := strict.Log.String(); strings.Contains(log, "maxmemory-policy") {
-		t.Errorf("it warns although the operator has said that nothing is evicted:\n%s", log)
+		t.Errorf("got a warning although eviction_policy is set to noeviction:\n%s", log)
 	}
 
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -116,26 +121,28 @@ func TestAnEvictionThatRedisDoesNotAdmit(t *testing.T) {
 	strict.AwaitLog(t, `"level":"warn"`, "the store can't be used", "has evicted keys")
 }
 
-// Two active replicas of KeyDB accept the same key at the same time.
-func TestSeveralMasters(t *testing.T) {
+// TestActiveReplicaFailsStartup verifies that the proxy won't use a KeyDB active replica, because
+// two of them can accept the same key concurrently.
+func TestActiveReplicaFailsStartup(t *testing.T) {
 	t.Parallel()
-	addr := replying(t, testenv.StartRedis(t).Addr(), instead(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
+	addr := startRewritingRelay(t, testenv.StartRedis(t).Addr(), replaceInReplies(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
 	harness.WriteFile(t, file, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute}.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
 	exit, _, stderr := harness.Run(t, "serve", "--config", file)
 	if exit != 1 || !strings.Contains(stderr, "active-replica") {
-		t.Errorf("exit %d:\n%s", exit, stderr)
+		t.Errorf("got exit status %d, want 1 and an error that mentions active-replica:\n%s", exit, stderr)
 	}
 }
 
-// Redis Cloud has no WAIT.
+// TestWaitReplicasWithoutWait covers servers that don't support the WAIT command, such as Redis
+// Cloud.
 func TestWaitReplicasWithoutWait(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--rename-command", "wait", "")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "wait_replicas: 1"), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true})
 	if ready := p.Probe("/readyz"); ready != 503 {
-		t.Errorf("readyz %d although no claim can succeed", ready)
+		t.Errorf("/readyz = %d, want 503 because no claim can succeed", ready)
 	}
 	p.AwaitLog(t, `"level":"warn"`, "the store can't be used", "rejected the WAIT command", "remove wait_replicas")
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -143,20 +150,20 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 0)
 }
 
-// Whatever right the proxy's user lacks: a replica that is ready executes requests once, records
-// their responses, and replays them.
-func TestReadyMeansServed(t *testing.T) {
+// TestReadinessDetectsMissingRedisPermissions revokes one command at a time. Whenever the instance
+// still reports ready, it must be able to execute, record and replay requests.
+func TestReadinessDetectsMissingRedisPermissions(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
-	rights := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
-	server.Do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.Prefix + "*"}, rights...)...)
+	permissions := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
+	server.Do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.Prefix + "*"}, permissions...)...)
 	s = s.Via(server.Addr(), harness.StoreTimeout, "username: sidecar", "password: correct-horse-battery")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Admin: "ready_requires_store: true"})
 	unready := 0
-	for _, right := range rights {
-		command := strings.TrimPrefix(right.(string), "+")
+	for _, permission := range permissions {
+		command := strings.TrimPrefix(permission.(string), "+")
 		server.Do("acl", "setuser", "sidecar", "-"+command)
 		if p.Probe("/readyz") == 200 {
 			req := harness.Request{Key: harness.NewKey(), Body: command}
@@ -165,10 +172,10 @@ func TestReadyMeansServed(t *testing.T) {
 		} else {
 			unready++
 		}
-		server.Do("acl", "setuser", "sidecar", right)
+		server.Do("acl", "setuser", "sidecar", permission)
 		p.AwaitReady()
 	}
 	if unready < 5 {
-		t.Errorf("it was unready without %d of the rights: this shows nothing", unready)
+		t.Errorf("%d revoked permissions failed the readiness check, want at least 5", unready)
 	}
 }

@@ -10,8 +10,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Redis reads its data back, and refuses everything meanwhile.
-func TestFaultRedisIsLoading(t *testing.T) {
+// TestRedisIsLoading covers a server that rejects commands while it loads its data set after a
+// restart.
+func TestRedisIsLoading(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--rdbcompression", "no", "--loading-process-events-interval-bytes", "1024")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
@@ -20,7 +21,7 @@ func TestFaultRedisIsLoading(t *testing.T) {
 	server.Do("eval", "for i = 1, 6000 do redis.call('set', 'ballast' .. i, string.rep('x', 1024)) end return 1", 0)
 	server.Do("save")
 	server.Kill()
-	server.Restart("--key-load-delay", "20000") // two minutes, unless the test ends it
+	server.Restart("--key-load-delay", "20000") // loading takes two minutes unless the test removes the delay
 	p.Send(t, next).WantRejected(t, 503, "store_unavailable")
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	p.AwaitStoreOutage()
@@ -31,30 +32,30 @@ func TestFaultRedisIsLoading(t *testing.T) {
 	server.Do("config", "set", "key-load-delay", "0")
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
 	if res := p.SendUntilFinal(t, next); res.Status != 201 {
-		t.Errorf("the retry got\n%s", res)
+		t.Errorf("retry: got\n%s\nwant status 201", res)
 	}
 	up.WantKeyExecutions(t, req.Key, 1)
 	up.WantKeyExecutions(t, next.Key, 1)
 	p.AwaitStore()
 }
 
-// A replica becomes the master. The old one refuses writes (READONLY) on connections that
-// live on; they are left for the new one, also by what is running.
-func TestFaultAFailoverToAReplica(t *testing.T) {
+// TestRedisFailoverLeavesReadOnlyMaster demotes the master, which then replies READONLY on its open
+// connections. The proxy must reconnect to the new master, including for requests in flight.
+func TestRedisFailoverLeavesReadOnlyMaster(t *testing.T) {
 	t.Parallel()
 	old := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, old)
-	k := testenv.StartShim(t, old.Addr())
-	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(k.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	shim := testenv.StartShim(t, old.Addr())
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(shim.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done, req := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.Request{Key: harness.NewKey(), Body: "y"}
 	recorded := p.SendAndReplay(t, done, 201)
 	d, g := harness.StartInFlight(t, p, up, req)
-	harness.Eventually(t, "replicated", func() bool { n, _ := old.Do("wait", 1, 1000).(int64); return n == 1 })
+	harness.Eventually(t, "the replica has caught up", func() bool { n, _ := old.Do("wait", 1, 1000).(int64); return n == 1 })
 
-	old.Do("replicaof", "127.0.0.1", fmt.Sprint(replica.Port())) // READONLY from now on
+	old.Do("replicaof", "127.0.0.1", fmt.Sprint(replica.Port())) // writes now fail with READONLY
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "z"}).WantRejected(t, 503, "store_unavailable")
 	replica.Do("replicaof", "no", "one")
-	k.Redirect(replica.Addr())
+	shim.Redirect(replica.Addr())
 	g.Open()
 	first := d.Wait(t).WantFresh(t, 201)
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
@@ -65,24 +66,24 @@ func TestFaultAFailoverToAReplica(t *testing.T) {
 	up.WantKeyExecutions(t, done.Key, 1)
 }
 
-// Redis is filled to its maxmemory and evicts nothing. New claims are refused; what runs
-// is recorded, or remembered as not stored; records are replayed.
-func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
+// TestRedisAtMaxmemory fills a Redis server that doesn't evict. New claims are rejected, requests
+// in flight are either recorded or marked as not stored, and existing records are replayed.
+func TestRedisAtMaxmemory(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "noeviction")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done := harness.Request{Key: harness.NewKey(), Body: "done"}
 	recorded := p.SendAndReplay(t, done, 201)
 	large := strings.Repeat("0123456789abcdef", 50_000)
-	var ds []harness.Pending
-	var gs []*harness.Gate
+	var pending []harness.Pending
+	var gates []*harness.Gate
 	reqs := []harness.Request{{Key: harness.NewKey(), Body: "small"}, {Key: harness.NewKey(), Body: "large"}, {Key: harness.NewKey(), Body: "cut"}}
-	for i, do := range []harness.RawHandler{harness.RawCreated, harness.RawResponse(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large)), harness.RawResponse("")} {
+	for i, handler := range []harness.RawHandler{harness.RawCreated, harness.RawResponse(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large)), harness.RawResponse("")} {
 		g := harness.NewGate(t)
-		up.SetHandler(harness.RawGated(g, do))
-		ds = append(ds, p.SendAsync(reqs[i]))
+		up.SetHandler(harness.RawGated(g, handler))
+		pending = append(pending, p.SendAsync(reqs[i]))
 		g.AwaitArrival(t)
-		gs = append(gs, g)
+		gates = append(gates, g)
 	}
 	client := server.Client()
 	server.Do("config", "set", "maxmemory", "8mb")
@@ -92,21 +93,21 @@ func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 			break
 		}
 		if err != nil || i > 1000 {
-			t.Fatalf("it is not full after %d: %v", i, err)
+			t.Fatalf("after %d writes: got error %v, want OOM", i, err)
 		}
 	}
-	server.Do("config", "set", "maxmemory", "7mb") // not even a little fits now
-	refused := harness.Request{Key: harness.NewKey(), Body: "new"}
-	p.Send(t, refused).WantRejected(t, 503, "store_unavailable")
+	server.Do("config", "set", "maxmemory", "7mb") // now even small writes fail
+	rejected := harness.Request{Key: harness.NewKey(), Body: "new"}
+	p.Send(t, rejected).WantRejected(t, 503, "store_unavailable")
 	p.AwaitStoreOutage()
 	up.SetHandler(harness.RawCreated)
-	for _, g := range gs {
+	for _, g := range gates {
 		g.Open()
 	}
-	ds[2].Wait(t).WantRejected(t, 502, "upstream_failed")
+	pending[2].Wait(t).WantRejected(t, 502, "upstream_failed")
 	check := func() {
 		t.Helper()
-		for i, first := range []*harness.Response{cachedResponse(t, ds[0]), cachedResponse(t, ds[1])} {
+		for i, first := range []*harness.Response{cachedResponse(t, pending[0]), cachedResponse(t, pending[1])} {
 			if res := p.SendUntilFinal(t, reqs[i]); harness.ParseProblem(res).Code != "response_not_stored" {
 				res.WantReplayOf(t, first)
 			}
@@ -118,15 +119,15 @@ func TestFaultRedisIsFilledToMaxmemory(t *testing.T) {
 		up.WantKeyExecutions(t, done.Key, 1)
 	}
 	check()
-	up.WantKeyExecutions(t, refused.Key, 0)
+	up.WantKeyExecutions(t, rejected.Key, 0)
 	server.Do("config", "set", "maxmemory", "0")
 	check()
-	p.SendUntilFinal(t, refused).WantFresh(t, 201)
-	up.WantKeyExecutions(t, refused.Key, 1)
+	p.SendUntilFinal(t, rejected).WantFresh(t, 201)
+	up.WantKeyExecutions(t, rejected.Key, 1)
 	p.AwaitStore()
 }
 
-// cachedResponse is wait, as often as one likes.
+// cachedResponse is like d.Wait, but can be called repeatedly.
 func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 	t.Helper()
 	res := d.Wait(t)
@@ -134,8 +135,9 @@ func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 	return res
 }
 
-// What the store loses is executed again: nobody can know of it. See docs/guarantees.md.
-func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
+// TestKeysLostByStoreAreExecutedAgain demonstrates a limit described in docs/guarantees.md: the
+// proxy can't distinguish a key that the store has lost from a new one.
+func TestKeysLostByStoreAreExecutedAgain(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
@@ -146,7 +148,7 @@ func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
 			_ = server.Client().Set(t.Context(), "ballast", "x", 0).Err()
 			server.Do("config", "set", "maxmemory", "0")
 		},
-		"expired before its time": func() {
+		"expired early": func() {
 			for _, k := range server.Client().Keys(t.Context(), "*").Val() {
 				server.Client().PExpire(t.Context(), k, time.Millisecond)
 			}
@@ -156,20 +158,21 @@ func TestFaultWhatTheStoreLosesIsExecutedAgain(t *testing.T) {
 		done := harness.Request{Key: harness.NewKey(), Body: "x"}
 		p.SendAndReplay(t, done, 201)
 		lose()
-		harness.Eventually(t, "lost", func() bool {
+		harness.Eventually(t, "the key is executed again", func() bool {
 			res := p.SendUntilFinal(t, done)
 			return res.Status == 201 && res.Get(harness.ReplayHeader) == ""
 		})
 		up.WantKeyExecutions(t, done.Key, 2)
 	}
 
-	// What ran then is recorded all the same, if nobody has claimed it meanwhile.
-	runs := harness.Request{Key: harness.NewKey(), Body: "y"}
-	d, g := harness.StartInFlight(t, p, up, runs)
+	// A request whose claim is lost while it runs is still recorded, unless another request has
+	// claimed the key.
+	running := harness.Request{Key: harness.NewKey(), Body: "y"}
+	d, g := harness.StartInFlight(t, p, up, running)
 	server.Kill()
 	server.Restart()
 	g.Open()
 	first := d.Wait(t).WantFresh(t, 201)
-	p.SendUntilFinal(t, runs).WantReplayOf(t, first)
-	up.WantKeyExecutions(t, runs.Key, 1)
+	p.SendUntilFinal(t, running).WantReplayOf(t, first)
+	up.WantKeyExecutions(t, running.Key, 1)
 }

@@ -11,8 +11,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A smallDisk is a folder on a disk that can be filled. Where we may mount one it is a
-// disk in memory; otherwise it is full for a process whose files may not grow.
+// A smallDisk is a directory whose disk a test can fill. It is a small tmpfs if mounting is
+// permitted. Otherwise a file size limit on the proxy process simulates a full disk.
 type smallDisk struct {
 	t       *testing.T
 	dir     string
@@ -23,7 +23,7 @@ func newSmallDisk(t *testing.T) *smallDisk {
 	t.Helper()
 	d := &smallDisk{t: t, dir: t.TempDir()}
 	if err := syscall.Mount("tmpfs", d.dir, "tmpfs", 0, "size=4m"); err != nil {
-		t.Logf("no disk to mount (%v): the size of files is limited instead", err)
+		t.Logf("cannot mount a tmpfs (%v); limiting the file size instead", err)
 		return d
 	}
 	d.mounted = true
@@ -37,7 +37,7 @@ func newSmallDisk(t *testing.T) *smallDisk {
 
 func (d *smallDisk) ballast() string { return filepath.Join(d.dir, "ballast") }
 
-// fill leaves no room on the disk, for the process.
+// fill makes the disk appear full to p.
 func (d *smallDisk) fill(p *harness.Proxy) {
 	d.t.Helper()
 	if !d.mounted {
@@ -54,7 +54,7 @@ func (d *smallDisk) fill(p *harness.Proxy) {
 	}
 }
 
-// free gives the room back.
+// free undoes fill.
 func (d *smallDisk) free(p *harness.Proxy) {
 	d.t.Helper()
 	if !d.mounted {

@@ -8,12 +8,12 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A smallDisk is a folder on a disk that can be filled, on Linux.
+// A smallDisk is a directory whose disk a test can fill. It is implemented only on Linux.
 type smallDisk struct{ dir string }
 
 func newSmallDisk(t *testing.T) *smallDisk {
 	t.Helper()
-	t.Skip("no disk to fill on this system")
+	t.Skip("simulating a full disk requires Linux")
 	return nil
 }
 

@@ -13,10 +13,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Sentinels, poolers and lists of hosts lead to a store's server.
-
-// sentinelOf starts a Sentinel with a password that knows a master, as "m", and its replica.
-func sentinelOf(t *testing.T, master *testenv.RedisServer, password string) (addr string) {
+// startSentinel starts a password-protected Sentinel that monitors master under the name "m", and
+// waits until it has discovered the replica.
+func startSentinel(t *testing.T, master *testenv.RedisServer, password string) (addr string) {
 	t.Helper()
 	port, file := testenv.FreePort(), filepath.Join(t.TempDir(), "sentinel.conf")
 	harness.WriteFile(t, file, fmt.Sprintf("port %d\nrequirepass %s\nsentinel monitor m 127.0.0.1 %d 1\n"+
@@ -24,7 +23,7 @@ func sentinelOf(t *testing.T, master *testenv.RedisServer, password string) (add
 	harness.StartCommand(t, exec.Command("redis-server", file, "--sentinel"))
 	c := redis.NewClient(&redis.Options{Addr: harness.LocalAddr(port), Password: password})
 	defer c.Close()
-	harness.Eventually(t, "known to the Sentinel", func() bool {
+	harness.Eventually(t, "Sentinel has discovered the replica", func() bool {
 		return strings.Contains(fmt.Sprint(c.Do(t.Context(), "sentinel", "replicas", "m").Val()), "master-link-status:ok")
 	})
 	return harness.LocalAddr(port)
@@ -37,13 +36,13 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	for _, s := range []*testenv.RedisServer{master, replica} {
 		s.Do("acl", "setuser", "app", "on", ">password-of-redis", "~*", "&*", "+@all")
 	}
-	sentinel := sentinelOf(t, master, "password-of-sentinels")
+	sentinel := startSentinel(t, master, "password-of-sentinels")
 	up, p := harness.StartWithUpstream(t, harness.Store{YAML: fmt.Sprintf(`type: redis, timeout: 5s, redis: {addresses: [%q], master_name: m,
 		username: app, password: password-of-redis, sentinel: {password: password-of-sentinels}}`, sentinel)}, harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	first := p.SendAndReplay(t, req, 201)
 	master.Do("set", "last", 1)
-	harness.Eventually(t, "replicated", func() bool { return replica.Do("exists", "last") == int64(1) })
+	harness.Eventually(t, "the replica has caught up", func() bool { return replica.Do("exists", "last") == int64(1) })
 	master.Kill()
 	p.SendUntilFinal(t, req).WantReplayOf(t, first)
 	p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "y"}).WantFresh(t, 201)
@@ -51,8 +50,9 @@ func TestSentinelsWithPasswords(t *testing.T) {
 	up.WantBodyExecutions(t, "y", 1)
 }
 
-// The first of two hosts fails and comes back as a standby: it is the second that takes claims.
-func TestPostgresOfTwoHosts(t *testing.T) {
+// TestPostgresMultiHostURL verifies that the proxy keeps using the second host after the first has
+// failed and returned as a standby.
+func TestPostgresMultiHostURL(t *testing.T) {
 	t.Parallel()
 	primary := testenv.StartPostgres(t)
 	standby := harness.StartSyncStandby(t, primary)

@@ -16,7 +16,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Large responses that others follow, and what fails in the middle of them.
+// These tests inject failures in the middle of large responses. A follower is a retry that receives
+// a response while it is still being recorded.
 
 const (
 	stream   = "text/event-stream"
@@ -25,22 +26,24 @@ const (
 	size      = 1_500_000
 	lastBytes = 1000
 
-	resumableBoth = `
+	resumableRoutes = `
   - {name: hold, path: /hold, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s}
   - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
 )
 
-// halves sends half of a large response, or nearly all, and stands before the gate of the execution. Then it
-// sends the rest, or breaks off if the request says so.
-func halves(size int, gates ...*harness.Gate) harness.Handler {
+// twoHalves returns a handler that sends half of a large response, waits at the gate for that
+// execution, if any, and sends the rest. The request body is the Content-Type, with optional
+// prefixes: "broken " aborts the response after the gate, and "nearly " holds back only lastBytes
+// bytes.
+func twoHalves(size int, gates ...*harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		kind, breaks := strings.CutPrefix(string(r.Body), "broken ")
+		contentType, breaks := strings.CutPrefix(string(r.Body), "broken ")
 		half := size / 2
-		if rest, nearly := strings.CutPrefix(kind, "nearly "); nearly {
-			kind, half = rest, size-lastBytes
+		if rest, nearly := strings.CutPrefix(contentType, "nearly "); nearly {
+			contentType, half = rest, size-lastBytes
 		}
-		w.Header().Set("Content-Type", kind)
-		if kind == download {
+		w.Header().Set("Content-Type", contentType)
+		if contentType == download {
 			w.Header().Set("Content-Length", strconv.Itoa(size))
 		}
 		body := harness.RandomBody(r.Seq, size)
@@ -56,13 +59,14 @@ func halves(size int, gates ...*harness.Gate) harness.Handler {
 	}
 }
 
-// beginResponse is a response whose client has seen its first bytes.
+// beginResponse sends req and waits for the first bytes of the response. The returned body still
+// includes those bytes.
 func beginResponse(t *testing.T, p *harness.Proxy, client *http.Client, req harness.Request) *http.Response {
 	t.Helper()
 	res := p.Post(t.Context(), t, client, req)
 	var b [1000]byte
 	if _, err := io.ReadFull(res.Body, b[:]); err != nil || res.StatusCode != http.StatusOK {
-		t.Fatalf("%d, and no beginning: %v", res.StatusCode, err)
+		t.Fatalf("got status %d and error %v, want 200 and the start of the body", res.StatusCode, err)
 	}
 	res.Body = struct {
 		io.Reader
@@ -71,25 +75,26 @@ func beginResponse(t *testing.T, p *harness.Proxy, client *http.Client, req harn
 	return res
 }
 
-// brokenOff checks that a client saw a part of the execution's response, and no end.
-func brokenOff(t *testing.T, res *http.Response, whole []byte) {
+// wantTruncated checks that res delivers a prefix of whole and then fails.
+func wantTruncated(t *testing.T, res *http.Response, whole []byte) {
 	t.Helper()
 	if got, err := io.ReadAll(res.Body); err == nil || !bytes.HasPrefix(whole, got) {
-		t.Errorf("%d bytes of a response that broke off, %v", len(got), err)
+		t.Errorf("got %d bytes and error %v, want a prefix of the body and an error", len(got), err)
 	}
 }
 
-// The service breaks off, or the replica is killed that records its response: nobody sees an end. The retry
-// is refused, or executed again, by the rule; then it has nothing of the first response.
-func TestNobodySeesTheEndOfABrokenResponse(t *testing.T) {
+// TestTruncatedResponseNeverLooksComplete aborts the upstream's response or kills the instance that
+// is recording it. Every client must get a read error. Depending on the rule, a retry is rejected
+// or executed again, and never gets bytes from the first response.
+func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		for _, killed := range []bool{false, true} {
 			if killed && s.Kind == "memory" {
 				continue
 			}
 			g := harness.NewGate(t)
-			up := harness.NewUpstream(t, halves(size, g, g, g, g))
-			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: resumableBoth}
+			up := harness.NewUpstream(t, twoHalves(size, g, g, g, g))
+			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: resumableRoutes}
 			a := harness.Start(t, cfg)
 			b := a
 			if s.Shared {
@@ -117,13 +122,13 @@ func TestNobodySeesTheEndOfABrokenResponse(t *testing.T) {
 				g.Open()
 			}
 			for i, res := range all {
-				brokenOff(t, res, harness.RandomBody(i/2+1, size))
+				wantTruncated(t, res, harness.RandomBody(i/2+1, size))
 			}
 			for i, req := range reqs {
-				if again := b.SendUntilFinal(t, req); i%2 == 0 {
-					again.WantRejected(t, 409, "outcome_unknown")
-				} else if !bytes.Equal(again.Body, harness.RandomBody(5+i/2, size)) {
-					t.Errorf("the second execution gave %d other bytes", len(again.Body))
+				if retry := b.SendUntilFinal(t, req); i%2 == 0 {
+					retry.WantRejected(t, 409, "outcome_unknown")
+				} else if !bytes.Equal(retry.Body, harness.RandomBody(5+i/2, size)) {
+					t.Errorf("retry: body (%d bytes) differs from the second execution's response", len(retry.Body))
 				}
 			}
 			up.WantExecutions(t, 6)
@@ -131,25 +136,26 @@ func TestNobodySeesTheEndOfABrokenResponse(t *testing.T) {
 	})
 }
 
-// The store stops in the middle of a response: its client gets all of it, after one pause at most. So does a
-// retry if the store is back in time. Otherwise it learns why there is no response.
-func TestTheStoreStopsInTheMiddleOfAResponse(t *testing.T) {
-	const size, brief = 2_500_000, 5 * time.Second
+// TestStoreFailsMidResponse verifies that the client receives the whole response, after at most one
+// pause, if the store fails during recording. A retry gets a replay if the store recovers in time,
+// and otherwise a rejection that explains why.
+func TestStoreFailsMidResponse(t *testing.T) {
+	const size, shortTimeout = 2_500_000, 5 * time.Second
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		for _, fault := range []struct {
-			what, body     string
-			timeout        time.Duration // of the store
-			stop, back     func()
-			stopAt, backAt int  // bytes that the client has
-			replays        bool // or the retry learns why not
+			name, body        string
+			timeout           time.Duration // store.timeout
+			stop, restore     func()
+			stopAt, restoreAt int  // number of bytes that the client has read
+			replays           bool // whether a retry gets a replay rather than a rejection
 		}{
-			{"is back in time", download, harness.Timeout, srv.Pause, srv.Resume, size / 2, size/2 + 100_000, true},
-			{"hangs at the end", "nearly " + download, brief, srv.Pause, srv.Resume, size - lastBytes, size, true},
-			{"hangs", stream, brief, srv.Pause, srv.Resume, size / 2, size, false},
-			{"is killed", stream, brief, srv.Kill, func() { srv.Restart() }, size / 2, size, false},
+			{"recovers in time", download, harness.Timeout, srv.Pause, srv.Resume, size / 2, size/2 + 100_000, true},
+			{"hangs at the end", "nearly " + download, shortTimeout, srv.Pause, srv.Resume, size - lastBytes, size, true},
+			{"hangs", stream, shortTimeout, srv.Pause, srv.Resume, size / 2, size, false},
+			{"is killed", stream, shortTimeout, srv.Kill, func() { srv.Restart() }, size / 2, size, false},
 		} {
 			g := harness.NewGate(t)
-			up := harness.NewUpstream(t, halves(size, g))
+			up := harness.NewUpstream(t, twoHalves(size, g))
 			p := harness.Start(t, harness.Config{Store: s.Via(srv.Addr(), fault.timeout), UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 			req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: fault.body}
 			res := beginResponse(t, p, harness.HTTPClients(t)["HTTP/1.1"], req)
@@ -157,43 +163,44 @@ func TestTheStoreStopsInTheMiddleOfAResponse(t *testing.T) {
 			read := func(from, to int) {
 				t.Helper()
 				if _, err := io.ReadFull(res.Body, got[from:to]); err != nil {
-					t.Errorf("the store %s: %v", fault.what, err)
+					t.Errorf("store %s: reading the body: %v", fault.name, err)
 				}
 			}
 			read(0, fault.stopAt)
 			g.AwaitArrival(t)
 			fault.stop()
-			began := time.Now()
+			start := time.Now()
 			g.Open()
-			read(fault.stopAt, fault.backAt)
-			if took := time.Since(began); took > 5*brief {
-				t.Errorf("the store %s: the client got the rest after %v", fault.what, took)
+			read(fault.stopAt, fault.restoreAt)
+			if elapsed := time.Since(start); elapsed > 5*shortTimeout {
+				t.Errorf("store %s: reading took %v, want at most %v", fault.name, elapsed, 5*shortTimeout)
 			}
-			fault.back()
-			read(fault.backAt, size)
+			fault.restore()
+			read(fault.restoreAt, size)
 			if !bytes.Equal(got, harness.RandomBody(1, size)) {
-				t.Errorf("the store %s: the client got other bytes", fault.what)
+				t.Errorf("store %s: body differs from the upstream's", fault.name)
 			}
 			p.AwaitMetrics(t, map[string]float64{`unrecorded{route="payments"}`: 0})
-			if again := p.SendUntilFinal(t, req); !fault.replays {
-				wantRejectedFor(t, again, "the store did not take it in time")
-			} else if !bytes.Equal(again.Body, got) {
-				t.Errorf("the store %s: the retry got %d other bytes", fault.what, len(again.Body))
+			if retry := p.SendUntilFinal(t, req); !fault.replays {
+				wantRejectedFor(t, retry, "the store did not take it in time")
+			} else if !bytes.Equal(retry.Body, got) {
+				t.Errorf("store %s: retry's body (%d bytes) differs from the original", fault.name, len(retry.Body))
 			}
 			up.WantExecutions(t, 1)
 		}
 	})
 }
 
-func wantRejectedFor(t *testing.T, r *harness.Response, why string) {
+func wantRejectedFor(t *testing.T, r *harness.Response, reason string) {
 	t.Helper()
-	if p := r.WantRejected(t, 409, "response_not_stored"); !strings.Contains(p.Detail, why) {
-		t.Errorf("the retry got %q, want %q", p.Detail, why)
+	if p := r.WantRejected(t, 409, "response_not_stored"); !strings.Contains(p.Detail, reason) {
+		t.Errorf("detail = %q, want it to contain %q", p.Detail, reason)
 	}
 }
 
-// A response that fills the store passes to its client, and then leaves room for others.
-func TestAResponseFillsTheStore(t *testing.T) {
+// TestResponseExceedsStoreCapacity verifies that a response that doesn't fit in the store is still
+// delivered, and that the space it used is freed afterward.
+func TestResponseExceedsStoreCapacity(t *testing.T) {
 	t.Parallel()
 	const size = 3_000_000
 	for name, s := range map[string]harness.Store{
@@ -209,28 +216,29 @@ func TestAResponseFillsTheStore(t *testing.T) {
 				s = harness.RedisStoreAt(srv.Addr(), harness.Timeout)
 				srv.Do("config", "set", "maxmemory", "4mb")
 			}
-			up := harness.NewUpstream(t, halves(size))
+			up := harness.NewUpstream(t, twoHalves(size))
 			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 			req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: stream}
-			if got := wantWhole(t, p, harness.HTTPClients(t)["h2c"], req); !bytes.Equal(got, harness.RandomBody(1, size)) {
-				t.Errorf("the client got %d other bytes", len(got))
+			if got := readFullResponse(t, p, harness.HTTPClients(t)["h2c"], req); !bytes.Equal(got, harness.RandomBody(1, size)) {
+				t.Errorf("body (%d bytes) differs from the upstream's", len(got))
 			}
 			wantRejectedFor(t, p.SendUntilFinal(t, req), "no room in the store")
 			up.WantExecutions(t, 1)
 			up.SetHandler(harness.Created)
-			harness.Eventually(t, "room again", func() bool { return p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).Status == 201 })
+			harness.Eventually(t, "the store accepts new keys", func() bool { return p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).Status == 201 })
 		})
 	}
 }
 
-// A replica that is told to end lets a response end that it records, and those who follow one. What exceeds
-// the grace is cut off, also for who follows it elsewhere.
-func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
+// TestShutdownDuringLargeResponse verifies that a graceful shutdown waits for responses that the
+// instance is recording or serving to followers. A response that outlasts shutdown_grace is
+// aborted, including for followers on other instances.
+func TestShutdownDuringLargeResponse(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, inTime := range []bool{true, false} {
 			g := harness.NewGate(t)
-			up := harness.NewUpstream(t, halves(size, g))
-			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Server: "shutdown_grace: 1m", Routes: resumableBoth}
+			up := harness.NewUpstream(t, twoHalves(size, g))
+			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Server: "shutdown_grace: 1m", Routes: resumableRoutes}
 			if !inTime {
 				cfg.Server = "shutdown_grace: 300ms"
 			}
@@ -242,7 +250,7 @@ func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
 			b.Terminate()
 			if !inTime {
 				for _, res := range all {
-					brokenOff(t, res, harness.RandomBody(1, size))
+					wantTruncated(t, res, harness.RandomBody(1, size))
 				}
 				a.AwaitExit()
 				b.AwaitExit()
@@ -255,7 +263,7 @@ func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
 			all = append(all, other.Post(t.Context(), t, client, req))
 			for _, res := range all {
 				if got, err := io.ReadAll(res.Body); err != nil || !bytes.Equal(got, harness.RandomBody(1, size)) {
-					t.Errorf("%d bytes, %v", len(got), err)
+					t.Errorf("got %d bytes and error %v, want the complete body", len(got), err)
 				}
 			}
 			a.AwaitExit()
@@ -265,23 +273,24 @@ func TestAStopInTheMiddleOfALargeResponse(t *testing.T) {
 	})
 }
 
-// The connections to the store are cut again and again while a large response is recorded and followed, and one
-// client leaves. Whoever sees an end has seen all of the one execution.
-func TestLargeResponsesOnABadLineToTheStore(t *testing.T) {
+// TestLargeResponsesWithFlakyStoreConnection repeatedly cuts the store connections while a large
+// response is recorded and followed, and one client disconnects. Any response that ends without an
+// error must be the complete body of the single execution.
+func TestLargeResponsesWithFlakyStoreConnection(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		up := harness.NewUpstream(t, halves(size))
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.ResumableRoute})
+		up := harness.NewUpstream(t, twoHalves(size))
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 		client := harness.HTTPClients(t)["h2c"]
 		for n := 1; n <= 4; n++ {
 			req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: []string{stream, download}[n%2]}
 			var all sync.WaitGroup
 			for c := range 3 {
-				time.AfterFunc(time.Duration(20*n+13*c)*time.Millisecond, k.Cut)
+				time.AfterFunc(time.Duration(20*n+13*c)*time.Millisecond, shim.Cut)
 				all.Go(func() {
-					ctx, leave := context.WithCancel(t.Context())
-					defer leave()
+					ctx, cancel := context.WithCancel(t.Context())
+					defer cancel()
 					if c == 0 {
-						time.AfterFunc(time.Duration(20*n)*time.Millisecond, leave)
+						time.AfterFunc(time.Duration(20*n)*time.Millisecond, cancel)
 					}
 					r, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.Addr+"/pay", strings.NewReader(req.Body))
 					r.Header.Set("Idempotency-Key", req.Key)
@@ -291,37 +300,38 @@ func TestLargeResponsesOnABadLineToTheStore(t *testing.T) {
 					}
 					defer res.Body.Close()
 					if got, err := io.ReadAll(res.Body); err == nil && res.StatusCode == 200 && !bytes.Equal(got, harness.RandomBody(n, size)) {
-						t.Errorf("%d bytes and an end", len(got))
+						t.Errorf("body (%d bytes) ended without an error, but differs from the upstream's", len(got))
 					}
 				})
 			}
 			all.Wait()
-			if again := direct.SendUntilFinal(t, req); again.Status != 200 {
-				wantRejectedFor(t, again, "the store did not take it in time")
-			} else if !bytes.Equal(again.Body, harness.RandomBody(n, size)) {
-				t.Errorf("the retry got %d other bytes", len(again.Body))
+			if retry := direct.SendUntilFinal(t, req); retry.Status != 200 {
+				wantRejectedFor(t, retry, "the store did not take it in time")
+			} else if !bytes.Equal(retry.Body, harness.RandomBody(n, size)) {
+				t.Errorf("retry: body (%d bytes) differs from the upstream's", len(retry.Body))
 			}
 			up.WantExecutions(t, n)
 		}
 	})
 }
 
-// A replica loses its store while a client follows a response there, and something before the store still accepts
-// connections and ends them. That is no end of the response.
-func TestFaultAFollowerLosesItsStore(t *testing.T) {
+// TestFollowerLosesStore makes the store unreachable for a follower's instance, behind a relay that
+// still accepts connections and then closes them. The resulting EOF must not be mistaken for the
+// end of the response.
+func TestFollowerLosesStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		const size = 3_000_000
 		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, halves(size, g))
-		k, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.ResumableRoute})
+		up := harness.NewUpstream(t, twoHalves(size, g))
+		shim, p, direct := harness.StartWithShim(t, s, harness.Config{UpstreamURL: up.URL, Routes: harness.ResumableRoute})
 		client, req := harness.HTTPClients(t)["HTTP/1.1"], harness.Request{Target: "/pay", Key: harness.NewKey(), Body: stream}
 		first, follower := beginResponse(t, direct, client, req), beginResponse(t, p, client, req)
-		k.Redirect("127.0.0.1:1")
-		k.Cut()
-		brokenOff(t, follower, harness.RandomBody(1, size))
+		shim.Redirect("127.0.0.1:1")
+		shim.Cut()
+		wantTruncated(t, follower, harness.RandomBody(1, size))
 		g.Open()
 		if got, err := io.ReadAll(first.Body); err != nil || !bytes.Equal(got, harness.RandomBody(1, size)) {
-			t.Errorf("the first client got %d bytes, %v", len(got), err)
+			t.Errorf("first client: got %d bytes and error %v, want the complete body", len(got), err)
 		}
 		up.WantExecutions(t, 1)
 	})

@@ -13,16 +13,17 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Clients of another replica join in the middle of a large response, and get all of it.
-func TestOthersFollowALargeResponse(t *testing.T) {
+// TestFollowersJoinLargeResponse verifies that retries that reach another instance in the middle of
+// a large response receive all of it.
+func TestFollowersJoinLargeResponse(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		for _, kind := range []string{stream, download} {
+		for _, contentType := range []string{stream, download} {
 			gates := []*harness.Gate{harness.NewGate(t), harness.NewGate(t)}
-			up := harness.NewUpstream(t, halves(size, gates...))
+			up := harness.NewUpstream(t, twoHalves(size, gates...))
 			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.ResumableRoute}
 			a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 			for protocol, client := range harness.HTTPClients(t) {
-				req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: kind}
+				req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: contentType}
 				all := []*http.Response{beginResponse(t, a, client, req), beginResponse(t, b, client, req), beginResponse(t, b, client, req)}
 				n := len(up.Requests())
 				other := req
@@ -32,25 +33,26 @@ func TestOthersFollowALargeResponse(t *testing.T) {
 				gates[n-1].Open()
 				for _, res := range all {
 					if got, err := io.ReadAll(res.Body); err != nil || sha256.Sum256(got) != sha256.Sum256(harness.RandomBody(n, size)) {
-						t.Errorf("%s over %s: %d bytes, %v", kind, protocol, len(got), err)
+						t.Errorf("%s over %s: got %d bytes and error %v, want the complete body", contentType, protocol, len(got), err)
 					}
 				}
-				reused.Wait(t).WantRejected(t, 422, "key_reuse") // it waited for the end
+				reused.Wait(t).WantRejected(t, 422, "key_reuse") // rejected only after the response has completed
 			}
 			up.WantExecutions(t, 2)
 		}
 	})
 }
 
-// Responses of all sizes, lengths and statuses are recorded, encrypted and compressed, and replayed.
-func TestLargeResponsesOfAllKinds(t *testing.T) {
-	const most = 2 * harness.MiB
+// TestLargeResponseVariants records and replays compressed, encrypted responses with various sizes,
+// framings and status codes.
+func TestLargeResponseVariants(t *testing.T) {
+	const maxBody = 2 * harness.MiB
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		var status, size int
-		var kind string
-		_, _ = fmt.Sscan(string(r.Body), &status, &size, &kind)
-		w.Header().Set("Content-Type", kind)
-		if kind == download {
+		var contentType string
+		_, _ = fmt.Sscan(string(r.Body), &status, &size, &contentType)
+		w.Header().Set("Content-Type", contentType)
+		if contentType == download {
 			w.Header().Set("Content-Length", strconv.Itoa(size))
 		} else {
 			w.Header().Set("Trailer", "X-Sum")
@@ -65,8 +67,8 @@ func TestLargeResponsesOfAllKinds(t *testing.T) {
 	clients := harness.HTTPClients(t)
 	for i, c := range []struct {
 		status, size int
-		kind         string
-		retry        int // its status
+		contentType  string
+		retry        int // expected status of the retry
 	}{
 		{200, harness.MiB, download, 200},
 		{200, harness.MiB, "text/plain", 200},
@@ -74,28 +76,28 @@ func TestLargeResponsesOfAllKinds(t *testing.T) {
 		{201, harness.MiB + 1, download, 201},
 		{201, harness.MiB + 1, "text/plain", 201},
 		{201, harness.MiB + 1, stream, 201},
-		{500, most, download, 500},
-		{500, most, "text/plain", 500},
-		{200, most, stream, 200},
+		{500, maxBody, download, 500},
+		{500, maxBody, "text/plain", 500},
+		{200, maxBody, stream, 200},
 		{200, 0, stream, 200},
-		{200, most + 1, download, 409},
-		{200, most + 1, "text/plain", 409},
-		{200, most + 1, stream, 409},
-		{502, most, download, 409},
-		{503, most, "text/plain", 409},
+		{200, maxBody + 1, download, 409},
+		{200, maxBody + 1, "text/plain", 409},
+		{200, maxBody + 1, stream, 409},
+		{502, maxBody, download, 409},
+		{503, maxBody, "text/plain", 409},
 		{504, 100, stream, 409},
-		{429, most, download, 429},
-		{429, most, stream, 429}, // released
+		{429, maxBody, download, 429},
+		{429, maxBody, stream, 429}, // a 429 releases the key
 	} {
-		req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: fmt.Sprint(c.status, " ", c.size, " ", c.kind)}
+		req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: fmt.Sprint(c.status, " ", c.size, " ", c.contentType)}
 		for _, want := range []int{c.status, c.retry} {
 			protocol := []string{"HTTP/1.1", "h2c"}[i%2]
 			i++
 			res := p.Post(t.Context(), t, clients[protocol], req)
 			got, err := io.ReadAll(res.Body)
-			isWhole := bytes.Equal(got, harness.RandomBody(1, c.size)) && (c.kind == download || res.Trailer.Get("X-Sum") == strconv.Itoa(c.size))
-			if err != nil || res.StatusCode != want || isWhole == (want == 409) {
-				t.Errorf("%s over %s: %d, %d bytes, %v, %v", req.Body, protocol, res.StatusCode, len(got), res.Header, err)
+			complete := bytes.Equal(got, harness.RandomBody(1, c.size)) && (c.contentType == download || res.Trailer.Get("X-Sum") == strconv.Itoa(c.size))
+			if err != nil || res.StatusCode != want || complete == (want == 409) {
+				t.Errorf("%s over %s: got status %d, %d bytes, header %v, error %v; want status %d", req.Body, protocol, res.StatusCode, len(got), res.Header, err, want)
 			}
 		}
 		up.WantBodyExecutions(t, req.Body, map[bool]int{true: 2, false: 1}[c.status == 429])

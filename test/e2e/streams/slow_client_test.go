@@ -18,8 +18,8 @@ const (
 	largeRoute  = `  - {name: payments, path: /pay, max_response_body: 64MiB}`
 )
 
-// expectBody reads res to its end and compares the body with want.
-func expectBody(t *testing.T, res *http.Response, want []byte) {
+// wantBody reads res to its end and compares the body with want.
+func wantBody(t *testing.T, res *http.Response, want []byte) {
 	t.Helper()
 	if got, err := io.ReadAll(res.Body); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("body differs: got %d bytes and error %v, want %d bytes", len(got), err, len(want))
@@ -32,22 +32,22 @@ func TestStalledClientDoesNotStallRecording(t *testing.T) {
 
 func testStalledClient(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		for _, c := range []struct{ protocol, kind, routes string }{
+		for _, c := range []struct{ protocol, contentType, routes string }{
 			{"HTTP/1.1", download, largeRoute},
 			{"h2c", stream, harness.ResumableRoute},
 		} {
-			up := harness.NewUpstream(t, long(c.kind, stalledSize))
+			up := harness.NewUpstream(t, randomResponse(c.contentType, stalledSize))
 			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Server: "send_timeout: 10m", Routes: c.routes})
 			req, want := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: "x"}, harness.RandomBody(1, stalledSize)
 			stalled := beginResponse(t, p, harness.HTTPClients(t)[c.protocol], req)
 			if retry := p.SendUntilFinal(t, req); !bytes.Equal(retry.Body, want) {
-				t.Fatalf("%s: the retry got status %d and %d bytes", c.protocol, retry.Status, len(retry.Body))
+				t.Fatalf("%s: retry got status %d and %d bytes, want the complete body", c.protocol, retry.Status, len(retry.Body))
 			}
 			p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 1})
 			if held := p.Metric(t, "idemproxy_buffered_bytes"); held == 0 || held > 2*harness.MiB {
-				t.Errorf("%s: %v bytes are reserved for the stalled client", c.protocol, held)
+				t.Errorf("%s: %v bytes are reserved for the stalled client, want between 1 byte and 2 MiB", c.protocol, held)
 			}
-			expectBody(t, stalled, want)
+			wantBody(t, stalled, want)
 			p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 			up.WantExecutions(t, 1)
 		}
@@ -66,7 +66,7 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			up := harness.NewUpstream(t, long(stream, size))
+			up := harness.NewUpstream(t, randomResponse(stream, size))
 			p := harness.Start(t, harness.Config{
 				Store:       harness.Store{YAML: "type: memory, timeout: 30s, memory: {max_bytes: " + strconv.Itoa(c.storeBytes) + "}"},
 				UpstreamURL: up.URL, Server: "send_timeout: 10m",
@@ -75,11 +75,11 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 			req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: "x"}
 			stalled := beginResponse(t, p, harness.HTTPClients(t)["HTTP/1.1"], req)
 			wantRejectedFor(t, p.SendUntilFinal(t, req), c.cause)
-			expectBody(t, stalled, harness.RandomBody(1, size))
+			wantBody(t, stalled, harness.RandomBody(1, size))
 			p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 			up.WantExecutions(t, 1)
 
-			up.SetHandler(long(download, 3*harness.MiB))
+			up.SetHandler(randomResponse(download, 3*harness.MiB))
 			harness.Eventually(t, "the abandoned parts are removed", func() bool {
 				next := harness.Request{Key: harness.NewKey(), Body: "x"}
 				p.Send(t, next)
@@ -96,7 +96,7 @@ func TestSlowClientSurvivesStoreOutage(t *testing.T) {
 func testSlowClientInOutage(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, halves(2*stalledSize, g))
+		up := harness.NewUpstream(t, twoHalves(2*stalledSize, g))
 		p := harness.Start(t, harness.Config{Store: s.Via(srv.Addr(), 5*time.Second), UpstreamURL: up.URL, Server: "send_timeout: 10m", Routes: largeRoute})
 		req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: stream}
 		stalled := beginResponse(t, p, harness.HTTPClients(t)["HTTP/1.1"], req)
@@ -106,7 +106,7 @@ func testSlowClientInOutage(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			expectBody(t, stalled, harness.RandomBody(1, 2*stalledSize))
+			wantBody(t, stalled, harness.RandomBody(1, 2*stalledSize))
 		}()
 		p.AwaitMetricAtLeast(t, `unrecorded{route="payments"}`, 1)
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="get"}`, 1)
@@ -117,7 +117,8 @@ func testSlowClientInOutage(t *testing.T) {
 	})
 }
 
-// The upstream sends each event only after the client has received the previous one.
+// TestClientThatKeepsUpCausesNoStoreReads uses an upstream that sends each event only after the
+// client has received the previous one.
 func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	t.Parallel()
 	const count, size = 15, 100_000
@@ -144,7 +145,7 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 			}
 			acks <- struct{}{}
 		}
-		expectBody(t, res, nil)
+		wantBody(t, res, nil)
 		return p.Metric(t, reads) == before
 	})
 	before := p.Metric(t, reads)

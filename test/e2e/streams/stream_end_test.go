@@ -9,25 +9,27 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// The proxy cuts an idle stream after its client has left, whether or not it is still being recorded.
-func TestCutStreamIsUnknown(t *testing.T) {
+// TestAbortedStreamIsUnknownOutcome verifies that the proxy aborts an idle stream after its client
+// has disconnected and marks the outcome unknown, whether or not the stream is still being
+// recorded.
+func TestAbortedStreamIsUnknownOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.TwoEvents(stream, harness.NewGate(t)))
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: resumableBoth})
-		ctx, leave := context.WithCancel(t.Context())
-		defer leave()
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: resumableRoutes})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
 		var reqs []harness.Request
 		for _, abandoned := range []bool{true, false} {
 			for _, target := range []string{"/hold", "/release"} {
 				req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-				first(t, p.Post(ctx, t, harness.HTTPClients(t)["HTTP/1.1"], req))
+				readFirstEvent(t, p.Post(ctx, t, harness.HTTPClients(t)["HTTP/1.1"], req))
 				reqs = append(reqs, req)
 			}
 			if abandoned {
 				p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 			}
 		}
-		leave()
+		cancel()
 		p.AwaitMetrics(t, map[string]float64{
 			`unknown_outcomes_total{cause="timeout",route="hold"}`:    2,
 			`unknown_outcomes_total{cause="timeout",route="release"}`: 2,
@@ -50,16 +52,16 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 	for protocol, client := range harness.HTTPClients(t) {
 		for _, respond := range []func(*harness.Gate) harness.Handler{
 			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) }, // also has an announced trailer
-			func(g *harness.Gate) harness.Handler { return halves(size, g) },
+			func(g *harness.Gate) harness.Handler { return twoHalves(size, g) },
 		} {
 			g, key := harness.NewGate(t), harness.NewKey()
 			up, p := harness.StartWithUpstream(t, harness.MemoryStore(), func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 				respond(g)(w, r)
 				w.Header().Set(http.TrailerPrefix+"X-Result", "ok")
 			}, harness.ResumableRoute)
-			check := func(who string, res *http.Response) {
+			check := func(role string, res *http.Response) {
 				if _, err := io.Copy(io.Discard, res.Body); err != nil || res.Trailer.Get("X-Result") != "ok" {
-					t.Errorf("%s: the %s got trailers %v and error %v", protocol, who, res.Trailer, err)
+					t.Errorf("%s: the %s got trailers %v and error %v", protocol, role, res.Trailer, err)
 				}
 			}
 			owner, follower := p.PostKey(t.Context(), t, client, key, stream), p.PostKey(t.Context(), t, client, key, stream)
@@ -72,11 +74,12 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 	}
 }
 
-// A response above max_response_body completes its claim early, while the upstream is still working.
+// TestUnstoredResponseHoldsKeyUntilItEnds covers a response larger than max_response_body, whose
+// claim is completed early. The key must not expire while the upstream is still sending.
 func TestUnstoredResponseHoldsKeyUntilItEnds(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, halves(size, g), `  - {name: payments, path: /pay, ttl: 6s, lease: 3s, max_response_body: 1KiB}`)
+		up, p := harness.StartWithUpstream(t, s, twoHalves(size, g), `  - {name: payments, path: /pay, ttl: 6s, lease: 3s, max_response_body: 1KiB}`)
 		req := harness.Request{Key: harness.NewKey(), Body: harness.Unique("export")}
 		running := p.SendAsync(req)
 		g.AwaitArrival(t)

@@ -11,45 +11,44 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Event streams of guarded requests.
-
-// first reads the first event of a response, which comes before the others.
-func first(t *testing.T, res *http.Response) {
+// readFirstEvent reads and checks the first event of a harness.TwoEvents response.
+func readFirstEvent(t *testing.T, res *http.Response) {
 	t.Helper()
 	var event [5]byte
 	if _, err := io.ReadFull(res.Body, event[:]); err != nil || string(event[:]) != "one\n\n" {
-		t.Fatalf("the first event is %q, %v", event, err)
+		t.Fatalf("first event = %q, %v; want %q", event, err, "one\n\n")
 	}
 }
 
-// A stream is recorded while it passes, whether its client stays or leaves.
-func TestAStreamIsReplayed(t *testing.T) {
+// TestStreamIsReplayed verifies that a stream is recorded during delivery, even if its client
+// disconnects.
+func TestStreamIsReplayed(t *testing.T) {
 	t.Parallel()
-	for _, kind := range []string{"text/event-stream; charset=utf-8", "application/x-ndjson"} {
+	for _, contentType := range []string{"text/event-stream; charset=utf-8", "application/x-ndjson"} {
 		for protocol, client := range harness.HTTPClients(t) {
-			for _, leaves := range []bool{false, true} {
+			for _, disconnects := range []bool{false, true} {
 				g := harness.NewGate(t)
-				up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.TwoEvents(kind, g), harness.PaymentsRoute)
-				ctx, leave := context.WithCancel(t.Context())
-				defer leave()
+				up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.TwoEvents(contentType, g), harness.PaymentsRoute)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
 				req := harness.Request{Key: harness.NewKey(), Body: "x"}
 				res := p.PostKey(ctx, t, client, req.Key, req.Body)
-				first(t, res)
+				readFirstEvent(t, res)
 				p.Send(t, req).WantRejected(t, 409, "in_progress")
-				var again *harness.Response
-				if leaves {
-					leave()
+				var retry *harness.Response
+				if disconnects {
+					cancel()
 					g.Open()
-					again = p.SendUntilFinal(t, req)
+					retry = p.SendUntilFinal(t, req)
 				} else {
 					g.Open()
 					if rest, err := io.ReadAll(res.Body); err != nil || string(rest) != "two\n\n" || res.Trailer.Get("X-Sum") != "2" {
-						t.Errorf("%s over %s: then came %q, %v, %v", kind, protocol, rest, res.Trailer, err)
+						t.Errorf("%s over %s: got remainder %q, trailers %v and error %v, want the second event and X-Sum: 2", contentType, protocol, rest, res.Trailer, err)
 					}
-					again = p.Send(t, req)
+					retry = p.Send(t, req)
 				}
-				if string(again.Body) != "one\n\ntwo\n\n" || again.Get(harness.ReplayHeader) != "true" || again.Get("Content-Type") != kind || len(again.Trailers) != 1 {
-					t.Errorf("%s over %s, client leaves: %v: the retry got %s", kind, protocol, leaves, again)
+				if string(retry.Body) != "one\n\ntwo\n\n" || retry.Get(harness.ReplayHeader) != "true" || retry.Get("Content-Type") != contentType || len(retry.Trailers) != 1 {
+					t.Errorf("%s over %s (client disconnects: %v): retry got %s, want a full replay", contentType, protocol, disconnects, retry)
 				}
 				up.WantExecutions(t, 1)
 			}
@@ -57,8 +56,9 @@ func TestAStreamIsReplayed(t *testing.T) {
 	}
 }
 
-// Streams that can't be recorded as a whole say why, and are not executed again.
-func TestStreamsThatAreNotReplayed(t *testing.T) {
+// TestUnrecordableStreams verifies that when a stream can't be recorded completely, a retry gets a
+// rejection that explains why, and is not executed.
+func TestUnrecordableStreams(t *testing.T) {
 	t.Parallel()
 	for protocol, client := range harness.HTTPClients(t) {
 		g, gone := harness.NewGate(t), make(chan struct{})
@@ -94,32 +94,32 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 			"quiet":   {"outcome_unknown", ""},
 			"broken":  {"outcome_unknown", ""},
 		} {
-			ctx, leave := context.WithCancel(t.Context())
-			defer leave()
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
 			req := harness.Request{Key: harness.NewKey(), Body: body}
 			res := p.PostKey(ctx, t, client, req.Key, body)
-			first(t, res)
+			readFirstEvent(t, res)
 			switch body {
 			case "silent":
-				harness.Eventually(t, "free of it", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
+				harness.Eventually(t, "the stream's buffer is released", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
 			case "endless":
-				leave()
-				harness.Receive(t, "notice to the upstream", gone)
-				harness.Eventually(t, "the record is revised", func() bool { return harness.ParseProblem(p.SendUntilFinal(t, req)).Code == want.code })
+				cancel()
+				harness.Receive(t, "cancellation of the upstream request", gone)
+				harness.Eventually(t, "the outcome is marked unknown", func() bool { return harness.ParseProblem(p.SendUntilFinal(t, req)).Code == want.code })
 			case "quiet":
-				leave()
+				cancel()
 			default:
 				if _, err := io.ReadAll(res.Body); (err == nil) != (body == "large") {
-					t.Errorf("%s over %s: the client saw the end: %v", body, protocol, err)
+					t.Errorf("%s over %s: got read error %v, want an error only for a broken stream", body, protocol, err)
 				}
 			}
-			if again := p.SendUntilFinal(t, req).WantRejected(t, 409, want.code); !strings.Contains(again.Detail, want.detail) {
-				t.Errorf("%s over %s: the retry got %q", body, protocol, again.Detail)
+			if retry := p.SendUntilFinal(t, req).WantRejected(t, 409, want.code); !strings.Contains(retry.Detail, want.detail) {
+				t.Errorf("%s over %s: detail = %q, want it to contain %q", body, protocol, retry.Detail, want.detail)
 			}
 			if body == "silent" {
 				g.Open()
 				if rest, err := io.ReadAll(res.Body); err != nil || string(rest) != "two\n\n" {
-					t.Errorf("%s over %s: then came %q, %v", body, protocol, rest, err)
+					t.Errorf("%s over %s: got remainder %q and error %v, want the second event", body, protocol, rest, err)
 				}
 			}
 			if want.detail != "" {
@@ -131,10 +131,11 @@ func TestStreamsThatAreNotReplayed(t *testing.T) {
 	}
 }
 
-// A client that pauses for longer than the service may is no reason to forget a stream.
-func TestAStreamWaitsForItsClient(t *testing.T) {
+// TestPausedClientDoesNotTimeOutStream verifies that a stream is still recorded if its client stops
+// reading for longer than upstream.response_timeout.
+func TestPausedClientDoesNotTimeOutStream(t *testing.T) {
 	t.Parallel()
-	body := "one\n\n" + strings.Repeat("x", 16*harness.MiB) // more than connections take
+	body := "one\n\n" + strings.Repeat("x", 16*harness.MiB) // more than the connection can buffer
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		_, _ = io.WriteString(w, body)
@@ -143,13 +144,13 @@ func TestAStreamWaitsForItsClient(t *testing.T) {
 	for _, client := range harness.HTTPClients(t) {
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		res := p.PostKey(t.Context(), t, client, req.Key, req.Body)
-		first(t, res)
+		readFirstEvent(t, res)
 		time.Sleep(6 * time.Second)
 		if rest, err := io.ReadAll(res.Body); err != nil || len(rest) != len(body)-5 {
-			t.Fatalf("%d bytes, %v", len(rest), err)
+			t.Fatalf("got %d bytes and error %v, want %d bytes", len(rest), err, len(body)-5)
 		}
-		if again := p.Send(t, req); string(again.Body) != body {
-			t.Errorf("the retry got %.300s", again)
+		if retry := p.Send(t, req); string(retry.Body) != body {
+			t.Errorf("retry: got %.300s, want a full replay", retry)
 		}
 	}
 	up.WantExecutions(t, 2)

@@ -11,16 +11,16 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A command reaches Redis long after the proxy has given it up. A network can do that, and so can a
-// proxy in front of Redis.
+// These tests deliver a command to Redis long after the proxy has timed out on it, as a network or
+// a Redis proxy can.
 
-// Commands as the proxy sends them.
+// Regular expressions that match the proxy's commands on the wire.
 const (
 	claimCommand   = `\$0\r\n\r\n\$26\r\nid2c`
 	releaseCommand = `\$26\r\nid2c.{22}\r\n\$0\r\n`
 )
 
-// A delayer is a way to Redis that can hold back one command.
+// A delayer is a TCP relay to Redis that can hold back one command.
 type delayer struct {
 	addr, redis string
 	pattern     atomic.Pointer[regexp.Regexp]
@@ -37,11 +37,11 @@ func newDelayer(t *testing.T, redis string) *delayer {
 			return
 		}
 		defer server.Close()
-		go each(server, func(b []byte) error {
+		go relayChunks(server, func(b []byte) error {
 			_, err := client.Write(b)
 			return err
 		})
-		each(client, func(b []byte) error {
+		relayChunks(client, func(b []byte) error {
 			if p := d.pattern.Load(); p != nil && p.Match(b) && !bytes.Contains(b, []byte(".probe.")) && d.pattern.CompareAndSwap(p, nil) {
 				d.held <- bytes.Clone(b)
 				return nil
@@ -53,10 +53,10 @@ func newDelayer(t *testing.T, redis string) *delayer {
 	return d
 }
 
-// hold holds back the next command of this kind.
+// hold holds back the next command that matches the regular expression.
 func (d *delayer) hold(command string) { d.pattern.Store(regexp.MustCompile(command)) }
 
-// deliver gives Redis a command, and waits until it has run.
+// deliver sends command to Redis and waits for the reply.
 func (d *delayer) deliver(t *testing.T, command []byte) {
 	t.Helper()
 	c, err := harness.Dial(d.redis)
@@ -70,8 +70,9 @@ func (d *delayer) deliver(t *testing.T, command []byte) {
 	}
 }
 
-// A claim arrives after it has been withdrawn twice. Its key becomes free all the same.
-func TestFaultAClaimArrivesLate(t *testing.T) {
+// TestDelayedClaimIsRolledBack delivers a claim after the proxy has already tried twice to roll it
+// back. The key must still become free.
+func TestDelayedClaimIsRolledBack(t *testing.T) {
 	t.Parallel()
 	d := newDelayer(t, testenv.StartRedis(t).Addr())
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(d.addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
@@ -84,9 +85,10 @@ func TestFaultAClaimArrivesLate(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 1)
 }
 
-// A waiting request claims a key that was freed. No replica of Redis gets the claim, so it is released.
-// That release arrives when the request has claimed the key again, and runs. It must not free the key.
-func TestFaultAReleaseArrivesLate(t *testing.T) {
+// TestDelayedReleaseDoesNotFreeNewClaim has a waiting request claim a key that was just released.
+// No Redis replica acknowledges the claim, so the proxy rolls it back. That release is delayed
+// until the request has claimed the key again and is running, and must then have no effect.
+func TestDelayedReleaseDoesNotFreeNewClaim(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
 	replica := harness.StartRedisReplica(t, master)
@@ -115,5 +117,5 @@ func TestFaultAReleaseArrivesLate(t *testing.T) {
 	direct.Send(t, req).WantRejected(t, 409, "in_progress")
 	g.Open()
 	waiter.Wait(t).WantFresh(t, 201)
-	up.WantKeyExecutions(t, req.Key, 2) // the 429, and one execution
+	up.WantKeyExecutions(t, req.Key, 2) // the 429 and the waiter's execution
 }

@@ -13,8 +13,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// slowly is the address of a way to target that takes its time for each new connection.
-func slowly(t *testing.T, target string, delay time.Duration) string {
+// startSlowRelay starts a TCP relay to target that delays each new connection, and returns its
+// address.
+func startSlowRelay(t *testing.T, target string, delay time.Duration) string {
 	t.Helper()
 	l := harness.Listen(t)
 	harness.ServeConns(t, l, func(client net.Conn) {
@@ -33,32 +34,32 @@ func slowly(t *testing.T, target string, delay time.Duration) string {
 	return l.Addr().String()
 }
 
-// A new connection may take longer than an operation: it is made in the background. That also
-// holds when all connections are cut under load.
-func TestRedisThatIsSlowToConnect(t *testing.T) {
+// TestRedisSlowToConnect verifies that connecting may take longer than store.timeout, because it
+// happens in the background. That must also hold when all connections are cut under load.
+func TestRedisSlowToConnect(t *testing.T) {
 	t.Parallel()
 	redis := harness.SharedRedis(t)
 	for _, delay := range []time.Duration{90 * time.Millisecond, 300 * time.Millisecond, time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
 			t.Parallel()
-			k := testenv.StartShim(t, strings.TrimPrefix(redis.URL, "redis://"))
-			s := harness.RedisStoreAt(slowly(t, k.Addr(), delay), 500*time.Millisecond)
+			shim := testenv.StartShim(t, strings.TrimPrefix(redis.URL, "redis://"))
+			s := harness.RedisStoreAt(startSlowRelay(t, shim.Addr(), delay), 500*time.Millisecond)
 			up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
-			large := strings.Repeat("x", 20_000) // has a connection of its own
+			large := strings.Repeat("x", 20_000) // large commands use a dedicated connection
 			var reqs []harness.Request
 			for range 40 {
 				reqs = append(reqs, harness.Request{Key: harness.NewKey(), Body: harness.NewKey() + large})
 			}
-			var crowd sync.WaitGroup
+			var wg sync.WaitGroup
 			for i, req := range reqs {
-				crowd.Go(func() {
+				wg.Go(func() {
 					if i%20 == 10 {
-						k.Cut()
+						shim.Cut()
 					}
 					p.SendUntilFinal(t, req)
 				})
 			}
-			crowd.Wait()
+			wg.Wait()
 			p.AwaitStore()
 			for _, req := range reqs {
 				up.WantBodyExecutions(t, req.Body, 1)
@@ -67,8 +68,9 @@ func TestRedisThatIsSlowToConnect(t *testing.T) {
 	}
 }
 
-// Managed services hand out one address of a Cluster. All keys work, and the proxy reports an outage
-// unless every master takes claims.
+// TestRedisClusterBehindOneAddress configures only one address of a Redis Cluster, as managed
+// services provide. Keys in every slot must work, and the proxy must report an outage if any master
+// is down.
 func TestRedisClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	const slots = 16384
@@ -87,7 +89,7 @@ func TestRedisClusterBehindOneAddress(t *testing.T) {
 		nodes = append(nodes, node)
 	}
 	for _, node := range nodes {
-		harness.Eventually(t, "a Cluster", func() bool {
+		harness.Eventually(t, "the cluster has formed", func() bool {
 			info := fmt.Sprint(node.Do("cluster", "info"))
 			return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, "cluster_slots_assigned:16384")
 		})

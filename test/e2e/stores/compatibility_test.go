@@ -15,14 +15,16 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// CHANGELOG.md promises that a version reads what every earlier one wrote. An upgrade that does not find
-// a key executes its retry. So testdata/released has the stores as each released version left them.
+// CHANGELOG.md promises that every version can read the data of all earlier versions. Otherwise a
+// retry after an upgrade would be executed again. testdata/released holds a snapshot of each store
+// as written by each released version.
 
-var newVersion = flag.String("release", "", "add the stores of this version to testdata/released")
+var newVersion = flag.String("release", "", "save store snapshots for this version in testdata/released")
 
 const century = 100 * 365 * 24 * time.Hour
 
-// A snapshot is an empty store whose content can be saved and loaded while no proxy runs.
+// A snapshot is an initially empty store whose contents can be saved and loaded while no proxy is
+// running.
 type snapshot struct {
 	harness.Store
 	save func() ([]byte, error)
@@ -74,14 +76,16 @@ func postgresSnapshot(t *testing.T) snapshot {
 	}
 }
 
-// releasedResponses are bodies by their keys: one as it is, one that is compressed, and one in parts.
+// releasedResponses maps keys to response bodies: one is stored as is, one compressed, and one in
+// multiple parts.
 var releasedResponses = map[string]string{"small": "paid", "middle": strings.Repeat("paid", 1000), "large": strings.Repeat("paid", 300_000)}
 
 func releasedRequest(key string) harness.Request {
 	return harness.Request{Target: "/pay?b=2&a=1", Key: key, Body: key, Header: []string{"X-Account: acme", "Authorization: Bearer 1"}}
 }
 
-// withEachEncoding runs a proxy without encryption, and then one with it. Each has keys of its own.
+// withEachEncoding calls use with a proxy that doesn't encrypt, and then with one that does. The
+// two use different scopes, so their keys don't collide.
 func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(*harness.Proxy)) {
 	t.Helper()
 	for _, more := range []string{"", ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"} {
@@ -94,11 +98,11 @@ func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(
 	}
 }
 
-// add fills the store and saves it. It never replaces what a version has left.
-func (s snapshot) add(t *testing.T, file string) {
+// create populates the store and saves it to file. It never overwrites an existing snapshot.
+func (s snapshot) create(t *testing.T, file string) {
 	t.Helper()
 	if _, err := os.Stat(file); err == nil {
-		t.Fatalf("%s is there already: give -release a new version", file)
+		t.Fatalf("%s already exists; pass a new version to -release", file)
 	}
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if body, known := releasedResponses[string(r.Body)]; known {
@@ -120,8 +124,8 @@ func (s snapshot) add(t *testing.T, file string) {
 	harness.WriteFile(t, file, string(content))
 }
 
-// replays loads what a version has left, and retries its requests.
-func (s snapshot) replays(t *testing.T, file string) {
+// verify loads the snapshot in file and checks that retrying its requests executes none of them.
+func (s snapshot) verify(t *testing.T, file string) {
 	t.Helper()
 	content, err := os.ReadFile(file)
 	if err == nil {
@@ -134,7 +138,7 @@ func (s snapshot) replays(t *testing.T, file string) {
 	s.withEachEncoding(t, up, func(p *harness.Proxy) {
 		for key, body := range releasedResponses {
 			if res := p.Send(t, releasedRequest(key)); res.Status != 201 || string(res.Body) != body {
-				t.Errorf("%s: the retry of %q got %d %.200s", file, key, res.Status, res.Body)
+				t.Errorf("%s: retry of %q: got %d %.200s, want the recorded response", file, key, res.Status, res.Body)
 			}
 		}
 		p.Send(t, releasedRequest("unknown")).WantRejected(t, 409, "outcome_unknown")
@@ -148,14 +152,14 @@ func TestStoresOfReleasedVersions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			if *newVersion != "" {
-				empty(t).add(t, "testdata/released/"+*newVersion+"-"+name)
+				empty(t).create(t, "testdata/released/"+*newVersion+"-"+name)
 			}
 			files, _ := filepath.Glob("testdata/released/*-" + name)
 			if files == nil {
-				t.Fatal("testdata/released has no such store")
+				t.Fatal("testdata/released has no snapshot of this store")
 			}
 			for _, file := range files {
-				empty(t).replays(t, file)
+				empty(t).verify(t, file)
 			}
 		})
 	}
