@@ -122,7 +122,7 @@ func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
 	e := explanation{Request: r.Method + " " + r.URL.Path}
 	found := proxy.Explain(cfg.Routes, r, body)
 	for _, o := range found.Others {
-		e.Others = append(e.Others, otherRoute{cfg.Routes[o.Route].Name, o.Why, o.Close})
+		e.Others = append(e.Others, otherRoute{cfg.Routes[o.Route].Name, o.Reason, o.NearMiss})
 	}
 	if found.Route < 0 {
 		e.Result = "passes through unguarded"

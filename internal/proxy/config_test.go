@@ -11,22 +11,22 @@ import (
 )
 
 func TestDefaultConfigs(t *testing.T) {
-	for name, faults := range map[string]setting.Errors{
+	for name, errs := range map[string]setting.Errors{
 		"server":  DefaultServerConfig().Validate(),
 		"admin":   health.DefaultConfig().Validate(),
 		"tracing": tracing.DefaultConfig().Validate(),
 	} {
-		if len(faults) > 0 {
-			t.Errorf("the defaults of %s have faults: %v", name, faults)
+		if len(errs) > 0 {
+			t.Errorf("default %s configuration is invalid: %v", name, errs)
 		}
 	}
 }
 
-// wantFault wants exactly one fault at path, with a fragment of its message.
-func wantFault(t *testing.T, faults setting.Errors, path, fragment string) {
+// wantError checks that errs holds exactly one error, at path, whose message contains fragment.
+func wantError(t *testing.T, errs setting.Errors, path, fragment string) {
 	t.Helper()
-	if len(faults) != 1 || faults[0].Path != path || !strings.Contains(faults[0].Message, fragment) {
-		t.Errorf("faults %q, want one at %s: …%s…", faults, path, fragment)
+	if len(errs) != 1 || errs[0].Path != path || !strings.Contains(errs[0].Message, fragment) {
+		t.Errorf("got errors %q, want one at %s containing %q", errs, path, fragment)
 	}
 }
 
@@ -58,24 +58,24 @@ func TestServerConfigValidate(t *testing.T) {
 	} {
 		c := DefaultServerConfig()
 		tc.change(&c)
-		wantFault(t, c.Validate(), tc.path, tc.fragment)
+		wantError(t, c.Validate(), tc.path, tc.fragment)
 	}
 	c := DefaultServerConfig()
 	c.TLS = listener.TLS{CertFile: "c", KeyFile: "k", ClientCAFile: "a"}
 	c.TrustedProxies = []string{"loopback", "private", "192.0.2.0/24", "192.0.2.7", "2001:db8::/32", "::1"}
 	for _, c.Listen = range []string{":0", "127.0.0.1:8080", "[::1]:8080", "localhost:http", "0.0.0.0:8080"} {
-		if faults := c.Validate(); len(faults) > 0 {
-			t.Errorf("%s: faults %v", c.Listen, faults)
+		if errs := c.Validate(); len(errs) > 0 {
+			t.Errorf("%s: got errors %v, want none", c.Listen, errs)
 		}
 	}
-	if faults := (ServerConfig{DrainDelay: -1}).Validate(); len(faults) != 7 {
-		t.Errorf("faults %v, want all at once", faults)
+	if errs := (ServerConfig{DrainDelay: -1}).Validate(); len(errs) != 7 {
+		t.Errorf("got errors %v, want 7", errs)
 	}
 }
 
 func TestAdminConfigValidate(t *testing.T) {
-	if faults := (health.Config{ReadyRequiresStore: health.RequireStoreNever}).Validate(); len(faults) > 0 {
-		t.Errorf("no admin listener: faults %v", faults)
+	if errs := (health.Config{ReadyRequiresStore: health.RequireStoreNever}).Validate(); len(errs) > 0 {
+		t.Errorf("no admin listener: got errors %v, want none", errs)
 	}
-	wantFault(t, health.Config{Listen: "9090", ReadyRequiresStore: health.RequireStoreAtStartup}.Validate(), "listen", "must be an address")
+	wantError(t, health.Config{Listen: "9090", ReadyRequiresStore: health.RequireStoreAtStartup}.Validate(), "listen", "must be an address")
 }

@@ -9,7 +9,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// TestCORS: the service's own headers name the first page that asked, whoever asks.
+// The upstream echoes the Origin, so its recorded CORS headers are valid only for the first
+// request's origin.
 func TestCORS(t *testing.T) {
 	executed := 0
 	url := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -20,30 +21,30 @@ func TestCORS(t *testing.T) {
 		}
 	})
 	allow := func(r *policy.Rule) { r.CORS.Origins = []string{"https://a", "https://b"} }
-	f := newFront(t, options(url, ruleFor("/own"), ruleFor("/cors", allow), ruleFor("/seen", allow, func(r *policy.Rule) { r.Mode = policy.ModeObserve }),
+	f := newTestProxy(t, options(url, ruleFor("/own"), ruleFor("/cors", allow), ruleFor("/seen", allow, func(r *policy.Rule) { r.Mode = policy.ModeObserve }),
 		ruleFor("/soap", func(r *policy.Rule) { r.Headers = map[string]string{"SOAPAction": "read"} }),
 		ruleFor("/soap", allow, func(r *policy.Rule) { r.Name, r.Headers = "pay", map[string]string{"SOAPAction": "pay"} })))
 
 	preflight := func(path, origin, method string) string {
 		return fmt.Sprintf("OPTIONS %s HTTP/1.1\r\nHost: x\r\nOrigin: %s\r\nAccess-Control-Request-Method: %s\r\nAccess-Control-Request-Headers: idempotency-key,x-any\r\n\r\n", path, origin, method)
 	}
-	byService := []string{"7"}
+	fromUpstream := []string{"7"}
 	for i, c := range []struct {
 		request, origin string
-		maxAge          []string // of the service
+		maxAge          []string // set only if the upstream's CORS headers are kept
 	}{
-		{preflight("/own", "https://a", "POST"), "https://a", byService},
-		{preflight("/cors", "https://a", "GET"), "https://a", byService},
-		{preflight("/seen", "https://a", "POST"), "https://a", byService},
-		{"OPTIONS /cors HTTP/1.1\r\nHost: x\r\nOrigin: https://c\r\n\r\n", "https://c", byService},
+		{preflight("/own", "https://a", "POST"), "https://a", fromUpstream},
+		{preflight("/cors", "https://a", "GET"), "https://a", fromUpstream},
+		{preflight("/seen", "https://a", "POST"), "https://a", fromUpstream},
+		{"OPTIONS /cors HTTP/1.1\r\nHost: x\r\nOrigin: https://c\r\n\r\n", "https://c", fromUpstream},
 		{preflight("/CORS/", "https://a", "PUT"), "https://a", nil},
 		{preflight("/soap", "https://b", "POST"), "https://b", nil},
 		{preflight("/cors", "https://c", "POST"), "", nil},
 
-		{post("/own", "1", "Origin: https://a"), "https://a", byService},
-		{post("/own", "1", "Origin: https://a"), "https://a", byService},
+		{post("/own", "1", "Origin: https://a"), "https://a", fromUpstream},
+		{post("/own", "1", "Origin: https://a"), "https://a", fromUpstream},
 		{post("/own", "1", "Origin: https://b"), "", nil},
-		{post("/own", "1"), "https://a", byService},
+		{post("/own", "1"), "https://a", fromUpstream},
 		{post("/cors", "2", "Origin: https://a"), "https://a", nil},
 		{post("/cors", "2", "Origin: https://b"), "https://b", nil},
 		{post("/cors", "2", "Origin: https://c"), "", nil},
@@ -54,10 +55,10 @@ func TestCORS(t *testing.T) {
 		res, _ := f.send(c.request)
 		h := res.Header
 		if fmt.Sprint(h.Get(allowOrigin), h["Access-Control-Max-Age"]) != fmt.Sprint(c.origin, c.maxAge) {
-			t.Errorf("%d: %.20s…: %d %v, want %q", i, c.request, res.StatusCode, h, c.origin)
+			t.Errorf("case %d (%.20s…): got %d %v, want origin %q and max age %q", i, c.request, res.StatusCode, h, c.origin, c.maxAge)
 		}
 	}
 	if executed != 2 {
-		t.Errorf("executed %d times", executed)
+		t.Errorf("got %d executions, want 2", executed)
 	}
 }

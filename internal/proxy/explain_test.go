@@ -26,11 +26,10 @@ func TestExplain(t *testing.T) {
 		rule("checkout", "/index.php", func(r *policy.Rule) { r.Query = map[string]string{"route": "pay"} }),
 		rule("rest", "/index.php", func(r *policy.Rule) { r.Methods = []string{"POST"} }),
 	}
-	rules[5].Name = "checkout"
 	for _, tc := range []struct {
 		method, target string
 		applies        string
-		other, why     string // of those that came close, the one to look at; "" for none
+		other, reason  string // an expected near miss and its reason; "" for none
 	}{
 		{"POST", "/api/payments", "payments", "all", "matches too, but another one is more specific"},
 		{"POST", "/api//payments/?x=1", "payments", "all", "more specific"},
@@ -52,20 +51,20 @@ func TestExplain(t *testing.T) {
 			applies = rules[e.Route].Name
 		}
 		if applies != tc.applies {
-			t.Errorf("%s %s: %q applies, want %q", tc.method, tc.target, applies, tc.applies)
+			t.Errorf("%s %s: got route %q, want %q", tc.method, tc.target, applies, tc.applies)
 		}
 		if got, want := len(e.Others), len(rules); e.Route >= 0 && got != want-1 || e.Route < 0 && got != want {
-			t.Errorf("%s %s: %d others", tc.method, tc.target, got)
+			t.Errorf("%s %s: got %d mismatches, want one for each rule that does not apply", tc.method, tc.target, got)
 		}
 		found := tc.other == ""
 		for _, o := range e.Others {
-			found = found || rules[o.Route].Name == tc.other && o.Close && strings.Contains(o.Why, tc.why)
-			if o.Close && tc.other == "" {
-				t.Errorf("%s %s: %s came close: %s", tc.method, tc.target, rules[o.Route].Name, o.Why)
+			found = found || rules[o.Route].Name == tc.other && o.NearMiss && strings.Contains(o.Reason, tc.reason)
+			if o.NearMiss && tc.other == "" {
+				t.Errorf("%s %s: unexpected near miss %s: %s", tc.method, tc.target, rules[o.Route].Name, o.Reason)
 			}
 		}
 		if !found {
-			t.Errorf("%s %s: not said that %s: %s, but %+v", tc.method, tc.target, tc.other, tc.why, e.Others)
+			t.Errorf("%s %s: got %+v, want near miss %s with reason %q", tc.method, tc.target, e.Others, tc.other, tc.reason)
 		}
 	}
 }

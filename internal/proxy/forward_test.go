@@ -16,11 +16,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// TestTheTargetIsKept: the upstream gets the request target byte for byte, guarded or not,
-// whatever it looks like.
-func TestTheTargetIsKept(t *testing.T) {
+// The upstream receives the request target byte for byte, whether or not the request is guarded.
+func TestTargetIsPreserved(t *testing.T) {
 	got := ""
-	f := newFront(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { got = r.RequestURI }),
+	f := newTestProxy(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { got = r.RequestURI }),
 		ruleFor("/g/{rest...}"), ruleFor("/p/{rest...}", func(r *policy.Rule) { r.MissingHeader = policy.MissingPassThrough })))
 	for i, prefix := range []string{"/g", "/p", "/free", "//g", "//p", "//free"} {
 		for j, rest := range []string{
@@ -33,11 +32,11 @@ func TestTheTargetIsKept(t *testing.T) {
 				request = strings.Replace(request, "Idempotency-Key", "X-Other", 1)
 			}
 			want := target
-			if strings.HasPrefix(target, "//") { // net/http writes such a path only as it escapes it
+			if strings.HasPrefix(target, "//") { // net/http always re-escapes a path that starts with //
 				want = strings.NewReplacer("|", "%7C", "ä", "%C3%A4").Replace(target)
 			}
 			if res, body := f.send(request); res.StatusCode != 200 || got != want {
-				t.Errorf("%s: status %d, body %q, the upstream got %s", target, res.StatusCode, body, got)
+				t.Errorf("%s: got %d %q with upstream target %s, want 200 with %s", target, res.StatusCode, body, got, want)
 			}
 		}
 	}
@@ -49,7 +48,7 @@ func TestPreserveHost(t *testing.T) {
 	for preserve, want := range map[bool]string{true: "x", false: strings.TrimPrefix(url, "http://")} {
 		o := options(url, ruleFor("/g"))
 		o.Upstream.PreserveHost = preserve
-		f := newFront(t, o)
+		f := newTestProxy(t, o)
 		for _, path := range []string{"/g", "/free"} {
 			if f.send(post(path, "k")); got != want {
 				t.Errorf("preserve_host %v, %s: the upstream got Host %s, want %s", preserve, path, got, want)
@@ -58,18 +57,19 @@ func TestPreserveHost(t *testing.T) {
 	}
 }
 
-// TestLoginOfAConnection: a connection that a client has logged in is not used for another one.
-func TestLoginOfAConnection(t *testing.T) {
+// An upstream connection that one client has authenticated with NTLM must not be reused for another
+// client.
+func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 	var peers []string
-	f := newFront(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { peers = append(peers, r.RemoteAddr) }), ruleFor("/g")))
+	f := newTestProxy(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { peers = append(peers, r.RemoteAddr) }), ruleFor("/g")))
 	for _, path := range []string{"/g", "/free"} {
 		f.send(post(path, "login", "Authorization: NTLM x"))
 		login, last := peers[len(peers)-1], ""
-		for i := 0; ; i++ { // until a connection is used again
+		for i := 0; ; i++ { // repeat until some connection is reused
 			f.send(post(path, fmt.Sprint(i)))
 			peer := peers[len(peers)-1]
 			if peer == login {
-				t.Fatalf("%s: request %d came over the connection with the login", path, i)
+				t.Fatalf("%s: request %d reused the authenticated connection", path, i)
 			}
 			if peer == last {
 				break
@@ -80,8 +80,8 @@ func TestLoginOfAConnection(t *testing.T) {
 	}
 }
 
-// TestPassThroughIsNotHeldBack: also without the store a response is delivered as it comes.
-func TestPassThroughIsNotHeldBack(t *testing.T) {
+// A request that passes through during a store outage has its response streamed, not buffered.
+func TestPassThroughIsNotBuffered(t *testing.T) {
 	received := make(chan struct{})
 	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "2")
@@ -93,7 +93,7 @@ func TestPassThroughIsNotHeldBack(t *testing.T) {
 	o.Store = &faultyStore{o.Store, func(driver.ID, driver.Entry, func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
 		return driver.Entry{}, false, driver.ErrNotApplied
 	}}
-	c := newFront(t, o).dial(post("/g", "k"))
+	c := newTestProxy(t, o).dial(post("/g", "k"))
 	defer c.Close()
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err == nil {
@@ -105,24 +105,24 @@ func TestPassThroughIsNotHeldBack(t *testing.T) {
 	}
 }
 
-// TestLoginAtReplayAuth: nor is one to the service that replay_auth asks.
-func TestLoginAtReplayAuth(t *testing.T) {
+// An NTLM-authenticated connection to the replay_auth endpoint must not be reused either.
+func TestAuthenticatedReplayAuthConnectionIsNotReused(t *testing.T) {
 	var peers []string
 	auth := serve(t, func(_ http.ResponseWriter, r *http.Request) { peers = append(peers, r.RemoteAddr) })
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/g", func(r *policy.Rule) {
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/g", func(r *policy.Rule) {
 		r.ReplayAuth.URL, r.ReplayScopeHeaders = policy.URL(auth), nil
 	})))
 	for _, login := range []string{"Basic x", "NTLM x", "NTLM x", "Basic x"} {
 		f.send(post("/g", "k", "Authorization: "+login))
 	}
 	if len(peers) != 3 || peers[0] == peers[1] || peers[1] == peers[2] {
-		t.Errorf("asked from %v, want 3 connections", peers)
+		t.Errorf("got authorization requests from %v, want 3 separate connections", peers)
 	}
 }
 
-// TestUploadsThatAreNotRead: uploads that the upstream doesn't take leave the other requests of their
-// HTTP/2 connection alone.
-func TestUploadsThatAreNotRead(t *testing.T) {
+// Uploads that the upstream does not read must not stall other requests on the same HTTP/2
+// connection.
+func TestStalledUploadsDoNotBlockConnection(t *testing.T) {
 	uploads, end := make(chan struct{}, 10), make(chan struct{})
 	o := options(serve(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/upload" {
@@ -131,7 +131,7 @@ func TestUploadsThatAreNotRead(t *testing.T) {
 		}
 	}), ruleFor("/pay"))
 	o.Server.BodyTimeout = 5 * time.Second
-	f := newFront(t, o)
+	f := newTestProxy(t, o)
 	client := http.Client{Transport: &http.Transport{Protocols: new(http.Protocols)}}
 	client.Transport.(*http.Transport).Protocols.SetUnencryptedHTTP2(true)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -150,63 +150,63 @@ func TestUploadsThatAreNotRead(t *testing.T) {
 	}
 	var running sync.WaitGroup
 	for range cap(uploads) {
-		running.Go(func() { _, _ = send("/upload", endless{&sent}) })
+		running.Go(func() { _, _ = send("/upload", endlessReader{&sent}) })
 		<-uploads
 	}
-	for last := int64(-1); last != sent.Load(); time.Sleep(100 * time.Millisecond) { // all that there is room for
+	for last := int64(-1); last != sent.Load(); time.Sleep(100 * time.Millisecond) { // wait until all buffers are full
 		last = sent.Load()
 	}
 	if status, err := send("/pay", strings.NewReader("x")); status != 200 {
-		t.Errorf("status %d, %v", status, err)
+		t.Errorf("got status %d and error %v, want 200", status, err)
 	}
 	cancel()
 	close(end)
 	running.Wait()
 }
 
-type endless struct{ sent *atomic.Int64 }
+type endlessReader struct{ sent *atomic.Int64 }
 
-func (e endless) Read(p []byte) (int, error) {
+func (e endlessReader) Read(p []byte) (int, error) {
 	e.sent.Add(int64(len(p)))
 	return len(p), nil
 }
 
-// TestResponsesBeforeTheUpload: a client that has not sent everything gets its response at once.
-func TestResponsesBeforeTheUpload(t *testing.T) {
+// An early response reaches the client immediately, even if its upload is incomplete.
+func TestEarlyResponse(t *testing.T) {
 	for _, body := range []string{"", "too large"} {
-		f := newFront(t, options(serveBytes(t, fmt.Sprintf("HTTP/1.1 413 X\r\nContent-Length: %d\r\n\r\n%s", len(body), body)), ruleFor("/g")))
+		f := newTestProxy(t, options(serveBytes(t, fmt.Sprintf("HTTP/1.1 413 X\r\nContent-Length: %d\r\n\r\n%s", len(body), body)), ruleFor("/g")))
 		for _, length := range []string{"Content-Length: 100000", "Transfer-Encoding: chunked"} {
 			if res, got := f.send("POST /free HTTP/1.1\r\nHost: x\r\n" + length + "\r\n\r\n1\r\n"); res.StatusCode != 413 || got != body {
-				t.Errorf("%s: %d %q", length, res.StatusCode, got)
+				t.Errorf("%s: got %d %q, want 413 %q", length, res.StatusCode, got, body)
 			}
 		}
 	}
 }
 
-// TestAMethodIsInNoLog: a client can choose any; newFront looks for it.
-func TestAMethodIsInNoLog(t *testing.T) {
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })))
+// The method is client-supplied data. The cleanup in newTestProxy checks the log for it.
+func TestMethodIsNotLogged(t *testing.T) {
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })))
 	if res, _ := f.send("SEKRIT / HTTP/1.1\r\nHost: x\r\n\r\n"); res.StatusCode != 502 || f.logs.Len() == 0 {
-		t.Errorf("status %d, %d lines", res.StatusCode, f.logs.Len())
+		t.Errorf("got status %d and %d log entries, want 502 and at least 1", res.StatusCode, f.logs.Len())
 	}
 }
 
-// TestForwardKey: the upstream sees the key if the rule says so, also while the store fails.
+// forward_key controls whether the upstream receives the key, even during a store outage.
 func TestForwardKey(t *testing.T) {
 	got := make(chan string, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { got <- r.Header.Get("Idempotency-Key") })
 	for forward, want := range map[bool]string{true: "k", false: ""} {
-		f := newFront(t, options(url, ruleFor("/pay", func(r *policy.Rule) {
+		f := newTestProxy(t, options(url, ruleFor("/pay", func(r *policy.Rule) {
 			r.ForwardKey, r.OnStoreFailure = forward, policy.StorePassThrough
 		})))
 		f.send(post("/pay", "k"))
 		if key := <-got; key != want {
-			t.Errorf("forward_key %v: it sees %q", forward, key)
+			t.Errorf("forward_key %v: upstream got key %q, want %q", forward, key, want)
 		}
 		f.options.Store.Close()
 		f.send(post("/pay", "k"))
 		if key := <-got; key != want {
-			t.Errorf("forward_key %v, without a store: it sees %q", forward, key)
+			t.Errorf("forward_key %v, store closed: upstream got key %q, want %q", forward, key, want)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestTrustedProxies(t *testing.T) {
 		for want, remotes := range map[bool][]string{true: tc.yes, false: tc.no} {
 			for _, remote := range remotes {
 				if trusted.has(remote) != want {
-					t.Errorf("%q: %q is trusted: %v", tc.trusted, remote, !want)
+					t.Errorf("%q: has(%q) = %v, want %v", tc.trusted, remote, !want, want)
 				}
 			}
 		}

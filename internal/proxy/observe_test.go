@@ -11,56 +11,55 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-func observes(r *policy.Rule) { r.Mode = policy.ModeObserve }
+func observeMode(r *policy.Rule) { r.Mode = policy.ModeObserve }
 
-// TestPanicsOfAnObserver: what a rule that observes does beside the request harms nobody, and the
-// request is counted and logged.
-func TestPanicsOfAnObserver(t *testing.T) {
-	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes))
+// A panic in the simulation does not affect the request, which is still counted and logged.
+func TestObserveModePanic(t *testing.T) {
+	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode))
 	o.Store = panicsOnce(o.Store, "claim")
-	f := newFront(t, o)
+	f := newTestProxy(t, o)
 	for range 2 {
 		if res, body := f.send(post("/pay", "SEKRIT")); res.StatusCode != 200 {
-			t.Errorf("status %d, body %s", res.StatusCode, body)
+			t.Errorf("got %d %s, want 200", res.StatusCode, body)
 		}
 	}
 	f.finish()
 	if panics, lines := f.logs.FilterMessageSnippet("panic").Len(), f.logs.FilterMessage("request").Len(); panics != 1 || lines != 2 {
-		t.Errorf("%d panics and %d requests are logged", panics, lines)
+		t.Errorf("got %d panics and %d requests in the log, want 1 and 2", panics, lines)
 	}
-	if got := f.counted("requests_in_flight", "requests_total"); got != `requests_total{outcome="passed_through",route="/pay"} 2` {
-		t.Errorf("counted %s", got)
+	if got := f.metrics("requests_in_flight", "requests_total"); got != `requests_total{outcome="passed_through",route="/pay"} 2` {
+		t.Errorf("got metrics %s, want 2 requests passed through and none in flight", got)
 	}
 }
 
-// TestAnObserverReleasesMemory, whatever it finds out.
-func TestAnObserverReleasesMemory(t *testing.T) {
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes)))
+// Memory is released for every simulated outcome.
+func TestObserveModeReleasesMemory(t *testing.T) {
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode)))
 	for _, key := range []string{"k", "k", "a bad key"} {
 		f.send(post("/pay", key))
 	}
 	f.finish()
-	if got := f.counted("buffered_bytes"); got != "" {
-		t.Errorf("when all have ended: %s", got)
+	if got := f.metrics("buffered_bytes"); got != "" {
+		t.Errorf("got %s after all requests finished, want 0", got)
 	}
 }
 
-// TestAnObserverComparesBodies, also over HTTP/2, where the end of a body may come after its last byte.
-func TestAnObserverComparesBodies(t *testing.T) {
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes)))
+// This test uses HTTP/2, where the end of a body may arrive separately from its last byte.
+func TestObserveModeComparesBodies(t *testing.T) {
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode)))
 	f.postOverHTTP2("/pay", "k", "one")
 	f.active.background.Wait(t.Context())
 	f.postOverHTTP2("/pay", "k", "two")
 	f.finish()
-	if got := f.counted("would_total"); got != `would_total{outcome="executed",route="/pay"} 1; would_total{outcome="key_reuse",route="/pay"} 1` {
-		t.Errorf("counted %s", got)
+	if got := f.metrics("would_total"); got != `would_total{outcome="executed",route="/pay"} 1; would_total{outcome="key_reuse",route="/pay"} 1` {
+		t.Errorf("got metrics %s, want 1 executed and 1 key_reuse", got)
 	}
 }
 
-// TestAnObserverGoesOnRecording when the store did not take a record at once, beside the log line
-// of the request. The race detector watches.
-func TestAnObserverGoesOnRecording(t *testing.T) {
-	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes))
+// A failed write is retried concurrently with the request's access logging. Run with -race to check
+// for data races between the two.
+func TestObserveModeRetriesFailedWrite(t *testing.T) {
+	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode))
 	var records atomic.Int64
 	o.Store = &faultyStore{o.Store, func(_ driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
 		if next.State == driver.Recorded && records.Add(1) == 1 {
@@ -68,17 +67,18 @@ func TestAnObserverGoesOnRecording(t *testing.T) {
 		}
 		return swap()
 	}}
-	f := newFront(t, o)
+	f := newTestProxy(t, o)
 	f.send(post("/pay", "k"))
 	f.finish()
-	if got := f.counted("would_total"); records.Load() != 2 || got != `would_total{outcome="executed",route="/pay"} 1` {
-		t.Errorf("%d records, counted %s", records.Load(), got)
+	if got := f.metrics("would_total"); records.Load() != 2 || got != `would_total{outcome="executed",route="/pay"} 1` {
+		t.Errorf("got %d writes and metrics %s, want 2 writes and 1 executed", records.Load(), got)
 	}
 }
 
-// TestAnObserverOfUnknownClients predicts that their clicks pass.
-func TestAnObserverOfUnknownClients(t *testing.T) {
-	f := newFront(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observes, func(r *policy.Rule) {
+// Requests from unidentified clients get no derived key, so observe mode predicts that they pass
+// through.
+func TestObserveModeUnidentifiedClients(t *testing.T) {
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode, func(r *policy.Rule) {
 		r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Minute}}
 		r.Fingerprint.Cookies = []string{"session"}
 	})))
@@ -86,7 +86,7 @@ func TestAnObserverOfUnknownClients(t *testing.T) {
 		f.send("POST /pay HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	}
 	f.finish()
-	if got := f.counted("would_total"); got != `would_total{outcome="passed_through",route="/pay"} 2` {
-		t.Errorf("counted %s", got)
+	if got := f.metrics("would_total"); got != `would_total{outcome="passed_through",route="/pay"} 2` {
+		t.Errorf("got metrics %s, want 2 passed through", got)
 	}
 }

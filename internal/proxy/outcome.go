@@ -53,7 +53,7 @@ func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 		p.health.Overloaded()
 	}
 	p.log(x, o, took)
-	x.span.Finish(x.w.status, string(o.result), string(o.reason), string(o.id), o.unknown)
+	x.span.EndRequest(x.w.status, string(o.result), string(o.reason), string(o.id), o.unknown)
 }
 
 // overhead returns how long the proxy and its store delayed the start of the response. From then on, the

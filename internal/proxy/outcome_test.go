@@ -14,8 +14,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// TestEndsThatTheStoreNeverTakes: each unknown outcome and each lost lease is counted once.
-func TestEndsThatTheStoreNeverTakes(t *testing.T) {
+// If the store never accepts a result, each unknown outcome and each lost lease is counted exactly
+// once.
+func TestUnstoredResultsAreCountedOnce(t *testing.T) {
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/fails" {
 			panic(http.ErrAbortHandler)
@@ -23,39 +24,39 @@ func TestEndsThatTheStoreNeverTakes(t *testing.T) {
 	})
 	for name, tc := range map[string]struct {
 		path   string
-		fenced int64 // the first end that finds the claim to be another's; 0 for none
+		fenced int64 // first write attempt that finds the claim taken over; 0 for none
 		want   string
 	}{
-		"a response":                      {"/x", 0, `unknown_outcomes_total{cause="store",route="r"} 1`},
-		"an unknown outcome":              {"/fails", 0, `unknown_outcomes_total{cause="connection",route="r"} 1`},
-		"a response, fenced at once":      {"/x", 1, `lost_leases_total{route="r"} 1`},
-		"a response, fenced later":        {"/x", 2, `lost_leases_total{route="r"} 1`},
-		"an unknown outcome, fenced soon": {"/fails", 2, `lost_leases_total{route="r"} 1; unknown_outcomes_total{cause="connection",route="r"} 1`},
+		"response":                         {"/x", 0, `unknown_outcomes_total{cause="store",route="r"} 1`},
+		"unknown outcome":                  {"/fails", 0, `unknown_outcomes_total{cause="connection",route="r"} 1`},
+		"response, fenced immediately":     {"/x", 1, `lost_leases_total{route="r"} 1`},
+		"response, fenced on retry":        {"/x", 2, `lost_leases_total{route="r"} 1`},
+		"unknown outcome, fenced on retry": {"/fails", 2, `lost_leases_total{route="r"} 1; unknown_outcomes_total{cause="connection",route="r"} 1`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := options(url, ruleFor("/{rest...}", func(r *policy.Rule) { r.Name, r.Lease, r.TTL = "r", time.Second, time.Second }))
-			var ends atomic.Int64
+			var writes atomic.Int64
 			o.Store = &faultyStore{o.Store, func(_ driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
 				if next.State != driver.Recorded && next.State != driver.Unknown {
 					return swap()
 				}
-				if n := ends.Add(1); tc.fenced > 0 && n >= tc.fenced {
+				if n := writes.Add(1); tc.fenced > 0 && n >= tc.fenced {
 					return driver.Entry{State: driver.Claimed, Token: "another"}, false, nil
 				}
 				return driver.Entry{}, false, errors.New("lost")
 			}}
-			f := newFront(t, o)
+			f := newTestProxy(t, o)
 			f.send(post(tc.path, "k"))
-			f.finish() // it gives up with the claim
-			if got := f.counted("unknown_outcomes_total", "lost_leases_total"); got != tc.want {
-				t.Errorf("counted %s, want %s", got, tc.want)
+			f.finish() // retries stop when the claim expires
+			if got := f.metrics("unknown_outcomes_total", "lost_leases_total"); got != tc.want {
+				t.Errorf("got metrics %s, want %s", got, tc.want)
 			}
 		})
 	}
 }
 
-// A lingeringWriter lets its handler end only after the client, having read all, is gone.
+// A lingeringWriter blocks its final write until the client has read everything and disconnected.
 type lingeringWriter struct {
 	http.ResponseWriter
 	gone <-chan struct{}
@@ -73,11 +74,11 @@ func (w *lingeringWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// TestClientsThatReadAllAreNotGone: only who leaves before the response was delivered is.
-func TestClientsThatReadAllAreNotGone(t *testing.T) {
+// A client counts as gone only if it disconnects before the response has been delivered.
+func TestDisconnectAfterDeliveryIsNotCounted(t *testing.T) {
 	const size = 100_000
 	reached, proceed := make(chan struct{}), make(chan struct{})
-	f := newFront(t, options(serve(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newTestProxy(t, options(serve(t, func(w http.ResponseWriter, r *http.Request) {
 		reached <- struct{}{}
 		<-proceed
 		_, _ = io.WriteString(w, strings.Repeat("x", size))
@@ -101,31 +102,31 @@ func TestClientsThatReadAllAreNotGone(t *testing.T) {
 		c.Close()
 		<-served
 	}
-	if got := f.counted("clients_gone_total"); got != "" {
-		t.Errorf("clients that read everything: %s", got)
+	if got := f.metrics("clients_gone_total"); got != "" {
+		t.Errorf("after complete responses: got %s, want no clients gone", got)
 	}
 	c := f.dial(post("/x", "other"))
 	<-reached
 	c.Close()
-	<-(<-clients).Done() // the server has noticed
+	<-(<-clients).Done() // wait for the server to notice the disconnect
 	proceed <- struct{}{}
 	<-served
-	if got := f.counted("clients_gone_total"); got != `clients_gone_total{route="/x"} 1` {
-		t.Errorf("a client that left: %q", got)
+	if got := f.metrics("clients_gone_total"); got != `clients_gone_total{route="/x"} 1` {
+		t.Errorf("after a disconnect: got %q, want 1 client gone", got)
 	}
 }
 
-// TestNoBodyOverHTTP2: net/http refuses to write even nothing after a 204 there, and the client
-// has everything all the same.
+// Over HTTP/2, net/http fails even an empty write after a 204. That must not count as a client
+// disconnect.
 func TestNoBodyOverHTTP2(t *testing.T) {
-	f := newFront(t, options(serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }), ruleFor("/x")))
+	f := newTestProxy(t, options(serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }), ruleFor("/x")))
 	for range 2 {
 		if status := f.postOverHTTP2("/x", "k", ""); status != http.StatusNoContent {
-			t.Fatalf("status %d", status)
+			t.Fatalf("got status %d, want 204", status)
 		}
 	}
 	f.finish()
-	if got := f.counted("clients_gone_total", "replays_total"); got != `replays_total{route="/x"} 1` {
-		t.Errorf("counted %s", got)
+	if got := f.metrics("clients_gone_total", "replays_total"); got != `replays_total{route="/x"} 1` {
+		t.Errorf("got metrics %s, want 1 replay and no clients gone", got)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// statuses are those that the contract promises.
+// statuses returns the documented HTTP status for each reason.
 func statuses() map[policy.Reason]int {
 	return map[policy.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
@@ -28,7 +28,7 @@ func statuses() map[policy.Reason]int {
 	}
 }
 
-// marked is a request that has SEKRIT wherever a client can put something.
+// marked returns a request with the marker SEKRIT in every client-controlled position.
 func marked(path, body string, header ...string) string {
 	return "POST /" + path + "/SEKRIT?SEKRIT=SEKRIT HTTP/1.1\r\nHost: SEKRIT.example.com\r\nX-Sekrit: SEKRIT\r\nUser-Agent: SEKRIT\r\nX-Forwarded-For: SEKRIT\r\n" +
 		strings.Join(header, "\r\n") + "\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
@@ -36,8 +36,9 @@ func marked(path, body string, header ...string) string {
 
 const markedKey = "Idempotency-Key: SEKRIT"
 
-// refusing are rules that have every reason to refuse, each in a scope of its own.
-func refusing(t *testing.T) []policy.Rule {
+// rejectingRules returns rules that together can trigger the rule-specific rejections. Each has its
+// own scope.
+func rejectingRules(t *testing.T) []policy.Rule {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(strings.Repeat("s", 32)), 0o600); err != nil {
 		t.Fatal(err)
@@ -48,8 +49,8 @@ func refusing(t *testing.T) []policy.Rule {
 		ruleFor("/large/{rest...}", func(r *policy.Rule) { r.MaxResponseBody = 1 }),
 		ruleFor("/quota/{rest...}", func(r *policy.Rule) { r.MaxLiveKeysPerScope = 1 }),
 		ruleFor("/token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = "sub", secret }),
-		ruleFor("/far-token/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.JWKSURL = "sub", "http://127.0.0.1:1/" }),
-		ruleFor("/asks/{rest...}", func(r *policy.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
+		ruleFor("/jwks/{rest...}", func(r *policy.Rule) { r.Identity.JWT.Claim, r.Identity.JWT.JWKSURL = "sub", "http://127.0.0.1:1/" }),
+		ruleFor("/replay-auth/{rest...}", func(r *policy.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
 	}
 	for i := range rules {
 		rules[i].ScopeByRoute = true
@@ -57,9 +58,9 @@ func refusing(t *testing.T) []policy.Rule {
 	return rules
 }
 
-// TestNothingOfTheClientIsTold makes every refusal happen to a client that sent a marker
-// everywhere, and looks for it in responses and logs.
-func TestNothingOfTheClientIsTold(t *testing.T) {
+// This test triggers every rejection reason with a marked request, and checks that the marker
+// appears in no response or log.
+func TestRejectionsLeakNoClientData(t *testing.T) {
 	arrived, proceed := make(chan string, 2), make(chan struct{})
 	url := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -72,7 +73,7 @@ func TestNothingOfTheClientIsTold(t *testing.T) {
 		_, _ = io.WriteString(w, "ok")
 	})
 	var down atomic.Bool
-	o := options(url, refusing(t)...)
+	o := options(url, rejectingRules(t)...)
 	o.Server.BodyTimeout = 300 * time.Millisecond
 	o.Store = &faultyStore{o.Store, func(_ driver.ID, _ driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
 		if down.Load() {
@@ -80,77 +81,77 @@ func TestNothingOfTheClientIsTold(t *testing.T) {
 		}
 		return swap()
 	}}
-	f := newFront(t, o)
-	hasty := options(url, ruleFor("/"))
-	hasty.Upstream.ResponseTimeout = 300 * time.Millisecond
-	full := options(url, ruleFor("/"))
-	full.Limits.MaxBufferedBytes = 1
+	f := newTestProxy(t, o)
+	shortTimeout := options(url, ruleFor("/"))
+	shortTimeout.Upstream.ResponseTimeout = 300 * time.Millisecond
+	noMemory := options(url, ruleFor("/"))
+	noMemory.Limits.MaxBufferedBytes = 1
 
 	seen := map[policy.Reason]bool{}
-	refused := func(f *front, reason policy.Reason, request string) {
+	wantRejected := func(f *testProxy, reason policy.Reason, request string) {
 		t.Helper()
 		res, body := f.send(request)
 		seen[reason] = true
 		if res.StatusCode != statuses()[reason] || !strings.Contains(body, `"code":"`+string(reason)+`"`) {
-			t.Errorf("status %d, body %s; want %s", res.StatusCode, body, reason)
+			t.Errorf("got %d %s, want %s", res.StatusCode, body, reason)
 		}
 		if text := strings.ToUpper(fmt.Sprint(res.Header, body)); strings.Contains(text, "SEKRIT") {
-			t.Errorf("%s: the client's bytes are in %s", reason, text)
+			t.Errorf("%s: the response contains client data: %s", reason, text)
 		}
 		if has := res.Header.Get("Retry-After") != ""; has != (reason == "in_progress" || reason == "too_many_keys" || res.StatusCode == 503) {
-			t.Errorf("%s: Retry-After %q", reason, res.Header["Retry-After"])
+			t.Errorf("%s: got Retry-After %q, want present = %v", reason, res.Header["Retry-After"], !has)
 		}
 	}
-	served := func(request string) {
+	wantServed := func(request string) {
 		t.Helper()
 		if res, body := f.send(request); res.StatusCode != 200 {
-			t.Errorf("status %d, body %s", res.StatusCode, body)
+			t.Errorf("got %d %s, want 200", res.StatusCode, body)
 		}
 	}
 
-	refused(f, "missing_key", marked("x", "SEKRIT"))
-	refused(f, "invalid_key", marked("x", "SEKRIT", markedKey+" x"))
-	refused(f, "bad_request", marked("x", "SEKRIT", markedKey, "Idempotency_Key: SEKRIT"))
-	refused(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nSEKRIT\r\n\r\n")
-	refused(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nIdempotency_Key: SEKRIT\r\n\r\n")
-	refused(f, "missing_identity", marked("identity", "SEKRIT", markedKey))
-	refused(f, "invalid_identity", marked("identity", "SEKRIT", markedKey, "X-Account: SEKRIT x"))
-	refused(f, "invalid_token", marked("token", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
-	refused(f, "identity_unavailable", marked("far-token", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
-	served(marked("asks", "SEKRIT", markedKey))
-	refused(f, "replay_auth_unavailable", marked("asks", "SEKRIT", markedKey))
-	refused(f, "request_too_large", marked("x", "SEKRIT-SEKRIT-SEKRIT", markedKey))
-	refused(f, "request_timeout", strings.TrimSuffix(marked("x", "SEKRIT+", markedKey), "+"))
-	served(marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT"))
-	refused(f, "key_reuse", marked("reuse", "SEKRIT2", markedKey, "Authorization: SEKRIT"))
-	refused(f, "replay_scope", marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT2"))
-	served(marked("large", "SEKRIT", markedKey))
-	refused(f, "response_not_stored", marked("large", "SEKRIT", markedKey))
-	refused(f, "upstream_failed", marked("fails", "SEKRIT", markedKey+"-failed"))
-	refused(f, "outcome_unknown", marked("fails", "SEKRIT", markedKey+"-failed"))
-	served(marked("quota", "SEKRIT", markedKey))
-	refused(f, "too_many_keys", marked("quota", "SEKRIT", markedKey+"-2"))
-	refused(newFront(t, full), "overloaded", marked("x", "SEKRIT", markedKey))
-	refused(newFront(t, options("http://127.0.0.1:1", ruleFor("/"))), "upstream_unreachable", marked("x", "SEKRIT", markedKey))
+	wantRejected(f, "missing_key", marked("x", "SEKRIT"))
+	wantRejected(f, "invalid_key", marked("x", "SEKRIT", markedKey+" x"))
+	wantRejected(f, "bad_request", marked("x", "SEKRIT", markedKey, "Idempotency_Key: SEKRIT"))
+	wantRejected(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nSEKRIT\r\n\r\n")
+	wantRejected(f, "bad_request", marked("x", "", markedKey, "Transfer-Encoding: chunked")+"0\r\nIdempotency_Key: SEKRIT\r\n\r\n")
+	wantRejected(f, "missing_identity", marked("identity", "SEKRIT", markedKey))
+	wantRejected(f, "invalid_identity", marked("identity", "SEKRIT", markedKey, "X-Account: SEKRIT x"))
+	wantRejected(f, "invalid_token", marked("token", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
+	wantRejected(f, "identity_unavailable", marked("jwks", "SEKRIT", markedKey, "Authorization: Bearer SEKRIT.SEKRIT.SEKRIT"))
+	wantServed(marked("replay-auth", "SEKRIT", markedKey))
+	wantRejected(f, "replay_auth_unavailable", marked("replay-auth", "SEKRIT", markedKey))
+	wantRejected(f, "request_too_large", marked("x", "SEKRIT-SEKRIT-SEKRIT", markedKey))
+	wantRejected(f, "request_timeout", strings.TrimSuffix(marked("x", "SEKRIT+", markedKey), "+"))
+	wantServed(marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT"))
+	wantRejected(f, "key_reuse", marked("reuse", "SEKRIT2", markedKey, "Authorization: SEKRIT"))
+	wantRejected(f, "replay_scope", marked("reuse", "SEKRIT", markedKey, "Authorization: SEKRIT2"))
+	wantServed(marked("large", "SEKRIT", markedKey))
+	wantRejected(f, "response_not_stored", marked("large", "SEKRIT", markedKey))
+	wantRejected(f, "upstream_failed", marked("fails", "SEKRIT", markedKey+"-failed"))
+	wantRejected(f, "outcome_unknown", marked("fails", "SEKRIT", markedKey+"-failed"))
+	wantServed(marked("quota", "SEKRIT", markedKey))
+	wantRejected(f, "too_many_keys", marked("quota", "SEKRIT", markedKey+"-2"))
+	wantRejected(newTestProxy(t, noMemory), "overloaded", marked("x", "SEKRIT", markedKey))
+	wantRejected(newTestProxy(t, options("http://127.0.0.1:1", ruleFor("/"))), "upstream_unreachable", marked("x", "SEKRIT", markedKey))
 
 	running := f.dial(marked("slow", "SEKRIT", markedKey+"-slow"))
 	defer running.Close()
 	claim := claimHeader + ": " + <-arrived
-	refused(f, "nested_proxy", marked("slow", "SEKRIT", markedKey+"-slow", claim))
-	refused(f, "in_progress", marked("slow", "SEKRIT2", markedKey+"-slow", claim))
-	refused(f, "in_progress", marked("slow", "SEKRIT", markedKey+"-slow", claimHeader+": SEKRIT"))
-	refused(newFront(t, hasty), "upstream_timeout", marked("slow", "SEKRIT", markedKey))
+	wantRejected(f, "nested_proxy", marked("slow", "SEKRIT", markedKey+"-slow", claim))
+	wantRejected(f, "in_progress", marked("slow", "SEKRIT2", markedKey+"-slow", claim))
+	wantRejected(f, "in_progress", marked("slow", "SEKRIT", markedKey+"-slow", claimHeader+": SEKRIT"))
+	wantRejected(newTestProxy(t, shortTimeout), "upstream_timeout", marked("slow", "SEKRIT", markedKey))
 	close(proceed)
-	f.active.requests.Wait(t.Context()) // or the end of this request waits for the store that is down
+	f.active.requests.Wait(t.Context()) // let the slow request finish before the store goes down
 
 	id := policy.Scope{Route: f.options.Routes[0].Name}.ID("SEKRIT-unreadable")
 	if _, _, err := o.Store.Swap(t.Context(), id, driver.Version{}, driver.Entry{State: driver.Recorded, Token: "x", TTL: time.Hour, Data: []byte("SEKRIT")}); err != nil {
 		t.Fatal(err)
 	}
-	refused(f, "record_unreadable", marked("x", "SEKRIT", markedKey+"-unreadable"))
+	wantRejected(f, "record_unreadable", marked("x", "SEKRIT", markedKey+"-unreadable"))
 	down.Store(true)
-	refused(f, "store_unavailable", marked("x", "SEKRIT", markedKey))
+	wantRejected(f, "store_unavailable", marked("x", "SEKRIT", markedKey))
 	if len(seen) != len(policy.Reasons()) {
-		t.Errorf("only %d reasons were seen", len(seen))
+		t.Errorf("triggered %d reasons, want %d", len(seen), len(policy.Reasons()))
 	}
 }

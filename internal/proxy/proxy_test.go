@@ -23,9 +23,9 @@ import (
 	"idemproxy/internal/store/memstore"
 )
 
-// A front is a whole proxy over HTTP, with a store in memory. What its clients send as SEKRIT is
-// in no log.
-type front struct {
+// A testProxy is a Proxy behind an HTTP test server, with an in-memory store. The test fails if the
+// marker SEKRIT, which stands for client data, appears in the log.
+type testProxy struct {
 	*testing.T
 	*Proxy
 	server *httptest.Server
@@ -41,7 +41,7 @@ func options(url string, rules ...policy.Rule) Options {
 	return o
 }
 
-func newFront(t *testing.T, o Options) *front {
+func newTestProxy(t *testing.T, o Options) *testProxy {
 	t.Helper()
 	core, logs := observer.New(zap.DebugLevel)
 	o.Log = zap.New(core)
@@ -49,7 +49,7 @@ func newFront(t *testing.T, o Options) *front {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &front{t, p, httptest.NewUnstartedServer(p), logs}
+	f := &testProxy{t, p, httptest.NewUnstartedServer(p), logs}
 	f.server.Config = p.server.Main
 	f.server.Start()
 	t.Cleanup(func() {
@@ -57,22 +57,22 @@ func newFront(t *testing.T, o Options) *front {
 		p.forwarder.upstream.Close()
 		o.Store.Close()
 		if text := strings.ToUpper(fmt.Sprint(logs.All())); strings.Contains(text, "SEKRIT") {
-			t.Errorf("the log has what a client sent: %s", text)
+			t.Errorf("the log contains client data: %s", text)
 		}
 	})
 	return f
 }
 
-// finish waits until all requests have ended, and what goes on after them.
-func (f *front) finish() {
+// finish stops the server and waits for all requests and background tasks.
+func (f *testProxy) finish() {
 	f.server.Close()
 	f.stop()
 	f.active.requests.Wait(context.Background())
 	f.active.background.Wait(context.Background())
 }
 
-// dial sends bytes as they are, on a connection of their own.
-func (f *front) dial(request string) *net.TCPConn {
+// dial opens a new connection and writes a raw request to it.
+func (f *testProxy) dial(request string) *net.TCPConn {
 	f.Helper()
 	c, err := net.Dial("tcp", f.server.Listener.Addr().String())
 	if err != nil {
@@ -85,8 +85,8 @@ func (f *front) dial(request string) *net.TCPConn {
 	return c.(*net.TCPConn)
 }
 
-// send sends bytes as they are, and returns the response and its body.
-func (f *front) send(request string) (*http.Response, string) {
+// send sends a raw request, and returns the response and its body.
+func (f *testProxy) send(request string) (*http.Response, string) {
 	f.Helper()
 	c := f.dial(request)
 	defer c.Close()
@@ -101,14 +101,15 @@ func (f *front) send(request string) (*http.Response, string) {
 	return res, string(body)
 }
 
-// post is a request with a key, and with the same text as its body.
+// post returns a raw POST request that uses key as both its idempotency key and its body.
 func post(path, key string, header ...string) string {
 	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nIdempotency-Key: %s\r\n%sContent-Length: %d\r\n\r\n%s",
 		path, key, strings.Join(append(header, ""), "\r\n"), len(key), key)
 }
 
-// postOverHTTP2 sends a request with a key on a connection of its own, and returns the response's status.
-func (f *front) postOverHTTP2(path, key, body string) int {
+// postOverHTTP2 sends a request with a key on a new HTTP/2 connection, and returns the response
+// status.
+func (f *testProxy) postOverHTTP2(path, key, body string) int {
 	f.Helper()
 	client := &http.Client{Transport: &http.Transport{Protocols: new(http.Protocols)}}
 	client.Transport.(*http.Transport).Protocols.SetUnencryptedHTTP2(true)
@@ -126,7 +127,7 @@ func (f *front) postOverHTTP2(path, key, body string) int {
 	return res.StatusCode
 }
 
-// serve serves an upstream for one test, and returns its URL.
+// serve starts an upstream for the duration of the test, and returns its URL.
 func serve(t *testing.T, handle http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(handle)
@@ -134,8 +135,8 @@ func serve(t *testing.T, handle http.HandlerFunc) string {
 	return s.URL
 }
 
-// counted are the series that begin with one of these names and are not 0.
-func (f *front) counted(names ...string) string {
+// metrics returns the nonzero series whose names start with one of names, joined by semicolons.
+func (f *testProxy) metrics(names ...string) string {
 	w := httptest.NewRecorder()
 	f.options.Metrics.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
 	var found []string
@@ -163,7 +164,7 @@ func (s *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Versio
 	return s.swap(id, next, swap)
 }
 
-// ruleFor is the default rule for a path, named by it.
+// ruleFor returns a default rule whose name and path are path, with the given changes applied.
 func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
 	r := policy.DefaultRule()
 	r.Name, r.Path = path, path

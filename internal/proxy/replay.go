@@ -173,13 +173,13 @@ func resume(ctx context.Context, recording *dedup.Recording, last string) (rest 
 		defer cancel()
 		ctx = limited
 	}
-	probe, search := recording.Clone(), sse.Search{ID: last}
+	probe, finder := recording.Clone(), sse.Finder{ID: last}
 	for {
 		piece, err := probe.Next(ctx)
 		if err != nil {
 			return nil, recording
 		}
-		if at, found := search.End(piece); found {
+		if at, found := finder.Scan(piece); found {
 			return piece[at:], probe
 		}
 	}

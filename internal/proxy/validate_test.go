@@ -9,9 +9,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// sent parses a request as the server does, from a request line without its version and
+// parseRequest builds a server-side request from a request line, without the HTTP version, and
 // header lines.
-func sent(t testing.TB, line string, headers ...string) *http.Request {
+func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
 	t.Helper()
 	r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\n" + strings.Join(headers, "\r\n") + "\r\n\r\n")))
 	if err != nil {
@@ -47,12 +47,12 @@ func TestSpoofedHeaders(t *testing.T) {
 		{[]string{"X-Request_Id: r"}, true},
 		{[]string{"X_Other: o", "Idempotency-Keys: a", "IdempotencyKey: a", "Authorization_: x"}, false},
 	} {
-		if got := newRuleHeaders(&rule).spoofedIn(sent(t, "POST /x", tc.headers...).Header); got != tc.want {
-			t.Errorf("%q: spoofed %v, want %v", tc.headers, got, tc.want)
+		if got := newRuleHeaders(&rule).spoofedIn(parseRequest(t, "POST /x", tc.headers...).Header); got != tc.want {
+			t.Errorf("%q: spoofedIn = %v, want %v", tc.headers, got, tc.want)
 		}
 	}
 	plain := ruleFor("/x")
 	if newRuleHeaders(&plain).spoofedIn(http.Header{"": {"a"}, "_": {"a"}}) {
-		t.Error("headers that the rule does not name count as spoofed")
+		t.Error("headers unrelated to the rule were reported as spoofed")
 	}
 }

@@ -48,7 +48,7 @@ func guarded(reading string) bool {
 func TestReadings(t *testing.T) {
 	t.Parallel()
 	servers := readers(t)
-	const table = "../../internal/proxy/testdata/readings.txt"
+	const table = "../../internal/proxy/router/testdata/normalizations.txt"
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		writeReadings(t, table, servers)
 	}

@@ -20,52 +20,53 @@ type Condition struct {
 	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration
 }
 
-// knownStoreErrors are what errors of Redis and PostgreSQL contain, and what that means.
-var knownStoreErrors = []struct{ text, means string }{
-	{"WRONGPASS", "the store refuses the login"},
-	{"NOAUTH", "the store refuses the login"},
-	{"SQLSTATE 28", "the store refuses the login"},
-	{"NOPERM", "the store's user may not do what is needed"},
-	{"SQLSTATE 42501", "the store's user may not do what is needed"},
-	{"READONLY", "the store takes no writes"},
-	{"SQLSTATE 25006", "the store takes no writes"},
+// knownStoreErrors maps substrings of Redis and PostgreSQL errors to descriptions for operators.
+var knownStoreErrors = []struct{ text, description string }{
+	{"WRONGPASS", "store authentication failed"},
+	{"NOAUTH", "store authentication failed"},
+	{"SQLSTATE 28", "store authentication failed"},
+	{"NOPERM", "the store user lacks required permissions"},
+	{"SQLSTATE 42501", "the store user lacks required permissions"},
+	{"READONLY", "the store is read-only"},
+	{"SQLSTATE 25006", "the store is read-only"},
 	{"LOADING", "the store is still starting"},
 	{"SQLSTATE 57P03", "the store is still starting"},
 }
 
-// describeStoreError says in a few words why the store can't be used. The error itself is for the log: it
-// has addresses, and words of servers.
+// describeStoreError summarizes why the store is unavailable. The full error belongs only in the
+// log, because it may contain addresses and server messages.
 func describeStoreError(err error) string {
 	if errors.Is(err, driver.ErrFull) {
 		return "the store is full"
 	}
 	if errors.Is(err, driver.ErrUnsafe) {
-		return "the store may lose claims; the proxy's log says why"
+		return "the store may lose claims; see the proxy's log for details"
 	}
-	for _, reply := range knownStoreErrors {
-		if strings.Contains(err.Error(), reply.text) {
-			return reply.means
+	for _, known := range knownStoreErrors {
+		if strings.Contains(err.Error(), known.text) {
+			return known.description
 		}
 	}
-	if why := describeNetworkError(err); why != "" {
-		return "the store can't be reached: " + why
+	if detail := describeNetworkError(err); detail != "" {
+		return "the store is unreachable: " + detail
 	}
-	return "the store can't be used; the proxy's log says why"
+	return "the store is unavailable; see the proxy's log for details"
 }
 
-// describeNetworkError says in a few words why a server can't be reached, if the error tells.
+// describeNetworkError summarizes a network error without addresses. It returns "" for other
+// errors.
 func describeNetworkError(err error) string {
 	if _, ok := errors.AsType[*net.DNSError](err); ok {
-		return "its host name is not found"
+		return "DNS lookup failed"
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "its certificate is not trusted"
+		return "TLS certificate verification failed"
 	}
-	if number, ok := errors.AsType[syscall.Errno](err); ok {
-		return number.Error()
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		return errno.Error()
 	}
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-		return "no response in time"
+		return "timed out"
 	}
 	return ""
 }

@@ -6,9 +6,10 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config is the listener for probes and metrics. Nothing on it changes anything.
+// Config configures the admin listener, which serves health probes and metrics. All of its
+// endpoints are read-only.
 type Config struct {
-	// Listen is the address; empty means no admin listener.
+	// Listen is the address of the admin listener. An empty value disables it.
 	Listen string `yaml:"listen"`
 	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With startup, an instance that has a
 	// fail-closed route is unready until it has reached the store once. With true, it is unready during every
@@ -32,18 +33,18 @@ func (r *StoreRequirement) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// DefaultConfig has the defaults of the admin section.
+// DefaultConfig returns the defaults for the admin section.
 func DefaultConfig() Config {
 	return Config{Listen: ":9090", ReadyRequiresStore: RequireStoreAtStartup}
 }
 
-// Validate returns what is wrong with the admin section.
+// Validate returns all validation errors in the admin section.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
+	var errs setting.Errors
 	if c.Listen != "" {
-		f.RequireListenAddress("listen", c.Listen, `":9090" or "127.0.0.1:9090"`)
+		errs.RequireListenAddress("listen", c.Listen, `":9090" or "127.0.0.1:9090"`)
 	}
 	requirements := []StoreRequirement{RequireStoreAtStartup, RequireStoreAlways, RequireStoreNever}
-	f.Require(slices.Contains(requirements, c.ReadyRequiresStore), "ready_requires_store", "must be startup, true or false")
-	return f
+	errs.Require(slices.Contains(requirements, c.ReadyRequiresStore), "ready_requires_store", "must be startup, true or false")
+	return errs
 }

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Handler serves probes and metrics. Nothing on it changes anything.
+// Handler returns the admin handler, which serves the read-only probe and metrics endpoints.
 func (m *Monitor) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", m.options.Metrics.Handler())
-	mux.HandleFunc("GET /healthz", alive) // while the process lives, whatever the store does
+	mux.HandleFunc("GET /healthz", alive) // liveness does not depend on the store
 	mux.HandleFunc("GET /livez", alive)
 	mux.HandleFunc("GET /startupz", alive)
 	mux.HandleFunc("GET /readyz", m.ready)

@@ -31,11 +31,11 @@ func newMonitor(store driver.Store, log *zap.Logger) (*Monitor, context.CancelFu
 	}), stop
 }
 
-// withSickStore runs fn in a synctest bubble, with a Monitor whose store has the given latency.
-func withSickStore(t *testing.T, takes time.Duration, fn func(*testing.T, *Monitor, *sickStore, *observer.ObservedLogs)) {
+// withSlowStore runs fn in a synctest bubble, with a Monitor whose store has the given latency.
+func withSlowStore(t *testing.T, latency time.Duration, fn func(*testing.T, *Monitor, *slowStore, *observer.ObservedLogs)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &sickStore{Store: memstore.Open(memstore.DefaultConfig()), takes: takes}
+		s := &slowStore{Store: memstore.Open(memstore.DefaultConfig()), latency: latency}
 		defer s.Close()
 		core, logs := observer.New(zap.InfoLevel)
 		m, stop := newMonitor(s, zap.New(core))
@@ -59,25 +59,25 @@ func probe(t *testing.T, change func(*Monitor), replace func(driver.Store) drive
 	m, stop := newMonitor(replace(store), zap.NewNop())
 	defer stop()
 	change(m)
-	w, began := httptest.NewRecorder(), time.Now()
+	w, start := httptest.NewRecorder(), time.Now()
 	m.Handler().ServeHTTP(w, httptest.NewRequest(method, path, nil))
-	return w.Code, w.Body.String(), time.Since(began)
+	return w.Code, w.Body.String(), time.Since(start)
 }
 
-// A sickStore takes its time, and fails if it is told to.
-type sickStore struct {
+// A slowStore delays every Swap, and returns an error while fails is set.
+type slowStore struct {
 	driver.Store
-	takes  time.Duration
-	fails  atomic.Bool
-	probes atomic.Int64
+	latency time.Duration
+	fails   atomic.Bool
+	probes  atomic.Int64
 }
 
-func (s *sickStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *slowStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.State == driver.Claimed {
 		s.probes.Add(1)
 	}
 	select {
-	case <-time.After(s.takes):
+	case <-time.After(s.latency):
 	case <-ctx.Done():
 		return driver.Entry{}, false, ctx.Err()
 	}
@@ -87,95 +87,95 @@ func (s *sickStore) Swap(ctx context.Context, id driver.ID, seen driver.Version,
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
-func metric(m *Monitor, line string) bool {
+func hasMetric(m *Monitor, line string) bool {
 	w := httptest.NewRecorder()
 	m.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
 	return strings.Contains(w.Body.String(), "\n"+line+"\n")
 }
 
-// TestManyAskAtOnce, of a store that is slow or hangs: each gets a response in a second, and the store
-// has one probe at a time.
-func TestManyAskAtOnce(t *testing.T) {
-	for takes, want := range map[time.Duration]int{250 * time.Millisecond: 200, time.Hour: 503} {
-		withSickStore(t, takes, func(t *testing.T, m *Monitor, s *sickStore, _ *observer.ObservedLogs) {
-			var asking sync.WaitGroup
+// Concurrent readiness checks share one probe, and each completes within a second even if the store
+// is slow or hung.
+func TestConcurrentReadinessChecks(t *testing.T) {
+	for latency, want := range map[time.Duration]int{250 * time.Millisecond: 200, time.Hour: 503} {
+		withSlowStore(t, latency, func(t *testing.T, m *Monitor, s *slowStore, _ *observer.ObservedLogs) {
+			var wg sync.WaitGroup
 			for range 50 {
-				asking.Go(func() {
-					w, began := httptest.NewRecorder(), time.Now()
+				wg.Go(func() {
+					w, start := httptest.NewRecorder(), time.Now()
 					m.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
-					if took := time.Since(began); w.Code != want || took >= time.Second {
-						t.Errorf("a store that takes %v: %d after %v", takes, w.Code, took)
+					if elapsed := time.Since(start); w.Code != want || elapsed >= time.Second {
+						t.Errorf("store latency %v: got status %d after %v, want %d within 1s", latency, w.Code, elapsed, want)
 					}
 				})
 			}
-			asking.Wait()
+			wg.Wait()
 			if n := s.probes.Load(); n != 1 {
-				t.Errorf("a store that takes %v: %d probes", takes, n)
+				t.Errorf("store latency %v: got %d probes, want 1", latency, n)
 			}
 		})
 	}
 }
 
-// TestStoreIsWatched once a second, by however many requests that is asked for, until it can be used.
-func TestStoreIsWatched(t *testing.T) {
-	withSickStore(t, 0, func(t *testing.T, m *Monitor, s *sickStore, logs *observer.ObservedLogs) {
+// However often WatchStore is called, the store is probed once per second until it recovers.
+func TestWatchStore(t *testing.T) {
+	withSlowStore(t, 0, func(t *testing.T, m *Monitor, s *slowStore, logs *observer.ObservedLogs) {
 		fail := func(seconds int) int64 {
-			before := s.probes.Load()
+			prev := s.probes.Load()
 			for range seconds * 100 {
 				m.WatchStore()
 				time.Sleep(10 * time.Millisecond)
 			}
-			return s.probes.Load() - before
+			return s.probes.Load() - prev
 		}
 		if n := fail(10); n > 11 {
-			t.Errorf("%d probes in 10 s of a store that works", n)
+			t.Errorf("healthy store: got %d probes in 10s, want at most 11", n)
 		}
 		s.fails.Store(true)
-		began := time.Now()
-		if n := fail(10); n < 9 || n > 11 || !metric(m, "idemproxy_not_ready 1") {
-			t.Errorf("%d probes in 10 s of a store that fails", n)
+		start := time.Now()
+		if n := fail(10); n < 9 || n > 11 || !hasMetric(m, "idemproxy_not_ready 1") {
+			t.Errorf("failing store: got %d probes in 10s, want 9 to 11 and idemproxy_not_ready 1", n)
 		}
-		if ready, all := m.Conditions(); ready || len(all) != 1 || all[0].Detail != "the store takes no writes" || all[0].Since.Sub(began) > time.Second {
-			t.Errorf("ready: %v, troubles: %v", ready, all)
+		if ready, all := m.Conditions(); ready || len(all) != 1 || all[0].Detail != "the store is read-only" || all[0].Since.Sub(start) > time.Second {
+			t.Errorf("got ready = %v with conditions %v, want unready with a read-only store", ready, all)
 		}
 		s.fails.Store(false)
-		time.Sleep(5 * time.Second) // nobody asks any more
-		if !metric(m, "idemproxy_not_ready 0") || m.watching.Load() != 0 {
-			t.Error("it is not known that the store works again")
+		time.Sleep(5 * time.Second) // polling must continue without further WatchStore calls
+		if !hasMetric(m, "idemproxy_not_ready 0") || m.watching.Load() != 0 {
+			t.Error("the monitor did not notice that the store recovered")
 		}
 		if logs.Len() != 2 {
-			t.Errorf("the log has %v", logs.All())
+			t.Errorf("got log %v, want 2 entries", logs.All())
 		}
 	})
 }
 
-// TestDrainingDuringAProbe: a probe that ends well does not make a replica ready that drains.
-func TestDrainingDuringAProbe(t *testing.T) {
-	withSickStore(t, 100*time.Millisecond, func(t *testing.T, m *Monitor, _ *sickStore, _ *observer.ObservedLogs) {
+// A successful probe must not make a draining instance ready again.
+func TestDrainDuringProbe(t *testing.T) {
+	withSlowStore(t, 100*time.Millisecond, func(t *testing.T, m *Monitor, _ *slowStore, _ *observer.ObservedLogs) {
 		go m.WatchStore()
 		time.Sleep(50 * time.Millisecond)
 		m.Drain()
 		time.Sleep(time.Second)
-		if !metric(m, "idemproxy_not_ready 1") {
-			t.Error("it is ready by its metric")
+		if !hasMetric(m, "idemproxy_not_ready 1") {
+			t.Error("idemproxy_not_ready is not 1 while draining")
 		}
 	})
 }
 
 func TestHungStoreDoesNotDelayReadiness(t *testing.T) {
-	withSickStore(t, time.Hour, func(t *testing.T, m *Monitor, _ *sickStore, _ *observer.ObservedLogs) {
+	withSlowStore(t, time.Hour, func(t *testing.T, m *Monitor, _ *slowStore, _ *observer.ObservedLogs) {
 		m.options.ReadyRequiresStore = RequireStoreAtStartup
 		m.storeHealth.Store(&storeHealth{started: true})
-		w, began := httptest.NewRecorder(), time.Now()
+		w, start := httptest.NewRecorder(), time.Now()
 		m.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
-		if took := time.Since(began); w.Code != 200 || took > advisoryWait {
-			t.Errorf("status %d after %v", w.Code, took)
+		if elapsed := time.Since(start); w.Code != 200 || elapsed > advisoryWait {
+			t.Errorf("got status %d after %v, want 200 within %v", w.Code, elapsed, advisoryWait)
 		}
 		time.Sleep(probeTimeout) // let the probe finish
 	})
 }
 
-// A hangingStore responds only when it must.
+// A hangingStore blocks until the context is done.
 type hangingStore struct{ driver.Store }
 
 func (hangingStore) Swap(ctx context.Context, _ driver.ID, _ driver.Version, _ driver.Entry) (driver.Entry, bool, error) {
@@ -188,7 +188,7 @@ func TestAdmin(t *testing.T) {
 	fails := func(s driver.Store) driver.Store {
 		return failingStore{s}
 	}
-	nothing := func(*Monitor) {}
+	unchanged := func(*Monitor) {}
 	draining := func(m *Monitor) { m.draining.Store(new(time.Time)) }
 	storeless := func(m *Monitor) { m.options.ReadyRequiresStore = RequireStoreNever }
 	for name, tc := range map[string]struct {
@@ -198,30 +198,30 @@ func TestAdmin(t *testing.T) {
 		status       int
 		body         string
 	}{
-		"healthz":                {"GET", "/healthz", fails, draining, 200, "ok\n"},
-		"livez":                  {"GET", "/livez", fails, nothing, 200, "ok\n"},
-		"startupz":               {"GET", "/startupz", fails, nothing, 200, "ok\n"},
-		"readyz":                 {"GET", "/readyz?verbose", works, nothing, 200, "ready\n"},
-		"HEAD":                   {"HEAD", "/readyz", works, nothing, 200, "ready\n"},
-		"store fails":            {"GET", "/readyz", fails, nothing, 503, "not ready: the store can't be used; the proxy's log says why\n"},
-		"store not required":     {"GET", "/readyz", fails, storeless, 200, "ready\n"},
-		"draining":               {"GET", "/readyz", works, draining, 503, "not ready: it is draining, and serves on; only a restart makes it ready again\n"},
-		"no pprof":               {"GET", "/debug/pprof/", works, nothing, 404, "404 page not found\n"},
-		"nothing can be changed": {"POST", "/readyz", works, nothing, 405, "Method Not Allowed\n"},
+		"healthz":            {"GET", "/healthz", fails, draining, 200, "ok\n"},
+		"livez":              {"GET", "/livez", fails, unchanged, 200, "ok\n"},
+		"startupz":           {"GET", "/startupz", fails, unchanged, 200, "ok\n"},
+		"readyz":             {"GET", "/readyz?verbose", works, unchanged, 200, "ready\n"},
+		"HEAD":               {"HEAD", "/readyz", works, unchanged, 200, "ready\n"},
+		"store fails":        {"GET", "/readyz", fails, unchanged, 503, "not ready: the store is unavailable; see the proxy's log for details\n"},
+		"store not required": {"GET", "/readyz", fails, storeless, 200, "ready\n"},
+		"draining":           {"GET", "/readyz", works, draining, 503, "not ready: the instance is draining; it keeps serving, but stays unready until it is restarted\n"},
+		"no pprof":           {"GET", "/debug/pprof/", works, unchanged, 404, "404 page not found\n"},
+		"POST not allowed":   {"POST", "/readyz", works, unchanged, 405, "Method Not Allowed\n"},
 	} {
 		if status, body, _ := probe(t, tc.change, tc.store, tc.method, tc.path); status != tc.status || body != tc.body {
-			t.Errorf("%s: %d %q, want %d %q", name, status, body, tc.status, tc.body)
+			t.Errorf("%s: got %d %q, want %d %q", name, status, body, tc.status, tc.body)
 		}
 	}
 }
 
-// TestReadyInTime: a probe is given a second, and a store that hangs must not make it fail for
-// another reason than the store.
-func TestReadyInTime(t *testing.T) {
+// Kubernetes probes time out after one second by default, so /readyz must report a hung store
+// before then.
+func TestHungStoreFailsReadinessInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hangs := func(s driver.Store) driver.Store { return hangingStore{s} }
-		if status, _, took := probe(t, func(*Monitor) {}, hangs, "GET", "/readyz"); status != 503 || took >= time.Second || took < time.Second/2 {
-			t.Errorf("status %d after %v", status, took)
+		if status, _, elapsed := probe(t, func(*Monitor) {}, hangs, "GET", "/readyz"); status != 503 || elapsed >= time.Second || elapsed < time.Second/2 {
+			t.Errorf("got status %d after %v, want 503 after 0.5s to 1s", status, elapsed)
 		}
 	})
 }

@@ -76,11 +76,12 @@ func (m *Monitor) requiresStore() bool {
 }
 
 const (
-	// probeTimeout bounds a probe of the store; Kubernetes' own default for a probe is a second.
+	// probeTimeout limits a store probe. It is just under Kubernetes' default probe timeout of one
+	// second.
 	probeTimeout = 900 * time.Millisecond
-	// probeInterval is how long a failure holds without another probe.
+	// probeInterval is how long a failed probe's result is cached.
 	probeInterval = time.Second
-	// outageCooldown is the time without a refusal after which an episode is over.
+	// outageCooldown is how long an outage lasts after the most recent failure.
 	outageCooldown = 15 * time.Second
 )
 
@@ -88,13 +89,13 @@ const (
 type storeHealth struct {
 	probed time.Time
 	err    error
-	since  time.Time // when it began to fail; zero while it does not
+	since  time.Time // start of the current outage; zero if err is nil
 	// started is set once the store has been reached, or was not needed. It is never cleared.
 	started bool
 }
 
-// checkStore says whether requests can use the store, and since when they can't. Whoever asks during a
-// probe gets what that finds.
+// checkStore probes the store, unless a probe failed recently. If the store is unavailable, it
+// returns the error and the start of the outage. Concurrent callers share one probe.
 func (m *Monitor) checkStore() (since time.Time, err error) {
 	h := m.storeHealth.Load()
 	if h == nil || h.err == nil || time.Since(h.probed) >= probeInterval {
@@ -105,35 +106,36 @@ func (m *Monitor) checkStore() (since time.Time, err error) {
 }
 
 func (m *Monitor) probeStore() *storeHealth {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // the result is for others too
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // shared, so not tied to any caller's context
 	defer cancel()
 	h := &storeHealth{err: m.options.Probe(ctx), probed: time.Now()}
-	before := m.storeHealth.Load()
+	prev := m.storeHealth.Load()
 	h.started = h.err == nil || errors.Is(h.err, driver.ErrFull) || !m.requiresStore()
-	failed := before != nil && before.err != nil
+	failed := prev != nil && prev.err != nil
 	switch {
 	case h.err == nil && failed:
-		m.options.Log.Info("the store can be used again")
+		m.options.Log.Info("store recovered")
 	case h.err != nil && failed:
-		h.since = before.since
+		h.since = prev.since
 	case h.err != nil:
 		h.since = h.probed
 		m.WatchStore()
 	}
-	if h.err != nil && (!failed || describeStoreError(h.err) != describeStoreError(before.err)) {
-		m.options.Log.Warn("the store can't be used", zap.Error(h.err))
+	if h.err != nil && (!failed || describeStoreError(h.err) != describeStoreError(prev.err)) {
+		m.options.Log.Warn("store unavailable", zap.Error(h.err))
 	}
 	m.storeHealth.Store(h)
 	m.options.Metrics.StoreAvailable(h.err == nil)
 	m.options.Metrics.Ready(h.err == nil || !m.requiresStore())
-	if m.draining.Load() != nil { // perhaps since a moment ago
+	if m.draining.Load() != nil { // checked last, in case Drain ran concurrently
 		m.options.Metrics.Ready(false)
 	}
 	return h
 }
 
-// WatchStore probes the store each second until it can be used. Whoever could not use it calls this, so
-// that it is known since when.
+// WatchStore starts probing the store once per second in the background, until it is available.
+// Call it after a store operation fails, so that the start of the outage is recorded. It does not
+// block.
 func (m *Monitor) WatchStore() {
 	if m.watching.Add(1) != 1 {
 		return
@@ -153,22 +155,23 @@ func (m *Monitor) WatchStore() {
 	})
 }
 
-// An outage is a time in which requests are refused for one reason.
+// An outage is a period during which requests keep failing for the same reason.
 type outage struct {
 	since, last time.Time
-	why         string
+	detail      string
 }
 
-func recordOutage(in *atomic.Pointer[outage], why string) {
+func recordOutage(in *atomic.Pointer[outage], detail string) {
 	now := time.Now()
-	next := &outage{now, now, why}
-	if before := in.Load(); before != nil && now.Sub(before.last) < outageCooldown {
-		next.since = before.since
+	next := &outage{now, now, detail}
+	if prev := in.Load(); prev != nil && now.Sub(prev.last) < outageCooldown {
+		next.since = prev.since
 	}
 	in.Store(next)
 }
 
-// Conditions returns what is wrong now, the worst first, and whether the replica is ready all the same.
+// Conditions reports whether the instance is ready, and returns its current health conditions, most
+// severe first. It probes the store, so it may block for up to a second.
 func (m *Monitor) Conditions() (ready bool, all []Condition) {
 	ready = true
 	if since := m.draining.Load(); since != nil {
@@ -182,19 +185,19 @@ func (m *Monitor) Conditions() (ready bool, all []Condition) {
 	return ready, append(all, m.nonFatalConditions()...)
 }
 
-// drainingDetail says how a drain ends, since nobody can take it back.
-const drainingDetail = "it is draining, and serves on; only a restart makes it ready again"
+// drainingDetail mentions the restart because a drain cannot be undone.
+const drainingDetail = "the instance is draining; it keeps serving, but stays unready until it is restarted"
 
-// nonFatalConditions are the troubles of a replica that is ready.
+// nonFatalConditions returns the conditions that never affect readiness.
 func (m *Monitor) nonFatalConditions() (all []Condition) {
 	if e := m.unreachable.Load(); e != nil && time.Since(e.last) < outageCooldown {
-		all = append(all, Condition{Code: "upstream", Since: e.since, Detail: e.why})
+		all = append(all, Condition{Code: "upstream", Since: e.since, Detail: e.detail})
 	}
-	if during := m.options.Gate.Current(); during != nil {
-		all = append(all, Condition{Code: "paused", Since: during.Start, Detail: fmt.Sprintf("a pause keeps new requests from the service, for %v at most", during.Limit)})
+	if p := m.options.Gate.Current(); p != nil {
+		all = append(all, Condition{Code: "paused", Since: p.Start, Detail: fmt.Sprintf("new requests are paused for up to %v", p.Limit)})
 	}
 	if e := m.overload.Load(); e != nil && time.Since(e.last) < outageCooldown {
-		all = append(all, Condition{Code: "overloaded", Since: e.since, Detail: e.why})
+		all = append(all, Condition{Code: "overloaded", Since: e.since, Detail: e.detail})
 	}
 	return all
 }

@@ -9,11 +9,12 @@ import (
 	"time"
 )
 
-// MinProgress is what a client must send or take within a timeout, in bytes, to be given the same time
-// again: 32 KiB a minute, so that one that moves 1 KiB a second on average is safe.
+// MinProgress returns the number of bytes that a client must send or receive within timeout for the
+// timeout to restart. The rate is 32 KiB per minute, so a client that averages 1 KiB/s never times
+// out.
 func MinProgress(timeout time.Duration) int { return max(1, int(timeout.Minutes()*(32<<10))) }
 
-// minRateListener makes TCP connections that wait for a client only while it takes something.
+// A minRateListener wraps each accepted TCP connection in a minRateConn.
 type minRateListener struct {
 	net.Listener
 	timeout time.Duration
@@ -31,8 +32,8 @@ func (l minRateListener) Accept() (net.Conn, error) {
 	return minRateConn{c, l.timeout, l.closed, l.tls}, nil
 }
 
-// minRateConn is a connection on which a write fails when the client makes no progress. Waiting
-// between writes is not bounded: an event stream may be silent.
+// A minRateConn fails a write if the client reads more slowly than the minimum rate; see
+// MinProgress. The time between writes is not limited, because an SSE stream may be idle.
 type minRateConn struct {
 	net.Conn
 	timeout time.Duration
@@ -61,10 +62,12 @@ func (c minRateConn) Write(p []byte) (int, error) {
 	}
 }
 
-// CloseWrite passes on what net/http asks of a connection that it hands over.
+// CloseWrite half-closes the connection. net/http and ReverseProxy detect this method by type
+// assertion.
 func (c minRateConn) CloseWrite() error { return c.Conn.(*net.TCPConn).CloseWrite() }
 
-// LocalAddr is in the context of each request, so that resetOnAbort finds the connection.
+// LocalAddr implements net.Conn. net/http stores the result in each request's context, which is how
+// ResetOnAbort finds the connection.
 func (c minRateConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c.Conn.(*net.TCPConn)} }
 
 type connAddr struct {
@@ -72,8 +75,8 @@ type connAddr struct {
 	conn *net.TCPConn
 }
 
-// ResetOnAbort calls serve, and resets the connection of an HTTP/1.0 client if serve panics or the process
-// is killed. Such a client takes an orderly close for the end of the response.
+// ResetOnAbort calls serve, and resets the connection of an HTTP/1.0 client if serve panics or the
+// process is killed. Such a client would mistake an orderly close for the end of the response.
 func ResetOnAbort(r *http.Request, serve func()) {
 	addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr)
 	if !ok || r.ProtoAtLeast(1, 1) {
@@ -95,8 +98,8 @@ func ResetOnAbort(r *http.Request, serve func()) {
 	_ = addr.conn.SetLinger(-1)
 }
 
-// breakTLS sends an invalid TLS record. With OpenSSL 3, nginx takes even a reset without close_notify for
-// the regular end of a response, but it does report a record that fails to decrypt.
+// breakTLS sends an invalid TLS record. With OpenSSL 3, nginx treats even a reset without
+// close_notify as the normal end of a response, but it does report a record that fails to decrypt.
 func breakTLS(conn *net.TCPConn) {
 	record := [5 + 32]byte{23, 3, 3, 0, 32} // application data (RFC 8446, section 5.2)
 	_ = conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))

@@ -9,18 +9,19 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// TLS are the certificates of the listener, in PEM. Renewed files are taken up
-// without a restart.
+// TLS configures HTTPS on the main listener. Renewed files are reloaded without a restart.
 type TLS struct {
-	// CertFile is the certificate, followed by the intermediate ones, in PEM.
+	// CertFile is a PEM file with the server certificate, followed by any intermediate
+	// certificates.
 	CertFile string `yaml:"cert_file"`
-	// KeyFile is its key.
+	// KeyFile is a PEM file with the certificate's private key.
 	KeyFile string `yaml:"key_file"`
-	// ClientCAFile is a file with the authorities of client certificates, which are then required.
+	// ClientCAFile is a PEM file with the CAs that issue client certificates. If it is set, every
+	// client must present a valid certificate (mutual TLS).
 	ClientCAFile string `yaml:"client_ca_file"`
 }
 
-// serverTLS returns the TLS of the listener, nil for plain HTTP.
+// serverTLS returns the main listener's TLS configuration, or nil for plain HTTP.
 func serverTLS(c TLS, report livefile.Reporter) (*tls.Config, error) {
 	if c.CertFile == "" {
 		return nil, nil
@@ -44,9 +45,9 @@ func serverTLS(c TLS, report livefile.Reporter) (*tls.Config, error) {
 	config.ClientAuth = tls.RequireAndVerifyClientCert
 	config.ClientCAs = pool.Get()
 	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		now := config.Clone()
-		now.ClientCAs, now.GetConfigForClient = pool.Get(), nil
-		return now, nil
+		current := config.Clone()
+		current.ClientCAs, current.GetConfigForClient = pool.Get(), nil
+		return current, nil
 	}
 	return config, nil
 }

@@ -6,8 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// limitUnsent lets the kernel hold little that the client has no room for yet. Otherwise it takes
-// megabytes, and then nothing until a third of them is sent: a slow client seems to take nothing.
+// limitUnsent limits the unsent data that the kernel buffers for c. By default, Linux buffers
+// megabytes and then blocks writes until a third of the buffer has drained, which makes a slow
+// client look stalled.
 func limitUnsent(c *net.TCPConn) {
 	if socket, err := c.SyscallConn(); err == nil {
 		_ = socket.Control(func(fd uintptr) {

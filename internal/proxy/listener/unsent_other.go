@@ -4,5 +4,5 @@ package listener
 
 import "net"
 
-// limitUnsent does nothing: other systems hold less.
+// limitUnsent is a no-op, because other systems have smaller send buffers than Linux.
 func limitUnsent(*net.TCPConn) {}

@@ -38,9 +38,9 @@ type Pause struct {
 // Current returns the active pause, or nil.
 func (g *Gate) Current() *Pause { return g.current.Load() }
 
-// Pause closes the gate and waits for the requests in flight to finish. It fails, and reopens the gate, if
-// that takes more than half of limit or ctx is done first. The pause lasts until end or Resume is called,
-// or for limit at most. The argument by names the requester in the log.
+// Pause closes the gate and waits for the requests in flight to finish. It fails, and reopens the
+// gate, if that takes more than half of limit or ctx is done first. The pause lasts until end or
+// Resume is called, or until limit has elapsed. The argument by names the requester in the log.
 func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}

@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Metadata of the proxy's own gRPC errors.
+// Metadata keys in the proxy's own gRPC errors.
 const (
 	grpcCodeHeader       = "Idemproxy-Code"
 	grpcHTTPStatusHeader = "Idemproxy-Status" // the status that an HTTP client would get
@@ -31,15 +31,15 @@ func grpcMediaType(r *http.Request) string {
 }
 
 // writeGRPC writes a rejection as a trailers-only response, the only kind that gRPC clients retry.
-func (f template) writeGRPC(w http.ResponseWriter, media, code string, rejection *policy.Rejection) {
+func (tmpl template) writeGRPC(w http.ResponseWriter, media, code string, rejection *policy.Rejection) {
 	h := w.Header()
 	h.Set("Content-Type", media)
-	h.Set("Grpc-Status", strconv.Itoa(int(f.grpcCode(rejection.Reason))))
+	h.Set("Grpc-Status", strconv.Itoa(int(tmpl.grpcCode(rejection.Reason))))
 	h.Set("Grpc-Message", strings.ReplaceAll(url.PathEscape(code+": "+rejection.Detail), "%20", " "))
 	h.Set(grpcCodeHeader, code)
-	h.Set(grpcHTTPStatusHeader, strconv.Itoa(f.status))
+	h.Set(grpcHTTPStatusHeader, strconv.Itoa(tmpl.status))
 	switch {
-	case f.retry == "false":
+	case tmpl.retry == "false":
 		h.Set("Grpc-Retry-Pushback-Ms", "-1") // do not retry
 	case rejection.RetryAfter > 0:
 		h.Set("Grpc-Retry-Pushback-Ms", strconv.FormatInt(max(1, rejection.RetryAfter.Milliseconds()), 10))
@@ -47,15 +47,15 @@ func (f template) writeGRPC(w http.ResponseWriter, media, code string, rejection
 	w.WriteHeader(http.StatusOK)
 }
 
-func (f template) grpcCode(reason policy.Reason) codes.Code {
+func (tmpl template) grpcCode(reason policy.Reason) codes.Code {
 	switch {
-	case f.retry == "true", f.status >= 500, f.status == http.StatusRequestTimeout:
+	case tmpl.retry == "true", tmpl.status >= 500, tmpl.status == http.StatusRequestTimeout:
 		return codes.Unavailable
-	case f.status == http.StatusBadRequest, reason == policy.ReasonKeyReuse:
+	case tmpl.status == http.StatusBadRequest, reason == policy.ReasonKeyReuse:
 		return codes.InvalidArgument
-	case f.status == http.StatusUnauthorized:
+	case tmpl.status == http.StatusUnauthorized:
 		return codes.Unauthenticated
-	case f.status == http.StatusRequestEntityTooLarge:
+	case tmpl.status == http.StatusRequestEntityTooLarge:
 		return codes.ResourceExhausted
 	default:
 		return codes.FailedPrecondition

@@ -13,55 +13,55 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// A template is the proxy's own response for one reason.
+// A template describes the error response for one rejection reason.
 type template struct {
-	status int
-	title  string
-	line   string // for clients that read one line only
-	retry  string // X-Should-Retry, which official SDKs obey: "true", "false" or ""
-	page   string // for people with a browser: first what happened, then what to do
+	status  int
+	title   string
+	summary string // one-line summary for the error field
+	retry   string // X-Should-Retry, which official SDKs obey: "true", "false" or ""
+	page    string // HTML page text: one sentence for the heading, followed by advice
 }
 
-// Pages for several reasons.
+// Page texts shared by several reasons.
 const (
-	pageAgain   = "This page could not be processed. Please go back, reload the page and try again."
-	pageLogin   = "We don't know who you are. Please log in and try again."
-	pageLater   = "We can't process this at the moment. Please wait a moment and reload this page."
-	pageUnknown = "We don't know whether this was processed. Your order may have been placed, or your change saved. Please check your account or your email, or contact us, before you submit it again."
+	pageRetry   = "We couldn't process your request. Please go back, reload the page and try again."
+	pageLogin   = "We couldn't verify your identity. Please log in and try again."
+	pageLater   = "We can't process your request right now. Please wait a moment and reload this page."
+	pageUnknown = "We couldn't confirm whether your request went through. Your order may have been placed or your changes saved. Please check your account or email, or contact us, before submitting it again."
 )
 
-// defaultTemplates is the table of all reasons. The titles of the first three are those of
+// defaultTemplates returns the template for each reason. The first three titles come from
 // draft-ietf-httpapi-idempotency-key-header.
 func defaultTemplates() map[policy.Reason]template {
 	return map[policy.Reason]template{
-		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageAgain},
-		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "You have sent this page before, with other details. Only the first time counts. To send something new, please open the page anew."},
-		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "What you sent is being processed. Please wait a moment and reload this page."},
-		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageAgain},
-		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageAgain},
+		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},
+		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "This request has already been submitted with different details. Only the first submission counts. To submit a new request, please open the form again."},
+		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "Your request is being processed. Please wait a moment and reload this page."},
+		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageRetry},
+		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageRetry},
 		policy.ReasonMissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
 		policy.ReasonInvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
 		policy.ReasonInvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
-		policy.ReasonIdentityUnavailable: {503, "Client identity can't be verified", "client identity unverifiable; retry shortly", "true", pageLater},
-		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", "What you sent is too large. Please go back and send less, such as a smaller picture."},
-		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", "What you sent did not arrive completely. Please go back and try again."},
-		policy.ReasonNestedProxy:         {421, "Two proxies share their idempotency keys", "two proxies share their idempotency keys; not executed", "false", "Something is set up wrongly here. Please tell us, and don't send this again."},
+		policy.ReasonIdentityUnavailable: {503, "Client identity cannot be verified", "client identity unverifiable; retry shortly", "true", pageLater},
+		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", "Your submission is too large. Please go back and reduce its size, for example by choosing a smaller image."},
+		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", "We didn't receive your complete request. Please go back and try again."},
+		policy.ReasonNestedProxy:         {421, "Two proxies share their idempotency keys", "two proxies share their idempotency keys; not executed", "false", "This site has a configuration problem. Please contact us instead of submitting your request again."},
 		policy.ReasonOutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
-		policy.ReasonReplayScope:         {409, "Idempotency-Key belongs to other credentials", "idempotency-key used with other credentials", "false", "This was sent before, by another login. Please look into your account before you send it again."},
-		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not kept", "idempotency-key executed; its response was not kept", "false", "We have received this already. The answer can't be shown again: please look into your account or your e-mail, and don't send it again."},
-		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", "You have sent very much in a short time. Please try again later."},
-		policy.ReasonReplayAuth:          {503, "Permission for the replay can't be checked", "replay permission unavailable; retry shortly", "true", pageLater},
-		policy.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key can't be read", "idempotency record unreadable; retry later", "true", pageLater},
+		policy.ReasonReplayScope:         {409, "Idempotency-Key belongs to other credentials", "idempotency-key used with other credentials", "false", "This request has already been submitted from a different login session. Please check your account before submitting it again."},
+		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not stored", "idempotency-key executed; its response was not stored", "false", "This request has already been submitted. We can't show the result again, so please check your account or email instead of resubmitting it."},
+		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", "You have made too many requests. Please try again later."},
+		policy.ReasonReplayAuth:          {503, "Replay authorization is unavailable", "replay permission unavailable; retry shortly", "true", pageLater},
+		policy.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key cannot be read", "idempotency record unreadable; retry later", "true", pageLater},
 		policy.ReasonOverloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
 		policy.ReasonStoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
-		policy.ReasonUpstreamUnreachable: {502, "Upstream can't be reached", "upstream unreachable", "", pageLater},
+		policy.ReasonUpstreamUnreachable: {502, "Upstream is unreachable", "upstream unreachable", "", pageLater},
 		policy.ReasonUpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
-		policy.ReasonUpstreamFailed:      {502, "Upstream failed while it responded", "upstream failed", "", pageUnknown},
+		policy.ReasonUpstreamFailed:      {502, "Upstream did not send a complete response", "upstream failed", "", pageUnknown},
 	}
 }
 
-// A details is the body of a refusal (RFC 9457), with the extension members code and error. Its
-// type is always ours, while the code may be the word that the rule has for it.
+// details is an RFC 9457 problem details object with the extension members code and error. A rule
+// can override Code, but not Type.
 type details struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
@@ -71,86 +71,88 @@ type details struct {
 	Error  string `json:"error"`
 }
 
-// A simpleError is the body of a refusal under errors.format: simple.
+// A simpleError is the response body when errors.format is simple.
 type simpleError struct {
 	Error string `json:"error"`
 	Code  string `json:"code"`
 }
 
-// Writer are the proxy's own responses in the words of one rule.
+// A Writer writes error responses in the format that one rule configures. It is safe for concurrent
+// use.
 type Writer struct {
 	byReason map[policy.Reason]template
 	codes    map[policy.Reason]string
 	simple   bool
-	link     string // "" for none
+	link     string // value of the Link header; "" for none
 }
 
-// NewWriter returns the refusals of a rule or, of nil, those where there is none.
+// NewWriter returns a Writer for rule. A nil rule selects the defaults, for requests that match no
+// route.
 func NewWriter(rule *policy.Rule) *Writer {
-	f := &Writer{byReason: defaultTemplates()}
+	pw := &Writer{byReason: defaultTemplates()}
 	if rule == nil {
-		return f
+		return pw
 	}
-	f.codes, f.simple = rule.Errors.Codes, rule.Errors.Format == policy.ErrorsSimple
+	pw.codes, pw.simple = rule.Errors.Codes, rule.Errors.Format == policy.ErrorsSimple
 	if rule.MismatchStatus != 0 {
-		reuse := f.byReason[policy.ReasonKeyReuse]
+		reuse := pw.byReason[policy.ReasonKeyReuse]
 		reuse.status = rule.MismatchStatus
-		f.byReason[policy.ReasonKeyReuse] = reuse
+		pw.byReason[policy.ReasonKeyReuse] = reuse
 	}
 	if rule.DocsURL != "" {
-		f.link = "<" + rule.DocsURL + `>; rel="describedby"`
+		pw.link = "<" + rule.DocsURL + `>; rel="describedby"`
 	}
-	return f
+	return pw
 }
 
 // Write sends a rejection as a gRPC status, an HTML page or JSON. It echoes nothing that the client sent.
-func (f *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
-	is := f.byReason[rejection.Reason]
+func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
+	tmpl := pw.byReason[rejection.Reason]
 	h := w.Header()
 	if rejection.Reason == policy.ReasonInvalidToken {
-		h.Set("WWW-Authenticate", `Bearer error="invalid_token"`) // RFC 6750, 3
+		h.Set("WWW-Authenticate", `Bearer error="invalid_token"`) // RFC 6750, section 3
 	}
-	if f.link != "" {
-		h.Set("Link", f.link)
+	if pw.link != "" {
+		h.Set("Link", pw.link)
 	}
 	if rejection.RetryAfter > 0 {
-		// Whole seconds and at least one (RFC 9110, 10.2.3); the SDKs that know
-		// retry-after-ms prefer it.
+		// Retry-After is in whole seconds (RFC 9110, section 10.2.3), and we send at least 1. SDKs
+		// that support the more precise Retry-After-Ms prefer it.
 		ms := (rejection.RetryAfter + time.Millisecond - 1).Milliseconds()
 		h.Set("Retry-After", strconv.FormatInt(max(1, ms/1000), 10))
 		h.Set("Retry-After-Ms", strconv.FormatInt(ms, 10))
 	}
-	if is.retry != "" {
-		h.Set("X-Should-Retry", is.retry)
+	if tmpl.retry != "" {
+		h.Set("X-Should-Retry", tmpl.retry)
 	}
-	code := cmp.Or(f.codes[rejection.Reason], string(rejection.Reason))
+	code := cmp.Or(pw.codes[rejection.Reason], string(rejection.Reason))
 	if media := grpcMediaType(r); media != "" {
-		is.writeGRPC(w, media, code, rejection)
+		tmpl.writeGRPC(w, media, code, rejection)
 		return
 	}
-	var body []byte // of strings and numbers, which can't fail
+	var body []byte // marshaling strings and numbers cannot fail
 	switch {
 	case isNavigation(r):
 		h.Set("Content-Type", "text/html; charset=utf-8")
-		if is.page == pageUnknown && r.Method == http.MethodGet { // who only looks has ordered nothing
-			is.page = pageLater
+		if tmpl.page == pageUnknown && r.Method == http.MethodGet { // a GET cannot have placed an order
+			tmpl.page = pageLater
 		}
-		body = htmlPage(is.page)
-	case f.simple:
+		body = htmlPage(tmpl.page)
+	case pw.simple:
 		h.Set("Content-Type", "application/json")
-		body, _ = json.Marshal(simpleError{Error: is.line, Code: code})
+		body, _ = json.Marshal(simpleError{Error: tmpl.summary, Code: code})
 	default:
 		h.Set("Content-Type", "application/problem+json")
 		body, _ = json.Marshal(details{
-			Type: "urn:idemproxy:problem:" + string(rejection.Reason), Title: is.title, Status: is.status,
-			Detail: rejection.Detail, Code: code, Error: is.line,
+			Type: "urn:idemproxy:problem:" + string(rejection.Reason), Title: tmpl.title, Status: tmpl.status,
+			Detail: rejection.Detail, Code: code, Error: tmpl.summary,
 		})
 	}
 	h.Set("Vary", "Accept, Sec-Fetch-Mode")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(body)+1))
-	w.WriteHeader(is.status)
-	_, _ = w.Write(append(body, '\n')) // a client that is gone can ask again
+	w.WriteHeader(tmpl.status)
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }
 
 // isNavigation reports whether a browser will display the response as a page.
@@ -165,15 +167,16 @@ func isNavigation(r *http.Request) bool {
 	return strings.HasPrefix(accept, "text/html") && strings.Contains(accept, "application/xhtml+xml")
 }
 
-// htmlPage is a document without scripts that can be read on a phone. Its heading is the first sentence.
+// htmlPage renders text as a mobile-friendly page without scripts. The first sentence becomes the
+// heading.
 func htmlPage(text string) []byte {
-	what, advice, _ := strings.Cut(text, ". ")
+	heading, advice, _ := strings.Cut(text, ". ")
 	return []byte(`<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
-<title>` + what + `</title>
+<title>` + heading + `</title>
 <style>body { max-width: 32em; margin: 15vh auto; padding: 0 1em; font: 1.1em/1.5 sans-serif }</style>
-<h1>` + what + `</h1>
+<h1>` + heading + `</h1>
 <p>` + advice + `</p>`)
 }

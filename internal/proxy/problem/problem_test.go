@@ -14,39 +14,39 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// TestEveryReason has a response and a counter. A new reason needs a row in newRefusals, one in
-// statuses, and one in metrics.Reasons.
+// Every reason must have a response and a metric. Add new reasons to defaultTemplates, statuses and
+// metrics.Reasons.
 func TestEveryReason(t *testing.T) {
 	table, seen := defaultTemplates(), map[string]bool{}
 	if want := slices.Sorted(slices.Values(policy.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
-		t.Errorf("refusals of %v, want those of %v", slices.Sorted(maps.Keys(table)), want)
+		t.Errorf("got templates for %v, want templates and statuses for %v", slices.Sorted(maps.Keys(table)), want)
 	}
 	conflicts, rejects := metrics.Reasons()
-	for reason, is := range table {
+	for reason, tmpl := range table {
 		w := httptest.NewRecorder()
-		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: reason, Detail: "It is so.", Err: errors.New("SEKRIT")})
+		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: reason, Detail: "Some detail.", Err: errors.New("SEKRIT")})
 		var body map[string]any
 		if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil {
 			t.Fatal(err)
 		}
 		want := map[string]any{
-			"type": "urn:idemproxy:problem:" + string(reason), "title": is.title, "status": float64(statuses()[reason]),
-			"detail": "It is so.", "code": string(reason), "error": is.line,
+			"type": "urn:idemproxy:problem:" + string(reason), "title": tmpl.title, "status": float64(statuses()[reason]),
+			"detail": "Some detail.", "code": string(reason), "error": tmpl.summary,
 		}
 		if w.Code != statuses()[reason] || !maps.Equal(body, want) {
-			t.Errorf("%d %v, want %v", w.Code, body, want)
+			t.Errorf("got %d %v, want %v", w.Code, body, want)
 		}
-		if is.title == "" || is.line == "" || seen[is.title] || seen[is.line] {
-			t.Errorf("%s: title %q, line %q", reason, is.title, is.line)
+		if tmpl.title == "" || tmpl.summary == "" || seen[tmpl.title] || seen[tmpl.summary] {
+			t.Errorf("%s: got title %q and summary %q, want both nonempty and unique", reason, tmpl.title, tmpl.summary)
 		}
-		seen[is.title], seen[is.line] = true, true
-		if _, advice, _ := strings.Cut(is.page, ". "); advice == "" || strings.ContainsAny(is.page, "<>&") {
-			t.Errorf("%s: people read %q", reason, is.page)
+		seen[tmpl.title], seen[tmpl.summary] = true, true
+		if _, advice, _ := strings.Cut(tmpl.page, ". "); advice == "" || strings.ContainsAny(tmpl.page, "<>&") {
+			t.Errorf("%s: got page %q, want a heading and advice without HTML metacharacters", reason, tmpl.page)
 		}
-		// What the upstream did is counted as a failure.
+		// Upstream errors count as failures, not as conflicts or rejections.
 		isConflict, isReject := slices.Contains(conflicts, string(reason)), slices.Contains(rejects, string(reason))
 		if isConflict != (w.Code == 409 || w.Code == 422) || (isConflict || isReject) == strings.HasPrefix(string(reason), "upstream_") {
-			t.Errorf("%s: to metrics it is a conflict: %v, a reject: %v", reason, isConflict, isReject)
+			t.Errorf("%s: misclassified in metrics: conflict = %v, rejection = %v", reason, isConflict, isReject)
 		}
 	}
 }
@@ -59,12 +59,12 @@ func TestRetryAfter(t *testing.T) {
 		w := httptest.NewRecorder()
 		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: policy.ReasonInProgress, RetryAfter: after})
 		if got := []string{w.Header().Get("Retry-After"), w.Header().Get("Retry-After-Ms")}; !slices.Equal(got, want) {
-			t.Errorf("%v: %q, want %q", after, got, want)
+			t.Errorf("RetryAfter %v: got headers %q, want %q", after, got, want)
 		}
 	}
 }
 
-// statuses are those that the contract promises.
+// statuses returns the documented HTTP status for each reason.
 func statuses() map[policy.Reason]int {
 	return map[policy.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,

@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// storePause is how long a failed write is retried once it holds up the response.
-const storePause = 500 * time.Millisecond
+// retryWindow is how long a failed write is retried once it is blocking the response.
+const retryWindow = 500 * time.Millisecond
 
 // A partWriter stores the parts of a response in order, with one write in flight at a time.
 // It is not safe for concurrent use.
@@ -92,7 +92,7 @@ type partWrite struct {
 	err      error
 }
 
-// run retries the write until it succeeds or has kept a caller of wait waiting for storePause.
+// run retries the write until it succeeds or has blocked a call to wait for retryWindow.
 func (w *partWrite) run(ctx context.Context) {
 	defer close(w.done)
 	w.err = w.put(ctx)
@@ -113,14 +113,15 @@ func (w *partWrite) run(ctx context.Context) {
 
 // wait limits the retries and returns the result of the write.
 func (w *partWrite) wait() error {
-	deadline := time.Now().Add(storePause)
+	deadline := time.Now().Add(retryWindow)
 	w.deadline.Store(&deadline)
 	<-w.done
 	return w.err
 }
 
-// postponed returns a step for execution.complete that fails once with err. This moves the remaining steps
-// to execution.persist, so that the client doesn't wait for a failing store twice.
+// postponed returns a step for Execution.Complete or Abandon that fails once with err. The
+// execution then retries the remaining steps in the background, so that the client doesn't wait for
+// a failing store twice.
 func postponed(err error) func(context.Context) error {
 	return func(context.Context) error {
 		defer func() { err = nil }()

@@ -34,7 +34,7 @@ const (
 // errRecorderPanic aborts a response after a panic, which has been logged.
 var errRecorderPanic = errors.New("internal error while recording the response")
 
-// A recorderState says what a recorder does with the next bytes. States only move forward.
+// A recorderState determines how a recorder handles the next bytes. States only move forward.
 type recorderState int
 
 const (
@@ -44,14 +44,15 @@ const (
 	stateSpilling
 	// stateAbandoned waits for the client to read the spool. The claim has ended without a stored response.
 	stateAbandoned
-	// stateRelaying passes the rest of an abandoned recording on at the client's pace.
+	// stateRelaying relays the rest of an abandoned recording at the client's pace.
 	stateRelaying
 )
 
-// A recorder reads a streamed or large response at the upstream's pace, records it and ends the claim.
+// A recorder reads a streamed or large response at the upstream's pace, records it and ends the
+// claim.
 //
-// The goroutine that calls run owns the recorder and its execution until run returns. It shares only
-// spool and tail with the client; see recordedBody.
+// The goroutine that calls run owns the recorder and its execution until run returns. It shares
+// only spool and tail with the client; see Body.
 type recorder struct {
 	Options
 	body    io.Reader       // the upstream's body

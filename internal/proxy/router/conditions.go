@@ -12,14 +12,14 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// rankOf is how specific a rule is, as ServeMux sees it for patterns that match the same request,
-// and then by what it names.
+// rankOf returns a rule's specificity, for comparison with slices.Compare. Patterns that match the
+// same request are ordered as in ServeMux, and ties are broken by the number of conditions.
 func rankOf(rule *policy.Rule) []int {
-	hosts, literals, wildcards, whole := min(1, len(rule.Host)), 0, 0, 1
+	hosts, literals, wildcards, exact := min(1, len(rule.Host)), 0, 0, 1
 	for s := range strings.SplitSeq(rule.Path, "/") {
 		switch {
 		case strings.HasSuffix(s, "...}"):
-			whole = 0
+			exact = 0
 		case strings.HasPrefix(s, "{") && s != "{$}":
 			wildcards++
 		case s != "":
@@ -27,31 +27,32 @@ func rankOf(rule *policy.Rule) []int {
 		}
 	}
 	if strings.HasSuffix(rule.Path, "/") {
-		whole = 0
+		exact = 0
 	}
-	return []int{hosts, literals, wildcards, whole, conditions(rule)}
+	return []int{hosts, literals, wildcards, exact, conditionCount(rule)}
 }
 
-// withoutConditions is the rule for requests with any parameters and headers.
+// withoutConditions returns a copy of rule without its query and header conditions.
 func withoutConditions(rule policy.Rule) policy.Rule {
 	rule.Query, rule.Headers = nil, nil
 	return rule
 }
 
-// findConditional returns the most specific route of a request: rt, or one that names what the request
-// has. A parameter that servers read in different ways counts in each of them.
-func (rs *Router) findConditional(r request, read *http.Request, rt *Route) *Route {
+// findConditional returns the most specific route for r: either rt, which may be nil, or a route
+// whose conditions r meets. If only some servers would consider the conditions met, the stricter of
+// the two routes wins.
+func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
 	if rt != nil {
 		rank = rt.rank
 	}
-	parameters := rs.parametersOf(r)
+	parameters := rs.queryFields(r)
 	for _, n := range rs.conditional {
 		if len(parameters) == 0 && len(n.Rule.Query) > 0 {
 			continue
 		}
 		some, all := n.meetsConditions(r.Request, parameters)
-		if !some || slices.Compare(n.rank, rank) < 0 || n.patterns.find(read) == nil {
+		if !some || slices.Compare(n.rank, rank) < 0 || n.patterns.find(normalized) == nil {
 			continue
 		}
 		if all {
@@ -63,7 +64,8 @@ func (rs *Router) findConditional(r request, read *http.Request, rt *Route) *Rou
 	return rt
 }
 
-// meetsConditions reports whether a request meets the rule's conditions for some servers, and for all of them.
+// meetsConditions reports whether some servers, and whether all servers, would interpret r as
+// meeting the rule's conditions.
 func (rt *Route) meetsConditions(r *http.Request, parameters Fields) (some, all bool) {
 	some, all = true, true
 	check := func(s fieldMatch) { some, all = some && s.matches, all && s.matches && !s.conflicts }
@@ -72,28 +74,29 @@ func (rt *Route) meetsConditions(r *http.Request, parameters Fields) (some, all 
 	}
 	for name, value := range rt.Rule.Headers {
 		var s fieldMatch
-		for _, f := range headersOf(r.Header, name) {
-			s = s.with(f, field{name: name, value: unquoted(value)})
+		for _, f := range headerFields(r.Header, name) {
+			s = s.with(f, field{name: name, value: unquote(value)})
 		}
 		check(s)
-		all = all && !httpguts.HeaderValuesContainsToken(r.Header["Connection"], name) // which would remove it
+		all = all && !httpguts.HeaderValuesContainsToken(r.Header["Connection"], name) // a header listed in Connection is not forwarded
 	}
 	return some, all
 }
 
-// conditions is how many parameters and headers a rule names.
-func conditions(rule *policy.Rule) int { return len(rule.Query) + len(rule.Headers) }
+// conditionCount returns the number of query and header conditions in rule.
+func conditionCount(rule *policy.Rule) int { return len(rule.Query) + len(rule.Headers) }
 
-// A field is a parameter or a header.
+// A field is a query parameter, form field or header.
 type field struct {
 	name, value string
-	disputed    bool // only some servers see it
+	ambiguous   bool // only some servers parse the field this way
 }
 
 var separators = strings.NewReplacer("-", "_", ".", "_", " ", "_", "[", "_")
 
-// sameName reports whether some server takes one name for the other. Many ignore case, PHP makes
-// underscores of dots, spaces and brackets in parameters, and CGI of hyphens in headers.
+// sameName reports whether any common server treats a and b as the same name. Many ignore case. PHP
+// replaces dots, spaces and brackets in parameter names with underscores, and CGI does the same to
+// hyphens in header names.
 func sameName(a, b string) bool {
 	plain := func(name string) string {
 		name, _, _ = strings.Cut(strings.TrimLeft(name, " ?"), "\x00")
@@ -107,13 +110,14 @@ func sameValue(a, b string) bool {
 	return strings.EqualFold(strings.TrimSpace(a), strings.TrimSpace(b))
 }
 
-func unquoted(value string) string { return strings.Trim(value, `" `) }
+func unquote(value string) string { return strings.Trim(value, `" `) }
 
-// soapAction finds the action of SOAP 1.2 in a Content-Type. With attachments it is quoted within start-info.
+// soapAction matches the SOAP 1.2 action parameter of a Content-Type. In a message with
+// attachments, the parameter is nested inside start-info, with escaped quotes.
 var soapAction = regexp.MustCompile(`(?i)\baction\s*=\s*(?:\\?"([^"\\]*)|([^;\s]*))`)
 
-// headersOf returns the headers that some server takes for the one with this name.
-func headersOf(h http.Header, name string) (fields []field) {
+// headerFields returns every value that some server would treat as a value of the named header.
+func headerFields(h http.Header, name string) (fields []field) {
 	for key, values := range h {
 		if !sameName(key, name) {
 			continue
@@ -122,10 +126,10 @@ func headersOf(h http.Header, name string) (fields []field) {
 			key = name
 		}
 		for _, value := range values {
-			fields = append(fields, field{key, unquoted(value), false})
+			fields = append(fields, field{key, unquote(value), false})
 			if strings.ContainsAny(value, ",;") { // a list, or parameters such as charset=utf-8
 				for element := range strings.FieldsFuncSeq(value, func(c rune) bool { return c == ',' || c == ';' }) {
-					fields = append(fields, field{key, unquoted(element), true})
+					fields = append(fields, field{key, unquote(element), true})
 				}
 			}
 		}
@@ -148,12 +152,12 @@ func (s fieldMatch) with(found, wanted field) fieldMatch {
 	return fieldMatch{s.matches || sameValue(found.value, wanted.value), s.conflicts || found != wanted}
 }
 
-// Fields maps query conditions to what a request has for them. Its size depends only on the rules, and
-// it retains nothing of the request.
+// Fields records how a request's parameters compare with the rules' query conditions. Its size
+// depends only on the rules, and it retains no request data.
 type Fields map[field]fieldMatch
 
-// parametersOf searches the query string, and adds what searchForm found in the body.
-func (rs *Router) parametersOf(r request) Fields {
+// queryFields scans the query string and merges the result with the fields found in the body.
+func (rs *Router) queryFields(r request) Fields {
 	seen := Fields{}
 	maps.Copy(seen, r.form)
 	rs.scanQuery(seen, r.URL.RawQuery)

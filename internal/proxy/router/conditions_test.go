@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// withQuery names parameters, each as name=value.
+// withQuery sets a rule's query conditions, each given as name=value.
 func withQuery(parameters ...string) func(*policy.Rule) {
 	return func(r *policy.Rule) {
 		r.Query, r.Name = map[string]string{}, r.Path+"?"+strings.Join(parameters, "&")
@@ -23,7 +23,7 @@ func withHeader(name, value string) func(*policy.Rule) {
 	return func(r *policy.Rule) { r.Headers, r.Name = map[string]string{name: value}, r.Name+" "+name }
 }
 
-func TestRoutesOfParameters(t *testing.T) {
+func TestMatchQueryConditions(t *testing.T) {
 	rules := []policy.Rule{
 		ruleFor("/index.php"), ruleFor("/index.php", withQuery("route=pay")), ruleFor("/index.php", withQuery("route=pay", "step=2")),
 		ruleFor("/index.php", withQuery("route=cart"), withMode(policy.ModeOff)),
@@ -42,18 +42,19 @@ func TestRoutesOfParameters(t *testing.T) {
 		"hosted":                        {"POST /shop?ajax=pay @x.example", "POST /shop/?ajax=pay&ajax=x @X.example:80"},
 		"":                              {"POST /x", "GET /index.php?route=pay", "POST /index.php?route=cart", "POST /shop/x?ajax=pay @x.example"},
 	})
-	// Who reads one parameter as the service does not would let the request pass.
+	// An ambiguous parameter must not select a route that is off, because the upstream may
+	// interpret it differently.
 	wantMatches(t, rules, map[string][]string{
 		"/index.php": {"POST /index.php?route=cart&route=other", "POST /index.php?Route=cart", "POST /index.php?route=cart&x;route=other", "POST /index.php?x;route=cart", "POST /index.php?route=cart&route[]="},
 	})
 }
 
-func TestRoutesOfHeaders(t *testing.T) {
-	rs, faults := New([]policy.Rule{
+func TestMatchHeaderConditions(t *testing.T) {
+	rs, errs := New([]policy.Rule{
 		ruleFor("/soap", withHeader("SOAPAction", `"urn:pay"`)), ruleFor("/soap", withHeader("X-Dry-Run", "1"), withMode(policy.ModeOff)), ruleFor("/soap"),
 	})
-	if len(faults) != 2 { // both may be there
-		t.Fatalf("faults %v", faults)
+	if len(errs) != 2 { // a request may have both headers
+		t.Fatalf("got errors %v, want 2", errs)
 	}
 	for header, want := range map[string]string{
 		"SOAPAction: urn:pay": "/soap SOAPAction", `SoapAction: "urn:pay"`: "/soap SOAPAction", "SOAPAction: urn:x\r\nSOAPAction: urn:pay": "/soap SOAPAction",
@@ -62,16 +63,16 @@ func TestRoutesOfHeaders(t *testing.T) {
 		"X-Dry-Run: 1": "", "X_Dry_Run: 1": "/soap", "X-Dry-Run: 1\r\nX-Dry-Run: 0": "/soap", "X-Dry-Run: 1\r\nConnection: x-dry-run": "/soap",
 	} {
 		got := ""
-		if rt := rs.Match(sent(t, "POST /soap", header), nil); rt != nil {
+		if rt := rs.Match(parseRequest(t, "POST /soap", header), nil); rt != nil {
 			got = rt.Rule.Name
 		}
 		if got != want {
-			t.Errorf("%q finds %q, want %q", header, got, want)
+			t.Errorf("%q: got route %q, want %q", header, got, want)
 		}
 	}
 	rs, _ = New([]policy.Rule{ruleFor("/a", withHeader("Content-Type", "application/json"))})
-	if rs.Match(sent(t, "POST /a", "Content-Type: application/json; charset=utf-8"), nil) == nil {
-		t.Error("a parameter lets JSON pass")
+	if rs.Match(parseRequest(t, "POST /a", "Content-Type: application/json; charset=utf-8"), nil) == nil {
+		t.Error("a Content-Type with a charset parameter bypassed the rule")
 	}
 }
 
@@ -92,24 +93,24 @@ func TestAmbiguousRoutes(t *testing.T) {
 		{ruleFor("/a", withQuery("y=1")), true},
 		{ruleFor("/a", withHeader("SOAPAction", "y")), true},
 	} {
-		faults := Validate([]policy.Rule{tc.other, a})
-		if !tc.ambiguous && len(faults) > 0 || tc.ambiguous && len(faults) != 2 {
-			t.Errorf("%s beside %s: faults %v", tc.other.Name, a.Name, faults)
+		errs := Validate([]policy.Rule{tc.other, a})
+		if !tc.ambiguous && len(errs) > 0 || tc.ambiguous && len(errs) != 2 {
+			t.Errorf("%s and %s: got errors %v, want conflict = %v", tc.other.Name, a.Name, errs, tc.ambiguous)
 		}
 		if tc.ambiguous {
-			wantFault(t, faults[:1], "routes[0].path", `conflicts with route "`+a.Name+`"`)
-			wantFault(t, faults[1:], "routes[1].path", `conflicts with route "`+tc.other.Name+`"`)
+			wantError(t, errs[:1], "routes[0].path", `conflicts with route "`+a.Name+`"`)
+			wantError(t, errs[1:], "routes[1].path", `conflicts with route "`+tc.other.Name+`"`)
 		}
 	}
-	if faults := Validate([]policy.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(faults) != 2 {
-		t.Errorf("faults %v", faults)
+	if errs := Validate([]policy.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(errs) != 2 {
+		t.Errorf("got errors %v, want 2", errs)
 	}
 }
 
-// wantFault wants exactly one fault at path, with a fragment of its message.
-func wantFault(t *testing.T, faults setting.Errors, path, fragment string) {
+// wantError checks that errs holds exactly one error, at path, whose message contains fragment.
+func wantError(t *testing.T, errs setting.Errors, path, fragment string) {
 	t.Helper()
-	if len(faults) != 1 || faults[0].Path != path || !strings.Contains(faults[0].Message, fragment) {
-		t.Errorf("faults %q, want one at %s: …%s…", faults, path, fragment)
+	if len(errs) != 1 || errs[0].Path != path || !strings.Contains(errs[0].Message, fragment) {
+		t.Errorf("got errors %q, want one at %s containing %q", errs, path, fragment)
 	}
 }

@@ -13,16 +13,17 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// conflicts returns a fault for each of two rules that may match the same request, one of which names
-// parameters or headers, if neither is more specific.
+// conflicts finds pairs of rules that can match the same request although neither is more specific,
+// and returns an error for both rules of each pair. It covers only pairs with conditions; ServeMux
+// detects the others.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
-		errs = append(errs, setting.Error{Path: pathOf(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
+		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
 	}
 	for i := range rules {
 		for j := range i {
-			decides := func(c policy.Rule) bool { return isWithin(&rules[i], &c) && isWithin(&rules[j], &c) }
-			if areAmbiguous(&rules[i], &rules[j]) && !slices.ContainsFunc(rules, decides) {
+			breaksTie := func(c policy.Rule) bool { return isRefinedBy(&rules[i], &c) && isRefinedBy(&rules[j], &c) }
+			if areAmbiguous(&rules[i], &rules[j]) && !slices.ContainsFunc(rules, breaksTie) {
 				add(j, i)
 				add(i, j)
 			}
@@ -33,31 +34,33 @@ func conflicts(rules []policy.Rule) (errs setting.Errors) {
 
 func areAmbiguous(a, b *policy.Rule) bool {
 	hasMethod := func(method string) bool { return slices.Contains(b.Methods, method) }
-	if conditions(a)+conditions(b) == 0 || cleanHost(a.Host) != cleanHost(b.Host) || !slices.ContainsFunc(a.Methods, hasMethod) {
+	if conditionCount(a)+conditionCount(b) == 0 || cleanHost(a.Host) != cleanHost(b.Host) || !slices.ContainsFunc(a.Methods, hasMethod) {
 		return false
 	}
-	n, differ := common(a, b)
+	n, differ := sharedConditions(a, b)
 	overlap, same := comparePaths(a.Path, b.Path)
-	decided := differ || conditions(a) != conditions(b) && n == min(conditions(a), conditions(b))
+	decided := differ || conditionCount(a) != conditionCount(b) && n == min(conditionCount(a), conditionCount(b))
 	return overlap && (!same || !decided)
 }
 
-// isWithin reports whether a rule has the paths, methods, parameters and headers of another, and names more.
-func isWithin(other, rule *policy.Rule) bool {
+// isRefinedBy reports whether rule has the same host and path as other, all of its methods and
+// conditions, and at least one more condition.
+func isRefinedBy(other, rule *policy.Rule) bool {
 	lacks := func(method string) bool { return !slices.Contains(rule.Methods, method) }
-	n, _ := common(other, rule)
+	n, _ := sharedConditions(other, rule)
 	_, same := comparePaths(other.Path, rule.Path)
-	return same && n == conditions(other) && n < conditions(rule) && cleanHost(other.Host) == cleanHost(rule.Host) && !slices.ContainsFunc(other.Methods, lacks)
+	return same && n == conditionCount(other) && n < conditionCount(rule) && cleanHost(other.Host) == cleanHost(rule.Host) && !slices.ContainsFunc(other.Methods, lacks)
 }
 
-// common counts what two rules both name, and reports whether they name different values of something.
-func common(a, b *policy.Rule) (n int, differ bool) {
-	for _, of := range [][2]map[string]string{{a.Query, b.Query}, {a.Headers, b.Headers}} {
-		for name, value := range of[0] {
-			for other, otherValue := range of[1] {
+// sharedConditions counts the conditions that a and b have in common, and reports whether they
+// require different values for any field.
+func sharedConditions(a, b *policy.Rule) (n int, differ bool) {
+	for _, pair := range [][2]map[string]string{{a.Query, b.Query}, {a.Headers, b.Headers}} {
+		for name, value := range pair[0] {
+			for other, otherValue := range pair[1] {
 				switch {
 				case !sameName(name, other):
-				case sameValue(unquoted(value), unquoted(otherValue)):
+				case sameValue(unquote(value), unquote(otherValue)):
 					n++
 				default:
 					differ = true
@@ -68,8 +71,8 @@ func common(a, b *policy.Rule) (n int, differ bool) {
 	return n, differ
 }
 
-// comparePaths reports whether some path matches two patterns of which neither is more specific, and
-// whether all paths do. ServeMux says so by panicking.
+// comparePaths reports whether two patterns overlap with neither being more specific, and whether
+// they are equivalent. ServeMux exposes this only through its panic message.
 func comparePaths(a, b string) (overlap, same bool) {
 	a, b = strings.ToLower(a), strings.ToLower(b)
 	if a == b || !strings.Contains(a+b, "{") {
@@ -99,7 +102,7 @@ func (rs *Router) CheckReload(after *Router) error {
 					continue
 				}
 				if setting := old.Rule.ChangesKeys(next.Rule); setting != "" {
-					return fmt.Errorf("routes[%d].%s: gives requests of route %q other keys than before, so that all their keys would be forgotten and retries executed again; a restart applies it all the same, and so does another version of the route", next.Index, setting, old.Rule.Name)
+					return fmt.Errorf("routes[%d].%s: changes how keys are built for route %q, so existing keys would be forgotten and retries would execute again; to apply the change anyway, restart the proxy or change the route's version", next.Index, setting, old.Rule.Name)
 				}
 				if setting := old.Rule.BreaksReplay(next.Rule); setting != "" {
 					return fmt.Errorf("routes[%d].%s: changes how requests of route %q are compared, so retries of earlier requests would be rejected instead of replayed; restart the proxy to apply the change anyway", next.Index, setting, old.Rule.Name)
@@ -110,7 +113,8 @@ func (rs *Router) CheckReload(after *Router) error {
 	return nil
 }
 
-// sampleRequests returns requests that two rules match, if there are any, and others as few as possible.
+// sampleRequests returns requests that match both rules if the rules overlap, chosen to match as
+// few other rules as possible.
 func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 	common, ok := commonPath(a.Path, b.Path)
 	if !ok {
@@ -125,7 +129,8 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 			header.Set(name, value)
 		}
 	}
-	// What ends with a slash or {$} also matches the second, and {rest...} the third, which no other wildcard does.
+	// A pattern that ends in a slash or {$} also matches the second path. The third is too deep for
+	// any wildcard other than {rest...}.
 	for _, p := range []string{common, path.Dir(common), common + strings.Repeat("/any", 32)} {
 		u, err := url.Parse(p)
 		if err != nil {
@@ -139,7 +144,8 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 	return requests
 }
 
-// commonPath returns a path that two patterns match. It reports false if they have different literals in one place.
+// commonPath returns a path that matches both patterns. It returns false if they have different
+// literals in the same segment.
 func commonPath(a, b string) (common string, ok bool) {
 	x, y := strings.Split(a, "/")[1:], strings.Split(b, "/")[1:]
 	literal := func(segments []string, i int) string {

@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-func TestReloadsThatForgetKeys(t *testing.T) {
+func TestCheckReload(t *testing.T) {
 	account := func(r *policy.Rule) { r.IdentityHeader = "X-Account" }
 	second := func(r *policy.Rule) { r.Version = "2" }
 	byRoute := func(r *policy.Rule) { r.ScopeByRoute = true }
@@ -28,52 +28,52 @@ func TestReloadsThatForgetKeys(t *testing.T) {
 	type rules = []policy.Rule
 	for name, tc := range map[string]struct {
 		before, after rules
-		setting       string // "" if nothing is forgotten
+		setting       string // setting named in the error; "" if the reload is allowed
 	}{
-		"version":                     {rules{ruleFor("/a")}, rules{ruleFor("/a", second, account)}, ""},
-		"version of another route":    {rules{ruleFor("/a")}, rules{ruleFor("/a", second, named("b"))}, "version"},
-		"key header":                  {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key"))}, "header_name"},
-		"another key header":          {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key", "idempotency-key"))}, ""},
-		"another, where keys derive":  {rules{ruleFor("/a", derives(id))}, rules{ruleFor("/a", derives(id), headers("Idempotency-Key", "X-Key"))}, "header_name"},
-		"a key header less":           {rules{ruleFor("/a", headers("Idempotency-Key", "X-Key"))}, rules{ruleFor("/a")}, ""},
-		"no key header":               {rules{ruleFor("/a")}, rules{ruleFor("/a", derives(id), headers())}, "header_name"},
-		"tenant":                      {rules{ruleFor("/a")}, rules{ruleFor("/a", func(r *policy.Rule) { r.TenantHeader = "X-T" })}, "tenant_header"},
-		"identity":                    {rules{ruleFor("/a", account)}, rules{ruleFor("/a")}, "identity_header"},
-		"identity, the other way":     {rules{ruleFor("/a", account)}, rules{ruleFor("/a", func(r *policy.Rule) { r.Identity.Headers = []string{"X-Account"} })}, ""},
-		"token":                       {rules{ruleFor("/a")}, rules{ruleFor("/a", func(r *policy.Rule) { r.Identity.JWT.Claim = "sub" })}, "identity.jwt"},
-		"keys of tokens":              {rules{ruleFor("/a", token("a", "reject"))}, rules{ruleFor("/a", token("b", "reject"))}, ""},
-		"bad tokens":                  {rules{ruleFor("/a", token("a", "reject"))}, rules{ruleFor("/a", token("a", "missing"))}, ""},
-		"keys, and bad tokens":        {rules{ruleFor("/a", token("a", "missing"))}, rules{ruleFor("/a", token("b", "reject"))}, "identity.jwt"},
-		"scope by route":              {rules{ruleFor("/a")}, rules{ruleFor("/a", byRoute)}, "scope_by_route"},
-		"a name":                      {rules{ruleFor("/a")}, rules{ruleFor("/a", named("b"))}, ""},
-		"a name that is in the scope": {rules{ruleFor("/a", byRoute)}, rules{ruleFor("/a", byRoute, named("b"))}, "scope_by_route"},
-		"places of keys":              {rules{ruleFor("/a", derives(policy.KeySource{JSON: "/a"}))}, rules{ruleFor("/a", derives(policy.KeySource{JSON: "/b"}))}, "key_from"},
-		"places where none were":      {rules{ruleFor("/a")}, rules{ruleFor("/a", derives(policy.KeySource{JSON: "/b"}))}, ""},
-		"one more place":              {rules{ruleFor("/a", derives(id, pass))}, rules{ruleFor("/a", derives(id, policy.KeySource{JSON: "/b"}))}, ""},
-		"a place less":                {rules{ruleFor("/a", derives(id, policy.KeySource{JSON: "/b"}))}, rules{ruleFor("/a", derives(id, pass))}, "key_from"},
-		"a window":                    {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Minute))}, ""},
-		"a fingerprint as key":        {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Second), session)}, "fingerprint"},
-		"another fingerprint":         {rules{ruleFor("/a")}, rules{ruleFor("/a", session)}, "fingerprint"},
-		"not guarded any more":        {rules{ruleFor("/a")}, rules{ruleFor("/a", account, withMode(policy.ModeObserve))}, ""},
+		"version":                         {rules{ruleFor("/a")}, rules{ruleFor("/a", second, account)}, ""},
+		"version of another route":        {rules{ruleFor("/a")}, rules{ruleFor("/a", second, named("b"))}, "version"},
+		"key header":                      {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key"))}, "header_name"},
+		"additional key header":           {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key", "idempotency-key"))}, ""},
+		"additional header, derived keys": {rules{ruleFor("/a", derives(id))}, rules{ruleFor("/a", derives(id), headers("Idempotency-Key", "X-Key"))}, "header_name"},
+		"key header removed":              {rules{ruleFor("/a", headers("Idempotency-Key", "X-Key"))}, rules{ruleFor("/a")}, ""},
+		"no key header":                   {rules{ruleFor("/a")}, rules{ruleFor("/a", derives(id), headers())}, "header_name"},
+		"tenant":                          {rules{ruleFor("/a")}, rules{ruleFor("/a", func(r *policy.Rule) { r.TenantHeader = "X-T" })}, "tenant_header"},
+		"identity":                        {rules{ruleFor("/a", account)}, rules{ruleFor("/a")}, "identity_header"},
+		"equivalent identity setting":     {rules{ruleFor("/a", account)}, rules{ruleFor("/a", func(r *policy.Rule) { r.Identity.Headers = []string{"X-Account"} })}, ""},
+		"token":                           {rules{ruleFor("/a")}, rules{ruleFor("/a", func(r *policy.Rule) { r.Identity.JWT.Claim = "sub" })}, "identity.jwt"},
+		"JWKS URL":                        {rules{ruleFor("/a", token("a", "reject"))}, rules{ruleFor("/a", token("b", "reject"))}, ""},
+		"on_invalid":                      {rules{ruleFor("/a", token("a", "reject"))}, rules{ruleFor("/a", token("a", "missing"))}, ""},
+		"JWKS URL and on_invalid":         {rules{ruleFor("/a", token("a", "missing"))}, rules{ruleFor("/a", token("b", "reject"))}, "identity.jwt"},
+		"scope by route":                  {rules{ruleFor("/a")}, rules{ruleFor("/a", byRoute)}, "scope_by_route"},
+		"renamed":                         {rules{ruleFor("/a")}, rules{ruleFor("/a", named("b"))}, ""},
+		"renamed with scope_by_route":     {rules{ruleFor("/a", byRoute)}, rules{ruleFor("/a", byRoute, named("b"))}, "scope_by_route"},
+		"key source changed":              {rules{ruleFor("/a", derives(policy.KeySource{JSON: "/a"}))}, rules{ruleFor("/a", derives(policy.KeySource{JSON: "/b"}))}, "key_from"},
+		"first key source":                {rules{ruleFor("/a")}, rules{ruleFor("/a", derives(policy.KeySource{JSON: "/b"}))}, ""},
+		"key source added":                {rules{ruleFor("/a", derives(id, pass))}, rules{ruleFor("/a", derives(id, policy.KeySource{JSON: "/b"}))}, ""},
+		"key source removed":              {rules{ruleFor("/a", derives(id, policy.KeySource{JSON: "/b"}))}, rules{ruleFor("/a", derives(id, pass))}, "key_from"},
+		"fingerprint window":              {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Minute))}, ""},
+		"fingerprint used as key":         {rules{ruleFor("/a", window(time.Second))}, rules{ruleFor("/a", window(time.Second), session)}, "fingerprint"},
+		"fingerprint changed":             {rules{ruleFor("/a")}, rules{ruleFor("/a", session)}, "fingerprint"},
+		"no longer guarded":               {rules{ruleFor("/a")}, rules{ruleFor("/a", account, withMode(policy.ModeObserve))}, ""},
 
-		"nothing, of two routes":         {rules{ruleFor("/a/b", account), ruleFor("/{rest...}")}, rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, ""},
-		"another route of no requests":   {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/b", account)}, ""},
-		"a route less":                   {rules{ruleFor("/a"), ruleFor("/b", account)}, rules{ruleFor("/a")}, ""},
-		"a route that takes requests":    {rules{ruleFor("/{rest...}")}, rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, "identity_header"},
-		"a route that leaves requests":   {rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, rules{ruleFor("/{rest...}")}, "identity_header"},
-		"paths that cross":               {rules{ruleFor("/a/{x}")}, rules{ruleFor("/{x}/b", account)}, "identity_header"},
-		"a path, and all below":          {rules{ruleFor("/A")}, rules{ruleFor("/a/", account)}, "identity_header"},
-		"a path that ends":               {rules{ruleFor("/a/{$}")}, rules{ruleFor("/a/{rest...}", account)}, "identity_header"},
-		"all below, but for some":        {rules{ruleFor("/a"), ruleFor("/a/{x}"), ruleFor("/a/")}, rules{ruleFor("/a"), ruleFor("/a/{x}"), ruleFor("/a/", account)}, "identity_header"},
-		"a parameter":                    {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/a", withQuery("b=c"), account)}, "identity_header"},
-		"a host":                         {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/a", withHost("b.example"), account)}, "identity_header"},
-		"a method that had another rule": {rules{ruleFor("/a")}, rules{ruleFor("/a", account, func(r *policy.Rule) { r.Methods = []string{"PATCH"} })}, "identity_header"},
+		"routes reordered":            {rules{ruleFor("/a/b", account), ruleFor("/{rest...}")}, rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, ""},
+		"unrelated route added":       {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/b", account)}, ""},
+		"route removed":               {rules{ruleFor("/a"), ruleFor("/b", account)}, rules{ruleFor("/a")}, ""},
+		"narrower route added":        {rules{ruleFor("/{rest...}")}, rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, "identity_header"},
+		"narrower route removed":      {rules{ruleFor("/{rest...}"), ruleFor("/a/b", account)}, rules{ruleFor("/{rest...}")}, "identity_header"},
+		"overlapping paths":           {rules{ruleFor("/a/{x}")}, rules{ruleFor("/{x}/b", account)}, "identity_header"},
+		"path becomes subtree":        {rules{ruleFor("/A")}, rules{ruleFor("/a/", account)}, "identity_header"},
+		"exact path becomes wildcard": {rules{ruleFor("/a/{$}")}, rules{ruleFor("/a/{rest...}", account)}, "identity_header"},
+		"partly shadowed subtree":     {rules{ruleFor("/a"), ruleFor("/a/{x}"), ruleFor("/a/")}, rules{ruleFor("/a"), ruleFor("/a/{x}"), ruleFor("/a/", account)}, "identity_header"},
+		"query condition":             {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/a", withQuery("b=c"), account)}, "identity_header"},
+		"host":                        {rules{ruleFor("/a")}, rules{ruleFor("/a"), ruleFor("/a", withHost("b.example"), account)}, "identity_header"},
+		"overlapping methods":         {rules{ruleFor("/a")}, rules{ruleFor("/a", account, func(r *policy.Rule) { r.Methods = []string{"PATCH"} })}, "identity_header"},
 	} {
 		before, _ := New(tc.before)
 		after, _ := New(tc.after)
 		err := before.CheckReload(after)
 		if (err != nil) != (tc.setting != "") || err != nil && !strings.Contains(err.Error(), "]."+tc.setting+": ") {
-			t.Errorf("%s: %v, want %q", name, err, tc.setting)
+			t.Errorf("%s: got error %v, want one for setting %q", name, err, tc.setting)
 		}
 	}
 }

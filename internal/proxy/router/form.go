@@ -33,10 +33,12 @@ func (rs *Router) addQueryRoute(rt *Route) {
 // A FormSearch describes how to search a request body for the fields that select a route.
 type FormSearch struct {
 	Limit     int64  // bytes to search; 0 if the body cannot affect routing
-	Strictest *Route // of the routes that a field could select
+	Strictest *Route // strictest route that a form field could select
 	scan      func(Fields, string)
 }
 
+// FormSearch returns how to search the body of r. Its Limit is 0 unless the body is a form and r
+// could match a route with query conditions.
 func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	if len(rs.forms) == 0 || r.ContentLength == 0 {
 		return s
@@ -70,9 +72,9 @@ func (s FormSearch) Scan(body string) Fields {
 
 // scanQuery searches a query string or URL-encoded form, splitting it at each & and also at each semicolon.
 func (rs *Router) scanQuery(seen Fields, query string) {
-	add := func(piece string, disputed bool) {
+	add := func(piece string, ambiguous bool) {
 		if name, value, _ := strings.Cut(piece, "="); name != "" {
-			rs.noteParameter(seen, field{unescaped(name), unescaped(value), disputed})
+			rs.recordParameter(seen, field{lenientUnescape(name), lenientUnescape(value), ambiguous})
 		}
 	}
 	for piece := range strings.SplitSeq(query, "&") {
@@ -85,8 +87,8 @@ func (rs *Router) scanQuery(seen Fields, query string) {
 	}
 }
 
-// noteParameter updates the conditions that name f. PHP reads route[]=x as one value of route.
-func (rs *Router) noteParameter(seen Fields, f field) {
+// recordParameter updates the conditions that refer to f. PHP treats route[]=x as a value of route.
+func (rs *Router) recordParameter(seen Fields, f field) {
 	array, _, isArray := strings.Cut(f.name, "[")
 	for name, values := range rs.parameters {
 		if sameName(f.name, name) || isArray && sameName(array, name) {
@@ -98,8 +100,8 @@ func (rs *Router) noteParameter(seen Fields, f field) {
 	}
 }
 
-// unescaped decodes a query component, and leaves invalid escapes as they are.
-func unescaped(s string) string {
+// lenientUnescape decodes a query component, leaving invalid escapes unchanged.
+func lenientUnescape(s string) string {
 	if !strings.ContainsAny(s, "%+") {
 		return s
 	}
@@ -129,9 +131,9 @@ func (rs *Router) scanMultipart(seen Fields, form string) {
 			continue
 		}
 		value := strings.TrimSpace(part[end[1]:])
-		value = value[:min(len(value), 1<<10)] // it is compared once for each name, and there may be thousands
+		value = value[:min(len(value), 1<<10)] // the value is compared once per name, and a part may have thousands of names
 		for _, name := range partName.FindAllStringSubmatch(part[:end[0]], -1) {
-			rs.noteParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
+			rs.recordParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
 		}
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"strings"
 )
 
-// normalizations are the ways in which servers read a path that isAmbiguous. What they return is cleaned
-// afterwards.
+// normalizations are the ways in which common servers interpret an ambiguous path; see isAmbiguous.
+// The caller applies CleanPath to each result.
 var normalizations = []func(string) string{
 	func(p string) string { return p },
 	resolveDots,
 	func(p string) string { return resolveDots(withoutAuthority(p)) },
 	withoutParameters,
 	func(p string) string { return resolveDots(withoutParameters(p)) },
-	func(p string) string { return strings.TrimSuffix(p, "\n") }, // $ matches before it in regular expressions
+	func(p string) string { return strings.TrimSuffix(p, "\n") }, // in many regular expression engines, $ matches before a trailing newline
 	keepDots,
 }
 
@@ -32,11 +32,11 @@ func CleanPath(p string) string {
 	return path.Clean(p)
 }
 
-// resolveDots resolves dot segments before slashes are merged, as RFC 3986, 5.2.4 and the URL of
-// browsers and Node do: /a//../b is /a/b.
+// resolveDots resolves dot segments without merging slashes first, so /a//../b becomes /a/b. This
+// follows RFC 3986, section 5.2.4, and the URL class of browsers and Node.js.
 func resolveDots(p string) string {
 	var kept []string
-	for segment := range strings.SplitSeq(strings.TrimPrefix(plainDots(p), "/"), "/") {
+	for segment := range strings.SplitSeq(strings.TrimPrefix(decodeDots(p), "/"), "/") {
 		switch segment {
 		case ".":
 		case "..":
@@ -48,8 +48,8 @@ func resolveDots(p string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// plainDots decodes the dots of dot segments.
-func plainDots(p string) string {
+// decodeDots decodes percent-encoded dot segments, such as %2e%2e.
+func decodeDots(p string) string {
 	if !strings.Contains(p, "%2") {
 		return p
 	}
@@ -62,18 +62,18 @@ func plainDots(p string) string {
 	return strings.Join(segments, "/")
 }
 
-// keepDots takes dot segments for names, as Express does: /pay/../x is below /pay.
+// keepDots treats dot segments as ordinary names, as Express does: /pay/../x stays under /pay.
 func keepDots(p string) string {
-	segments := strings.Split(plainDots(p), "/")
+	segments := strings.Split(decodeDots(p), "/")
 	for i, s := range segments {
 		if s == "." || s == ".." {
-			segments[i] = "..." // which is a name to everybody
+			segments[i] = "..." // a placeholder that CleanPath leaves alone
 		}
 	}
 	return strings.Join(segments, "/")
 }
 
-// withoutAuthority takes //host/path for a relative reference, as new URL(req.url, base) does in Node.
+// withoutAuthority strips the host from //host/path, as new URL(req.url, base) does in Node.js.
 func withoutAuthority(p string) string {
 	rest := strings.TrimLeft(p, "/")
 	if len(p)-len(rest) < 2 {
@@ -83,13 +83,15 @@ func withoutAuthority(p string) string {
 	return "/" + rest
 }
 
-// withoutFormat cuts the extension of a path: Rails takes /pay.json for /pay, and so did Spring.
+// withoutFormat strips the path's extension. Rails and older versions of Spring route /pay.json to
+// /pay.
 func withoutFormat(p string) string {
 	p = CleanPath(p)
 	return strings.TrimSuffix(p, path.Ext(p))
 }
 
-// withoutParameters cuts each segment at its first semicolon: Java's servers take /pay;a=b for /pay.
+// withoutParameters truncates each segment at its first semicolon. Java servers route /pay;a=b to
+// /pay.
 func withoutParameters(p string) string {
 	segments := strings.Split(p, "/")
 	for i, s := range segments {
@@ -98,8 +100,8 @@ func withoutParameters(p string) string {
 	return strings.Join(segments, "/")
 }
 
-// scriptPattern matches route paths that name a script. Servers run a script for every path below it too,
-// and pass the remainder as PATH_INFO.
+// scriptPattern matches route paths that name a script. Servers also run a script for every path
+// under it, and pass the remainder as PATH_INFO.
 var scriptPattern = regexp.MustCompile(`(?i)(\.(php\d?|phtml|f?cgi|pl|py|rb|sh|wsgi|aspx?|as[hm]x|svc|jsp|cf[mc]|dll|exe)|/cgi-bin/(.*/)?[^/{}]+)$`)
 
 // scriptDepth returns the number of segments of a route path that names a script, and 0 for other paths.
@@ -131,4 +133,4 @@ func (rs *Router) findWithPathInfo(r request, method, path string) *Route {
 
 // pathInfoRank orders routes by host, literal segments and conditions. It ignores wildcards, so that an
 // explicit route for /index.php/{rest...} does not lose its requests to one for /index.php.
-func (rt *Route) pathInfoRank() []int { return []int{rt.rank[0], rt.rank[1], conditions(rt.Rule)} }
+func (rt *Route) pathInfoRank() []int { return []int{rt.rank[0], rt.rank[1], conditionCount(rt.Rule)} }

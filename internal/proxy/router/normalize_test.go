@@ -11,9 +11,10 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// TestReadings: what any server in the table takes for a guarded request is one to us, or is refused.
-func TestReadings(t *testing.T) {
-	text, err := os.ReadFile("testdata/readings.txt")
+// If any server in the table interprets a request as the guarded path, the router must match or
+// reject that request.
+func TestServerNormalizations(t *testing.T) {
+	text, err := os.ReadFile("testdata/normalizations.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,13 +30,13 @@ func TestReadings(t *testing.T) {
 		}
 		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(head + "\r\n\r\n")))
 		if err != nil || checkTarget(r) != nil || rs.Match(r, nil) != nil || r.RequestURI[0] != '/' && cleanHost(r.Host) != "pay.example" {
-			continue // in the absolute form the target names the host, and that is sent on
+			continue // in absolute form, the target's host is the one that is forwarded
 		}
-		for _, reading := range columns[1:] {
-			reading, _ = strconv.Unquote(reading)
-			host, path, _ := strings.Cut(reading, " ")
-			if cleanHost(host) == "pay.example" && slowClean(path) == "/payments" {
-				t.Errorf("%q is read as %q and finds no rule", head, reading)
+		for _, normalized := range columns[1:] {
+			normalized, _ = strconv.Unquote(normalized)
+			host, path, _ := strings.Cut(normalized, " ")
+			if cleanHost(host) == "pay.example" && referenceClean(path) == "/payments" {
+				t.Errorf("%q matches no rule, but a server interprets it as %q", head, normalized)
 			}
 		}
 	}

@@ -34,43 +34,45 @@ type request struct {
 	form Fields
 }
 
-// patterns are those of net/http's ServeMux, which is used as a matcher only: its own responses
-// (redirects, 404, 405) are never given.
+// patterns maps ServeMux patterns to routes. The mux is used only for matching; its own responses
+// (redirects, 404 and 405) are never sent.
 type patterns struct {
 	mux       *http.ServeMux
 	byPattern map[string]*Route
 }
 
-// Router finds the rule of a request.
+// A Router matches requests to rules. It is immutable and safe for concurrent use.
 type Router struct {
-	patterns                        // of the rules that name no parameters and headers
-	conditional []*Route            // the others, the least specific first
-	parameters  map[string][]string // the values that query conditions name, by parameter
-	forms       []formRoute         // the routes with query conditions
-	byPath      *Router             // finds requests as if no rule named parameters and headers
-	all         []*Route            // as configured
-	hasHosts    bool                // some rule is for one host
-	methods     map[string]bool     // those of any rule; most requests have another
-	keyHeaders  []string            // of all rules
-	prefixes    []string            // what the paths begin with, in lower case, up to the first wildcard; most requests begin otherwise
+	patterns                        // routes without conditions
+	conditional []*Route            // routes with conditions, least specific first
+	parameters  map[string][]string // values of all query conditions, by parameter name
+	forms       []formRoute         // routes with query conditions
+	byPath      *Router             // the same routes, ignoring their conditions
+	all         []*Route            // in configuration order
+	hasHosts    bool                // at least one rule is limited to a host
+	methods     map[string]bool     // methods of all rules, to skip other requests quickly
+	keyHeaders  []string            // canonical key header names of all rules
+	prefixes    []string            // lowercase literal path prefixes, to skip other requests quickly
 
-	scriptDepths []int // distinct nonzero values of route.scriptDepth
+	scriptDepths []int // distinct nonzero values of Route.scriptDepth
 }
 
-// Validate returns what is wrong with the patterns of the rules: not a pattern, or in
-// conflict with another one. Paths are those of the list, such as "routes[1].path".
+// Validate reports invalid and conflicting patterns in rules. Each error has a configuration path
+// such as "routes[1].path".
 func Validate(rules []policy.Rule) setting.Errors {
 	_, errs := New(rules)
 	return errs
 }
 
+// New returns a Router for rules, along with the errors that Validate reports. The Router retains
+// rules, so the caller must not modify them.
 func New(rules []policy.Rule) (*Router, setting.Errors) {
 	rs := &Router{patterns: newPatterns(), methods: map[string]bool{}, parameters: map[string][]string{}}
 	var errs setting.Errors
 	for i := range rules {
 		rule := &rules[i]
 		rt := &Route{Rule: rule, Index: i, patterns: rs.patterns, rank: rankOf(rule), scriptDepth: scriptDepth(rule.Path)}
-		if conditions(rule) > 0 {
+		if conditionCount(rule) > 0 {
 			rt.patterns = newPatterns()
 			rs.conditional = append(rs.conditional, rt)
 		}
@@ -85,17 +87,17 @@ func New(rules []policy.Rule) (*Router, setting.Errors) {
 		for _, name := range rule.HeaderName {
 			rs.keyHeaders = append(rs.keyHeaders, http.CanonicalHeaderKey(name))
 		}
-		rs.prefixes = append(rs.prefixes, literal(strings.ToLower(rule.Path)))
+		rs.prefixes = append(rs.prefixes, literalPrefix(strings.ToLower(rule.Path)))
 		for _, method := range rule.Methods {
 			rs.methods[method] = true
 			if err := rt.patterns.add(method+" "+cleanHost(rule.Host)+rule.Path, rt); err != nil {
-				errs = append(errs, setting.Error{Path: pathOf(i), Message: err.Error()})
+				errs = append(errs, setting.Error{Path: settingPath(i), Message: err.Error()})
 				break
 			}
 		}
 	}
 	for _, rt := range rs.all {
-		for _, method := range rt.Rule.Methods { // for lookupPath; an error means that there is one like it
+		for _, method := range rt.Rule.Methods { // register lowercase patterns for lookupPath; duplicates fail harmlessly
 			_ = rt.patterns.add(method+" "+cleanHost(rt.Rule.Host)+strings.ToLower(rt.Rule.Path), rt)
 		}
 	}
@@ -108,25 +110,25 @@ func New(rules []policy.Rule) (*Router, setting.Errors) {
 	return rs, append(errs, conflicts(rules)...)
 }
 
-func pathOf(rule int) string { return fmt.Sprintf("routes[%d].path", rule) }
+func settingPath(rule int) string { return fmt.Sprintf("routes[%d].path", rule) }
 
 func newPatterns() patterns { return patterns{http.NewServeMux(), map[string]*Route{}} }
 
-// literal is what every cleaned path that a pattern matches begins with: the pattern up to
-// its first wildcard or escape.
-func literal(pattern string) string {
+// literalPrefix returns pattern up to its first wildcard or escape. Every cleaned path that matches
+// the pattern has this prefix.
+func literalPrefix(pattern string) string {
 	if i := strings.IndexAny(pattern, "{%"); i >= 0 {
 		pattern = pattern[:i]
 	}
 	return strings.TrimRight(pattern, "/")
 }
 
-// add registers a pattern. ServeMux says what is wrong with one by panicking, in a text
-// that names the two patterns and places in this source.
+// add registers a pattern. ServeMux panics if the pattern is invalid or conflicts with another; add
+// returns an error instead.
 func (ps patterns) add(pattern string, rt *Route) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			err = ps.fault(fmt.Sprint(v))
+			err = ps.patternError(fmt.Sprint(v))
 		}
 	}()
 	ps.mux.Handle(pattern, http.NotFoundHandler())
@@ -134,20 +136,22 @@ func (ps patterns) add(pattern string, rt *Route) (err error) {
 	return nil
 }
 
-// fault makes a fault for people of ServeMux's.
-func (ps patterns) fault(text string) error {
+// patternError converts a ServeMux panic message, which includes source locations, into an error
+// for users.
+func (ps patterns) patternError(text string) error {
 	_, after, conflict := strings.Cut(text, `conflicts with pattern "`)
 	if !conflict {
-		_, what, _ := strings.Cut(text, `": `)
-		return fmt.Errorf("not a pattern of net/http: %s", what)
+		_, detail, _ := strings.Cut(text, `": `)
+		return fmt.Errorf("invalid path pattern: %s", detail)
 	}
 	quoted, _ := strconv.QuotedPrefix(`"` + after)
 	other, _ := strconv.Unquote(quoted)
 	return fmt.Errorf("conflicts with route %q (%s): some request matches both, and neither pattern is more specific", ps.byPattern[other].Rule.Name, other)
 }
 
-// Match returns the route of a request, or nil. Every path that some common server reads in the
-// request counts, so that no spelling slips past a rule: see readings.txt in testdata.
+// Match returns the route for r, or nil if there is none or its mode is off. form is the result of
+// FormSearch.Scan, or nil. Match tries every common normalization of the path, so that no spelling
+// can bypass a rule; see testdata/normalizations.txt.
 func (rs *Router) Match(r *http.Request, form Fields) *Route {
 	rt := rs.lookup(request{r, form})
 	if rt == nil || rt.Rule.Mode == policy.ModeOff {
@@ -156,7 +160,8 @@ func (rs *Router) Match(r *http.Request, form Fields) *Route {
 	return rt
 }
 
-// HasUnmatchedKey reports whether a request has a key and no rule, and may change something.
+// HasUnmatchedKey reports whether r has an idempotency key and an unsafe method (RFC 9110, section
+// 9.2.1), but matches no rule.
 func (rs *Router) HasUnmatchedKey(r *http.Request, form Fields) bool {
 	if !slices.ContainsFunc(rs.keyHeaders, func(name string) bool { return len(r.Header[name]) > 0 }) {
 		return false
@@ -165,8 +170,8 @@ func (rs *Router) HasUnmatchedKey(r *http.Request, form Fields) bool {
 	return !slices.Contains(safe, r.Method) && rs.lookup(request{r, form}) == nil
 }
 
-// lookup is match for rules that are off, too. A service may take the method from a header:
-// the rules of both methods count.
+// lookup is like Match, but also returns routes that are off. The upstream may honor a method
+// override header, so the rules for both methods are considered.
 func (rs *Router) lookup(r request) *Route {
 	rt := rs.lookupMethod(r, r.Method)
 	for name, values := range r.Header {
@@ -188,7 +193,7 @@ func (rs *Router) lookupMethod(r request, method string) (rt *Route) {
 	path, raw := r.URL.Path, r.URL.RawPath
 	rt = rs.lookupPath(r, method, path)
 	if plain := withoutFormat(path); plain != path {
-		// A rule for /import.csv itself says more than one for /{rest...}.
+		// A rule for /import.csv is more specific than one for /{rest...}.
 		if other := rs.lookupPath(r, method, plain); rt == nil || other != nil && slices.Compare(other.rank, rt.rank) > 0 {
 			rt = stricter(rt, other)
 		}
@@ -197,21 +202,22 @@ func (rs *Router) lookupMethod(r request, method string) (rt *Route) {
 	if !escaped && !isAmbiguous(path) {
 		return rt
 	}
-	for _, read := range normalizations {
-		rt = stricter(rt, rs.lookupPath(r, method, read(path)))
+	for _, normalize := range normalizations {
+		rt = stricter(rt, rs.lookupPath(r, method, normalize(path)))
 		if escaped {
-			rt = stricter(rt, rs.lookupEscaped(r, method, read(raw)))
+			rt = stricter(rt, rs.lookupEscaped(r, method, normalize(raw)))
 		}
 	}
 	return rt
 }
 
-// lookupPath looks a path up as it is and in lower case: Express and ASP.NET ignore case.
+// lookupPath looks up path both unchanged and in lowercase, because Express and ASP.NET ignore
+// case.
 func (rs *Router) lookupPath(r request, method, path string) *Route {
 	path = CleanPath(path)
 	lower := strings.ToLower(path)
-	begins := func(prefix string) bool { return strings.HasPrefix(lower, prefix) }
-	if !slices.ContainsFunc(rs.prefixes, begins) {
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(lower, prefix) }
+	if !slices.ContainsFunc(rs.prefixes, hasPrefix) {
 		return nil
 	}
 	rt := rs.findWithPathInfo(r, method, path)
@@ -221,29 +227,30 @@ func (rs *Router) lookupPath(r request, method, path string) *Route {
 	return rt
 }
 
-// lookupEscaped is lookupPath for a path whose %2F are no slashes.
+// lookupEscaped is like lookupPath, but does not treat %2F as a separator.
 func (rs *Router) lookupEscaped(r request, method, path string) (rt *Route) {
-	path = CleanPath(plainDots(path))
+	path = CleanPath(decodeDots(path))
 	for _, p := range [...]string{path, strings.ToLower(path)} {
 		if plain, err := url.PathUnescape(p); err == nil {
-			rt = stricter(rt, rs.find(r, method, &url.URL{Path: plain, RawPath: escaped(p)}))
+			rt = stricter(rt, rs.find(r, method, &url.URL{Path: plain, RawPath: reescape(p)}))
 		}
 	}
 	return rt
 }
 
-// escaped escapes what a client left as it is, such as |: net/url ignores a RawPath that has it.
-func escaped(path string) string {
+// reescape escapes characters that the client left unescaped, such as |. net/url ignores a RawPath
+// that contains them.
+func reescape(path string) string {
 	segments := strings.Split(path, "/")
 	for i, s := range segments {
-		plain, _ := url.PathUnescape(s) // which the caller has tried
+		plain, _ := url.PathUnescape(s) // the caller has checked the escapes
 		segments[i] = url.PathEscape(plain)
 	}
 	return strings.Join(segments, "/")
 }
 
-// stricter chooses between the routes of two readings of a request: the one that guards
-// rather than one that observes or is off, then the one whose pattern says more.
+// stricter chooses between the routes for two interpretations of a request; either may be nil. It
+// prefers enforce to observe and observe to off, and then the more specific route.
 func stricter(a, b *Route) *Route {
 	switch {
 	case a == nil || b == nil:
@@ -265,10 +272,10 @@ func (rs *Router) find(r request, method string, u *url.URL) *Route {
 	if rs.hasHosts {
 		host = cleanHost(r.Host)
 	}
-	read := &http.Request{Method: method, Host: host, URL: u}
-	rt := rs.patterns.find(read)
+	normalized := &http.Request{Method: method, Host: host, URL: u}
+	rt := rs.patterns.find(normalized)
 	if len(rs.conditional) > 0 {
-		rt = rs.findConditional(r, read, rt)
+		rt = rs.findConditional(r, normalized, rt)
 	}
 	return rt
 }
@@ -278,8 +285,7 @@ func (ps patterns) find(r *http.Request) *Route {
 	return ps.byPattern[pattern]
 }
 
-// cleanHost is a host without its port, in lower case, without the brackets of an address
-// and the dot that may end a name.
+// cleanHost lowercases h and strips its port, IPv6 brackets and trailing dot.
 func cleanHost(h string) string {
 	if host, _, err := net.SplitHostPort(h); err == nil {
 		h = host

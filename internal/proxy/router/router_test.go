@@ -11,9 +11,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// sent parses a request as the server does, from a request line without its version and
+// parseRequest builds a server-side request from a request line, without the HTTP version, and
 // header lines.
-func sent(t testing.TB, line string, headers ...string) *http.Request {
+func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
 	t.Helper()
 	r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\n" + strings.Join(headers, "\r\n") + "\r\n\r\n")))
 	if err != nil {
@@ -22,7 +22,7 @@ func sent(t testing.TB, line string, headers ...string) *http.Request {
 	return r
 }
 
-// ruleFor is the default rule for a path, named by it.
+// ruleFor returns a default rule whose name and path are path, with the given changes applied.
 func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
 	r := policy.DefaultRule()
 	r.Name, r.Path = path, path
@@ -42,30 +42,29 @@ func withMethods(m ...string) func(*policy.Rule) {
 
 func withMode(m policy.Mode) func(*policy.Rule) { return func(r *policy.Rule) { r.Mode = m } }
 
-// wantMatches checks which rule each request line finds, by the rule's name; "" for none. What
-// follows " @" is the Host.
+// wantMatches checks that each request line matches the rule named by its map key, or no rule if
+// the key is "". A line may end with " @host" to set the Host header.
 func wantMatches(t *testing.T, rules []policy.Rule, cases map[string][]string) {
 	t.Helper()
-	rs, faults := New(rules)
-	if len(faults) > 0 {
-		t.Fatalf("faults: %v", faults)
+	rs, errs := New(rules)
+	if len(errs) > 0 {
+		t.Fatalf("New: %v", errs)
 	}
 	for want, lines := range cases {
 		for _, text := range lines {
 			line, host, _ := strings.Cut(text, " @")
 			got := ""
-			if rt := rs.Match(sent(t, line, "Host: "+host), nil); rt != nil {
+			if rt := rs.Match(parseRequest(t, line, "Host: "+host), nil); rt != nil {
 				got = rt.Rule.Name
 			}
 			if got != want {
-				t.Errorf("%s finds %q, want %q", text, got, want)
+				t.Errorf("%s: got route %q, want %q", text, got, want)
 			}
 		}
 	}
 }
 
-// TestRoutesMatchEverySpelling: no spelling that an upstream may take for a guarded path slips
-// past its rule.
+// Every spelling that an upstream could interpret as a guarded path must match that path's rule.
 func TestRoutesMatchEverySpelling(t *testing.T) {
 	wantMatches(t, []policy.Rule{ruleFor("/payments"), ruleFor("/orders/{id}"), ruleFor("/files/{rest...}"), ruleFor("/tree/"), ruleFor("/100%25/ü")}, map[string][]string{
 		"/payments": {
@@ -89,7 +88,7 @@ func TestRoutesMatchEverySpelling(t *testing.T) {
 		"": {
 			"GET /payments", "OPTIONS *", "LOCK /payments", "POST /", "POST http://api.example.com", "POST /payments/x", "POST /paymentsx",
 			"POST /payments%00", "POST /payment", "POST /orders", "POST /orders/", "POST /orders/a/b", "POST /orders/x/..",
-			"POST /%2570ayments", // decoded once, as an upstream does
+			"POST /%2570ayments", // decoded only once, like an upstream would
 		},
 	})
 	wantMatches(t, []policy.Rule{ruleFor("/{$}")}, map[string][]string{
@@ -113,14 +112,14 @@ func TestRoutesMostSpecificWins(t *testing.T) {
 		"/api/orders/{id}/refunds": {"POST /api/orders/1/refunds"},
 		"PUT /only":                {"PUT /only"},
 		"POST /only":               {"POST /only"},
-		"":                         {"GET /api/orders/1", "POST /webhooks/x", "POST /webhooks//%78", "POST /api/import.csv"}, // a rule that is off takes its paths out
+		"":                         {"GET /api/orders/1", "POST /webhooks/x", "POST /webhooks//%78", "POST /api/import.csv"}, // a rule that is off exempts its paths
 	}
 	wantMatches(t, rules, want)
-	slices.Reverse(rules) // whatever the order in which they are written
+	slices.Reverse(rules) // the order of the rules must not matter
 	wantMatches(t, rules, want)
 }
 
-func TestRoutesOfHosts(t *testing.T) {
+func TestMatchHost(t *testing.T) {
 	wantMatches(t, []policy.Rule{
 		ruleFor("/payments"), ruleFor("/payments", withHost("pay.example.com")), ruleFor("/only", withHost("Pay.Example.com")),
 		ruleFor("/a", withHost("::1")), ruleFor("/b", withHost("[::1]")),
@@ -137,8 +136,8 @@ func TestRoutesOfHosts(t *testing.T) {
 	})
 }
 
-// TestRoutesOfTwoReadings: a path with %2F that one reading guards is guarded.
-func TestRoutesOfTwoReadings(t *testing.T) {
+// A path with %2F is guarded if either interpretation of the %2F matches a guarding rule.
+func TestMatchEscapedSlash(t *testing.T) {
 	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
 		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{
 			"/orders/{id}": {"POST /orders/1", "POST /orders/a%2Fb"},
@@ -147,12 +146,12 @@ func TestRoutesOfTwoReadings(t *testing.T) {
 	}
 }
 
-func TestCheckRoutes(t *testing.T) {
-	if faults := Validate([]policy.Rule{
+func TestValidate(t *testing.T) {
+	if errs := Validate([]policy.Rule{
 		ruleFor("/a/{x}"), ruleFor("/a/b"), ruleFor("/{y}"),
 		ruleFor("/c", withMethods("PUT")), ruleFor("/c", withMethods("POST", "DELETE")), ruleFor("/c", withHost("example.com")),
-	}); len(faults) > 0 {
-		t.Errorf("faults %v", faults)
+	}); len(errs) > 0 {
+		t.Errorf("got errors %v, want none", errs)
 	}
 	two := func(path string, change ...func(*policy.Rule)) []policy.Rule {
 		return []policy.Rule{ruleFor(path), ruleFor(path, change...)}
@@ -166,32 +165,32 @@ func TestCheckRoutes(t *testing.T) {
 		{two("/a", withMode(policy.ModeOff)), "routes[1].path", `conflicts with route "/a"`},
 		{two("/a", withMethods("LOCK", "PUT")), "routes[1].path", `conflicts with route "/a" (PUT /a)`},
 		{[]policy.Rule{ruleFor("/a/{x}"), ruleFor("/{y}/b")}, "routes[1].path", `conflicts with route "/a/{x}" (POST /a/{x}): some request matches both, and neither pattern is more specific`},
-		{[]policy.Rule{ruleFor("/a/{x")}, "routes[0].path", "not a pattern"},
+		{[]policy.Rule{ruleFor("/a/{x")}, "routes[0].path", "invalid path pattern"},
 		{[]policy.Rule{ruleFor("/{x}/{x}")}, "routes[0].path", "duplicate"},
 		{[]policy.Rule{ruleFor("/a//b")}, "routes[0].path", "unclean"},
-		{[]policy.Rule{ruleFor("/a", withHost("{h}.example.com"))}, "routes[0].path", "not a pattern"},
+		{[]policy.Rule{ruleFor("/a", withHost("{h}.example.com"))}, "routes[0].path", "invalid path pattern"},
 	} {
-		faults := Validate(tc.rules)
-		wantFault(t, faults, tc.path, tc.message)
-		if text := fmt.Sprint(faults); strings.Contains(text, "\n") || strings.Contains(text, ".go:") {
-			t.Errorf("%s is not for users", text)
+		errs := Validate(tc.rules)
+		wantError(t, errs, tc.path, tc.message)
+		if text := fmt.Sprint(errs); strings.Contains(text, "\n") || strings.Contains(text, ".go:") {
+			t.Errorf("got %q, want one line without source locations", text)
 		}
 	}
-	if faults := Validate(append(two("/a"), ruleFor("/{"))); len(faults) != 2 {
-		t.Errorf("faults %v, want both at once", faults)
+	if errs := Validate(append(two("/a"), ruleFor("/{"))); len(errs) != 2 {
+		t.Errorf("got errors %v, want 2", errs)
 	}
 }
 
-// TestRoutesOfAnOverriddenMethod: a rule applies by either of the methods that a request names.
-func TestRoutesOfAnOverriddenMethod(t *testing.T) {
-	rs, faults := New([]policy.Rule{
+// A rule applies if it matches either the request's method or its method override header.
+func TestMatchMethodOverride(t *testing.T) {
+	rs, errs := New([]policy.Rule{
 		ruleFor("/a", withMethods("POST")), ruleFor("/a", withMethods("DELETE")),
 		ruleFor("/b/{id}", withMethods("POST")), ruleFor("/b/1", withMethods("DELETE")),
 		ruleFor("/c/1", withMethods("POST"), withMode(policy.ModeObserve)), ruleFor("/c/{id}", withMethods("DELETE")),
 		ruleFor("/d/1", withMethods("POST")), ruleFor("/d/{id}", withMethods("DELETE"), withMode(policy.ModeOff)),
 	})
-	if len(faults) > 0 {
-		t.Fatal(faults)
+	if len(errs) > 0 {
+		t.Fatal(errs)
 	}
 	for line, want := range map[string]string{
 		"GET /a": "DELETE /a", "POST /a": "POST /a", "POST /b/1": "DELETE /b/1", "POST /b/2": "POST /b/{id}",
@@ -199,21 +198,22 @@ func TestRoutesOfAnOverriddenMethod(t *testing.T) {
 	} {
 		for _, header := range []string{"X-HTTP-Method-Override: DELETE", "x-http-method: delete", "X-Method-Override: PUT\r\nX-Method-Override: DELETE", "X_HTTP_Method-Override: DELETE"} {
 			got := ""
-			if rt := rs.Match(sent(t, line, header), nil); rt != nil {
+			if rt := rs.Match(parseRequest(t, line, header), nil); rt != nil {
 				got = rt.Rule.Name
 			}
 			if got != want {
-				t.Errorf("%s with %s finds %q, want %q", line, header, got, want)
+				t.Errorf("%s with %s: got route %q, want %q", line, header, got, want)
 			}
 		}
 	}
-	if rt := rs.Match(sent(t, "GET /a"), nil); rt != nil {
-		t.Errorf("GET without such a header finds %s", rt.Rule.Name)
+	if rt := rs.Match(parseRequest(t, "GET /a"), nil); rt != nil {
+		t.Errorf("GET without an override: got route %q, want none", rt.Rule.Name)
 	}
 }
 
-// slowClean is cleanPath as RFC 3986, 5.2.4 tells it, one segment after the other.
-func slowClean(p string) string {
+// referenceClean is a simple reference implementation of CleanPath, based on RFC 3986, section
+// 5.2.4.
+func referenceClean(p string) string {
 	var kept []string
 	for _, segment := range strings.Split(p, "/") {
 		switch segment {
@@ -229,8 +229,8 @@ func slowClean(p string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// FuzzCleanPath: a path that is cleaned is what the reference says, begins with a slash,
-// has no empty or dot segment, and cleaning it again changes nothing.
+// FuzzCleanPath checks that CleanPath agrees with referenceClean, is idempotent, and ignores
+// redundant slashes and dot segments.
 func FuzzCleanPath(f *testing.F) {
 	for _, p := range []string{
 		"", "/", "//", "/a", "a", "/a/", "/a//b", "/a/./b", "/a/../b", "/../a", "/..", "/.", "/...", "/a/..", "/a/b/../..", "//a//..//b//",
@@ -240,15 +240,15 @@ func FuzzCleanPath(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, p string) {
 		got := CleanPath(p)
-		if want := slowClean(p); got != want {
-			t.Fatalf("cleanPath(%q) = %q, want %q", p, got, want)
+		if want := referenceClean(p); got != want {
+			t.Fatalf("CleanPath(%q) = %q, want %q", p, got, want)
 		}
 		if again := CleanPath(got); again != got {
-			t.Fatalf("cleanPath(%q) = %q, and cleaned again %q", p, got, again)
+			t.Fatalf("CleanPath(%q) = %q, but cleaning that again gives %q", p, got, again)
 		}
-		for _, around := range []string{"/." + "/" + p, "//" + p, p + "/", p + "/.", p + "/x/.."} {
-			if other := CleanPath(around); other != got {
-				t.Fatalf("cleanPath(%q) = %q, but cleanPath(%q) = %q", p, got, around, other)
+		for _, variant := range []string{"/." + "/" + p, "//" + p, p + "/", p + "/.", p + "/x/.."} {
+			if other := CleanPath(variant); other != got {
+				t.Fatalf("CleanPath(%q) = %q, but CleanPath(%q) = %q", p, got, variant, other)
 			}
 		}
 	})

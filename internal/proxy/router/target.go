@@ -8,24 +8,25 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Normalize normalizes and checks a request before it is matched against the routes.
+// Normalize prepares r for matching. It removes protocol upgrades that would bypass the rules, and
+// returns a rejection if the request target or Host is invalid or ambiguous.
 func Normalize(r *http.Request) *policy.Rejection {
 	removeHTTPUpgrades(r.Header)
 	return checkTarget(r)
 }
 
-// checkTarget refuses a request whose target or Host servers read in different ways: no rule could
-// tell what the upstream would make of it.
+// checkTarget rejects a request whose target or Host is interpreted so differently by different
+// servers that the router cannot predict what the upstream would see.
 func checkTarget(r *http.Request) *policy.Rejection {
 	t := Target(r)
 	path, _, _ := strings.Cut(t, "?")
-	odd := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }
-	origin := strings.HasPrefix(t, "/") && !strings.ContainsFunc(t, odd) && !strings.Contains(path, `\`) && !strings.Contains(r.URL.Path, "\x00")
+	invalid := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }
+	origin := strings.HasPrefix(t, "/") && !strings.ContainsFunc(t, invalid) && !strings.Contains(path, `\`) && !strings.Contains(r.URL.Path, "\x00")
 	switch {
 	case r.Method == http.MethodConnect, !origin && (t != "*" || r.Method != http.MethodOptions):
-		return policy.Reject(policy.ReasonBadRequest, "The request target is not one that all servers read in the same way; nothing was sent on.")
+		return policy.Reject(policy.ReasonBadRequest, "The request target is invalid or ambiguous. The request was not forwarded.")
 	case !validHost(r.Host):
-		return policy.Reject(policy.ReasonBadRequest, "The Host is neither a name nor an address, with or without a port; nothing was sent on.")
+		return policy.Reject(policy.ReasonBadRequest, "The Host header must be a host name or an IP address, with an optional port. The request was not forwarded.")
 	}
 	return nil
 }
@@ -45,14 +46,15 @@ func validHost(host string) bool {
 	return !strings.ContainsAny(host, `:,[]@/\?#% `)
 }
 
-// Target is the request target as it was sent and is forwarded, byte for byte. Of the absolute
-// form (RFC 9112, 3.2.2) it is what follows the authority.
+// Target returns the request target exactly as the client sent it, which is also how it is
+// forwarded. For the absolute form (RFC 9112, section 3.2.2), it returns the part after the
+// authority.
 func Target(r *http.Request) string {
 	t := r.RequestURI
 	if t == "" || t[0] == '/' || t == "*" {
 		return t
 	}
-	_, rest, _ := strings.Cut(t, ":") // after the scheme, which has no colon
+	_, rest, _ := strings.Cut(t, ":") // strip the scheme
 	if authority, ok := strings.CutPrefix(rest, "//"); ok {
 		at := strings.IndexAny(authority, "/?")
 		switch {
@@ -70,8 +72,9 @@ func Target(r *http.Request) string {
 	return r.URL.RequestURI()
 }
 
-// removeHTTPUpgrades drops what asks for another HTTP on the connection, or for TLS: it would open a
-// tunnel past every rule. Java's HttpClient asks for h2c with each request in clear text.
+// removeHTTPUpgrades removes upgrades to another HTTP version or to TLS, which would open a tunnel
+// that bypasses all rules. They are common: Java's HttpClient offers h2c on every cleartext
+// request.
 func removeHTTPUpgrades(h http.Header) {
 	delete(h, "Http2-Settings")
 	if len(h["Upgrade"]) == 0 {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestTarget: what the upstream gets and the fingerprint covers, byte for byte.
+// The target is forwarded and fingerprinted, so it must be preserved byte for byte.
 func TestTarget(t *testing.T) {
 	for _, tc := range []struct{ line, want string }{
 		{"POST /", "/"},
@@ -30,17 +30,16 @@ func TestTarget(t *testing.T) {
 		{"POST x:/y://h/payments", "/y://h/payments"},
 		{"POST http:/payments?a=b://c/d", "/payments?a=b://c/d"},
 	} {
-		r := sent(t, tc.line)
+		r := parseRequest(t, tc.line)
 		if got := Target(r); got != tc.want {
-			t.Errorf("target of %s is %q, want %q", tc.line, got, tc.want)
+			t.Errorf("Target(%s) = %q, want %q", tc.line, got, tc.want)
 		}
 	}
 	if r, _ := http.NewRequest("POST", "http://example.com/a%2Fb?c", nil); Target(r) != "" {
-		t.Errorf("a request that nobody sent has target %q", Target(r))
+		t.Errorf("got target %q for a client-side request, want none", Target(r))
 	}
 }
 
-// TestCheckTarget: what servers read in different ways is refused, on every route.
 func TestCheckTarget(t *testing.T) {
 	for line, hosts := range map[string][]string{
 		"POST /a|b\"^[]?c=\\&d=%00": {"", "x", "x:80", "x:", "a_b.example", "[::1]", "[::1]:80"},
@@ -48,8 +47,8 @@ func TestCheckTarget(t *testing.T) {
 		"OPTIONS *":                 {"x"},
 	} {
 		for _, host := range hosts {
-			if rejection := checkTarget(sent(t, line, "Host: "+host)); rejection != nil {
-				t.Errorf("%s @%s: %s", line, host, rejection.Detail)
+			if rejection := checkTarget(parseRequest(t, line, "Host: "+host)); rejection != nil {
+				t.Errorf("%s @%s: unexpected rejection: %s", line, host, rejection.Detail)
 			}
 		}
 	}
@@ -58,14 +57,14 @@ func TestCheckTarget(t *testing.T) {
 		"POST /a#b": {"x"}, "POST /a?b#c": {"x"}, `POST /a\b`: {"x"}, "POST /a%00": {"x"}, "POST *": {"x"}, "POST x:a": {"x"}, "CONNECT x:80": {"x:80"},
 	} {
 		for _, host := range hosts {
-			if checkTarget(sent(t, line, "Host: "+host)) == nil {
-				t.Errorf("%s @%s is not refused", line, host)
+			if checkTarget(parseRequest(t, line, "Host: "+host)) == nil {
+				t.Errorf("%s @%s was not rejected", line, host)
 			}
 		}
 	}
-	overHTTP2 := sent(t, "POST /")
+	overHTTP2 := parseRequest(t, "POST /")
 	overHTTP2.RequestURI = "/payments HTTP/1.1"
 	if checkTarget(overHTTP2) == nil {
-		t.Error("a target with spaces is not refused")
+		t.Error("a target with spaces was not rejected")
 	}
 }

@@ -11,96 +11,99 @@ import (
 	"net/http"
 )
 
-// After is the part of an event stream behind the event that the client has seen last. If there is no
-// such event, it is all.
-func After(body []byte, last string) []byte {
-	if last == "" {
+// After returns the part of body that follows the event with the ID lastID. It returns all of body
+// if there is no such event.
+func After(body []byte, lastID string) []byte {
+	if lastID == "" {
 		return body
 	}
-	search := Search{ID: last}
-	seen, _ := search.End(body)
-	return body[seen:]
+	finder := Finder{ID: lastID}
+	offset, _ := finder.Scan(body)
+	return body[offset:]
 }
 
-// IsEventStream reports whether a response has events that can be read.
+// IsEventStream reports whether h describes an uncompressed SSE response.
 func IsEventStream(h http.Header) bool {
-	kind, _, _ := mime.ParseMediaType(h.Get("Content-Type"))
-	return kind == "text/event-stream" && h.Get("Content-Encoding") == ""
+	mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type"))
+	return mediaType == "text/event-stream" && h.Get("Content-Encoding") == ""
 }
 
-// An eventReader reads a stream line by line, whatever the pieces are in which it comes.
-type eventReader struct {
-	field  []byte // the beginning of a line, as much of it as counts
-	afterR bool   // the last byte was a CR: an LF belongs to it
+// A lineReader splits a stream into lines, regardless of how the stream is chunked.
+type lineReader struct {
+	line    []byte // the current line, truncated to maxLineLength
+	afterCR bool   // the previous byte was a CR, so a following LF ends the same line
 }
 
-// longestField is as much of a line as counts: the name and the value of an ID.
-const longestField = 1024
+// maxLineLength is the number of bytes kept of each line. It only needs to fit an id field.
+const maxLineLength = 1024
 
-// read reads a byte. At the end of a line it returns that line.
-func (r *eventReader) read(b byte) (line []byte, ended bool) {
-	if b == '\n' && r.afterR {
-		r.afterR = false
+// read consumes one byte. If b ends a line, read returns that line, which is valid until the next
+// call.
+func (r *lineReader) read(b byte) (line []byte, ended bool) {
+	if b == '\n' && r.afterCR {
+		r.afterCR = false
 		return nil, false
 	}
-	r.afterR = b == '\r'
+	r.afterCR = b == '\r'
 	if b != '\r' && b != '\n' {
-		if len(r.field) < longestField {
-			r.field = append(r.field, b)
+		if len(r.line) < maxLineLength {
+			r.line = append(r.line, b)
 		}
 		return nil, false
 	}
-	line = r.field
-	r.field = r.field[:0]
+	line = r.line
+	r.line = r.line[:0]
 	return line, true
 }
 
-// idOf is the ID that a line gives its event.
-func idOf(line []byte) (id []byte, found bool) {
+// parseID reports whether line is an id field, and returns its value.
+func parseID(line []byte) (id []byte, found bool) {
 	name, value, _ := bytes.Cut(line, []byte(":"))
 	return bytes.TrimPrefix(value, []byte(" ")), string(name) == "id"
 }
 
-// An Search looks for the event with an ID.
-type Search struct {
-	eventReader
-	ID   string // the event to find
-	here bool   // the event has it
+// A Finder locates an event by its ID in a stream that arrives in chunks.
+type Finder struct {
+	lineReader
+	ID      string // the event to find
+	matched bool   // the current event has that ID
 }
 
-// End returns the place after that event, if it ends in this piece of the stream.
-func (s *Search) End(piece []byte) (after int, found bool) {
-	for i, b := range piece {
+// Scan consumes the next chunk of the stream. If the event ends in this chunk, Scan returns the
+// offset just past it and true.
+func (s *Finder) Scan(chunk []byte) (offset int, found bool) {
+	for i, b := range chunk {
 		line, ended := s.read(b)
 		if !ended {
 			continue
 		}
-		switch id, isID := idOf(line); {
-		case len(line) == 0 && s.here:
-			if b == '\r' && bytes.HasPrefix(piece[i+1:], []byte("\n")) {
+		switch id, isID := parseID(line); {
+		case len(line) == 0 && s.matched:
+			if b == '\r' && bytes.HasPrefix(chunk[i+1:], []byte("\n")) {
 				i++
 			}
 			return i + 1, true
 		case isID:
-			s.here = string(id) == s.ID
+			s.matched = string(id) == s.ID
 		}
 	}
 	return 0, false
 }
 
-// AddIDs gives the events of a response an ID if they have none, so that clients can say where they were.
+// AddIDs wraps the body of an SSE response so that every event with data has an ID, which lets
+// clients resume with Last-Event-ID. It leaves other responses unchanged.
 func AddIDs(res *http.Response) {
 	if IsEventStream(res.Header) {
-		res.Body, res.ContentLength = &numberedStream{ReadCloser: res.Body, name: rand.Text()[:8]}, -1
+		res.Body, res.ContentLength = &numberedStream{ReadCloser: res.Body, prefix: rand.Text()[:8]}, -1
 		res.Header.Del("Content-Length")
 	}
 }
 
-// A numberedStream is an event stream whose events all have an ID.
+// A numberedStream adds an ID to each event that lacks one.
 type numberedStream struct {
 	io.ReadCloser
-	eventReader
-	name    string // begins the IDs: a client may ask another execution for the events after one of this
+	lineReader
+	prefix  string // random ID prefix, so that an ID from one execution never matches an event of another
 	events  int
 	hasID   bool
 	hasData bool
@@ -122,20 +125,20 @@ func (s *numberedStream) Read(p []byte) (int, error) {
 	return n, s.err
 }
 
-// number copies a piece of the stream, and adds the IDs. Each comes last in its event: some clients note an
-// ID before they have the event.
-func (s *numberedStream) number(piece []byte) {
-	s.ready = make([]byte, 0, len(piece)+64)
-	for _, b := range piece {
+// number copies chunk to s.ready and inserts the missing IDs. Each ID goes last in its event,
+// because some clients save an ID before they have received the rest of the event.
+func (s *numberedStream) number(chunk []byte) {
+	s.ready = make([]byte, 0, len(chunk)+64)
+	for _, b := range chunk {
 		line, ended := s.read(b)
 		if ended && len(line) == 0 {
 			if s.hasData && !s.hasID {
 				s.events++
-				s.ready = fmt.Appendf(s.ready, "id: %s-%d\n", s.name, s.events)
+				s.ready = fmt.Appendf(s.ready, "id: %s-%d\n", s.prefix, s.events)
 			}
 			s.hasData, s.hasID = false, false
 		} else if ended {
-			_, isID := idOf(line)
+			_, isID := parseID(line)
 			s.hasID = s.hasID || isID
 			s.hasData = s.hasData || bytes.HasPrefix(line, []byte("data"))
 		}

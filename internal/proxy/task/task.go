@@ -1,4 +1,5 @@
-// Package task tracks running work so that a shutdown or a pause can wait for it, and contains its panics.
+// Package task tracks running work so that a shutdown or a pause can wait for it, and recovers from
+// panics in that work.
 package task
 
 import (

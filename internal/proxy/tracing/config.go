@@ -9,43 +9,44 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config says where the spans of requests go.
+// Config configures OpenTelemetry tracing.
 type Config struct {
-	// OTLPEndpoint is the collector: http:// or https:// for OTLP over HTTP, host:port or
-	// grpc:// for gRPC without TLS, grpcs:// for gRPC with TLS. Empty means no tracing.
+	// OTLPEndpoint is the address of the collector. Use http:// or https:// for OTLP over HTTP,
+	// host:port or grpc:// for gRPC without TLS, and grpcs:// for gRPC with TLS. An empty value
+	// disables tracing.
 	OTLPEndpoint string `yaml:"otlp_endpoint"`
-	// SampleRatio is how many of the traces that begin here are exported, from 0 to 1. If a client began a
-	// trace, its own decision counts.
+	// SampleRatio is the fraction of new traces to export, from 0 to 1. Requests that are already
+	// part of a trace follow the client's sampling decision.
 	SampleRatio float64 `yaml:"sample_ratio"`
 }
 
-// DefaultConfig has the defaults of the tracing section.
+// DefaultConfig returns the defaults for the tracing section.
 func DefaultConfig() Config { return Config{SampleRatio: 1} }
 
-// Validate returns what is wrong with the tracing section.
+// Validate returns all validation errors in the tracing section.
 func (c Config) Validate() setting.Errors {
-	var f setting.Errors
+	var errs setting.Errors
 	if c.OTLPEndpoint != "" {
-		_, err := c.target()
-		f.Require(err == nil, "otlp_endpoint", "%v", err)
+		_, err := c.parseEndpoint()
+		errs.Require(err == nil, "otlp_endpoint", "%v", err)
 	}
-	inRange := c.SampleRatio >= 0 && c.SampleRatio <= 1 // no number is not
-	f.Require(inRange, "sample_ratio", "must be from 0 to 1, such as 0.1")
-	f.Require(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
-	return f
+	inRange := c.SampleRatio >= 0 && c.SampleRatio <= 1 // false for NaN
+	errs.Require(inRange, "sample_ratio", "must be between 0 and 1, such as 0.1")
+	errs.Require(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
+	return errs
 }
 
-// A collector is where spans go.
+// A collector is a parsed OTLP endpoint.
 type collector struct {
 	grpc bool
-	url  string // https:// for TLS, http:// without; over HTTP with the path of the traces
+	url  string // https:// with TLS, otherwise http://; includes tracesPath unless grpc is set
 }
 
-// tracesPath is where OTLP over HTTP takes spans, below the endpoint.
+// tracesPath is the OTLP/HTTP path for spans, relative to the endpoint.
 const tracesPath = "/v1/traces"
 
-// target reads the endpoint. Its errors never repeat it.
-func (c Config) target() (collector, error) {
+// parseEndpoint parses OTLPEndpoint. Its errors omit the value, which may contain credentials.
+func (c Config) parseEndpoint() (collector, error) {
 	endpoint := c.OTLPEndpoint
 	if !strings.Contains(endpoint, "://") {
 		endpoint = "grpc://" + endpoint
@@ -53,11 +54,11 @@ func (c Config) target() (collector, error) {
 	u, err := url.Parse(endpoint)
 	switch {
 	case err != nil:
-		return collector{}, errors.New("not an endpoint: use http://host:4318, https://…, host:4317, grpc://… or grpcs://…")
+		return collector{}, errors.New("invalid endpoint: use http://host:4318, https://…, host:4317, grpc://… or grpcs://…")
 	case u.User != nil:
-		return collector{}, errors.New("must hold no user or password; headers for the collector come from OTEL_EXPORTER_OTLP_HEADERS")
+		return collector{}, errors.New("must not contain a user name or password; use OTEL_EXPORTER_OTLP_HEADERS to authenticate to the collector")
 	case u.RawQuery != "" || u.Fragment != "":
-		return collector{}, errors.New("must have neither query nor fragment")
+		return collector{}, errors.New("must not have a query or fragment")
 	case u.Hostname() == "":
 		return collector{}, errors.New("has no host: use http://host:4318 or host:4317")
 	}
@@ -69,7 +70,7 @@ func (c Config) target() (collector, error) {
 		return collector{url: u.String()}, nil
 	case "grpc", "grpcs":
 		if strings.Trim(u.Path, "/") != "" {
-			return collector{}, errors.New("must end after the host and port: gRPC has no path")
+			return collector{}, errors.New("must not have a path when using gRPC")
 		}
 		if u.Port() == "" {
 			u.Host = net.JoinHostPort(u.Hostname(), "4317")

@@ -14,43 +14,45 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Spans of a request, below the one that is the request's own.
+// Names of the child spans of a request.
 const (
-	SpanClaim    = "claim"    // asking the store what becomes of a key
-	spanUpstream = "upstream" // from sending the request to the whole response
-	SpanComplete = "complete" // telling the store the response
-	SpanUnknown  = "unknown"  // telling it that nobody knows the outcome
-	SpanRelease  = "release"  // telling it that nothing was executed
-	spanReplay   = "replay"   // responding with a record
+	SpanClaim    = "claim"    // claiming the key in the store
+	spanUpstream = "upstream" // from forwarding the request to the end of the response
+	SpanComplete = "complete" // storing the response
+	SpanUnknown  = "unknown"  // storing an unknown outcome
+	SpanRelease  = "release"  // releasing the key of a request that was not executed
+	spanReplay   = "replay"   // sending a recorded response
 )
 
-// A Span is a part of a request in a trace. A nil span is that of a request that is not
-// traced, and does nothing.
-//
-// What it carries was chosen by the configuration or by the proxy, never by a client: the
-// rule's pattern instead of the path, a hash instead of the key.
+// A Span is a traced request or one of its steps. A nil *Span means that the request is not traced,
+// and all of its methods are no-ops.
 type Span struct {
 	tracer trace.Tracer
-	ctx    context.Context // it holds the span, and nothing of the request
+	ctx    context.Context // carries only the span, not the request's values or cancellation
 	span   trace.Span
 }
 
-// Start begins the span of a request, within the trace that the client began, if it did.
+// Start starts the server span for a request, continuing the client's trace if there is one. It
+// returns nil if t is nil.
+//
+// Spans never contain client-supplied data: they use the rule's pattern instead of the path, and a
+// hash instead of the key.
 func (t *Tracer) Start(r *http.Request, rule *policy.Rule) *Span {
 	if t == nil {
 		return nil
 	}
 	ctx := context.Background()
-	// More than one traceparent is none; tracestate may come in parts (Trace Context, 3.3).
+	// Multiple traceparent headers are invalid, but tracestate may be split (W3C Trace Context,
+	// section 3.3).
 	if parent := r.Header["Traceparent"]; len(parent) == 1 {
 		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{
 			"traceparent": parent[0],
 			"tracestate":  strings.Join(r.Header["Tracestate"], ","),
 		})
 	}
-	method := strings.ToUpper(r.Method) // as the rule has it
+	method := strings.ToUpper(r.Method) // rules list methods in uppercase
 	if !slices.Contains(rule.Methods, method) {
-		method = "_OTHER" // by OpenTelemetry's conventions; a header named the rule's method
+		method = "_OTHER" // matched through a method override; _OTHER is OpenTelemetry's placeholder
 	}
 	ctx, s := t.tracer.Start(ctx, method+" "+rule.Path, trace.WithSpanKind(trace.SpanKindServer), trace.WithAttributes(
 		attribute.String("http.request.method", method),
@@ -60,7 +62,7 @@ func (t *Tracer) Start(r *http.Request, rule *policy.Rule) *Span {
 	return &Span{t.tracer, ctx, s}
 }
 
-// Child begins a span within this one.
+// Child starts a child span. The caller must call End on it.
 func (s *Span) Child(name string, options ...trace.SpanStartOption) *Span {
 	if s == nil {
 		return nil
@@ -69,7 +71,7 @@ func (s *Span) Child(name string, options ...trace.SpanStartOption) *Span {
 	return &Span{s.tracer, ctx, inner}
 }
 
-// Upstream begins the span of the upstream's part.
+// Upstream starts a client span for the upstream request. The caller must call EndUpstream on it.
 func (s *Span) Upstream() *Span {
 	if s == nil {
 		return nil
@@ -77,31 +79,34 @@ func (s *Span) Upstream() *Span {
 	return s.Child(spanUpstream, trace.WithSpanKind(trace.SpanKindClient))
 }
 
-// Replay begins the span of a replay. It links to that of the execution.
-func (s *Span) Replay(of [24]byte) *Span {
+// Replay starts a child span for a replay, linked to the span of the original execution. origin is
+// that span's ID, or zero for no link.
+func (s *Span) Replay(origin [24]byte) *Span {
 	if s == nil {
 		return nil
 	}
-	if of == [24]byte{} {
+	if origin == [24]byte{} {
 		return s.Child(spanReplay)
 	}
 	execution := trace.NewSpanContext(trace.SpanContextConfig{
-		TraceID: trace.TraceID(of[:16]), SpanID: trace.SpanID(of[16:]), TraceFlags: trace.FlagsSampled, Remote: true,
+		TraceID: trace.TraceID(origin[:16]), SpanID: trace.SpanID(origin[16:]), TraceFlags: trace.FlagsSampled, Remote: true,
 	})
 	return s.Child(spanReplay, trace.WithLinks(trace.Link{SpanContext: execution}))
 }
 
-// ID names the span for links to it; it is zero if nobody will see the span.
+// ID returns the trace ID followed by the span ID, for use with Replay. It returns zero if the span
+// is not sampled.
 func (s *Span) ID() (id [24]byte) {
 	if s == nil || !s.span.SpanContext().IsSampled() {
 		return id
 	}
-	t, own := s.span.SpanContext().TraceID(), s.span.SpanContext().SpanID()
-	copy(id[copy(id[:], t[:]):], own[:])
+	t, spanID := s.span.SpanContext().TraceID(), s.span.SpanContext().SpanID()
+	copy(id[copy(id[:], t[:]):], spanID[:])
 	return id
 }
 
-// Inject makes the span the parent of what the upstream does. Baggage passes as it came.
+// Inject replaces the trace context headers in h, making s the parent of the upstream's spans.
+// Baggage is left unchanged.
 func (s *Span) Inject(h http.Header) {
 	if s == nil {
 		return
@@ -111,7 +116,7 @@ func (s *Span) Inject(h http.Header) {
 	propagation.TraceContext{}.Inject(s.ctx, propagation.HeaderCarrier(h))
 }
 
-// End ends a span. What an error says is for the log.
+// End ends the span, and marks it as failed if err is not nil. The error's text is not exported.
 func (s *Span) End(err error) {
 	if s == nil {
 		return
@@ -122,7 +127,7 @@ func (s *Span) End(err error) {
 	s.span.End()
 }
 
-// EndUpstream ends the span of the upstream's part.
+// EndUpstream ends a span started by Upstream. status is 0 if there was no response.
 func (s *Span) EndUpstream(status int, failed bool) {
 	if s == nil {
 		return
@@ -136,8 +141,9 @@ func (s *Span) EndUpstream(status int, failed bool) {
 	s.span.End()
 }
 
-// Finish ends the span of a request.
-func (s *Span) Finish(status int, outcome, code, keyHash, unknownCause string) {
+// EndRequest ends a span started by Tracer.Start. Empty values of code, keyHash and unknownCause
+// are omitted.
+func (s *Span) EndRequest(status int, outcome, code, keyHash, unknownCause string) {
 	if s == nil {
 		return
 	}
@@ -145,14 +151,14 @@ func (s *Span) Finish(status int, outcome, code, keyHash, unknownCause string) {
 		attribute.Int("http.response.status_code", status),
 		attribute.String("idemproxy.outcome", outcome),
 	)
-	text := func(key, value string) {
+	setIfNotEmpty := func(key, value string) {
 		if value != "" {
 			s.span.SetAttributes(attribute.String(key, value))
 		}
 	}
-	text("idemproxy.code", code)
-	text("idemproxy.key_hash", keyHash)
-	text("idemproxy.unknown_cause", unknownCause)
+	setIfNotEmpty("idemproxy.code", code)
+	setIfNotEmpty("idemproxy.key_hash", keyHash)
+	setIfNotEmpty("idemproxy.unknown_cause", unknownCause)
 	if status >= 500 || unknownCause != "" {
 		s.span.SetStatus(codes.Error, code)
 	}

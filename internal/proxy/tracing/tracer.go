@@ -18,25 +18,26 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// flushTime bounds how long a stop waits for a collector to take the last spans.
-const flushTime = 5 * time.Second
+// flushTimeout limits how long Shutdown waits for the collector to accept the remaining spans.
+const flushTimeout = 5 * time.Second
 
-// A Tracer makes spans and exports them in the background; a request never waits for that.
-// When there are more than the collector takes, the newest are lost.
+// A Tracer creates spans and exports them in the background, without blocking requests. If the
+// collector falls behind, new spans are dropped. A Tracer is safe for concurrent use, and a nil
+// *Tracer traces nothing.
 type Tracer struct {
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
 }
 
-// New returns nil when nothing is to be traced. It doesn't connect. Besides the
-// configuration it heeds OpenTelemetry's own variables for what that does not say, such as
+// New returns a Tracer, or nil if tracing is disabled. It does not connect to the collector.
+// Settings that cfg does not cover come from the standard environment variables, such as
 // OTEL_EXPORTER_OTLP_HEADERS and OTEL_RESOURCE_ATTRIBUTES.
 func New(cfg Config, version string, log *zap.Logger) (*Tracer, error) {
 	if cfg.OTLPEndpoint == "" {
 		return nil, nil
 	}
 	ctx := context.Background()
-	about, err := resource.New(ctx,
+	res, err := resource.New(ctx,
 		resource.WithTelemetrySDK(),
 		resource.WithAttributes(attribute.String("service.name", "idemproxy"), attribute.String("service.version", version)),
 		resource.WithFromEnv(),
@@ -46,35 +47,35 @@ func New(cfg Config, version string, log *zap.Logger) (*Tracer, error) {
 	}
 	exporter, err := newExporter(ctx, cfg)
 	if err != nil {
-		return nil, fmt.Errorf("make exporter for tracing.otlp_endpoint: %w", err)
+		return nil, fmt.Errorf("create exporter for tracing.otlp_endpoint: %w", err)
 	}
 	otel.SetErrorHandler(exportErrorLogger(log)) // the SDK only has a process-wide handler
 	provider := sdk.NewTracerProvider(
 		sdk.WithBatcher(exporter),
-		sdk.WithResource(about),
+		sdk.WithResource(res),
 		sdk.WithSampler(sdk.ParentBased(sdk.TraceIDRatioBased(cfg.SampleRatio))),
 	)
 	return &Tracer{provider, provider.Tracer("idemproxy", trace.WithInstrumentationVersion(version))}, nil
 }
 
-// newExporter makes the exporter that the endpoint's scheme asks for.
+// newExporter returns a gRPC or HTTP exporter, depending on the endpoint's scheme.
 func newExporter(ctx context.Context, cfg Config) (sdk.SpanExporter, error) {
-	to, err := cfg.target()
+	endpoint, err := cfg.parseEndpoint()
 	if err != nil {
 		return nil, err
 	}
-	if to.grpc {
-		return otlptrace.New(ctx, otlptracegrpc.NewClient(otlptracegrpc.WithEndpointURL(to.url)))
+	if endpoint.grpc {
+		return otlptrace.New(ctx, otlptracegrpc.NewClient(otlptracegrpc.WithEndpointURL(endpoint.url)))
 	}
-	return otlptrace.New(ctx, otlptracehttp.NewClient(otlptracehttp.WithEndpointURL(to.url)))
+	return otlptrace.New(ctx, otlptracehttp.NewClient(otlptracehttp.WithEndpointURL(endpoint.url)))
 }
 
-// Shutdown exports what is left, until ctx ends, but not for longer than flushTime.
+// Shutdown exports the remaining spans. It gives up when ctx is done, or after five seconds.
 func (t *Tracer) Shutdown(ctx context.Context) {
 	if t == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, flushTime)
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	if err := t.provider.Shutdown(ctx); err != nil {
 		otel.Handle(err)

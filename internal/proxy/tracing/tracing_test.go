@@ -19,15 +19,15 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// wantFault wants exactly one fault at path, with a fragment of its message.
-func wantFault(t *testing.T, faults setting.Errors, path, fragment string) {
+// wantError checks that errs holds exactly one error, at path, whose message contains fragment.
+func wantError(t *testing.T, errs setting.Errors, path, fragment string) {
 	t.Helper()
-	if len(faults) != 1 || faults[0].Path != path || !strings.Contains(faults[0].Message, fragment) {
-		t.Errorf("faults %q, want one at %s: …%s…", faults, path, fragment)
+	if len(errs) != 1 || errs[0].Path != path || !strings.Contains(errs[0].Message, fragment) {
+		t.Errorf("got errors %q, want one at %s containing %q", errs, path, fragment)
 	}
 }
 
-func TestTracingTarget(t *testing.T) {
+func TestParseEndpoint(t *testing.T) {
 	for endpoint, want := range map[string]collector{
 		"http://c:4318":            {url: "http://c:4318/v1/traces"},
 		"https://c":                {url: "https://c/v1/traces"},
@@ -43,33 +43,32 @@ func TestTracingTarget(t *testing.T) {
 		"https://collector.svc:80": {url: "https://collector.svc:80/v1/traces"},
 	} {
 		cfg := Config{OTLPEndpoint: endpoint, SampleRatio: 1}
-		if got, err := cfg.target(); err != nil || got != want {
-			t.Errorf("%s: %+v, %v; want %+v", endpoint, got, err, want)
+		if got, err := cfg.parseEndpoint(); err != nil || got != want {
+			t.Errorf("%s: got %+v, %v; want %+v", endpoint, got, err, want)
 		}
-		if faults := cfg.Validate(); len(faults) > 0 {
-			t.Errorf("%s: %v", endpoint, faults)
+		if errs := cfg.Validate(); len(errs) > 0 {
+			t.Errorf("%s: got errors %v, want none", endpoint, errs)
 		}
 	}
 	for endpoint, fragment := range map[string]string{
 		"ftp://c":           "must begin with",
-		"http://u:p@c":      "no user or password",
-		"http://c/?k=v":     "neither query nor fragment",
+		"http://u:p@c":      "user name or password",
+		"http://c/?k=v":     "query or fragment",
 		"http://":           "has no host",
 		":4317":             "has no host",
-		"grpc://c:4317/x":   "gRPC has no path",
-		"http://c:port":     "not an endpoint",
-		"http://c\x00:4317": "not an endpoint",
+		"grpc://c:4317/x":   "must not have a path",
+		"http://c:port":     "invalid endpoint",
+		"http://c\x00:4317": "invalid endpoint",
 	} {
-		wantFault(t, Config{OTLPEndpoint: endpoint, SampleRatio: 1}.Validate(), "otlp_endpoint", fragment)
+		wantError(t, Config{OTLPEndpoint: endpoint, SampleRatio: 1}.Validate(), "otlp_endpoint", fragment)
 	}
 	for _, ratio := range []float64{-0.1, 1.1, math.NaN(), math.Inf(1)} {
-		wantFault(t, Config{OTLPEndpoint: "c", SampleRatio: ratio}.Validate(), "sample_ratio", "from 0 to 1")
+		wantError(t, Config{OTLPEndpoint: "c", SampleRatio: ratio}.Validate(), "sample_ratio", "between 0 and 1")
 	}
-	wantFault(t, Config{SampleRatio: 0.5}.Validate(), "sample_ratio", "no effect")
+	wantError(t, Config{SampleRatio: 0.5}.Validate(), "sample_ratio", "no effect")
 }
 
-// Without tracing a request pays for nothing.
-func TestNoTracingCostsNothing(t *testing.T) {
+func TestDisabledTracingDoesNotAllocate(t *testing.T) {
 	r := httptest.NewRequest(http.MethodPost, "/pay", nil)
 	r.Header.Set("Traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")
 	rule := &policy.Rule{}
@@ -82,33 +81,33 @@ func TestNoTracingCostsNothing(t *testing.T) {
 		upstream.EndUpstream(201, false)
 		request.Replay([24]byte{1}).End(nil)
 		if upstream.ID() != ([24]byte{}) {
-			t.Error("a span that is not there has an id")
+			t.Error("a nil span has a nonzero ID")
 		}
-		request.Finish(201, "executed", "", "", "")
+		request.EndRequest(201, "executed", "", "", "")
 	})
 	if allocated > 0 {
-		t.Errorf("%v allocations a request", allocated)
+		t.Errorf("got %v allocations per request, want 0", allocated)
 	}
 	if got := r.Header.Get("Traceparent"); got != "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01" {
-		t.Errorf("traceparent became %q", got)
+		t.Errorf("got traceparent %q, want it unchanged", got)
 	}
 }
 
-// TestAMethodIsInNoSpan that the rule does not have: a client can choose any, and name the rule's
-// in a header.
-func TestAMethodIsInNoSpan(t *testing.T) {
+// A client can match a rule with an arbitrary method by sending an override header. That method
+// must not appear in the span.
+func TestSpanOmitsUnknownMethod(t *testing.T) {
 	spans := tracetest.NewSpanRecorder()
 	traces := &Tracer{tracer: sdk.NewTracerProvider(sdk.WithSpanProcessor(spans)).Tracer("")}
 	rule := &policy.Rule{Path: "/pay", Methods: []string{"POST"}}
 	for method, want := range map[string]string{"post": "POST /pay", "SEKRIT": "_OTHER /pay"} {
 		traces.Start(httptest.NewRequest(method, "/pay", nil), rule).End(nil)
 		if got := spans.Ended()[len(spans.Ended())-1].Name(); got != want {
-			t.Errorf("the span of %s is %s, want %s", method, got, want)
+			t.Errorf("method %s: got span name %q, want %q", method, got, want)
 		}
 	}
 }
 
-func TestExportErrorsOnceAMinute(t *testing.T) {
+func TestExportErrorsAreRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
 		c := exportErrorLogger(zap.New(core))
@@ -117,7 +116,7 @@ func TestExportErrorsOnceAMinute(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if logs.Len() != 3 {
-			t.Fatalf("%d lines in 130 s, want 3", logs.Len())
+			t.Fatalf("got %d log entries in 130s, want 3", logs.Len())
 		}
 	})
 }
