@@ -19,11 +19,12 @@ import (
 	"idemproxy/test/testenv"
 )
 
-var runClients = flag.Bool("clients", false, "run the clients that others wrote, and write docs/clients.md")
+var runClients = flag.Bool("clients", false, "run the third-party clients and regenerate docs/clients.md")
 
-const clientFiles = "testdata/clients"
+const clientDir = "testdata/clients"
 
-// clients are run in their directory. Each prints, for each request, the status and whether it is a replay.
+// clients lists the third-party clients, which run in clientDir. For each request, a client prints
+// the status and whether the response is a replay.
 var clients = []struct{ name, file, version, command string }{
 	{"curl with `--retry`", "curl.sh", "curl --version", "bash curl.sh --http1.1"},
 	{"curl with `--retry`, HTTP/2", "curl.sh", "curl --version", "bash curl.sh --http2-prior-knowledge"},
@@ -38,8 +39,8 @@ var clients = []struct{ name, file, version, command string }{
 	{"grpc-go with `retryPolicy`", "grpc.go", "go list -m google.golang.org/grpc", "go run grpc.go"},
 }
 
-// sold responds to any client with 200.
-func sold(w http.ResponseWriter, r *harness.UpstreamRequest) {
+// respondOK responds with 200, in gRPC or JSON depending on the request.
+func respondOK(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	if r.Header.Get("Content-Type") != "application/grpc" {
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"id":"%d"}`, r.Seq)
@@ -51,14 +52,14 @@ func sold(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	w.Header().Set("Grpc-Status", "0")
 }
 
-// inClients runs a command beside the clients, and returns its lines.
-func inClients(t *testing.T, command string, args ...string) []string {
+// runInClientDir runs a shell command in clientDir and returns its output lines.
+func runInClientDir(t *testing.T, command string, args ...string) []string {
 	modules, err := filepath.Abs("../../.cache/clients/node_modules")
 	if err != nil {
 		t.Error(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "sh", append([]string{"-c", command + ` "$@"`, "sh"}, args...)...)
-	cmd.Dir, cmd.Env = clientFiles, append(os.Environ(), "NODE_PATH="+modules)
+	cmd.Dir, cmd.Env = clientDir, append(os.Environ(), "NODE_PATH="+modules)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -72,32 +73,33 @@ func inClients(t *testing.T, command string, args ...string) []string {
 	return lines
 }
 
-// A trial is a client before a proxy of its own.
-type trial struct {
+// A clientFixture connects a client program to a dedicated proxy and upstream.
+type clientFixture struct {
 	*harness.Proxy
 	up      *harness.Upstream
-	way     *testenv.Shim // from the client to the proxy
+	shim    *testenv.Shim // sits between the client and the proxy
 	command string
 }
 
-func newTrial(t *testing.T, command, limits string) *trial {
-	up := harness.NewUpstream(t, sold)
+func newClientFixture(t *testing.T, command, limits string) *clientFixture {
+	up := harness.NewUpstream(t, respondOK)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Limits: limits, Routes: "  - {name: all, path: /, max_request_body: 4MiB}"})
-	return &trial{p, up, testenv.StartShim(t, p.Addr), command}
+	return &clientFixture{p, up, testenv.StartShim(t, p.Addr), command}
 }
 
-// sends lets the client send requests, each a key and an item.
-func (c *trial) sends(t *testing.T, requests ...string) <-chan []string {
+// send runs the client in the background and delivers its output on the returned channel. The
+// requests are alternating keys and items.
+func (c *clientFixture) send(t *testing.T, requests ...string) <-chan []string {
 	got := make(chan []string, 1)
-	args := append([]string{"http://" + c.way.Addr() + "/pay"}, requests...)
-	go func() { got <- inClients(t, c.command, args...) }()
+	args := append([]string{"http://" + c.shim.Addr() + "/pay"}, requests...)
+	go func() { got <- runInClientDir(t, c.command, args...) }()
 	return got
 }
 
-// TestClients runs the real clients.
+// TestClients runs the third-party clients and regenerates the table in docs/clients.md.
 func TestClients(t *testing.T) {
 	if !*runClients {
-		t.Skip("make clients runs it")
+		t.Skip("run this test with make clients")
 	}
 	page, err := os.ReadFile("../../docs/clients.md")
 	if err != nil {
@@ -107,10 +109,10 @@ func TestClients(t *testing.T) {
 	table := "| client | version | 409 `in_progress` | 503 | cut connection |\n| --- | --- | --- | --- | --- |\n"
 	for _, c := range clients {
 		t.Run(c.name, func(t *testing.T) {
-			version := regexp.MustCompile(`\d+(\.\d+)+`).FindString(strings.Join(inClients(t, c.version), " "))
-			ordinary(t, c.name, c.command)
-			table += fmt.Sprintf("| [%s](../test/integration/%s/%s) | %s | %s | %s | %s |\n", c.name, clientFiles, c.file, version,
-				inProgress(t, c.command), unavailable(t, c.command), cutOff(t, c.command))
+			version := regexp.MustCompile(`\d+(\.\d+)+`).FindString(strings.Join(runInClientDir(t, c.version), " "))
+			checkBasics(t, c.name, c.command)
+			table += fmt.Sprintf("| [%s](../test/integration/%s/%s) | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
+				onInProgress(t, c.command), onOverloaded(t, c.command), onConnectionCut(t, c.command))
 		})
 	}
 	if !t.Failed() {
@@ -118,19 +120,20 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// ordinary sends a form, again, another with its key, and a large one twice.
-func ordinary(t *testing.T, name, command string) {
-	c := newTrial(t, command, "")
+// checkBasics sends a form, retries it, reuses its key for a different form, and sends a large form
+// twice. It saves the first request for TestRecordedClients.
+func checkBasics(t *testing.T, name, command string) {
+	c := newClientFixture(t, command, "")
 	first := make(chan []byte, 1)
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 1 {
-			first <- c.way.Sent()
+			first <- c.shim.Sent()
 		}
-		sold(w, r)
+		respondOK(w, r)
 	})
 	large := filepath.Join(harness.Suite.Dir, "large")
 	harness.WriteFile(t, large, strings.Repeat("0123456789abcdef", 2<<20/16))
-	got := harness.Receive(t, "end of the client", c.sends(t, "a-key", "tea", "a-key", "tea", "a-key", "cake", "another", large, "another", large))
+	got := harness.Receive(t, "client output", c.send(t, "a-key", "tea", "a-key", "tea", "a-key", "cake", "another", large, "another", large))
 	want := []string{"200", "200 true", "422", "200", "200 true"}
 	if strings.HasPrefix(name, "grpc") {
 		want[2] = "InvalidArgument" // key_reuse
@@ -140,60 +143,63 @@ func ordinary(t *testing.T, name, command string) {
 	}
 	c.up.WantExecutions(t, 2)
 	file := strings.Trim(regexp.MustCompile(`\W+`).ReplaceAllString(strings.ToLower(name), "_"), "_") + ".request"
-	harness.WriteFile(t, filepath.Join(clientFiles, file), string(harness.Receive(t, "first request", first)))
-	if c.way.Accepted() > 2 { // Node's fetch takes turns with two
-		t.Errorf("five requests took %d connections", c.way.Accepted())
+	harness.WriteFile(t, filepath.Join(clientDir, file), string(harness.Receive(t, "first request", first)))
+	if c.shim.Accepted() > 2 { // Node's fetch alternates between two connections
+		t.Errorf("five requests used %d connections, want at most 2", c.shim.Accepted())
 	}
 }
 
-// inProgress sends a request whose key is in use.
-func inProgress(t *testing.T, command string) string {
-	c, g := newTrial(t, command, ""), harness.NewGate(t)
-	c.up.SetHandler(harness.Gated(g, sold))
-	first := c.sends(t, "a-key", "tea")
+// onInProgress reports how the client handles a 409 for a key that is in progress.
+func onInProgress(t *testing.T, command string) string {
+	c, g := newClientFixture(t, command, ""), harness.NewGate(t)
+	c.up.SetHandler(harness.Gated(g, respondOK))
+	first := c.send(t, "a-key", "tea")
 	g.AwaitArrival(t)
-	second := c.sends(t, "a-key", "tea")
+	second := c.send(t, "a-key", "tea")
 	c.AwaitLog(t, `"in_progress"`)
 	g.Open()
-	if got := harness.Receive(t, "end of the first client", first); got[0] != "200" {
-		t.Errorf("the first client got %q", got)
+	if got := harness.Receive(t, "output of the first client", first); got[0] != "200" {
+		t.Errorf("the first client got %q, want 200", got)
 	}
-	return c.ends(t, second, 1)
+	return c.outcome(t, second, 1)
 }
 
-// unavailable sends a request to a proxy that has no room for it.
-func unavailable(t *testing.T, command string) string {
-	c, g := newTrial(t, command, "max_concurrent: 1"), harness.NewGate(t)
-	c.up.SetHandler(harness.Gated(g, sold))
+// onOverloaded reports how the client handles a 503 from a proxy at its concurrency limit.
+func onOverloaded(t *testing.T, command string) string {
+	c, g := newClientFixture(t, command, "max_concurrent: 1"), harness.NewGate(t)
+	c.up.SetHandler(harness.Gated(g, respondOK))
 	first := c.SendAsync(harness.Request{Key: harness.NewKey()})
 	g.AwaitArrival(t)
-	second := c.sends(t, "a-key", "tea")
+	second := c.send(t, "a-key", "tea")
 	c.AwaitLog(t, `"overloaded"`)
 	g.Open()
 	first.Wait(t)
-	return c.ends(t, second, 0)
+	return c.outcome(t, second, 0)
 }
 
-// cutOff cuts a connection that was used before, when the second request on it has been executed.
-func cutOff(t *testing.T, command string) string {
-	c := newTrial(t, command, "")
+// onConnectionCut reports how the client handles a reused connection that is cut after its second
+// request was executed.
+func onConnectionCut(t *testing.T, command string) string {
+	c := newClientFixture(t, command, "")
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 2 {
-			c.way.Pause()
+			c.shim.Pause()
 		}
-		sold(w, r)
+		respondOK(w, r)
 	})
-	got := c.sends(t, "a-key", "tea", "another", "tea")
+	got := c.send(t, "a-key", "tea", "another", "tea")
 	c.AwaitMetricAtLeast(t, `requests_total{outcome="executed",route="all"}`, 2)
-	c.way.Cut()
-	c.way.Resume()
-	return c.ends(t, got, 2)
+	c.shim.Cut()
+	c.shim.Resume()
+	return c.outcome(t, got, 2)
 }
 
-// ends says what the client did by itself.
-func (c *trial) ends(t *testing.T, results <-chan []string, executed int) string {
+// outcome waits for the client and returns its table cell: "retries" if its last request succeeded,
+// or else the status or error that it printed. If executed is positive, outcome also checks the
+// number of executions.
+func (c *clientFixture) outcome(t *testing.T, results <-chan []string, executed int) string {
 	t.Helper()
-	got := harness.Receive(t, "end of the client", results)
+	got := harness.Receive(t, "client output", results)
 	last := got[len(got)-1]
 	if executed > 0 {
 		c.up.WantExecutions(t, executed)
@@ -204,31 +210,32 @@ func (c *trial) ends(t *testing.T, results <-chan []string, executed int) string
 	return last
 }
 
-// The first request of each client, as make clients recorded it, is executed once and replayed.
+// Each client's first request, as recorded by "make clients", is executed once and replayed.
 func TestRecordedClients(t *testing.T) {
 	t.Parallel()
-	files, err := filepath.Glob(clientFiles + "/*.request")
+	files, err := filepath.Glob(clientDir + "/*.request")
 	if err != nil || len(files) != len(clients) {
-		t.Fatalf("%d requests of %d clients, %v", len(files), len(clients), err)
+		t.Fatalf("got %d recorded requests, want %d (error %v)", len(files), len(clients), err)
 	}
 	for _, file := range files {
 		raw, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		up, p := harness.StartWithUpstream(t, harness.MemoryStore(), sold, "  - {name: all, path: /}")
+		up, p := harness.StartWithUpstream(t, harness.MemoryStore(), respondOK, "  - {name: all, path: /}")
 		if !bytes.HasPrefix(raw, []byte(http2.ClientPreface)) {
 			req := harness.Request{Raw: string(raw)}
 			first := p.Send(t, req).WantFresh(t, 200)
 			p.Send(t, req).WantReplayOf(t, first)
 		} else if first, second := sendFrames(t, p, raw), sendFrames(t, p, raw); first != "200 " || second != "200 true" {
-			t.Errorf("%s: %q, then %q", file, first, second)
+			t.Errorf("%s: got %q and then %q, want 200 and its replay", file, first, second)
 		}
 		up.WantExecutions(t, 1)
 	}
 }
 
-// sendFrames sends the bytes of an HTTP/2 client, and returns the status and whether it is a replay.
+// sendFrames sends recorded HTTP/2 frames and returns the response's status and replay header,
+// separated by a space.
 func sendFrames(t *testing.T, p *harness.Proxy, raw []byte) string {
 	conn, err := harness.Dial(p.Addr)
 	if err != nil {

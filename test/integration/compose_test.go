@@ -17,42 +17,43 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests run what deploy/docker/compose.yaml describes with real processes on
-// loopback: its servers with the very commands, environments and files that stand there,
-// and only addresses and folders replaced. What they prove they prove of that file.
+// These tests run the services of deploy/docker/compose.yaml as local processes on loopback. They
+// use that file's commands, environment variables and mounted files, and replace only addresses and
+// directories.
 
-const composeFolder = "../../deploy/docker"
+const composeDir = "../../deploy/docker"
 
-// A composed is a service of the compose file, as far as these tests read it.
-type composed struct {
+// A composeService holds the fields of a Compose service that these tests use.
+type composeService struct {
 	Command     []string
 	Environment map[string]string
 	Volumes     []string
 	HealthCheck struct{ Test []string } `yaml:"healthcheck"`
 }
 
-// A composition is that file, running.
-type composition struct {
+// A composeStack is a running set of the services in compose.yaml.
+type composeStack struct {
 	t        *testing.T
-	services map[string]composed
+	services map[string]composeService
 	redis    *testenv.RedisServer
 	proxies  [2]*harness.Proxy
-	legacy   string // its address
-	entry    *entry
+	legacy   string // address of the upstream
+	lb       *loadBalancer
 }
 
-// compose starts everything, in the file's order.
-func compose(t *testing.T) *composition { return composeBefore(t, "") }
+// startCompose starts all services in dependency order.
+func startCompose(t *testing.T) *composeStack { return startComposeWithUpstream(t, "") }
 
-// composeBefore starts everything before a service of the test's own, at this address.
-func composeBefore(t *testing.T, legacy string) *composition {
+// startComposeWithUpstream is like startCompose, but uses the upstream at the address legacy. If
+// legacy is empty, it starts the demo upstream.
+func startComposeWithUpstream(t *testing.T, legacy string) *composeStack {
 	t.Helper()
-	c := &composition{t: t, legacy: legacy}
-	text, err := os.ReadFile(filepath.Join(composeFolder, "compose.yaml"))
+	c := &composeStack{t: t, legacy: legacy}
+	text, err := os.ReadFile(filepath.Join(composeDir, "compose.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var file struct{ Services map[string]composed }
+	var file struct{ Services map[string]composeService }
 	if err := yaml.Unmarshal(text, &file); err != nil {
 		t.Fatal(err)
 	}
@@ -66,13 +67,13 @@ func composeBefore(t *testing.T, legacy string) *composition {
 		c.proxies[i] = c.newProxy(name)
 		harness.Eventually(t, "healthy", func() bool { return c.healthy(name, c.proxies[i].Env) })
 	}
-	c.startEntry()
-	t.Cleanup(c.end)
+	c.startLoadBalancer()
+	t.Cleanup(c.stop)
 	return c
 }
 
-// service is one that must be there.
-func (c *composition) service(name, program string) composed {
+// service returns the named service, and fails the test unless its command starts with program.
+func (c *composeStack) service(name, program string) composeService {
 	c.t.Helper()
 	s, ok := c.services[name]
 	if !ok || len(s.Command) == 0 || s.Command[0] != program {
@@ -81,13 +82,13 @@ func (c *composition) service(name, program string) composed {
 	return s
 }
 
-// mounted is the file of this repository that stands for one in the container.
-func (c *composition) mounted(s composed, target string) string {
+// mountSource returns the path of the repository file that s mounts at target.
+func (c *composeStack) mountSource(s composeService, target string) string {
 	c.t.Helper()
 	for _, v := range s.Volumes {
 		source, rest, _ := strings.Cut(v, ":")
 		if strings.TrimSuffix(rest, ":ro") == target {
-			path, err := filepath.Abs(filepath.Join(composeFolder, source))
+			path, err := filepath.Abs(filepath.Join(composeDir, source))
 			if err != nil {
 				c.t.Fatal(err)
 			}
@@ -98,7 +99,7 @@ func (c *composition) mounted(s composed, target string) string {
 	panic("unreachable")
 }
 
-func (c *composition) startRedis() {
+func (c *composeStack) startRedis() {
 	c.t.Helper()
 	var args []string
 	for _, arg := range c.service("redis", "redis-server").Command[1:] {
@@ -110,7 +111,7 @@ func (c *composition) startRedis() {
 	c.redis = testenv.StartRedis(c.t, args...)
 }
 
-func (c *composition) startLegacy() {
+func (c *composeStack) startLegacy() {
 	c.t.Helper()
 	c.legacy = testenv.FreeAddr()
 	var args []string
@@ -128,12 +129,13 @@ func (c *composition) startLegacy() {
 	harness.Eventually(c.t, "healthy", func() bool { return c.healthy("legacy", nil) })
 }
 
-// healthy runs the check by which Docker knows that a service is, which is our program too.
-func (c *composition) healthy(name string, environment []string) bool {
+// healthy runs the named service's Docker health check, which is an idemproxy command, and reports
+// whether it passed.
+func (c *composeStack) healthy(name string, environment []string) bool {
 	c.t.Helper()
 	check := c.services[name].HealthCheck.Test
 	if len(check) < 2 || check[0] != "CMD" || check[1] != "/idemproxy" {
-		c.t.Fatalf("compose.yaml checks %s by %q", name, check)
+		c.t.Fatalf("compose.yaml: the health check of %s is %q, want CMD /idemproxy", name, check)
 	}
 	var args []string
 	for _, arg := range check[2:] {
@@ -144,29 +146,29 @@ func (c *composition) healthy(name string, environment []string) bool {
 	return cmd.Run() == nil
 }
 
-// newProxy starts a proxy; it need not be ready yet.
-func (c *composition) newProxy(name string) *harness.Proxy {
+// newProxy starts a proxy without waiting for it to become ready.
+func (c *composeStack) newProxy(name string) *harness.Proxy {
 	c.t.Helper()
 	s := c.service(name, "serve")
 	p := harness.NewProxy(c.t)
-	p.ConfigFile = c.mounted(s, s.Environment["IDEMPROXY_CONFIG"])
+	p.ConfigFile = c.mountSource(s, s.Environment["IDEMPROXY_CONFIG"])
 	p.Env = []string{
 		"IDEMPROXY_SERVER_LISTEN=" + p.Addr, "IDEMPROXY_ADMIN_LISTEN=" + p.AdminAddr,
-		"IDEMPROXY_STORE_TIMEOUT=5s", // so that a busy machine fails no test
+		"IDEMPROXY_STORE_TIMEOUT=5s", // avoids timeouts on a busy machine
 	}
-	places := strings.NewReplacer("redis:6379", c.redis.Addr(), "legacy:3000", c.legacy, s.Environment["IDEMPROXY_CONFIG"], p.ConfigFile)
+	replacer := strings.NewReplacer("redis:6379", c.redis.Addr(), "legacy:3000", c.legacy, s.Environment["IDEMPROXY_CONFIG"], p.ConfigFile)
 	for name, value := range s.Environment {
-		p.Env = append(p.Env, name+"="+places.Replace(value))
+		p.Env = append(p.Env, name+"="+replacer.Replace(value))
 	}
 	p.Spawn(s.Command...)
 	c.t.Cleanup(p.Cleanup)
 	return p
 }
 
-// end asks both proxies to stop at the same time: each takes its drain_delay.
-func (c *composition) end() {
+// stop stops both proxies concurrently, so that their drain delays overlap.
+func (c *composeStack) stop() {
 	if c.t.Failed() {
-		return // see proxy.finish
+		return // Proxy.Cleanup stops them and prints their logs
 	}
 	for _, p := range c.proxies {
 		p.Terminate()
@@ -176,46 +178,46 @@ func (c *composition) end() {
 	}
 }
 
-// send sends a request through the entry.
-func (c *composition) send(r harness.Request) *harness.Response {
+// send sends a request through the load balancer.
+func (c *composeStack) send(r harness.Request) *harness.Response {
 	c.t.Helper()
 	for _, p := range c.proxies {
 		p.AddSecrets(r.Secrets()...)
 	}
-	res, err := harness.RoundTrip(c.entry.addr, r)
+	res, err := harness.RoundTrip(c.lb.addr, r)
 	if err != nil {
 		c.t.Fatalf("the client got no response: %v", err)
 	}
 	return res
 }
 
-// charged checks how often the service acted, in its own words.
-func (c *composition) charged(times int) {
+// wantCharges checks the number of charges that the demo upstream reports.
+func (c *composeStack) wantCharges(times int) {
 	c.t.Helper()
 	res, err := harness.RoundTrip(c.legacy, harness.Request{Method: "GET", Target: "/payments"})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	if want := fmt.Sprintf(`{"charges":%d}`, times); strings.TrimSpace(string(res.Body)) != want {
-		c.t.Errorf("the service says %s, want %s", res.Body, want)
+		c.t.Errorf("upstream reports %s, want %s", res.Body, want)
 	}
 }
 
-// An entry is the HAProxy in front of the proxies.
-type entry struct {
+// A loadBalancer is the HAProxy in front of the proxies, named "entry" in compose.yaml.
+type loadBalancer struct {
 	addr, health string
 	log          *harness.SyncBuffer
 }
 
-func (c *composition) startEntry() {
+func (c *composeStack) startLoadBalancer() {
 	c.t.Helper()
 	path := testenv.RequireProgram(c.t, "haproxy")
 	s := c.services["entry"]
-	text, err := os.ReadFile(c.mounted(s, "/usr/local/etc/haproxy/haproxy.cfg"))
+	text, err := os.ReadFile(c.mountSource(s, "/usr/local/etc/haproxy/haproxy.cfg"))
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	e := &entry{addr: testenv.FreeAddr(), health: testenv.FreeAddr(), log: &harness.SyncBuffer{}}
+	e := &loadBalancer{addr: testenv.FreeAddr(), health: testenv.FreeAddr(), log: &harness.SyncBuffer{}}
 	config := string(text)
 	replace := func(times int, pattern, with string) {
 		c.t.Helper()
@@ -242,83 +244,83 @@ func (c *composition) startEntry() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		_ = cmd.Wait()
 		if c.t.Failed() {
-			c.t.Logf("log of the entry:\n%s", harness.Tail(e.log.String(), 4000))
+			c.t.Logf("HAProxy log:\n%s", harness.Tail(e.log.String(), 4000))
 		}
 	})
-	// The container's own check, by the address that stands in the file.
+	// Wait for the health check that compose.yaml defines for the container.
 	check := s.HealthCheck.Test
 	target, ok := strings.CutPrefix(check[len(check)-1], "http://127.0.0.1:8404")
 	if !ok {
-		c.t.Fatalf("the entry is asked at %q", check)
+		c.t.Fatalf("compose.yaml: the health check of entry is %q, want a URL on port 8404", check)
 	}
 	harness.Eventually(c.t, "healthy", func() bool {
 		res, err := harness.RoundTrip(e.health, harness.Request{Method: "GET", Target: target})
 		return err == nil && res.Status == 200
 	})
-	c.entry = e
+	c.lb = e
 }
 
-func pay(key string) harness.Request {
+func paymentRequest(key string) harness.Request {
 	return harness.Request{Target: "/payments", Key: key, Body: `{"amount": 1999}`}
 }
 
-// again starts one of the proxies that has ended.
-func (c *composition) again(i int) {
+// relaunch starts proxy i again after it has exited.
+func (c *composeStack) relaunch(i int) {
 	c.t.Helper()
 	p := c.proxies[i]
 	p.Spawn(c.service(fmt.Sprintf("proxy-%d", i+1), "serve").Command...)
 	p.AwaitReady()
 }
 
-func TestComposeOnceForAKey(t *testing.T) {
+func TestComposeExecutesOncePerKey(t *testing.T) {
 	t.Parallel()
-	c := compose(t)
-	req := pay(harness.NewKey())
+	c := startCompose(t)
+	req := paymentRequest(harness.NewKey())
 	first := c.send(req).WantFresh(t, 201)
-	for range 4 { // the entry takes them in turn
+	for range 4 { // round robin reaches both proxies
 		c.send(req).WantReplayOf(t, first)
 	}
 	for i, p := range c.proxies {
-		harness.Eventually(t, "asked: proxy-"+strconv.Itoa(i+1), func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
+		harness.Eventually(t, "routed to proxy-"+strconv.Itoa(i+1), func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
 	}
 	other := req
 	other.Body = `{"amount": 5}`
 	c.send(other).WantRejected(t, 422, "key_reuse")
-	c.send(pay("")).WantRejected(t, 400, "missing_key")
+	c.send(paymentRequest("")).WantRejected(t, 400, "missing_key")
 	if got := c.send(harness.Request{Method: "GET", Target: "/payments"}); got.Status != 200 {
-		t.Errorf("what is not guarded: %s", got)
+		t.Errorf("unguarded request: got %s, want 200", got)
 	}
-	c.charged(1)
+	c.wantCharges(1)
 }
 
-// The service learns from the entry where a request comes from, not from who sent it; all
-// else reaches it as it was sent.
-func TestComposeWhereAClientComesFrom(t *testing.T) {
+// The load balancer replaces forwarding headers that a client has spoofed. The rest of the request
+// reaches the upstream unchanged.
+func TestComposeReplacesForwardedHeaders(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	c := composeBefore(t, up.Addr)
-	req := pay(harness.NewKey())
+	c := startComposeWithUpstream(t, up.Addr)
+	req := paymentRequest(harness.NewKey())
 	req.Target = "/payments?b=2&a=%2F1"
 	req.Header = []string{"X-Forwarded-For: 203.0.113.66", "X-Forwarded-Host: evil.example", "X-Forwarded-Proto: https", "Forwarded: for=203.0.113.66"}
 	c.send(req).WantFresh(t, 201)
 	got := up.Last(t)
 	if strings.Contains(fmt.Sprint(got.Header), "203.0.113.66") || strings.Contains(fmt.Sprint(got.Header), "evil") || got.Header.Get("X-Forwarded-Proto") != "http" {
-		t.Errorf("the service believes a client: %v", got.Header)
+		t.Errorf("spoofed forwarding headers reached the upstream: %v", got.Header)
 	}
 	if from := got.Header.Get("X-Forwarded-For"); !strings.HasPrefix(from, "127.0.0.1") {
-		t.Errorf("X-Forwarded-For: %q", from)
+		t.Errorf("got X-Forwarded-For %q, want 127.0.0.1 first", from)
 	}
 	if got.Host != "service.example" || got.Target != req.Target || string(got.Body) != req.Body || got.Header.Get("Idempotency-Key") != req.Key {
-		t.Errorf("the service got %s %s %q %v", got.Host, got.Target, got.Body, got.Header)
+		t.Errorf("the request was altered: upstream got %s %s %q %v", got.Host, got.Target, got.Body, got.Header)
 	}
 }
 
-// Redis crashes: what it acknowledged it still knows. Meanwhile nothing is executed, and
-// what is not guarded passes, and the proxies stay ready.
-func TestComposeRedisCrashes(t *testing.T) {
+// Acknowledged records survive a Redis crash. During the outage, guarded requests are rejected,
+// unguarded requests are forwarded, and the proxies stay ready.
+func TestComposeRedisCrash(t *testing.T) {
 	t.Parallel()
-	c := compose(t)
-	req := pay(harness.NewKey())
+	c := startCompose(t)
+	req := paymentRequest(harness.NewKey())
 	first := c.send(req).WantFresh(t, 201)
 
 	c.redis.Kill()
@@ -329,16 +331,16 @@ func TestComposeRedisCrashes(t *testing.T) {
 		t.Error("the store outage made the container unhealthy")
 	}
 	for range 4 {
-		res := c.send(pay(harness.NewKey()))
+		res := c.send(paymentRequest(harness.NewKey()))
 		res.WantRejected(t, 503, "store_unavailable")
 		if res.Get("Retry-After") == "" {
 			t.Errorf("no Retry-After:\n%s", res)
 		}
 		if got := c.send(harness.Request{Method: "GET", Target: "/payments"}); got.Status != 200 {
-			t.Errorf("what is not guarded: %s", got)
+			t.Errorf("unguarded request: got %s, want 200", got)
 		}
 	}
-	c.charged(1)
+	c.wantCharges(1)
 
 	c.redis.Restart()
 	for _, p := range c.proxies {
@@ -347,25 +349,25 @@ func TestComposeRedisCrashes(t *testing.T) {
 	for range 4 {
 		c.send(req).WantReplayOf(t, first)
 	}
-	c.send(pay(harness.NewKey())).WantFresh(t, 201)
-	c.charged(2)
+	c.send(paymentRequest(harness.NewKey())).WantFresh(t, 201)
+	c.wantCharges(2)
 }
 
-// A proxy crashes: the entry takes to the other one what can't be connected, at once.
-func TestComposeAProxyCrashes(t *testing.T) {
+// When a proxy crashes, the load balancer immediately retries failed connections on the other one.
+func TestComposeProxyCrash(t *testing.T) {
 	t.Parallel()
-	c := compose(t)
-	req := pay(harness.NewKey())
+	c := startCompose(t)
+	req := paymentRequest(harness.NewKey())
 	first := c.send(req).WantFresh(t, 201)
 	c.proxies[0].Kill()
 	for range 10 {
 		c.send(req).WantReplayOf(t, first)
-		c.send(pay(harness.NewKey())).WantFresh(t, 201)
+		c.send(paymentRequest(harness.NewKey())).WantFresh(t, 201)
 	}
-	c.again(0)
-	harness.Eventually(t, "in use again", func() bool {
+	c.relaunch(0)
+	harness.Eventually(t, "back in rotation", func() bool {
 		c.send(req).WantReplayOf(t, first)
 		return strings.Contains(c.proxies[0].Log.String(), `"payments"`)
 	})
-	c.charged(11)
+	c.wantCharges(11)
 }

@@ -7,18 +7,19 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// executed is a request and its first response.
-type executed struct {
+// An exchange is a request and its first response.
+type exchange struct {
 	harness.Request
 	first *harness.Response
 }
 
-// The disk fails, and is repaired: nothing is acknowledged meanwhile, and then all goes on by itself.
-func TestFaultTheDiskFails(t *testing.T) {
+// While the disk is failing, new requests are rejected. After it is repaired, the proxy recovers
+// without a restart and has lost no record.
+func TestFileStoreRecoversFromDiskFailure(t *testing.T) {
 	t.Parallel()
-	d := newBadDisk(t)
+	d := newFaultyDisk(t)
 	up, p := harness.StartWithRawUpstream(t, harness.FileStoreAt(filepath.Join(d.dir, "idemproxy.db")), harness.RawCreated, harness.PaymentsRoute)
-	var done []executed
+	var done []exchange
 	check := func() {
 		t.Helper()
 		for _, before := range done {
@@ -29,7 +30,7 @@ func TestFaultTheDiskFails(t *testing.T) {
 	for range 3 {
 		for range 10 {
 			req := harness.Request{Key: harness.NewKey(), Body: "before"}
-			done = append(done, executed{req, p.Send(t, req).WantFresh(t, 201)})
+			done = append(done, exchange{req, p.Send(t, req).WantFresh(t, 201)})
 		}
 		g, run := harness.NewGate(t), harness.Request{Key: harness.NewKey(), Body: "runs"}
 		up.SetHandler(harness.RawGated(g, harness.RawCreatedLarge()))
@@ -38,7 +39,7 @@ func TestFaultTheDiskFails(t *testing.T) {
 		up.SetHandler(harness.RawCreated)
 		d.fail()
 		g.Open()
-		done = append(done, executed{run, running.Wait(t).WantFresh(t, 201)})
+		done = append(done, exchange{run, running.Wait(t).WantFresh(t, 201)})
 		failed := harness.Request{Key: harness.NewKey(), Body: "meanwhile"}
 		for range 3 {
 			p.Send(t, failed).WantRejected(t, 503, "store_unavailable")
@@ -47,11 +48,11 @@ func TestFaultTheDiskFails(t *testing.T) {
 		p.AwaitStoreOutage()
 		d.repair()
 		p.AwaitStore()
-		done = append(done, executed{failed, p.SendUntilFinal(t, failed).WantFresh(t, 201)})
+		done = append(done, exchange{failed, p.SendUntilFinal(t, failed).WantFresh(t, 201)})
 		check()
 	}
 	p.Kill()
-	d.forget("idemproxy.db")
+	d.dropCache("idemproxy.db")
 	p.Relaunch()
 	check()
 }

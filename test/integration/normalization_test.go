@@ -22,11 +22,13 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A reader is a server of others that responds with the host and the path that it has read.
-type reader struct{ name, addr string }
+// An echoServer is a third-party server that responds with the host and path that it parsed from
+// the request.
+type echoServer struct{ name, addr string }
 
-// ask returns what a server reads in a request: "host path", or "" if it refuses.
-func (s reader) ask(head string) (reading string, err error) {
+// parse sends a request head and returns the server's interpretation as "host path", or "" if the
+// request is rejected.
+func (s echoServer) parse(head string) (parsed string, err error) {
 	res, err := harness.RoundTrip(s.addr, harness.Request{Raw: head + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"})
 	if err != nil || res.Status != http.StatusOK {
 		return "", err
@@ -34,23 +36,26 @@ func (s reader) ask(head string) (reading string, err error) {
 	return string(res.Body), nil
 }
 
-// guarded reports whether a server that reads this takes the request for one that a rule is for.
-func guarded(reading string) bool {
-	host, p, _ := strings.Cut(reading, " ")
+// isGuarded reports whether a server's interpretation of a request matches one of the guarded
+// routes.
+func isGuarded(parsed string) bool {
+	host, p, _ := strings.Cut(parsed, " ")
 	host, _, _ = strings.Cut(strings.ToLower(host), ":")
 	host = strings.TrimSuffix(host, ".")
 	return (host == "pay.example" || host == "127.0.0.1") && path.Clean("/"+p) == "/payments"
 }
 
-// TestReadings sends odd requests without a key through the proxy to common servers: none may get
-// one that it takes for a guarded one. UPDATE_GOLDEN=1 writes what they read without the proxy to
-// readings.txt, by which internal/proxy is tested and fuzzed.
-func TestReadings(t *testing.T) {
+// TestAmbiguousTargetsCannotBypassRules sends unusual requests without a key through the proxy to
+// common servers. No server may receive a request that it interprets as guarded.
+//
+// With UPDATE_GOLDEN=1, the test first records how each server interprets the requests without the
+// proxy. The router's unit and fuzz tests use that table.
+func TestAmbiguousTargetsCannotBypassRules(t *testing.T) {
 	t.Parallel()
-	servers := readers(t)
+	servers := startEchoServers(t)
 	const table = "../../internal/proxy/router/testdata/normalizations.txt"
 	if os.Getenv("UPDATE_GOLDEN") != "" {
-		writeReadings(t, table, servers)
+		writeGoldenTable(t, table, servers)
 	}
 	text, err := os.ReadFile(table)
 	if err != nil {
@@ -65,7 +70,7 @@ func TestReadings(t *testing.T) {
 	}
 	seed := rand.Uint64()
 	for random := rand.New(rand.NewPCG(seed, 0)); len(heads) < 800; {
-		heads = append(heads, oddHead(random))
+		heads = append(heads, randomHead(random))
 	}
 	for _, s := range servers {
 		t.Run(s.name, func(t *testing.T) {
@@ -74,17 +79,18 @@ func TestReadings(t *testing.T) {
   - {name: payments, path: /payments, host: pay.example}
   - {name: own, path: /payments, host: 127.0.0.1}`})
 			for _, head := range heads {
-				reading, err := reader{addr: p.Addr}.ask(head)
-				if err != nil || guarded(reading) {
-					t.Errorf("%q goes through unguarded and is read as %q, %v (seed %d)", head, reading, err, seed)
+				parsed, err := echoServer{addr: p.Addr}.parse(head)
+				if err != nil || isGuarded(parsed) {
+					t.Errorf("%q was forwarded unguarded and parsed as %q, error %v (seed %d)", head, parsed, err, seed)
 				}
 			}
 		})
 	}
 }
 
-// TestReadingsOverHTTP2: a :path or an :authority that HTTP/1.1 has no words for reaches nobody.
-func TestReadingsOverHTTP2(t *testing.T) {
+// An HTTP/2 request whose :path or :authority is ambiguous, or invalid in HTTP/1.1, is never
+// forwarded.
+func TestAmbiguousHTTP2TargetsAreRejected(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `  - {name: payments, path: /payments, host: pay.example}`)
 	for _, header := range [][]string{
@@ -106,47 +112,48 @@ func TestReadingsOverHTTP2(t *testing.T) {
 		if err := c.SendHeaders(1, true, append([]string{":method", "POST", ":scheme", "http"}, header...)...); err != nil {
 			t.Fatal(err)
 		}
-		refused := false
-		for !refused {
+		rejected := false
+		for !rejected {
 			frame, err := c.ReadFrame()
 			if err != nil {
 				t.Fatalf("%q: %v", header, err)
 			}
 			response, ok := frame.(*http2.MetaHeadersFrame)
 			_, reset := frame.(*http2.RSTStreamFrame)
-			if refused = reset || ok; ok && response.PseudoValue("status") != "400" {
-				t.Errorf("%q: status %s", header, response.PseudoValue("status"))
+			if rejected = reset || ok; ok && response.PseudoValue("status") != "400" {
+				t.Errorf("%q: got status %s, want 400", header, response.PseudoValue("status"))
 			}
 		}
 	}
 	up.WantExecutions(t, 0)
 }
 
-// writeReadings writes the table: odd requests, and random ones that some server takes for guarded.
-func writeReadings(t *testing.T, file string, servers []reader) {
-	table := "# What servers read in a request, as host and path; - if they refuse. Made by asking them, see test/integration/normalization_test.go.\n# request"
+// writeGoldenTable records how the servers interpret the unusual requests, and any random request
+// that at least one server interprets as guarded.
+func writeGoldenTable(t *testing.T, file string, servers []echoServer) {
+	table := "# The host and path that each server sees in a request, or - if it rejects the request. Generated by test/integration/normalization_test.go.\n# request"
 	for _, s := range servers {
 		table += "\t" + s.name
 	}
 	random := rand.New(rand.NewPCG(0, 0))
-	for i, odd := 0, oddHeads(); i < 5000; i++ {
+	for i, odd := 0, ambiguousHeads(); i < 5000; i++ {
 		head, keep := "", i < len(odd)
 		if keep {
 			head = odd[i]
 		} else {
-			head = oddHead(random)
+			head = randomHead(random)
 		}
 		line := fmt.Sprintf("\n%q", head)
 		if strings.Contains(table, line+"\t") {
 			continue
 		}
 		for _, s := range servers {
-			reading, err := s.ask(head)
-			keep = keep || guarded(reading)
-			if err != nil || reading == "" {
+			parsed, err := s.parse(head)
+			keep = keep || isGuarded(parsed)
+			if err != nil || parsed == "" {
 				line += "\t-"
 			} else {
-				line += fmt.Sprintf("\t%q", reading)
+				line += fmt.Sprintf("\t%q", parsed)
 			}
 		}
 		if keep {
@@ -156,8 +163,8 @@ func writeReadings(t *testing.T, file string, servers []reader) {
 	harness.WriteFile(t, file, table+"\n")
 }
 
-// oddHeads are requests that servers are known to read in different ways.
-func oddHeads() (heads []string) {
+// ambiguousHeads returns request heads that servers are known to interpret differently.
+func ambiguousHeads() (heads []string) {
 	for _, target := range []string{
 		"/payments", "/payments/", "//payments", "/./payments", "/x/../payments", "/x/..;/payments", "/payments;a=1", "/%70ayments", "/%2570ayments",
 		"/payments%2F", "/%2Fpayments", "/x%2F..%2Fpayments", "/%2e/payments", "/payments%00", "/payments%00x", "/payments%23x", "/payments%3Fx", "/payments%20", "/payments%0a",
@@ -183,8 +190,8 @@ func oddHeads() (heads []string) {
 	return heads
 }
 
-// oddHead is a request with a random target.
-func oddHead(random *rand.Rand) string {
+// randomHead returns a request head with a random target.
+func randomHead(random *rand.Rand) string {
 	pieces := []string{
 		"/", "//", `\`, "x", ".", "..", "/./", "/../", "/x/../", ";", ";a=1", "%2e", "%2E%2e", "%2F", "%5c", "%70", "%2570", "%252F", "%00", "%23", "%3F", "%3B", "?", "#", "\xa0", "\xc3\xa0", "%a0", "%", "%zz", "\t", "@",
 		":", ":80", "[", "|", "%0a", "%0d", "%20", "+", "%09", "*", "\x80", "%c0%af", "%u002f", "\xef\xbb\xbf", "\xff", "&", "=", "'", `"`, "<", "`", "{", "^", "http:", "http://pay.example",
@@ -203,8 +210,9 @@ func oddHead(random *rand.Rand) string {
 	return "POST " + target + " HTTP/1.1\r\nHost: pay.example"
 }
 
-// nodeReader reads a target as Express does, which ignores case, and as a URL.
-const nodeReader = `
+// nodeScript runs two servers. One parses the target like Express, which ignores case, and the
+// other as a WHATWG URL.
+const nodeScript = `
 const http = require('http'), url = require('url')
 const decode = p => { try { return decodeURIComponent(p) } catch { return p } }
 const serve = (port, read) => http.createServer((req, res) => {
@@ -218,13 +226,13 @@ serve(process.argv[1], req => url.parse(req.url).pathname.toLowerCase())
 serve(process.argv[2], req => new URL(req.url, 'http://' + (req.headers.host || 'none')).pathname)
 `
 
-// readers starts the servers.
-func readers(t *testing.T) []reader {
+// startEchoServers starts nginx, lighttpd, Node and Go servers, and waits until they respond.
+func startEchoServers(t *testing.T) []echoServer {
 	t.Helper()
-	dir, all := t.TempDir(), []reader{}
+	dir, all := t.TempDir(), []echoServer{}
 	add := func(name string) (port int) {
 		port = testenv.FreePort()
-		all = append(all, reader{name, harness.LocalAddr(port)})
+		all = append(all, echoServer{name, harness.LocalAddr(port)})
 		return port
 	}
 	run := func(name string, args ...string) {
@@ -243,22 +251,22 @@ server.port = %d
 server.errorlog = "/dev/null"
 server.compat-module-load = "disable"
 server.modules = ("mod_scgi")
-scgi.server = ("" => (("host" => "127.0.0.1", "port" => %d, "check-local" => "disable")))`, dir, add("lighttpd"), scgiReader(t)))
+scgi.server = ("" => (("host" => "127.0.0.1", "port" => %d, "check-local" => "disable")))`, dir, add("lighttpd"), startSCGIEcho(t)))
 	run("lighttpd", "-D", "-f", lighttpd)
-	run("node", "-e", nodeReader, strconv.Itoa(add("Express")), strconv.Itoa(add("Node")))
+	run("node", "-e", nodeScript, strconv.Itoa(add("Express")), strconv.Itoa(add("Node")))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.Host+" "+r.URL.Path)
 	}))
 	t.Cleanup(server.Close)
-	all = append(all, reader{"Go", server.Listener.Addr().String()})
+	all = append(all, echoServer{"Go", server.Listener.Addr().String()})
 	for _, s := range all {
 		harness.Eventually(t, s.name+" ready", func() bool { _, err := harness.RoundTrip(s.addr, harness.Request{}); return err == nil })
 	}
 	return all
 }
 
-// scgiReader serves SCGI, by which lighttpd says what it has read.
-func scgiReader(t *testing.T) (port int) {
+// startSCGIEcho starts an SCGI backend that echoes the host and path that lighttpd parsed.
+func startSCGIEcho(t *testing.T) (port int) {
 	t.Helper()
 	l := harness.Listen(t)
 	harness.ServeConns(t, l, func(c net.Conn) {

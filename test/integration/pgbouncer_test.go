@@ -13,9 +13,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// bouncerOf starts a PgBouncer with three connections to the server. Somebody has set another
-// search_path in each.
-func bouncerOf(t *testing.T, server *testenv.PostgresServer, path string) (url string) {
+// startPgBouncer starts a PgBouncer and sets search_path to path on three of its pooled
+// connections, as another application might have done.
+func startPgBouncer(t *testing.T, server *testenv.PostgresServer, path string) (url string) {
 	t.Helper()
 	url = testenv.StartPgBouncer(t, server)
 	var set func(connections int) error
@@ -36,27 +36,27 @@ func bouncerOf(t *testing.T, server *testenv.PostgresServer, path string) (url s
 	return url
 }
 
-// Whoever connects, by whatever way: all find the same table. Two users have schemas of their own,
-// which come first in their search_path, and a pooler's connections have somebody else's.
-func TestPostgresHasOneTable(t *testing.T) {
+// All instances must use the same table, regardless of search_path. Here two users have their own
+// schemas first in the path, and PgBouncer's connections have another application's.
+func TestPostgresIgnoresSearchPath(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
 	up := harness.NewUpstream(t, harness.Created)
-	at := func(url string) *harness.Proxy {
+	startProxy := func(url string) *harness.Proxy {
 		s := harness.Store{YAML: fmt.Sprintf("type: postgres, timeout: 30s, postgres: {url: %q}", url)}
 		return harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	}
-	var ways []*harness.Proxy
+	var proxies []*harness.Proxy
 	for _, user := range []string{"app", "app_clone"} {
 		server.Exec(fmt.Sprintf("CREATE ROLE %[1]s SUPERUSER LOGIN; CREATE SCHEMA %[1]s AUTHORIZATION %[1]s", user))
-		ways = append(ways, at(strings.Replace(server.URL(), "postgres@", user+"@", 1)))
+		proxies = append(proxies, startProxy(strings.Replace(server.URL(), "postgres@", user+"@", 1)))
 	}
 	server.Exec("CREATE SCHEMA tenant; CREATE TABLE tenant.idempotency_keys (LIKE idemproxy.idempotency_keys INCLUDING ALL)")
-	ways = append(ways, at(bouncerOf(t, server, "tenant")))
-	for _, p := range ways {
+	proxies = append(proxies, startProxy(startPgBouncer(t, server, "tenant")))
+	for _, p := range proxies {
 		req := harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
 		first := p.Send(t, req).WantFresh(t, 201)
-		for _, other := range ways {
+		for _, other := range proxies {
 			other.Send(t, req).WantReplayOf(t, first)
 		}
 		up.WantBodyExecutions(t, req.Body, 1)

@@ -15,12 +15,12 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// An otherProxy is one that others wrote. In its settings DIR, FROM and TO stand for a folder of its own,
-// the address that it listens on, and the one that it forwards to.
+// An otherProxy is a third-party proxy. In args and config, DIR, FROM and TO are placeholders for
+// its working directory, listen address and backend address.
 type otherProxy struct {
 	name, program string
-	args, config  string // config is what DIR/config has
-	noHints       bool   // it loses a response that follows a 103
+	args, config  string // config is written to DIR/config
+	noHints       bool   // the proxy loses the final response after a 103
 	noWebSockets  bool
 }
 
@@ -55,14 +55,14 @@ var otherProxies = []otherProxy{
 	{name: "nghttpx HTTP2", program: "nghttpx", args: "--conf=DIR/config --workers=1 -fFROM;no-tls -bTO;;proto=h2", noWebSockets: true},
 }
 
-// start starts it, and returns what stops it.
+// start starts the proxy and returns a function that stops it.
 func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	t.Helper()
 	dir := t.TempDir()
 	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
 	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
 	log := &harness.SyncBuffer{}
-	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // as nghttpx wants it
+	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // nghttpx separates host and port with a comma
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, testenv.ChildAttr()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -87,8 +87,9 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	return stop
 }
 
-// TestOtherProxies has each of them in front of ours, and between ours and the service.
-func TestOtherProxies(t *testing.T) {
+// TestThirdPartyProxies runs each proxy in front of idemproxy, and between idemproxy and the
+// upstream.
+func TestThirdPartyProxies(t *testing.T) {
 	t.Parallel()
 	for _, o := range otherProxies {
 		t.Run(o.name+" in front", func(t *testing.T) {
@@ -125,7 +126,7 @@ func TestOtherProxies(t *testing.T) {
 	}
 }
 
-// checkPayments sends payments that are executed once each.
+// checkPayments checks that guarded requests are executed once, replayed and rejected as usual.
 func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 	t.Helper()
 	for _, req := range []harness.Request{
@@ -145,16 +146,16 @@ func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 	}
 	up.WantExecutions(t, 3)
 	if got := string(up.Last(t).Body); got != "hello" {
-		t.Errorf("the chunked body came as %q", got)
+		t.Errorf("upstream got chunked body %q, want hello", got)
 	}
 
-	// What is refused early is told so.
+	// A rejection reaches the client even if it is sent before the body has been read.
 	for range 5 {
 		p.Send(t, harness.Request{Body: strings.Repeat("x", 100_000)}).WantRejected(t, 400, "missing_key")
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1_800_000)}).WantRejected(t, 413, "request_too_large")
 	}
 
-	// One that runs is not begun again, and survives its client.
+	// An in-flight request is not executed again, and completes after its client disconnects.
 	g := harness.NewGate(t)
 	up.SetHandler(harness.Gated(g, harness.Created))
 	req := harness.Request{Key: harness.NewKey()}
@@ -164,12 +165,12 @@ func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 	c.Close()
 	g.Open()
 	if res := p.SendUntilFinal(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
-		t.Errorf("the client that left got\n%s", res)
+		t.Errorf("retry after a disconnect got\n%s\nwant a replayed 201", res)
 	}
 	up.WantExecutions(t, 4)
 }
 
-// checkStreams sends a 103, an event stream and a WebSocket through.
+// checkStreams checks that 103 responses, SSE streams and WebSockets pass through both proxies.
 func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherProxy) {
 	t.Helper()
 	if !o.noHints {
@@ -185,7 +186,7 @@ func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherP
 	g := harness.NewGate(t)
 	up.SetHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "text/event-stream")
-		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds events back
+		w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
 		_, _ = io.WriteString(w, "data: one\n\n")
 		_ = http.NewResponseController(w).Flush()
 		g.Wait()
@@ -197,7 +198,7 @@ func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherP
 	for line := ""; line != "data: one"; {
 		var err error
 		if line, err = c.Reader.ReadLine(); err != nil {
-			t.Fatalf("the first event is held back: %v", err)
+			t.Fatalf("reading the first event: %v", err)
 		}
 	}
 	g.Open()
@@ -213,11 +214,11 @@ func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherP
 	}
 	var hello [5]byte
 	if _, err := io.ReadFull(c.Reader.Buf, hello[:]); err != nil || res.Status != 101 || string(hello[:]) != "hello" {
-		t.Errorf("the WebSocket: %s %q, %v", res, hello, err)
+		t.Errorf("WebSocket: got %s %q, %v; want 101 and hello", res, hello, err)
 	}
 }
 
-// checkRestart has the server behind ours go away for a second.
+// checkRestart checks that no request fails when the server behind idemproxy is down for a second.
 func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *harness.Upstream) {
 	t.Helper()
 	stop()
@@ -226,7 +227,7 @@ func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *har
 	for range 4 {
 		all = append(all, p.SendAsync(harness.Request{Key: harness.NewKey(), Body: body}), p.SendAsync(harness.Request{Target: "/free", Body: body}))
 	}
-	time.Sleep(time.Second) // this is what takes a second
+	time.Sleep(time.Second) // the outage
 	up := start()
 	for _, one := range all {
 		one.Wait(t).WantFresh(t, 201)
@@ -234,9 +235,9 @@ func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *har
 	up.WantBodyExecutions(t, body, len(all))
 }
 
-// A service that upgrades to HTTP/2 would open a tunnel past every rule. nghttpx does so for exactly
-// these three lines.
-func TestNoUpgradeToAnotherHTTP(t *testing.T) {
+// If the upstream accepted an h2c upgrade, the client would have a tunnel that bypasses every rule.
+// nghttpx accepts one when it gets the three headers below.
+func TestH2CUpgradeIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	up, port := harness.NewUpstream(t, harness.Created), testenv.FreePort()
 	_, backend, _ := strings.Cut(up.Addr, ":")
@@ -251,8 +252,8 @@ func TestNoUpgradeToAnotherHTTP(t *testing.T) {
 		p.Send(t, harness.Request{Method: "GET", Target: "/free", Header: []string{h2c[0], upgrade, h2c[2]}}).WantFresh(t, 201)
 		up.WantExecutions(t, before+i+1)
 		if got := up.Last(t).Header; strings.Contains(strings.ToLower(got.Get("Upgrade")), "h2c") || got.Get("HTTP2-Settings") != "" {
-			t.Errorf("%s: the service got %v", upgrade, got)
+			t.Errorf("%s: upstream got %v, want no h2c upgrade headers", upgrade, got)
 		}
 	}
-	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Header: h2c}, 201) // Java's HttpClient sends them with every request
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Header: h2c}, 201) // Java's HttpClient sends these headers with every request
 }

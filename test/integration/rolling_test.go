@@ -12,19 +12,15 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Replicas are restarted one after the other while clients go on. Nobody may notice: no
-// request fails, each key is executed once. docs/deploying.md tells what that takes: an
-// entry that asks /readyz, and a drain_delay longer than it needs to believe the response.
-
-// A load is fifty clients, each of which sends one request after the other, and each
-// request twice. Half of them keep their connection.
+// A load runs loadClients concurrent clients, each of which sends every request twice. Half of the
+// clients use keep-alive connections.
 type load struct {
 	t       *testing.T
 	addr    string
 	request func(key string) harness.Request
 	stop    chan struct{}
 	clients sync.WaitGroup
-	keys    atomic.Int64 // that were sent, and got what they should
+	keys    atomic.Int64 // number of keys that were executed and replayed successfully
 
 	mu     sync.Mutex
 	failed []string
@@ -32,24 +28,24 @@ type load struct {
 
 const loadClients = 50
 
-func startLoad(t *testing.T, addr string, of func(key string) harness.Request) *load {
+func startLoad(t *testing.T, addr string, newRequest func(key string) harness.Request) *load {
 	t.Helper()
-	l := &load{t: t, addr: addr, request: of, stop: make(chan struct{})}
+	l := &load{t: t, addr: addr, request: newRequest, stop: make(chan struct{})}
 	for i := range loadClients {
-		l.clients.Go(func() { l.call(i%2 == 0) })
+		l.clients.Go(func() { l.runClient(i%2 == 0) })
 	}
-	t.Cleanup(func() { l.end() })
+	t.Cleanup(func() { l.finish() })
 	return l
 }
 
-// call is the life of one client: at most four keys a second, so that fifty of them load
-// a machine and don't drown it.
-func (l *load) call(keep bool) {
+// runClient runs one client until the load stops. It sends at most four keys per second, so that
+// the clients don't overload the machine.
+func (l *load) runClient(keepAlive bool) {
 	pace := time.NewTicker(250 * time.Millisecond)
 	defer pace.Stop()
 	send := harness.RoundTrip
-	if keep {
-		send = new(kept).exchange
+	if keepAlive {
+		send = new(keepAliveClient).roundTrip
 	}
 	for n := 0; ; n++ {
 		select {
@@ -59,9 +55,9 @@ func (l *load) call(keep bool) {
 		}
 		req := l.request(harness.NewKey())
 		if n%10 == 9 {
-			req.Target += "?slow=1s" // runs while its proxy is asked to stop
+			req.Target += "?slow=1s" // keeps a request in flight while its proxy shuts down
 		}
-		if err := twiceBy(send, l.addr, req); err != nil {
+		if err := sendTwice(send, l.addr, req); err != nil {
 			l.mu.Lock()
 			l.failed = append(l.failed, err.Error())
 			l.mu.Unlock()
@@ -71,29 +67,30 @@ func (l *load) call(keep bool) {
 	}
 }
 
-// twiceBy sends a request that is executed, and its retry, which is replayed.
-func twiceBy(send func(string, harness.Request) (*harness.Response, error), addr string, req harness.Request) error {
+// sendTwice sends req twice, and returns an error unless it is first executed and then replayed.
+func sendTwice(send func(string, harness.Request) (*harness.Response, error), addr string, req harness.Request) error {
 	first, err := send(addr, req)
 	if err != nil {
 		return err
 	}
 	if first.Status != 201 || first.Get(harness.ReplayHeader) != "" {
-		return fmt.Errorf("want a fresh 201: %s", first)
+		return fmt.Errorf("got %s, want a fresh 201", first)
 	}
 	again, err := send(addr, req)
 	if err != nil {
 		return fmt.Errorf("retry: %w", err)
 	}
 	if again.Status != 201 || again.Get(harness.ReplayHeader) != "true" || !bytes.Equal(again.Body, first.Body) {
-		return fmt.Errorf("want the replay of %s: %s", first.Body, again)
+		return fmt.Errorf("got %s, want a replay of %s", again, first.Body)
 	}
 	return nil
 }
 
-// A kept is a connection that is used as long as it lasts, as the response's header says.
-type kept struct{ c *harness.Conn }
+// A keepAliveClient reuses its connection until a request fails or a response has "Connection:
+// close".
+type keepAliveClient struct{ c *harness.Conn }
 
-func (k *kept) exchange(addr string, req harness.Request) (*harness.Response, error) {
+func (k *keepAliveClient) roundTrip(addr string, req harness.Request) (*harness.Response, error) {
 	if k.c == nil {
 		c, err := harness.Dial(addr)
 		if err != nil {
@@ -114,8 +111,8 @@ func (k *kept) exchange(addr string, req harness.Request) (*harness.Response, er
 	return res, err
 }
 
-// more waits until some more keys were executed and replayed.
-func (l *load) more(n int64) {
+// awaitKeys waits until n more keys have been executed and replayed, or one has failed.
+func (l *load) awaitKeys(n int64) {
 	l.t.Helper()
 	want := l.keys.Load() + n
 	harness.Eventually(l.t, fmt.Sprintf("%d more keys", n), func() bool { return l.keys.Load() >= want || l.failures() > 0 })
@@ -127,8 +124,8 @@ func (l *load) failures() int {
 	return len(l.failed)
 }
 
-// end stops the clients, and returns how many keys they sent.
-func (l *load) end() int {
+// finish stops the clients, reports any failures, and returns the number of successful keys.
+func (l *load) finish() int {
 	l.t.Helper()
 	select {
 	case <-l.stop:
@@ -143,19 +140,22 @@ func (l *load) end() int {
 	return int(l.keys.Load())
 }
 
+// Instances are restarted one at a time under load. No request may fail, and each key must be
+// executed once. As docs/deploying.md explains, this requires a load balancer that polls /readyz,
+// and a drain_delay longer than it takes to mark an instance as down.
 func TestComposeRollingRestart(t *testing.T) {
 	t.Parallel()
-	c := compose(t)
-	l := startLoad(t, c.entry.addr, pay)
-	l.more(200)
+	c := startCompose(t)
+	l := startLoad(t, c.lb.addr, paymentRequest)
+	l.awaitKeys(200)
 	for i, p := range c.proxies {
 		p.Stop()
-		l.more(50) // by the other one alone
-		c.again(i)
-		harness.Eventually(t, "in use again", func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
-		l.more(50)
+		l.awaitKeys(50) // served by the other proxy alone
+		c.relaunch(i)
+		harness.Eventually(t, "back in rotation", func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
+		l.awaitKeys(50)
 	}
-	keys := l.end()
-	c.charged(keys)
+	keys := l.finish()
+	c.wantCharges(keys)
 	t.Logf("%d keys, each sent twice, none failed", keys)
 }

@@ -15,7 +15,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-func TestFaithfulToH2load(t *testing.T) {
+func TestReplaysUnderH2load(t *testing.T) {
 	t.Parallel()
 	h2load, up := testenv.RequireProgram(t, "h2load"), harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
@@ -32,7 +32,7 @@ func TestFaithfulToH2load(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-func TestConfigurationFromAPipe(t *testing.T) {
+func TestConfigFromPipe(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "bash")
 	up, p := harness.NewUpstream(t, harness.Created), harness.NewProxy(t)
@@ -45,26 +45,27 @@ func TestConfigurationFromAPipe(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// ntlmChallenge is what a server sends in the middle of an NTLM login.
+// ntlmChallenge is an NTLM challenge (type 2) message.
 const ntlmChallenge = "NTLM TlRMTVNTUAACAAAADAAMADAAAAABAoEAASNFZ4mrze8AAAAAAAAAAGIAYgA8AAAARABPAE0AQQBJAE4AAgAMAEQATwBNAEEASQBOAAEADABTAEUAUgBWAEUAUgAEABQAZABvAG0AYQBpAG4ALgBjAG8AbQADACIAcwBlAHIAdgBlAHIALgBkAG8AbQBhAGkAbgAuAGMAbwBtAAAAAAA="
 
-// An ntlmServer logs in whoever ends a login, and serves what comes by the same connection as theirs.
+// An ntlmServer accepts any completed NTLM handshake, and treats later requests on the same
+// connection as authenticated.
 type ntlmServer struct {
-	logins   sync.Map // by connection
+	logins   sync.Map // keyed by remote address
 	executed atomic.Int32
 }
 
 func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	step := "" // the type of the message
+	step := "" // encodes the NTLM message type: "B" is negotiate, "D" is authenticate
 	if message, ok := strings.CutPrefix(r.Header.Get("Authorization"), "NTLM TlRMTVNTUAA"); ok {
 		step = message[:1]
 	}
-	switch _, in := s.logins.Load(r.RemoteAddr); {
+	switch _, loggedIn := s.logins.Load(r.RemoteAddr); {
 	case step == "B":
 		w.Header().Set("WWW-Authenticate", ntlmChallenge)
 		w.WriteHeader(401)
-	case step == "D" || in:
+	case step == "D" || loggedIn:
 		s.logins.Store(r.RemoteAddr, true)
 		s.executed.Add(1)
 		fmt.Fprintf(w, "alice sent %d bytes", len(body))
@@ -74,8 +75,9 @@ func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// A login with NTLM holds for a connection. It goes on over one that nobody else gets.
-func TestLoginsStayWithTheirClient(t *testing.T) {
+// NTLM authenticates a connection, so the proxy must never share that upstream connection with
+// another client.
+func TestNTLMConnectionIsNotShared(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "curl")
 	service := &ntlmServer{}
@@ -94,7 +96,7 @@ func TestLoginsStayWithTheirClient(t *testing.T) {
 					t.Errorf("%s: Alice got %q, %v, want %q", target, out, err, want)
 				}
 				if n := service.executed.Load() - before; n != 2 {
-					t.Errorf("%s: executed %d of 2", target, n)
+					t.Errorf("%s: got %d executions, want 2", target, n)
 				}
 				for range 5 {
 					p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 401)
@@ -104,8 +106,9 @@ func TestLoginsStayWithTheirClient(t *testing.T) {
 	}
 }
 
-// curl makes a new boundary for each attempt, as every client does.
-func TestAnUploadThatCurlRetries(t *testing.T) {
+// Like other clients, curl generates a new multipart boundary for each attempt. The boundary must
+// not affect the fingerprint.
+func TestCurlMultipartRetryIsReplayed(t *testing.T) {
 	t.Parallel()
 	curl, up := testenv.RequireProgram(t, "curl"), harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
@@ -115,7 +118,7 @@ func TestAnUploadThatCurlRetries(t *testing.T) {
 		out, err := exec.CommandContext(t.Context(), curl, "-sS", "-m", "20", "--noproxy", "*", "-H", "Idempotency-Key: "+k, "-F", "item=chair", "-F", "scan=@"+file,
 			"-o", t.TempDir()+"/response", "-w", "%{http_code} %header{x-idempotent-replay}", "http://"+p.Addr+"/pay").CombinedOutput()
 		if err != nil || string(out) != tc.want {
-			t.Errorf("%q: %q, %v, want %q", tc.content, out, err, tc.want)
+			t.Errorf("%q: got %q, %v; want %q", tc.content, out, err, tc.want)
 		}
 	}
 	up.WantExecutions(t, 1)

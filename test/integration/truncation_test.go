@@ -20,7 +20,7 @@ func TestTruncationIsVisibleOverTLSAndHTTP10(t *testing.T) {
 				t.Run(client+"/"+ending+target, func(t *testing.T) {
 					t.Parallel()
 					if err := streamOverTLS(t, client, target, ending); (err == nil) != (ending == "complete") {
-						t.Errorf("reading the response returned error %v", err)
+						t.Errorf("got read error %v, want an error only if the response is truncated", err)
 					}
 				})
 			}
@@ -28,7 +28,8 @@ func TestTruncationIsVisibleOverTLSAndHTTP10(t *testing.T) {
 	}
 }
 
-// streamOverTLS reads an event stream as an HTTP/1.0 client, and returns the error that ends it.
+// streamOverTLS reads an SSE stream over HTTP/1.0 and TLS, directly or through nginx, and returns
+// the read error, if any.
 func streamOverTLS(t *testing.T, client, target, ending string) error {
 	t.Helper()
 	g, ca := harness.NewGate(t), harness.NewCA(t)

@@ -21,7 +21,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A collector receives spans, as OTLP over HTTP or gRPC.
+// A collector is a fake OpenTelemetry collector that receives OTLP over HTTP or gRPC.
 type collector struct {
 	collectorpb.UnimplementedTraceServiceServer
 	endpoint string
@@ -30,8 +30,8 @@ type collector struct {
 	received []*tracepb.ResourceSpans
 }
 
-// collectHTTP starts a collector for OTLP over HTTP, with protobuf.
-func collectHTTP(t *testing.T) *collector {
+// newHTTPCollector starts a collector that accepts protobuf-encoded OTLP over HTTP.
+func newHTTPCollector(t *testing.T) *collector {
 	t.Helper()
 	l := harness.Listen(t)
 	c := &collector{endpoint: "http://" + l.Addr().String()}
@@ -52,8 +52,8 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/x-protobuf")
 }
 
-// collectGRPC starts a collector for OTLP over gRPC, without TLS.
-func collectGRPC(t *testing.T) *collector {
+// newGRPCCollector starts a collector that accepts OTLP over plaintext gRPC.
+func newGRPCCollector(t *testing.T) *collector {
 	t.Helper()
 	l := harness.Listen(t)
 	c := &collector{endpoint: l.Addr().String()}
@@ -71,7 +71,7 @@ func (c *collector) Export(_ context.Context, req *collectorpb.ExportTraceServic
 	return &collectorpb.ExportTraceServiceResponse{}, nil
 }
 
-// spans are all that were received.
+// spans returns all spans received so far.
 func (c *collector) spans() (all spans) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,7 +83,7 @@ func (c *collector) spans() (all spans) {
 	return all
 }
 
-// text is all that was received, with every byte of it.
+// text returns all received data in the protobuf text format.
 func (c *collector) text() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,7 +96,7 @@ func (c *collector) text() string {
 
 type spans []*tracepb.Span
 
-// requests are the spans of requests, in their order.
+// requests returns the server spans, one per request, in the order received.
 func (s spans) requests() (requests spans) {
 	for _, span := range s {
 		if span.GetKind() == tracepb.Span_SPAN_KIND_SERVER {
@@ -106,8 +106,8 @@ func (s spans) requests() (requests spans) {
 	return requests
 }
 
-// below are the names of the spans within one.
-func (s spans) below(parent *tracepb.Span) map[string]*tracepb.Span {
+// children returns the direct children of parent, keyed by name.
+func (s spans) children(parent *tracepb.Span) map[string]*tracepb.Span {
 	children := map[string]*tracepb.Span{}
 	for _, span := range s {
 		if bytes.Equal(span.GetParentSpanId(), parent.GetSpanId()) && bytes.Equal(span.GetTraceId(), parent.GetTraceId()) {
@@ -117,7 +117,7 @@ func (s spans) below(parent *tracepb.Span) map[string]*tracepb.Span {
 	return children
 }
 
-// attributes are those of a span, or of a resource, as text.
+// attributes converts span or resource attributes to a map of strings.
 func attributes(list []*commonpb.KeyValue) map[string]string {
 	all := map[string]string{}
 	for _, kv := range list {
@@ -131,7 +131,7 @@ func attributes(list []*commonpb.KeyValue) map[string]string {
 	return all
 }
 
-// traceparent names a span as a header does.
+// traceparent returns the W3C traceparent header value that identifies span.
 func traceparent(span *tracepb.Span) string {
 	return "00-" + hex.EncodeToString(span.GetTraceId()) + "-" + hex.EncodeToString(span.GetSpanId()) + "-01"
 }

@@ -23,9 +23,9 @@ func TestVersionVariableDoesNotAffectKeys(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// Elements of lists that the environment has and the file lacks are in force: a route guards, and
-// with a key of encryption no response lies in clear in the store.
-func TestListsOfTheEnvironment(t *testing.T) {
+// Environment variables can add list elements that the file lacks. The added route must guard
+// requests, and the added encryption key must keep responses from being stored in plaintext.
+func TestEnvironmentAddsListElements(t *testing.T) {
 	t.Parallel()
 	route := []string{"IDEMPROXY_ROUTES_0_NAME=payments", "IDEMPROXY_ROUTES_0_PATH=/pay"}
 	key := []string{"IDEMPROXY_STORE_ENCRYPTION_KEYS_0_ID=a", "IDEMPROXY_STORE_ENCRYPTION_KEYS_0_KEY=" + strings.Repeat("ab", 32)}
@@ -46,7 +46,7 @@ func TestListsOfTheEnvironment(t *testing.T) {
 			t.Fatal(err)
 		}
 		if bytes.Contains(stored, []byte(`{"execution":1}`)) == encrypted {
-			t.Errorf("encrypted %v: that is not how the response lies in the store", encrypted)
+			t.Errorf("store contains the plaintext response = %v, want %v", encrypted, !encrypted)
 		}
 	}
 }

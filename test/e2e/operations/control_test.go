@@ -9,17 +9,15 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about the listener for operators.
-
-// An unknown outcome is found and freed through the control listener: the next request with
-// the key is executed, every replica logs who did it, and nothing that a client sent is told.
-func TestControlFreesAKey(t *testing.T) {
+// An operator finds and resolves an unknown outcome through the control API. The next retry is
+// executed, every instance logs who resolved the key, and no client data is exposed.
+func TestControlResolvesUnknownOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute})
-		replicas := []*harness.Proxy{p.Proxy}
+		instances := []*harness.Proxy{p.Proxy}
 		if s.Shared {
-			replicas = append(replicas, harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute}))
+			instances = append(instances, harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute}))
 		}
 		req := harness.Request{Key: harness.NewKey(), Body: `{"amount":100,"card":"card-0123456789"}`, Header: []string{"X-Account: account-0123456789"}}
 		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
@@ -27,11 +25,11 @@ func TestControlFreesAKey(t *testing.T) {
 
 		keys := p.ListKeys(t, "state=unknown&route=payments")
 		if len(keys) != 1 || keys[0].State != "unknown" || keys[0].Route != "payments" {
-			t.Fatalf("listed: %+v", keys)
+			t.Fatalf("got keys %+v, want one unknown key on the payments route", keys)
 		}
 		key := "/api/keys/" + keys[0].Hash
 		if k := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "GET", key, ""), 200, ""); k != keys[0] {
-			t.Errorf("shown: %+v, listed: %+v", k, keys[0])
+			t.Errorf("got key %+v, want %+v as listed", k, keys[0])
 		}
 		harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, keys[0], ""), 200, "")
 		harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, keys[0], ""), 404, "key_free")
@@ -42,28 +40,28 @@ func TestControlFreesAKey(t *testing.T) {
 		up.WantExecutions(t, 2)
 		harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, keys[0], `, "force": true`), 409, "key_completed")
 		if res := p.Call(t, "GET", key, ""); strings.Contains(string(res.Body), "response") {
-			t.Errorf("a response that nobody asked for:\n%s", res)
+			t.Errorf("the recorded response was included without ?body=1:\n%s", res)
 		}
 		shown := harness.DecodeControl[struct{ Response struct{ Body []byte } }](t, p.Call(t, "GET", key+"?body=1", ""), 200, "")
 		if !bytes.Equal(shown.Response.Body, first.Body) {
-			t.Errorf("recorded %q, want %q", shown.Response.Body, first.Body)
+			t.Errorf("got recorded body %q, want %q", shown.Response.Body, first.Body)
 		}
 		harness.DecodeControl[harness.Object](t, p.Call(t, "DELETE", key, ""), 200, "")
 		p.Send(t, req).WantFresh(t, 201)
 		if done := p.PurgeKeys(t, "route=payments&state=completed"); done != 1 {
-			t.Errorf("purged: %v", done)
+			t.Errorf("purged %d keys, want 1", done)
 		}
 		p.Send(t, req).WantFresh(t, 201)
 
-		for _, p := range replicas {
+		for _, p := range instances {
 			p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 1, `operator_actions_total{action="purge"}`: 2})
 			p.AwaitLog(t, "an operator changed keys", `"action":"resolve"`, `"by":"control@`, "from 127.0.0.1", keys[0].Hash)
 		}
 	})
 }
 
-// Who waits for an operation whose claim is freed by hand doesn't wait on.
-func TestControlFreeingAKeyWakes(t *testing.T) {
+// Force-resolving an in-progress key wakes the requests that are waiting for it.
+func TestControlResolveWakesWaiters(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -74,7 +72,7 @@ func TestControlFreeingAKeyWakes(t *testing.T) {
 		waiters := p.StartWaiters(t, 2, req)
 		keys := p.ListKeys(t, "limit=1000")
 		if len(keys) != 1 || keys[0].State != "in-progress" {
-			t.Fatalf("listed: %+v", keys)
+			t.Fatalf("got keys %+v, want one in-progress key", keys)
 		}
 		up.SetHandler(harness.Created)
 		key := "/api/keys/" + keys[0].Hash
@@ -84,7 +82,7 @@ func TestControlFreeingAKeyWakes(t *testing.T) {
 		replays := 0
 		for _, w := range waiters {
 			if res := w.Wait(t); res.Status != 201 {
-				t.Errorf("a waiter gets:\n%s", res)
+				t.Errorf("waiter got\n%s\nwant 201", res)
 			} else if res.Get(harness.ReplayHeader) == "true" {
 				replays++
 			}
@@ -141,10 +139,10 @@ func TestControlStatus(t *testing.T) {
 	s := read()
 	pay := s.Routes[0]
 	if s.Version == "" || s.Go == "" || !s.Ready || s.LogLevel != "warn" || len(s.Routes) != 2 || s.Routes[1].Mode != "observe" {
-		t.Errorf("status: %+v", s)
+		t.Errorf("unexpected status: %+v", s)
 	}
 	if pay.Name != "payments" || pay.Path != "/pay" || pay.Conflicts["in_progress"] != 1 || pay.Rejects["missing_key"] != 1 || pay.Requests["rejected"] != 2 {
-		t.Errorf("payments: %+v", pay)
+		t.Errorf("unexpected status of the payments route: %+v", pay)
 	}
 	ttl := ""
 	for _, setting := range pay.Settings {
@@ -153,7 +151,7 @@ func TestControlStatus(t *testing.T) {
 		}
 	}
 	if !strings.HasPrefix(ttl, "48h from "+p.ConfigFile+":") {
-		t.Errorf("ttl %s", ttl)
+		t.Errorf("got ttl %q, want 48h from the configuration file", ttl)
 	}
 	g.Open()
 	running.Wait(t).WantFresh(t, 201)
@@ -165,86 +163,88 @@ func TestControlStatus(t *testing.T) {
 	})
 }
 
-// Drained, a replica is not ready and serves on, until it is told to end.
-func TestControlDrains(t *testing.T) {
+// After POST /drain, an instance reports that it is not ready, but keeps serving until it is
+// stopped.
+func TestControlDrain(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/drain", ""), 200, "")
 	if p.Probe("/readyz") != 503 || p.Probe("/healthz") != 200 {
-		t.Error("want not ready, and alive")
+		t.Error("after draining, want 503 from /readyz and 200 from /healthz")
 	}
 	for _, path := range []string{"/api/keys", "/loglevel", "/debug/pprof/"} {
 		if p.Probe(path) != 404 {
-			t.Errorf("%s is on the admin port", path)
+			t.Errorf("%s is served on the admin port, want 404", path)
 		}
 	}
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 	if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != false || !strings.Contains(fmt.Sprint(s["conditions"]), "draining") {
-		t.Errorf("status: %v", s)
+		t.Errorf("got status %v, want not ready with a draining condition", s)
 	}
 	p.AwaitLog(t, "draining was asked for", `"by":"control@`)
 	p.Stop()
 }
 
-// Ready says only that this replica is well. Who asks why requests fail is told of the service, too.
+// Readiness describes only the instance itself. A pause or an unreachable upstream is reported as a
+// health condition while the instance stays ready.
 func TestReadyWhileRequestsFail(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 6s", Routes: harness.PaymentsRoute})
-	says := func(code, want string) {
+	wantHealth := func(code, want string) {
 		t.Helper()
 		out, err := harness.Command("healthcheck", "--ready", "--timeout", "1m", "--config", p.ConfigFile).CombinedOutput()
 		if err != nil || string(out) != want+"\n" {
-			t.Errorf("healthcheck: %s, %v, want %s", out, err, want)
+			t.Errorf("healthcheck: got %q, %v; want %q", out, err, want)
 		}
 		if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != true || !strings.Contains(fmt.Sprint(s["conditions"]), code) {
-			t.Errorf("status: %v, want %s", s["conditions"], code)
+			t.Errorf("got conditions %v, want ready with %s", s["conditions"], code)
 		}
 	}
-	says("[]", "ready")
+	wantHealth("[]", "ready")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/pause?for=1m", ""), 200, "")
-	says("paused", "ready, but a pause keeps new requests from the service, for 1m0s at most")
+	wantHealth("paused", "ready, but a pause keeps new requests from the service, for 1m0s at most")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
-	says("[]", "ready")
+	wantHealth("[]", "ready")
 	up.Server.Close()
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 502, "upstream_unreachable")
-	says("upstream", "ready, but the service can't be reached: connection refused")
+	wantHealth("upstream", "ready, but the service can't be reached: connection refused")
 }
 
-func TestControlReloads(t *testing.T) {
+func TestControlReload(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	if r := harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/reload", ""), 200, ""); r["result"] != "unchanged" {
-		t.Errorf("nothing has changed: %v", r)
+		t.Errorf("got %v, want result unchanged", r)
 	}
 	more := p.Config
 	more.Routes += "\n  - {name: orders, path: /orders}"
 	p.Reconfigure(t, more)
-	// The file's own change may be noticed first.
+	// The file watcher may reload first, so don't check the result.
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/reload", ""), 200, "")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 	if s := harness.DecodeControl[struct{ Routes []harness.Object }](t, p.Call(t, "GET", "/api/status", ""), 200, ""); len(s.Routes) != 2 {
-		t.Errorf("routes: %v", s)
+		t.Errorf("got %v, want 2 routes", s)
 	}
 	bad := p.Config
 	bad.Routes = "  - {name: payments, path: /pay, tll: 1h}"
 	p.Reconfigure(t, bad)
-	refused := harness.DecodeControl[struct {
+	rejected := harness.DecodeControl[struct {
 		Result struct {
 			Result string
 			Errors []string
 		}
 	}](t, p.Call(t, "POST", "/reload", ""), 422, "config_refused").Result
-	if refused.Result != "rejected" || len(refused.Errors) != 1 || !strings.Contains(refused.Errors[0], "did you mean ttl?") {
-		t.Errorf("refused: %+v", refused)
+	if rejected.Result != "rejected" || len(rejected.Errors) != 1 || !strings.Contains(rejected.Errors[0], "did you mean ttl?") {
+		t.Errorf("got %+v, want a rejection with one error that suggests ttl", rejected)
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 	p.AwaitLog(t, "the new configuration was refused", `"trigger":"control@`)
 }
 
-func TestControlSetsTheLogsLevel(t *testing.T) {
+func TestControlSetsLogLevel(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: warn"})
@@ -254,13 +254,13 @@ func TestControlSetsTheLogsLevel(t *testing.T) {
 	lines := func() int { return strings.Count(p.Log.String(), `"msg":"request"`) }
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 	if level() != "warn" || lines() != 0 {
-		t.Errorf("level %v, %d lines", level(), lines())
+		t.Errorf("got level %v and %d request lines, want warn and 0", level(), lines())
 	}
 	harness.DecodeControl[harness.Object](t, p.Call(t, "PUT", "/loglevel", `{"level": "info"}`), 200, "")
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
-	harness.Eventually(t, "a line", func() bool { return lines() == 1 })
+	harness.Eventually(t, "logged", func() bool { return lines() == 1 })
 	harness.DecodeControl[harness.Object](t, p.Call(t, "PUT", "/loglevel", `{"level": "loud"}`), 400, "bad_request")
 	if level() != "info" {
-		t.Errorf("level %v", level())
+		t.Errorf("got level %v, want info", level())
 	}
 }

@@ -40,7 +40,7 @@ func TestFingerprintKeyIsHeldAfterCrash(t *testing.T) {
 		p.AwaitExpiry(t, order())
 		req.Header = append(req.Header, "Accept: text/html,application/xhtml+xml", "Sec-Fetch-Mode: navigate")
 		if page := p.Send(t, req); page.Status != 409 || !strings.Contains(string(page.Body), "order may have been placed") {
-			t.Errorf("after the window the browser got\n%s", page)
+			t.Errorf("after the window: got\n%s\nwant the 409 page for an unknown outcome", page)
 		}
 		up.WantBodyExecutions(t, req.Body, 1)
 	})
@@ -78,13 +78,13 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 				g.AwaitArrival(t)
 				browser.Close()
 				up.SetHandler(harness.Created)
-				p.AwaitExpiry(t, order()) // the proxy has long seen the disconnect
+				p.AwaitExpiry(t, order()) // gives the proxy time to notice the disconnect
 				g.Open()
 				p.AwaitInFlight(t, 0)
 				p.AwaitExpiry(t, order())
 
 				if res := p.Send(t, req); res.Get(harness.ReplayHeader) != "true" || string(res.Body) != body {
-					t.Fatalf("after the window got %.300s", res)
+					t.Fatalf("after the window: got %.300s, want a replay", res)
 				}
 				up.WantBodyExecutions(t, req.Body, 1)
 
@@ -160,7 +160,7 @@ func TestWaiterDoesNotExecuteDuringPause(t *testing.T) {
 	up.SetHandler(harness.Created)
 	g.Open()
 	first.Wait(t).WantFresh(t, 429)
-	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2) // the waiter gave its claim back
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2) // the waiter has released its claim
 	up.WantBodyExecutions(t, req.Body, 1)
 
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
@@ -168,11 +168,11 @@ func TestWaiterDoesNotExecuteDuringPause(t *testing.T) {
 	up.WantBodyExecutions(t, req.Body, 2)
 }
 
-func TestPausedInstanceSeesRecordOfAnother(t *testing.T) {
+func TestPausedInstanceReplaysPeerRecord(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	conf := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: strings.ReplaceAll(checkout, "3s", "9s")}
-	paused, other := harness.StartWithControl(t, conf), harness.Start(t, conf)
+	cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: strings.ReplaceAll(checkout, "3s", "9s")}
+	paused, other := harness.StartWithControl(t, cfg), harness.Start(t, cfg)
 	beginPause(t, paused)
 	req := order()
 	queued := paused.SendAsync(req)
@@ -186,8 +186,8 @@ func TestOnlyClaimingRouteTakesOver(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		const search = "\n  - {name: search, path: /search, on_unknown_outcome: release}"
 		up := harness.NewUpstream(t, harness.DropConnection())
-		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute + search}
-		p := harness.Start(t, conf)
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute + search}
+		p := harness.Start(t, cfg)
 		req := harness.Request{Key: harness.NewKey()}
 		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
 		p.Send(t, harness.Request{Target: "/search", Key: req.Key}).WantRejected(t, 409, "outcome_unknown")
@@ -195,8 +195,8 @@ func TestOnlyClaimingRouteTakesOver(t *testing.T) {
 		up.WantExecutions(t, 1)
 
 		up.SetHandler(harness.Created)
-		conf.Routes = "  - {name: payments, path: /pay, on_unknown_outcome: release}" + search
-		p.Reconfigure(t, conf)
+		cfg.Routes = "  - {name: payments, path: /pay, on_unknown_outcome: release}" + search
+		p.Reconfigure(t, cfg)
 		p.Reload()
 		harness.Eventually(t, "taken over under the new policy", func() bool { return p.Send(t, req).Status == 201 })
 		up.WantExecutions(t, 2)

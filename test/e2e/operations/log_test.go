@@ -11,10 +11,11 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A log that nobody reads stops no request and no end, and a reader that goes away ends nothing.
-func TestNobodyReadsTheLog(t *testing.T) {
+// A log pipe that is not being read must not block requests or shutdown, and closing the pipe must
+// not kill the process.
+func TestStalledLogReaderDoesNotBlock(t *testing.T) {
 	t.Parallel()
-	for name, comesBack := range map[string]bool{"reader comes back": true, "nobody ever reads": false} {
+	for name, readerResumes := range map[string]bool{"reader resumes": true, "never read": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			log, stderr, err := os.Pipe()
@@ -24,7 +25,7 @@ func TestNobodyReadsTheLog(t *testing.T) {
 			defer log.Close()
 			up, p := harness.NewUpstream(t, harness.Created), harness.NewProxy(t)
 			p.Stderr = stderr
-			route := strings.Repeat("long", 1000) // in each line
+			route := strings.Repeat("long", 1000) // makes every log line long
 			harness.WriteFile(t, p.ConfigFile, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: "  - {name: " + route + ", path: /pay}"}.YAML(p.Addr, p.AdminAddr))
 			p.Launch("serve", "--config", p.ConfigFile)
 			stderr.Close()
@@ -35,17 +36,17 @@ func TestNobodyReadsTheLog(t *testing.T) {
 			up.WantExecutions(t, requests)
 			dropped := p.Metric(t, "idemproxy_log_dropped_lines_total")
 			if dropped == 0 {
-				t.Error("no line was dropped")
+				t.Error("got no dropped log lines, want some")
 			}
-			if comesBack {
+			if readerResumes {
 				lines, line := bufio.NewReader(log), ""
 				for !strings.Contains(line, "lines were dropped") {
 					if line, err = lines.ReadString('\n'); err != nil {
-						t.Fatalf("the log does not say that lines are missing: %v", err)
+						t.Fatalf("the log does not report the dropped lines: %v", err)
 					}
 				}
 				if dropped = p.Metric(t, "idemproxy_log_dropped_lines_total"); !strings.Contains(line, fmt.Sprintf(`"%v lines`, dropped)) {
-					t.Errorf("%v lines were dropped, and the log says: %s", dropped, line)
+					t.Errorf("got log line %q, want it to report %v dropped lines", line, dropped)
 				}
 				log.Close()
 				p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
@@ -56,8 +57,9 @@ func TestNobodyReadsTheLog(t *testing.T) {
 	}
 }
 
-// Errors of net/http quote what they read. The log has their first words.
-func TestNothingOfTheWireIsLogged(t *testing.T) {
+// Errors from net/http quote the malformed input, which may contain secrets, so only the start of
+// the message is logged.
+func TestMalformedResponseIsNotLeaked(t *testing.T) {
 	t.Parallel()
 	const secret = "secret-0123456789"
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -77,7 +79,7 @@ func TestNothingOfTheWireIsLogged(t *testing.T) {
 		guarded := harness.Request{Key: harness.NewKey()}
 		for _, req := range []harness.Request{guarded, replayed, {Target: "/free"}, {Target: "/free", Method: strings.Repeat(secret, 3000)}} {
 			if res, err := harness.RoundTrip(p.Addr, req); err == nil && bytes.Contains(res.Body, []byte(secret)) {
-				t.Errorf("the client got a part of %q:\n%s", garbage, res)
+				t.Errorf("the response leaks part of %q:\n%s", garbage, res)
 			}
 		}
 		up.WantKeyExecutions(t, guarded.Key, 1)

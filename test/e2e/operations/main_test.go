@@ -11,7 +11,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if addr := os.Getenv("E2E_SERVICE"); addr != "" {
-		serviceMain(addr)
+		upstreamMain(addr)
 	}
 	harness.Main(m)
 }

@@ -11,16 +11,14 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about what operators see, contract §8.
-
-func TestMetricsMove(t *testing.T) {
+func TestMetricsCountEveryOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Created)
 		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 7s", Routes: `
   - {name: payments, path: "/pay", identity_header: X-Account, max_response_body: 1KiB, max_request_body: 1KiB}
   - {name: optional, path: /optional, missing_header: pass-through}`})
-		everyOutcome(t, p, up, g)
+		triggerAllOutcomes(t, p, up, g)
 		p.AwaitMetrics(t, map[string]float64{
 			`requests_total{outcome="executed",route="payments"}`:            3,
 			`requests_total{outcome="replayed",route="payments"}`:            2,
@@ -58,8 +56,8 @@ func TestMetricsMove(t *testing.T) {
 	})
 }
 
-// everyOutcome has each thing happen that is counted, most of them once.
-func everyOutcome(t *testing.T, p *harness.Proxy, up *harness.Upstream, g *harness.Gate) {
+// triggerAllOutcomes sends requests that produce each counted outcome, most of them once.
+func triggerAllOutcomes(t *testing.T, p *harness.Proxy, up *harness.Upstream, g *harness.Gate) {
 	t.Helper()
 	account := []string{"X-Account: alice"}
 	req := harness.Request{Key: harness.NewKey(), Body: "x", Header: account}
@@ -115,15 +113,15 @@ func checkUnknownOutcomes(t *testing.T, series map[string]float64) {
 		}
 	}
 	if unknown != 2 {
-		t.Errorf("%v unknown outcomes, want 2", unknown)
+		t.Errorf("got %v unknown outcomes, want 2", unknown)
 	}
 }
 
-// No label has anything that a client chose.
-func TestClientsMakeNoSeries(t *testing.T) {
+// Label values never come from the request, so clients cannot inflate metric cardinality.
+func TestClientsCannotCreateMetricSeries(t *testing.T) {
 	t.Parallel()
 	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
-	warm := func(n int) {
+	sendUnique := func(n int) {
 		for range n {
 			word := harness.Unique("word")
 			p.Send(t, harness.Request{Method: "GET", Target: "/" + word + "?" + word + "=" + word})
@@ -133,15 +131,15 @@ func TestClientsMakeNoSeries(t *testing.T) {
 		}
 		p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 0})
 	}
-	warm(1)
+	sendUnique(1)
 	before := len(p.Metrics(t))
-	warm(5)
+	sendUnique(5)
 	if after := len(p.Metrics(t)); after != before {
-		t.Errorf("%d series became %d", before, after)
+		t.Errorf("got %d series, want %d", after, before)
 	}
 }
 
-func TestOneLogLineForEachRequest(t *testing.T) {
+func TestOneLogLinePerRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Set-Cookie", "session=marker-of-the-response")
@@ -151,7 +149,7 @@ func TestOneLogLineForEachRequest(t *testing.T) {
 	p.AddSecrets("marker-of-the-response", "marker-of-the-body", "4242424242424242", "marker-of-the-path")
 	req := harness.Request{Key: harness.NewKey(), Target: "/pay/4242424242424242?token=marker-of-the-query", Body: "marker-of-the-request", Header: []string{"X-Account: marker-of-the-account", "Authorization: Bearer marker-of-the-credential", "Cookie: c=marker-of-the-cookie"}}
 	first := p.Send(t, req).WantFresh(t, 201)
-	p.AwaitLog(t, `"outcome":"executed"`) // a line may come after its response
+	p.AwaitLog(t, `"outcome":"executed"`) // the line may be logged after the response is sent
 	p.Send(t, req).WantReplayOf(t, first)
 	p.AwaitLog(t, `"outcome":"replayed"`)
 	other := req
@@ -168,7 +166,7 @@ func TestOneLogLineForEachRequest(t *testing.T) {
 	for line := range strings.Lines(p.Log.String()) {
 		var entry map[string]any
 		if err := json.Unmarshal([]byte(line), &entry); err != nil {
-			t.Errorf("a line that is no JSON: %q", line)
+			t.Errorf("log line is not JSON: %q", line)
 			continue
 		}
 		if entry["route"] == "payments" {
@@ -176,7 +174,7 @@ func TestOneLogLineForEachRequest(t *testing.T) {
 		}
 	}
 	if len(lines) != 4 {
-		t.Fatalf("%d lines for 4 requests:\n%s", len(lines), p.Log)
+		t.Fatalf("got %d log lines, want 4:\n%s", len(lines), p.Log)
 	}
 	for i, want := range []struct {
 		outcome string
@@ -187,19 +185,19 @@ func TestOneLogLineForEachRequest(t *testing.T) {
 		}
 	}
 	if hash, _ := lines[0]["key_hash"].(string); hash == "" || hash != lines[1]["key_hash"] || hash == lines[3]["key_hash"] {
-		t.Errorf("the hash of the key doesn't tell keys apart: %v", lines)
+		t.Errorf("got %v, want key_hash to match only for the same key", lines)
 	}
 }
 
-// The passwords of a store that fails are in no log. URLs of other services may have none.
-func TestDebugLogsHaveNoPasswords(t *testing.T) {
+// Errors from an unreachable store must not leak its password into the log.
+func TestDebugLogOmitsStorePasswords(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	nobody := harness.LocalAddr(1)
+	unreachable := harness.LocalAddr(1)
 	for name, yaml := range map[string]string{
-		"redis":    `type: redis, redis: {url: "redis://sidecar:marker-of-the-password@` + nobody + `/0"}`,
-		"sentinel": `type: redis, redis: {master_name: m, addresses: ["` + nobody + `"], username: sidecar, password: marker-of-the-password}`,
-		"postgres": `type: postgres, postgres: {url: "postgres://sidecar:marker-of-the-password@` + nobody + `/db"}`,
+		"redis":    `type: redis, redis: {url: "redis://sidecar:marker-of-the-password@` + unreachable + `/0"}`,
+		"sentinel": `type: redis, redis: {master_name: m, addresses: ["` + unreachable + `"], username: sidecar, password: marker-of-the-password}`,
+		"postgres": `type: postgres, postgres: {url: "postgres://sidecar:marker-of-the-password@` + unreachable + `/db"}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -213,7 +211,7 @@ func TestDebugLogsHaveNoPasswords(t *testing.T) {
 			p.Send(t, harness.Request{Key: harness.NewKey(), Target: "/passes"}).WantFresh(t, 201)
 			p.Stop()
 			if log := p.Log.String(); !strings.Contains(log, "store_unavailable") {
-				t.Errorf("it logged no trouble:\n%s", log)
+				t.Errorf("the log does not mention store_unavailable:\n%s", log)
 			}
 		})
 	}

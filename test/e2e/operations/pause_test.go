@@ -21,10 +21,10 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// serviceMain is a service in a process of its own. It responds with 503 while it starts, and then writes
-// the body of each request that it executes to standard output.
-func serviceMain(addr string) {
-	time.AfterFunc(2*harness.Timeout, func() { os.Exit(1) }) // in case that nobody is left to end it
+// upstreamMain runs an upstream in its own process. It responds with 503 while starting up, and
+// afterward prints the body of each POST request to standard output.
+func upstreamMain(addr string) {
+	time.AfterFunc(2*harness.Timeout, func() { os.Exit(1) }) // in case the test dies without killing this process
 	started := time.Now()
 	panic(http.ListenAndServe(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if time.Since(started) < 300*time.Millisecond {
@@ -39,17 +39,18 @@ func serviceMain(addr string) {
 	})))
 }
 
-// onLinux skips a test elsewhere: the program finds its proxy by a socket of Linux.
-func onLinux(t *testing.T) {
+// parallelOnLinux marks a test as parallel, and skips it on other systems, because "idemproxy
+// pause" finds the proxy through a Linux abstract socket.
+func parallelOnLinux(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
-		t.Skip("no abstract sockets")
+		t.Skip("abstract sockets require Linux")
 	}
 	t.Parallel()
 }
 
-// killed ends a process that has written its ID into a file.
-func killed(t *testing.T, file string) {
+// killPIDFile kills the process whose ID is in file.
+func killPIDFile(t *testing.T, file string) {
 	t.Helper()
 	text, _ := os.ReadFile(file)
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
@@ -59,20 +60,21 @@ func killed(t *testing.T, file string) {
 	_ = syscall.Kill(pid, syscall.SIGKILL)
 }
 
-// The service is killed and started again under load: no request fails, and each is executed once.
-func TestPauseWhileTheServiceRestarts(t *testing.T) {
-	onLinux(t)
-	service, pid, log := testenv.FreeAddr(), filepath.Join(t.TempDir(), "pid"), filepath.Join(t.TempDir(), "log")
-	begin := fmt.Sprintf("E2E_SERVICE=%s %s </dev/null >>%s 2>&1 & echo $! >%s", service, os.Args[0], log, pid)
-	if err := exec.Command("sh", "-c", begin).Run(); err != nil {
+// The upstream is killed and restarted under load during a pause. Every request must succeed and be
+// executed exactly once.
+func TestPauseDuringUpstreamRestart(t *testing.T) {
+	parallelOnLinux(t)
+	upstreamAddr, pid, log := testenv.FreeAddr(), filepath.Join(t.TempDir(), "pid"), filepath.Join(t.TempDir(), "log")
+	startUpstream := fmt.Sprintf("E2E_SERVICE=%s %s </dev/null >>%s 2>&1 & echo $! >%s", upstreamAddr, os.Args[0], log, pid)
+	if err := exec.Command("sh", "-c", startUpstream).Run(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { killed(t, pid) })
+	t.Cleanup(func() { killPIDFile(t, pid) })
 	harness.Eventually(t, "serving", func() bool {
-		res, err := harness.RoundTrip(service, harness.Request{Method: "GET", Target: "/"})
+		res, err := harness.RoundTrip(upstreamAddr, harness.Request{Method: "GET", Target: "/"})
 		return err == nil && res.Status == 201
 	})
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + service, Routes: harness.PaymentsRoute})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + upstreamAddr, Routes: harness.PaymentsRoute})
 
 	var sent [12][]string
 	var clients sync.WaitGroup
@@ -84,7 +86,7 @@ func TestPauseWhileTheServiceRestarts(t *testing.T) {
 				req := harness.Request{Target: target, Key: harness.NewKey(), Body: harness.Unique("body")}
 				sent[i] = append(sent[i], req.Body)
 				if res, err := harness.RoundTrip(p.Addr, req); err != nil || res.Status != 201 {
-					t.Errorf("%s: %v, %v", target, res, err)
+					t.Errorf("%s: got %v, %v; want 201", target, res, err)
 				}
 			}
 		})
@@ -93,29 +95,29 @@ func TestPauseWhileTheServiceRestarts(t *testing.T) {
 		text, _ := os.ReadFile(log)
 		return strings.Fields(string(text))
 	}
-	more := func() {
+	awaitProgress := func() {
 		before := len(executed())
 		harness.Eventually(t, "under load", func() bool { return t.Failed() || len(executed()) > before+100 })
 	}
 	for _, flags := range []string{"--for=5m", "--ready=/health"} {
-		more()
-		if exit, out, errs := harness.Run(t, "pause", "--listen", p.Addr, flags, "--", "sh", "-c", "kill -9 $(cat "+pid+"); sleep 0.2; "+begin); exit != 0 {
-			t.Errorf("exit %d: %s%s", exit, out, errs)
+		awaitProgress()
+		if exit, out, stderr := harness.Run(t, "pause", "--listen", p.Addr, flags, "--", "sh", "-c", "kill -9 $(cat "+pid+"); sleep 0.2; "+startUpstream); exit != 0 {
+			t.Errorf("got exit code %d, want 0: %s%s", exit, out, stderr)
 		}
 	}
-	more()
+	awaitProgress()
 	stop.Store(true)
 	clients.Wait()
 	want, got := slices.Sorted(slices.Values(slices.Concat(sent[:]...))), slices.Sorted(slices.Values(executed()))
 	if !slices.Equal(want, got) {
-		t.Errorf("%d requests were sent, %d executed", len(want), len(got))
+		t.Errorf("the %d requests sent differ from the %d executed", len(want), len(got))
 	}
 }
 
-// A pause ends with the command that asked for it. Meanwhile records are replayed, and new requests wait.
-// What has no end doesn't keep it from beginning.
+// A pause ends when the pause command dies. Until then, records are replayed and new requests wait.
+// Upgraded connections and SSE streams don't delay the start of a pause.
 func TestPauseEndsWithItsCommand(t *testing.T) {
-	onLinux(t)
+	parallelOnLinux(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	old := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -143,7 +145,7 @@ func TestPauseEndsWithItsCommand(t *testing.T) {
 			text, _ := os.ReadFile(pid)
 			return len(text) > 0
 		})
-		t.Cleanup(func() { killed(t, pid) })
+		t.Cleanup(func() { killPIDFile(t, pid) })
 		next, free := harness.Request{Key: harness.NewKey(), Body: "y"}, harness.Request{Target: "/free", Key: harness.NewKey()}
 		waiting, unguarded := p.SendAsync(next), p.SendAsync(free)
 		harness.Eventually(t, "waiting", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 1 })
@@ -158,44 +160,44 @@ func TestPauseEndsWithItsCommand(t *testing.T) {
 	}
 }
 
-// The command's exit code is that of idemproxy pause. It is not run if a request doesn't end, also one
-// whose client has left.
+// "idemproxy pause" exits with its command's exit code. It doesn't run the command while a request
+// is still in flight, even one whose client has disconnected.
 func TestPauseExitCodes(t *testing.T) {
-	onLinux(t)
+	parallelOnLinux(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	c := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	pause := func(args ...string) (int, string) {
-		exit, _, errs := harness.Run(t, append([]string{"pause", "--listen", c.Addr}, args...)...)
-		return exit, errs
+		exit, _, stderr := harness.Run(t, append([]string{"pause", "--listen", c.Addr}, args...)...)
+		return exit, stderr
 	}
-	if exit, errs := pause("sh", "-c", "exit 7"); exit != 7 {
-		t.Errorf("exit %d: %s", exit, errs)
+	if exit, stderr := pause("sh", "-c", "exit 7"); exit != 7 {
+		t.Errorf("got exit code %d, want 7: %s", exit, stderr)
 	}
 	req, ran := harness.Request{Key: harness.NewKey(), Body: "x"}, filepath.Join(t.TempDir(), "ran")
 	g := harness.NewGate(t)
 	up.SetHandler(harness.RawGated(g, harness.RawCreated))
-	leaving := c.Open(t, req)
+	conn := c.Open(t, req)
 	g.AwaitArrival(t)
-	leaving.Close() // not earlier: a client that leaves before its claim is not executed
-	exit, errs := pause("--for", "1s", "touch", ran)
-	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(errs, "1 of the running requests did not end within 500ms") {
-		t.Errorf("exit %d, %v: %s", exit, err, errs)
+	conn.Close() // a request is not executed if its client disconnects before the claim
+	exit, stderr := pause("--for", "1s", "touch", ran)
+	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(stderr, "1 of the running requests did not end within 500ms") {
+		t.Errorf("got exit code %d, stat error %v; want a timeout without running the command: %s", exit, err, stderr)
 	}
 	exits := make(chan int, 1)
 	go func() {
 		exit, _ := pause("touch", ran)
 		exits <- exit
 	}()
-	harness.Eventually(t, "ended before it had begun", func() bool { return c.Call(t, "POST", "/resume", "").Status == 200 })
+	harness.Eventually(t, "resumed while the pause is pending", func() bool { return c.Call(t, "POST", "/resume", "").Status == 200 })
 	g.Open()
 	exit = harness.Receive(t, "end of the pause", exits)
 	if _, err := os.Stat(ran); exit != 1 || err == nil {
-		t.Errorf("the command was run though the pause was over: exit %d, %v", exit, err)
+		t.Errorf("canceled pause: got exit code %d, stat error %v; want 1 without running the command", exit, err)
 	}
 	c.SendUntilFinal(t, req)
 	up.WantKeyExecutions(t, req.Key, 1)
 
-	// The same by the control listener.
+	// The control API can pause and resume too.
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/resume", ""), 409, "pause_failed")
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/pause?for=4m", ""), 200, "")
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/pause", ""), 409, "pause_failed")

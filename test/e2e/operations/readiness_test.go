@@ -21,7 +21,7 @@ func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
 			Conditions []struct{ Code string }
 		}](t, p.Call(t, "GET", "/api/status", ""), 200, "")
 		if !status.Ready || len(status.Conditions) != 1 || status.Conditions[0].Code != "store" {
-			t.Errorf("status %+v, want ready with a store problem", status)
+			t.Errorf("got status %+v, want ready with a store condition", status)
 		}
 		p.Send(t, harness.Request{Method: "GET"}).WantFresh(t, 201)
 		p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
@@ -32,7 +32,8 @@ func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
 	})
 }
 
-// An emergency switch ends the wait for the store, and undoing it does not make the instance unready.
+// An instance that is waiting for its store becomes ready as soon as no route fails closed, and
+// stays ready when that setting is reverted.
 func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
 	t.Parallel()
 	for _, setting := range []string{"mode: observe", "mode: off", "on_store_failure: pass-through"} {

@@ -16,8 +16,6 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests are about a configuration that changes while the proxy serves.
-
 func TestReload(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -37,11 +35,11 @@ func TestReload(t *testing.T) {
 	p.AwaitReloads(t, "ok", 1)
 	p.AwaitLog(t, "configuration loaded again", "file change", "routes[0].mismatch_status")
 	p.Send(t, other).WantRejected(t, 409, "key_reuse")
-	p.Send(t, req).WantReplayOf(t, first) // what was recorded under the old rules is there
+	p.Send(t, req).WantReplayOf(t, first) // records survive the reload
 
 	changed.Routes += "\n  - {name: orders, path: /orders}"
 	p.Reconfigure(t, changed)
-	p.Reload() // now, without waiting for the file to settle; the file's change may come first all the same
+	p.Reload() // skips the debounce delay, although the file watcher may still win
 	p.AwaitReloads(t, "ok", 2)
 	p.AwaitLog(t, "configuration loaded again", "SIGHUP")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
@@ -49,13 +47,14 @@ func TestReload(t *testing.T) {
 	p.Reconfigure(t, old)
 	p.AwaitReloads(t, "ok", 3)
 	p.Send(t, harness.Request{Target: "/orders"}).WantFresh(t, 201)
-	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="missing_key",route="orders"}`: 1}) // a route that is gone keeps its counters
+	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="missing_key",route="orders"}`: 1}) // a removed route keeps its counters
 	p.Send(t, req).WantReplayOf(t, first)
 	up.WantBodyExecutions(t, "x", 1)
 }
 
-// A ConfigMap's volume: the file is a symlink through ..data, which is exchanged.
-func TestReloadOfAConfigMap(t *testing.T) {
+// In a Kubernetes ConfigMap volume, the file is a symlink through ..data, and an update atomically
+// replaces the ..data symlink.
+func TestReloadFromConfigMap(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
@@ -91,8 +90,9 @@ func TestReloadOfAConfigMap(t *testing.T) {
 	}
 }
 
-// A request ends by the rules by which it began, and the room it takes is not forgotten.
-func TestReloadWhileARequestRuns(t *testing.T) {
+// An in-flight request completes under the rule that it started with, and still counts toward the
+// reloaded limits.
+func TestReloadWithRequestInFlight(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -116,26 +116,26 @@ func TestReloadWhileARequestRuns(t *testing.T) {
 	p.Send(t, another).WantRejected(t, 503, "overloaded")
 	g.Open()
 	first := running.Wait(t).WantFresh(t, 201)
-	harness.Eventually(t, "room again", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
+	harness.Eventually(t, "done buffering", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 0 })
 	p.Send(t, another).WantFresh(t, 201)
 	p.Send(t, req).WantRejected(t, 413, "request_too_large")
 
 	p.Reconfigure(t, old)
 	p.AwaitReloads(t, "ok", 3)
-	p.Send(t, req).WantReplayOf(t, first) // it was recorded whole, as its rule said
+	p.Send(t, req).WantReplayOf(t, first) // recorded in full, under the original rule
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
-func TestAReloadIsRefused(t *testing.T) {
+func TestInvalidReloadIsRejected(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	good := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: info"}
 	p := harness.Start(t, good)
-	refused := 0.0
+	rejected := 0.0
 	check := func(words ...string) {
 		t.Helper()
-		refused++
-		p.AwaitReloads(t, "rejected", refused)
+		rejected++
+		p.AwaitReloads(t, "rejected", rejected)
 		p.AwaitLog(t, append([]string{"the new configuration was refused"}, words...)...)
 		p.Send(t, harness.Request{}).WantRejected(t, 400, "missing_key")
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
@@ -150,7 +150,7 @@ func TestAReloadIsRefused(t *testing.T) {
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
 	check(p.ConfigFile+":1:", "invalid YAML")
 
-	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // cut off, or so it seems
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // looks like a truncated file
 	check("no routes any more")
 
 	harness.WriteFile(t, p.ConfigFile, "")
@@ -171,8 +171,9 @@ func TestAReloadIsRefused(t *testing.T) {
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
 }
 
-// What a key is made of changes by a restart only: a retry would be executed again.
-func TestAReloadThatWouldForgetKeys(t *testing.T) {
+// A change to how keys are built requires a restart, because retries of earlier requests would be
+// executed again.
+func TestReloadRejectsKeyScopeChange(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
@@ -197,8 +198,9 @@ func TestAReloadThatWouldForgetKeys(t *testing.T) {
 	p.Send(t, req).WantRejected(t, 400, "missing_identity")
 }
 
-// What needs a restart is named, and the rest is applied. What the environment says stays.
-func TestAReloadThatNeedsARestart(t *testing.T) {
+// A reload logs the settings that require a restart and applies the others. Environment variables
+// still override the file.
+func TestReloadReportsSettingsThatNeedRestart(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: warn", Env: []string{"IDEMPROXY_ROUTES_0_MISMATCH_STATUS=409"}}
@@ -217,16 +219,16 @@ func TestAReloadThatNeedsARestart(t *testing.T) {
 	p.Send(t, req).WantFresh(t, 201)
 	req.Body = "y"
 	if res := p.Send(t, req); res.Status != 409 || !strings.Contains(res.Get("Link"), "https://docs.example/keys") {
-		t.Errorf("want 409 by the environment and a link by the new file:\n%s", res)
+		t.Errorf("got\n%s\nwant 409 (from the environment) with a Link header (from the new file)", res)
 	}
 	before := strings.Count(p.Log.String(), "need a restart")
 	s.Routes = harness.PaymentsRoute
 	p.Reconfigure(t, s)
 	p.AwaitReloads(t, "ok", 2)
-	harness.Eventually(t, "reminded", func() bool { return strings.Count(p.Log.String(), "need a restart") == before+1 })
+	harness.Eventually(t, "warned again", func() bool { return strings.Count(p.Log.String(), "need a restart") == before+1 })
 }
 
-func TestReloadOfTheLogsLevel(t *testing.T) {
+func TestReloadChangesLogLevel(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: info"}
@@ -249,12 +251,12 @@ func TestReloadOfTheLogsLevel(t *testing.T) {
 		harness.Eventually(t, "counted", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 0 })
 		harness.Eventually(t, "logged as "+tc.log, func() bool { return lines() >= before+tc.more })
 		if got := lines() - before; got != tc.more {
-			t.Errorf("%d lines with %s, want %d", got, tc.log, tc.more)
+			t.Errorf("%s: got %d log lines, want %d", tc.log, got, tc.more)
 		}
 	}
 }
 
-// Fifty clients, while the rules change all the time.
+// No request may fail or run twice while the configuration is reloaded repeatedly.
 func TestReloadUnderLoad(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -274,12 +276,12 @@ func TestReloadUnderLoad(t *testing.T) {
 				req := harness.Request{Key: harness.NewKey(), Body: "x"}
 				first, err := harness.RoundTrip(p.Addr, req)
 				if err != nil || first.Status != 201 {
-					t.Errorf("a request failed: %v, %v", first, err)
+					t.Errorf("got %v, %v; want 201", first, err)
 					return
 				}
 				again, err := harness.RoundTrip(p.Addr, req)
 				if err != nil || again.Status != 201 || again.Get("X-Idempotent-Replay") != "true" || !bytes.Equal(again.Body, first.Body) {
-					t.Errorf("a replay failed: %v, %v", again, err)
+					t.Errorf("retry: got %v, %v; want a replay", again, err)
 					return
 				}
 			}
@@ -294,7 +296,7 @@ func TestReloadUnderLoad(t *testing.T) {
 	clients.Wait()
 	up.WantExecutions(t, int(keys.Load()))
 	if n := p.Metric(t, `idemproxy_config_reloads_total{result="rejected"}`); n != 0 {
-		t.Errorf("%v reloads were refused", n)
+		t.Errorf("got %v rejected reloads, want 0", n)
 	}
 	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 }
@@ -306,7 +308,7 @@ func TestFailedCertificateReloadIsReported(t *testing.T) {
 	harness.WriteFile(t, filepath.Join(a.Dir, "server.pem"), "broken")
 	harness.Eventually(t, "counted", func() bool {
 		if name, err := a.Handshake(p, &tls.Config{}); err != nil || name != "first" {
-			t.Fatalf("certificate %q, %v; want the previous one", name, err)
+			t.Fatalf("got certificate %q, %v; want the previous one", name, err)
 		}
 		return p.Metric(t, "idemproxy_file_reload_failures_total") > 0
 	})
@@ -331,7 +333,7 @@ func TestRemovedControlTokenIsRevoked(t *testing.T) {
 		harness.Eventually(t, "status "+strconv.Itoa(status), func() bool { return c.Call(t, "GET", "/api/status", "").Status == status })
 	}
 	expect(401, os.Rename(file, file+".old"))
-	expect(200, os.Rename(file+".old", file)) // with its original modification time
+	expect(200, os.Rename(file+".old", file)) // restores the original modification time
 	expect(401, os.Truncate(file, 0))
 	c.AwaitLog(t, `"level":"error"`, "file reload failed", file)
 	c.AwaitMetrics(t, map[string]float64{"file_reload_failures_total": 2})

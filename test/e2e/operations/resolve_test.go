@@ -9,9 +9,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about `idemproxy keys resolve`, by which an operator tells what a service did.
-
-// runResolve runs the command on the configuration of a proxy, and returns what it prints.
+// runResolve runs "idemproxy keys resolve" with p's configuration file and returns its output.
 func runResolve(t *testing.T, p *harness.Proxy, flags ...string) string {
 	t.Helper()
 	out, err := harness.Command(append([]string{"keys", "resolve", "-c", p.ConfigFile}, flags...)...).CombinedOutput()
@@ -21,16 +19,17 @@ func runResolve(t *testing.T, p *harness.Proxy, flags ...string) string {
 	return string(out)
 }
 
-// A service dies after it acted. It is asked what it did: the client's retry gets the response that
-// was lost, or is executed again if it did nothing.
-func TestResolveWhatTheServiceSays(t *testing.T) {
+// The upstream drops the connection, and an operator looks up whether it acted. After "keys
+// resolve", a retry gets the response that the operator supplied, or is executed again if the key
+// was resolved as not executed.
+func TestResolveCommand(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: strings.ReplaceAll(harness.AccountPaymentsRoute, "}", ", replay_scope_headers: [Authorization]}")})
-		did := harness.Request{Key: harness.NewKey(), Body: "did", Header: []string{"X-Account: account-0123456789", "Authorization: Bearer secret-0123456789"}}
-		didNot := did
-		didNot.Key, didNot.Body = harness.NewKey(), "did not"
-		for _, r := range []harness.Request{did, didNot} {
+		executed := harness.Request{Key: harness.NewKey(), Body: "did", Header: []string{"X-Account: account-0123456789", "Authorization: Bearer secret-0123456789"}}
+		notExecuted := executed
+		notExecuted.Key, notExecuted.Body = harness.NewKey(), "did not"
+		for _, r := range []harness.Request{executed, notExecuted} {
 			p.Send(t, r).WantRejected(t, 502, "upstream_failed")
 			p.Send(t, r).WantRejected(t, 409, "outcome_unknown")
 		}
@@ -39,40 +38,41 @@ func TestResolveWhatTheServiceSays(t *testing.T) {
 		const body = "{\"execution\": 1}\n\x00\xff"
 		file := filepath.Join(t.TempDir(), "payment.json")
 		harness.WriteFile(t, file, body)
-		said := runResolve(t, p.Proxy, "--route", "payments", "--key", did.Key, "-H", did.Header[0],
+		out := runResolve(t, p.Proxy, "--route", "payments", "--key", executed.Key, "-H", executed.Header[0],
 			"--as", "201", "--body-file", file, "--response-header", "Content-Type: application/json", "--response-header", "Location: /pay/1")
-		if !strings.HasPrefix(said, "resolved ") || !strings.Contains(said, "(it was unknown, route payments") {
-			t.Errorf("it says %q", said)
+		if !strings.HasPrefix(out, "resolved ") || !strings.Contains(out, "(it was unknown, route payments") {
+			t.Errorf("unexpected output from keys resolve: %q", out)
 		}
-		first := p.Send(t, did)
+		first := p.Send(t, executed)
 		if first.Status != 201 || string(first.Body) != body || first.Get("Content-Type") != "application/json" || first.Get("Location") != "/pay/1" || first.Get(harness.ReplayHeader) != "true" {
-			t.Errorf("the retry gets:\n%s", first)
+			t.Errorf("retry got\n%s\nwant a replay of the supplied response", first)
 		}
-		p.Send(t, did).WantReplayOf(t, first)
-		other := did
+		p.Send(t, executed).WantReplayOf(t, first)
+		other := executed
 		other.Body = "something else"
 		p.Send(t, other).WantRejected(t, 422, "key_reuse")
-		other = did
-		other.Header = []string{did.Header[0], "Authorization: Bearer another-0123456789"}
+		other = executed
+		other.Header = []string{executed.Header[0], "Authorization: Bearer another-0123456789"}
 		p.Send(t, other).WantRejected(t, 409, "replay_scope")
 		up.WantBodyExecutions(t, "did", 1)
 
-		runResolve(t, p.Proxy, "--route", "payments", "--key", didNot.Key, "-H", did.Header[0], "--not-executed")
-		second := p.Send(t, didNot).WantFresh(t, 201)
-		p.Send(t, didNot).WantReplayOf(t, second)
+		runResolve(t, p.Proxy, "--route", "payments", "--key", notExecuted.Key, "-H", executed.Header[0], "--not-executed")
+		second := p.Send(t, notExecuted).WantFresh(t, 201)
+		p.Send(t, notExecuted).WantReplayOf(t, second)
 		up.WantBodyExecutions(t, "did not", 2)
 		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 2})
 		p.AwaitLog(t, "an operator changed keys", `"action":"resolve"`, `"status":201`)
 	})
 }
 
-// A replica is paused past its lease. What an operator records meanwhile stays when it comes back.
-func TestResolveWhileTheHolderIsPaused(t *testing.T) {
+// An instance is suspended until its lease expires, and an operator resolves the key. When the
+// instance resumes, it must not overwrite the operator's record.
+func TestResolveWhileHolderIsSuspended(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
-		conf := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
-		holder, other := harness.Start(t, conf), harness.Start(t, conf)
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.ShortLease)}
+		holder, other := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Target: "/hold", Key: harness.NewKey(), Body: "x"}
 		late := holder.SendAsync(req)
 		g.AwaitArrival(t)
@@ -86,15 +86,15 @@ func TestResolveWhileTheHolderIsPaused(t *testing.T) {
 		holder.AwaitMetrics(t, map[string]float64{`lost_leases_total{route="hold"}`: 1})
 		for _, p := range []*harness.Proxy{holder, other} {
 			if res := p.Send(t, req).WantReplayOf(t, first); res.Status != 204 || len(res.Body) > 0 {
-				t.Errorf("the retry gets:\n%s", res)
+				t.Errorf("retry got\n%s\nwant an empty 204", res)
 			}
 		}
 		up.WantKeyExecutions(t, req.Key, 1)
 	})
 }
 
-// Many keys are settled by one call. One that was used again since the operator looked stays.
-func TestResolveMany(t *testing.T) {
+// One call resolves several keys, but skips a key that has been reused since the operator read it.
+func TestResolveBatch(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute})
@@ -103,17 +103,17 @@ func TestResolveMany(t *testing.T) {
 			reqs[i] = harness.Request{Key: harness.NewKey(), Body: "x", Header: []string{"X-Account: account-0123456789"}}
 			p.Send(t, reqs[i]).WantRejected(t, 502, "upstream_failed")
 		}
-		type seen struct {
+		type keyVersion struct {
 			Hash  string `json:"key_hash"`
 			Since string `json:"since"`
 		}
-		hash := hashOf(t, p, reqs[0])
+		hash := keyHash(t, p, reqs[0])
 		resolution := struct {
-			Keys        []seen `json:"keys"`
-			NotExecuted bool   `json:"not_executed"`
+			Keys        []keyVersion `json:"keys"`
+			NotExecuted bool         `json:"not_executed"`
 		}{NotExecuted: true}
 		for _, r := range reqs {
-			k := harness.DecodeControl[seen](t, p.Call(t, "GET", "/api/keys/"+hashOf(t, p, r), ""), 200, "")
+			k := harness.DecodeControl[keyVersion](t, p.Call(t, "GET", "/api/keys/"+keyHash(t, p, r), ""), 200, "")
 			resolution.Keys = append(resolution.Keys, k)
 		}
 		harness.DecodeControl[harness.Object](t, p.Call(t, "DELETE", "/api/keys/"+hash, ""), 200, "")
@@ -143,8 +143,8 @@ func TestResolveMany(t *testing.T) {
 	})
 }
 
-// hashOf is the key_hash of a request's key.
-func hashOf(t *testing.T, c *harness.ControlledProxy, r harness.Request) string {
+// keyHash looks up the key_hash of r's key through the control API.
+func keyHash(t *testing.T, c *harness.ControlledProxy, r harness.Request) string {
 	t.Helper()
 	_, account, _ := strings.Cut(r.Header[0], ": ")
 	body, err := json.Marshal(map[string]any{"route": "payments", "key": r.Key, "headers": map[string]string{"X-Account": account}})

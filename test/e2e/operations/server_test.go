@@ -12,10 +12,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests are about the life of the process.
-
-// A port that is taken is named, on the one line that tells why the process ends.
-func TestAPortThatIsTaken(t *testing.T) {
+// If a listen address is in use, the process exits with a single error that names the address.
+func TestListenAddressInUse(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
 	defer l.Close()
@@ -25,14 +23,14 @@ func TestAPortThatIsTaken(t *testing.T) {
 		harness.WriteFile(t, file, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://127.0.0.1:1", Routes: harness.PaymentsRoute}.YAML(addresses[0], addresses[1]))
 		exit, stdout, stderr := harness.Run(t, "serve", "--config", file)
 		if exit != 1 || !strings.Contains(stderr, taken) || strings.Count(stderr, "idemproxy: ") != 1 {
-			t.Errorf("exit %d, want 1 and a line that names %s:\n%s%s", exit, taken, stdout, stderr)
+			t.Errorf("got exit code %d, want 1 and one error that names %s:\n%s%s", exit, taken, stdout, stderr)
 		}
 	}
 }
 
-// While it drains, responses tell clients to leave their connections, so that none of these
-// is cut when a request is on its way.
-func TestADrainingProxyLetsConnectionsGo(t *testing.T) {
+// While the proxy drains, its responses make clients close their keep-alive connections, so that
+// shutdown does not cut a connection just as a request is being sent.
+func TestDrainingClosesKeepAliveConnections(t *testing.T) {
 	t.Parallel()
 	for name, version := range map[string]func(*http.Protocols, bool){"HTTP/1.1": (*http.Protocols).SetHTTP1, "HTTP/2": (*http.Protocols).SetUnencryptedHTTP2} {
 		t.Run(name, func(t *testing.T) {
@@ -42,8 +40,8 @@ func TestADrainingProxyLetsConnectionsGo(t *testing.T) {
 			transport := &http.Transport{Protocols: new(http.Protocols)}
 			version(transport.Protocols, true)
 			defer transport.CloseIdleConnections()
-			reused := func() (kept bool) {
-				trace := &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { kept = i.Reused }}
+			reused := func() (wasReused bool) {
+				trace := &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { wasReused = i.Reused }}
 				req, err := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), trace), "POST", "http://"+p.Addr+"/pay", strings.NewReader("x"))
 				if err != nil {
 					t.Fatal(err)
@@ -55,24 +53,24 @@ func TestADrainingProxyLetsConnectionsGo(t *testing.T) {
 				}
 				defer res.Body.Close()
 				if _, err := io.Copy(io.Discard, res.Body); err != nil || res.StatusCode != 201 {
-					t.Fatalf("status %d, %v", res.StatusCode, err)
+					t.Fatalf("got status %d, error %v; want 201", res.StatusCode, err)
 				}
-				return kept
+				return wasReused
 			}
 			reused()
 			if !reused() {
-				t.Error("no connection is kept while nothing ends")
+				t.Error("the connection was not reused before shutdown")
 			}
 			p.Terminate()
-			harness.Eventually(t, "not ready any more", func() bool { return p.Probe("/readyz") == 503 })
-			reused() // it is told here
-			harness.Eventually(t, "on a connection of its own", func() bool { return !reused() })
+			harness.Eventually(t, "not ready", func() bool { return p.Probe("/readyz") == 503 })
+			reused() // this response tells the client to close the connection
+			harness.Eventually(t, "using a new connection", func() bool { return !reused() })
 			p.AwaitExit()
 		})
 	}
 }
 
-func TestEveryPathOfTheProxyIsTheUpstreams(t *testing.T) {
+func TestAdminPathsAreServedOnlyOnAdminPort(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	for i, path := range []string{"/metrics", "/healthz", "/readyz", "/livez", "/debug/pprof/", "/favicon.ico"} {
@@ -81,16 +79,16 @@ func TestEveryPathOfTheProxyIsTheUpstreams(t *testing.T) {
 	}
 	for path, want := range map[string]int{"/healthz": 200, "/readyz": 200, "/livez": 200, "/startupz": 200, "/metrics": 200, "/debug/pprof/": 404, "/": 404, "/pay": 404} {
 		if got := p.Probe(path); got != want {
-			t.Errorf("admin %s: %d, want %d", path, got, want)
+			t.Errorf("admin %s: got status %d, want %d", path, got, want)
 		}
 	}
 	if res, err := harness.RoundTrip(p.AdminAddr, harness.Request{Target: "/readyz"}); err != nil || res.Status != 405 {
-		t.Errorf("POST to the admin port: %v, %v; nothing there changes anything", res, err)
+		t.Errorf("POST to the admin port: got %v, %v; want 405", res, err)
 	}
 }
 
-// Without a file every mutating request that carries a key is guarded.
-func TestServeWithoutAFile(t *testing.T) {
+// Without a configuration file, every mutating request that has a key is guarded.
+func TestServeWithoutConfigFile(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.NewProxy(t)

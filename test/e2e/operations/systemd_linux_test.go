@@ -10,40 +10,40 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestSystemdIsTold: what systemd hears by sd_notify, in the way that Type=notify-reload asks for, too.
-// test/deploy/systemd runs the unit in a real systemd.
-func TestSystemdIsTold(t *testing.T) {
+// TestSystemdNotifications verifies the sd_notify messages, including those that Type=notify-reload
+// requires. test/deploy/systemd runs the unit under a real systemd.
+func TestSystemdNotifications(t *testing.T) {
 	t.Parallel()
-	name := "@idemproxy-" + harness.NewKey() // abstract, as some versions of systemd have it
+	name := "@idemproxy-" + harness.NewKey() // an abstract socket, as some systemd versions use
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer socket.Close()
-	hears := func(want string) {
+	wantNotification := func(want string) {
 		t.Helper()
 		message := make([]byte, 1000)
 		_ = socket.SetReadDeadline(time.Now().Add(time.Minute))
 		n, err := socket.Read(message)
 		if err != nil || !regexp.MustCompile(`^`+want+`$`).Match(message[:n]) {
-			t.Fatalf("systemd hears %q (%v), want %s", message[:n], err, want)
+			t.Fatalf("got notification %q (error %v), want %s", message[:n], err, want)
 		}
 	}
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Env: []string{"NOTIFY_SOCKET=" + name}})
-	hears(`READY=1\nSTATUS=serving`)
+	wantNotification(`READY=1\nSTATUS=serving`)
 	p.Reload()
-	hears(`RELOADING=1\nMONOTONIC_USEC=[1-9]\d+`)
-	hears(`READY=1\nSTATUS=serving`)
+	wantNotification(`RELOADING=1\nMONOTONIC_USEC=[1-9]\d+`)
+	wantNotification(`READY=1\nSTATUS=serving`)
 	p.Stop()
-	hears(`STOPPING=1\nSTATUS=.+`)
+	wantNotification(`STOPPING=1\nSTATUS=.+`)
 }
 
-// TestSystemdHangs: what can't be told keeps no request, no reload and no stop.
-func TestSystemdHangs(t *testing.T) {
+// A full notification socket must not block requests or shutdown.
+func TestFullSystemdSocketDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	name := &net.UnixAddr{Name: "@idemproxy-" + harness.NewKey(), Net: "unixgram"}
-	socket, err := net.ListenUnixgram("unixgram", name) // nobody reads from it
+	socket, err := net.ListenUnixgram("unixgram", name) // never read
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,6 +63,6 @@ func TestSystemdHangs(t *testing.T) {
 	up.WantExecutions(t, 1)
 	p.Stop()
 	if !strings.Contains(p.Log.String(), "systemd can't be told") {
-		t.Error("the log does not say that systemd was not told")
+		t.Error("the failed notification was not logged")
 	}
 }

@@ -13,37 +13,36 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests are about spans, as a collector receives them.
-
 const (
-	clientsTrace = "4bf92f3577b34da6a3ce929d0e0e4736"
-	sampled      = "traceparent: 00-" + clientsTrace + "-00f067aa0ba902b7-01"
-	unsampled    = "traceparent: 00-" + clientsTrace + "-00f067aa0ba902b7-00"
+	clientTraceID = "4bf92f3577b34da6a3ce929d0e0e4736"
+	sampled       = "traceparent: 00-" + clientTraceID + "-00f067aa0ba902b7-01"
+	unsampled     = "traceparent: 00-" + clientTraceID + "-00f067aa0ba902b7-00"
 )
 
-// eachCollector runs a test with both kinds of collector.
-func eachCollector(t *testing.T, test func(t *testing.T, c *collector)) {
+// forEachCollector runs a test with an HTTP and a gRPC collector.
+func forEachCollector(t *testing.T, test func(t *testing.T, c *collector)) {
 	t.Parallel()
-	for name, collect := range map[string]func(*testing.T) *collector{"http": collectHTTP, "grpc": collectGRPC} {
+	for name, newCollector := range map[string]func(*testing.T) *collector{"http": newHTTPCollector, "grpc": newGRPCCollector} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test(t, collect(t))
+			test(t, newCollector(t))
 		})
 	}
 }
 
-// has checks the names of the spans below one, and returns these.
-func has(t *testing.T, all spans, parent *tracepb.Span, want ...string) map[string]*tracepb.Span {
+// wantChildren checks the names of parent's child spans and returns the children.
+func wantChildren(t *testing.T, all spans, parent *tracepb.Span, want ...string) map[string]*tracepb.Span {
 	t.Helper()
-	children := all.below(parent)
+	children := all.children(parent)
 	if got := slices.Sorted(maps.Keys(children)); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
-		t.Errorf("below %s are the spans %q, want %q", parent.GetName(), got, want)
+		t.Errorf("span %s: got children %q, want %q", parent.GetName(), got, want)
 	}
 	return children
 }
 
-// carries checks attributes of a span.
-func carries(t *testing.T, span *tracepb.Span, want map[string]string) {
+// wantAttributes checks that span has exactly the wanted attributes. The value "*" matches any
+// non-empty value.
+func wantAttributes(t *testing.T, span *tracepb.Span, want map[string]string) {
 	t.Helper()
 	got := attributes(span.GetAttributes())
 	for key, value := range want {
@@ -53,13 +52,13 @@ func carries(t *testing.T, span *tracepb.Span, want map[string]string) {
 	}
 	for key := range got {
 		if _, expected := want[key]; !expected {
-			t.Errorf("span %s has %s = %q", span.GetName(), key, got[key])
+			t.Errorf("span %s has unexpected attribute %s = %q", span.GetName(), key, got[key])
 		}
 	}
 }
 
 func TestSpans(t *testing.T) {
-	eachCollector(t, func(t *testing.T, c *collector) {
+	forEachCollector(t, func(t *testing.T, c *collector) {
 		up := harness.NewUpstream(t, harness.Created)
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Tracing: "otlp_endpoint: \"" + c.endpoint + "\"", Routes: `
   - {name: payments, path: "/accounts/{id}/payments"}
@@ -77,7 +76,7 @@ func TestSpans(t *testing.T) {
 		passed := up.Last(t).Header
 		p.Send(t, harness.Request{Target: "/unmatched"}).WantFresh(t, 201)
 		if got := up.Last(t).Header.Get("Traceparent"); got != "" {
-			t.Errorf("a request that no rule matches has the traceparent %q", got)
+			t.Errorf("unmatched request: got traceparent %q, want none", got)
 		}
 		up.SetHandler(harness.DropConnection())
 		p.Send(t, harness.Request{Target: "/accounts/1/payments", Key: harness.NewKey()}).WantRejected(t, 502, "upstream_failed")
@@ -88,7 +87,7 @@ func TestSpans(t *testing.T) {
 		all := c.spans()
 		requests := all.requests()
 		if len(requests) != 7 {
-			t.Fatalf("%d requests are traced, want 7: %s", len(requests), c.text())
+			t.Fatalf("got %d request spans, want 7: %s", len(requests), c.text())
 		}
 		executed, replayed, reused, missing, through, failed, released := requests[0], requests[1], requests[2], requests[3], requests[4], requests[5], requests[6]
 		common := func(outcome, status string, more map[string]string) map[string]string {
@@ -99,81 +98,82 @@ func TestSpans(t *testing.T) {
 			maps.Copy(want, more)
 			return want
 		}
-		if got := traceparent(executed); !strings.HasPrefix(got, "00-"+clientsTrace) || string(executed.GetParentSpanId()) != "\x00\xf0\x67\xaa\x0b\xa9\x02\xb7" || executed.GetName() != "POST /accounts/{id}/payments" {
-			t.Errorf("the client's trace is not continued: %v", executed)
+		if got := traceparent(executed); !strings.HasPrefix(got, "00-"+clientTraceID) || string(executed.GetParentSpanId()) != "\x00\xf0\x67\xaa\x0b\xa9\x02\xb7" || executed.GetName() != "POST /accounts/{id}/payments" {
+			t.Errorf("got span %v, want a child of the client's span, named after the route", executed)
 		}
-		carries(t, executed, common("executed", "201", nil))
-		parts := has(t, all, executed, "claim", "upstream", "complete")
-		carries(t, parts["upstream"], map[string]string{"http.response.status_code": "201"})
+		wantAttributes(t, executed, common("executed", "201", nil))
+		parts := wantChildren(t, all, executed, "claim", "upstream", "complete")
+		wantAttributes(t, parts["upstream"], map[string]string{"http.response.status_code": "201"})
 		if got := sent["Traceparent"]; !slices.Equal(got, []string{traceparent(parts["upstream"])}) {
-			t.Errorf("the service got traceparent %q, want %q", got, traceparent(parts["upstream"]))
+			t.Errorf("upstream got traceparent %q, want %q", got, traceparent(parts["upstream"]))
 		}
 		if got := sent["Tracestate"]; !slices.Equal(got, []string{"a=1,b=2,c=3"}) {
-			t.Errorf("the service got tracestate %q", got)
+			t.Errorf("upstream got tracestate %q, want the client's entries in one header", got)
 		}
 		if got := sent["Baggage"]; !slices.Equal(got, []string{"marker-of-the-baggage=1", "more=2"}) {
-			t.Errorf("the service got baggage %q", got)
+			t.Errorf("upstream got baggage %q, want it unchanged", got)
 		}
 
-		carries(t, replayed, common("replayed", "201", nil))
-		links := has(t, all, replayed, "claim", "replay")["replay"].GetLinks()
+		wantAttributes(t, replayed, common("replayed", "201", nil))
+		links := wantChildren(t, all, replayed, "claim", "replay")["replay"].GetLinks()
 		if len(links) != 1 || !bytes.Equal(links[0].GetTraceId(), executed.GetTraceId()) || !bytes.Equal(links[0].GetSpanId(), parts["upstream"].GetSpanId()) {
-			t.Errorf("a replay links to %v, want the span %s", links, traceparent(parts["upstream"]))
+			t.Errorf("got replay links %v, want a link to span %s", links, traceparent(parts["upstream"]))
 		}
 		if len(replayed.GetParentSpanId()) != 0 || bytes.Equal(replayed.GetTraceId(), executed.GetTraceId()) {
-			t.Error("a request without a traceparent begins no trace of its own")
+			t.Error("a request without a traceparent did not start a new trace")
 		}
 
-		carries(t, reused, common("rejected", "422", map[string]string{"idemproxy.code": "key_reuse"}))
-		has(t, all, reused, "claim")
+		wantAttributes(t, reused, common("rejected", "422", map[string]string{"idemproxy.code": "key_reuse"}))
+		wantChildren(t, all, reused, "claim")
 		want := common("rejected", "400", map[string]string{"idemproxy.code": "missing_key"})
 		delete(want, "idemproxy.key_hash")
-		carries(t, missing, want)
-		has(t, all, missing)
+		wantAttributes(t, missing, want)
+		wantChildren(t, all, missing)
 		want = common("passed_through", "201", map[string]string{"http.route": "/optional", "idemproxy.route": "optional"})
 		delete(want, "idemproxy.key_hash")
-		carries(t, through, want)
-		if part := has(t, all, through, "upstream")["upstream"]; passed.Get("Traceparent") != traceparent(part) {
-			t.Errorf("the service got traceparent %q, want %q", passed.Get("Traceparent"), traceparent(part))
+		wantAttributes(t, through, want)
+		if part := wantChildren(t, all, through, "upstream")["upstream"]; passed.Get("Traceparent") != traceparent(part) {
+			t.Errorf("upstream got traceparent %q, want %q", passed.Get("Traceparent"), traceparent(part))
 		}
-		carries(t, failed, common("failed", "502", map[string]string{"idemproxy.code": "upstream_failed", "idemproxy.unknown_cause": "connection"}))
-		if part := has(t, all, failed, "claim", "upstream", "unknown")["upstream"]; part.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR || failed.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR {
-			t.Error("a failure is no error in the trace")
+		wantAttributes(t, failed, common("failed", "502", map[string]string{"idemproxy.code": "upstream_failed", "idemproxy.unknown_cause": "connection"}))
+		if part := wantChildren(t, all, failed, "claim", "upstream", "unknown")["upstream"]; part.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR || failed.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR {
+			t.Error("the spans of a failed request lack the error status")
 		}
-		carries(t, released, common("released", "429", nil))
-		has(t, all, released, "claim", "upstream", "release")
+		wantAttributes(t, released, common("released", "429", nil))
+		wantChildren(t, all, released, "claim", "upstream", "release")
 
 		exported := c.text()
 		for _, secret := range append(slices.Clone(p.Secrets), "marker-of") {
 			if strings.Contains(exported, secret) {
-				t.Errorf("the spans have %q, which a client sent", secret)
+				t.Errorf("the exported spans leak %q", secret)
 			}
 		}
 		resource := attributes(c.received[0].GetResource().GetAttributes())
 		if resource["service.name"] != "idemproxy" || resource["service.version"] == "" {
-			t.Errorf("the spans are those of %v", resource)
+			t.Errorf("got resource attributes %v, want service.name idemproxy and a service.version", resource)
 		}
 	})
 }
 
-// A client that decided against a trace decided for all who follow.
-func TestSpansAreSampled(t *testing.T) {
+// The client's sampling decision overrides sample_ratio, which applies only without a single valid
+// traceparent header.
+func TestTraceSampling(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		ratio, header string
 		exported      bool
 		flags         string
 	}{
-		"the client says no":              {"1", unsampled, false, "-00"},
-		"the client says yes":             {"0", sampled, true, "-01"},
-		"nobody says anything, no":        {"0", "", false, "-00"},
-		"nobody says anything, yes":       {"1", "", true, "-01"},
-		"what can't be read says nothing": {"0", "traceparent: 00-" + strings.ToUpper(clientsTrace) + "-00f067aa0ba902b7-01", false, "-00"},
-		"two say nothing":                 {"0", sampled + "\r\n" + sampled, false, "-00"},
+		"parent not sampled":          {"1", unsampled, false, "-00"},
+		"parent sampled":              {"0", sampled, true, "-01"},
+		"no parent, ratio 0":          {"0", "", false, "-00"},
+		"no parent, ratio 1":          {"1", "", true, "-01"},
+		"malformed header is ignored": {"0", "traceparent: 00-" + strings.ToUpper(clientTraceID) + "-00f067aa0ba902b7-01", false, "-00"},
+		"repeated header is ignored":  {"0", sampled + "\r\n" + sampled, false, "-00"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := collectHTTP(t)
+			c := newHTTPCollector(t)
 			up := harness.NewUpstream(t, harness.Created)
 			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Tracing: "otlp_endpoint: \"" + c.endpoint + "\", sample_ratio: " + tc.ratio, Routes: harness.PaymentsRoute})
 			req := harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -182,25 +182,25 @@ func TestSpansAreSampled(t *testing.T) {
 			}
 			p.SendAndReplay(t, req, 201)
 			if got := up.Last(t).Header["Traceparent"]; len(got) != 1 || !strings.HasSuffix(got[0], tc.flags) ||
-				strings.Contains(got[0], clientsTrace) != (tc.header == sampled || tc.header == unsampled) {
-				t.Errorf("the service got traceparent %q", got)
+				strings.Contains(got[0], clientTraceID) != (tc.header == sampled || tc.header == unsampled) {
+				t.Errorf("upstream got traceparent %q, want one with flags %s that continues a valid parent", got, tc.flags)
 			}
 			p.Stop()
 			if got := c.spans(); (len(got) > 0) != tc.exported {
-				t.Errorf("%d spans, want some: %v", len(got), tc.exported)
+				t.Errorf("got %d spans, want exported = %v", len(got), tc.exported)
 			}
 		})
 	}
 }
 
-// Without tracing nothing is added, taken, or understood.
-func TestNoTracing(t *testing.T) {
+// With tracing disabled, trace headers are forwarded unchanged, even if they are malformed.
+func TestTracingDisabled(t *testing.T) {
 	t.Parallel()
-	c := collectHTTP(t)
+	c := newHTTPCollector(t)
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
-		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint}, // is no wish of ours
+		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint}, // does not enable tracing
 	})
 	for _, headers := range [][]string{
 		nil,
@@ -218,18 +218,18 @@ func TestNoTracing(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got[name], want) {
-				t.Errorf("the service got %s %q, want %q", name, got[name], want)
+				t.Errorf("upstream got %s %q, want %q", name, got[name], want)
 			}
 		}
 	}
 	p.Stop()
 	if got := c.spans(); len(got) != 0 {
-		t.Errorf("%d spans", len(got))
+		t.Errorf("got %d spans, want 0", len(got))
 	}
 }
 
-// A collector that is away, or takes and never responds, holds up nobody.
-func TestACollectorThatIsAway(t *testing.T) {
+// An unreachable or unresponsive collector must not block requests or shutdown.
+func TestUnreachableCollectorDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	for name, endpoint := range map[string]string{
 		"http": "http://" + testenv.FreeAddr(), "grpc": testenv.FreeAddr(),
@@ -250,7 +250,7 @@ func TestACollectorThatIsAway(t *testing.T) {
 			}
 			p.Stop()
 			if n := strings.Count(p.Log.String(), "spans could not be exported"); n != 1 {
-				t.Errorf("%d complaints, want 1", n)
+				t.Errorf("got %d export warnings, want 1", n)
 			}
 		})
 	}

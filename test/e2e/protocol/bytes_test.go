@@ -12,10 +12,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests compare responses byte by byte: what the upstream wrote, what the first
-// client got, and what is replayed.
-
-func zipped(s string) string {
+func gzipString(s string) string {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
 	_, _ = io.WriteString(w, s)
@@ -23,7 +20,7 @@ func zipped(s string) string {
 	return b.String()
 }
 
-// A response is what an upstream says, raw, and what a client is to get.
+// A sample is a raw upstream response, and the status and body that the client should get.
 type sample struct {
 	raw    string
 	status int
@@ -40,28 +37,28 @@ func samples() map[string]sample {
 		"every byte value": {sized(ok+"Content-Type: application/octet-stream\r\n", harness.AllBytes()), 200, harness.AllBytes()},
 		"cookies": {sized(ok+"Set-Cookie: a=1; Expires=Wed, 21 Oct 2065 07:28:00 GMT; Path=/\r\nSet-Cookie: b=\"x,y\", c\r\n"+
 			"Set-Cookie: a=2\r\nSet-Cookie: \r\nVary: A, B\r\nVary: C\r\nX-B: 2\r\nX-A: 1\r\nX-B: 1\r\n", "x"), 200, "x"},
-		"bytes above ASCII in a header": {sized(ok+"X-Name: caf\xe9 \xf0\x9f\x92\xb3\r\n", "x"), 200, "x"},
-		"empty body":                    {sized(ok+"Content-Type: text/plain\r\n", ""), 200, ""},
-		"204":                           {"HTTP/1.1 204 No Content\r\nX-Deleted: 7\r\n\r\n", 204, ""},
-		"304":                           {"HTTP/1.1 304 Not Modified\r\nETag: \"7\"\r\n\r\n", 304, ""},
-		"1 MiB but for one byte":        {sized(ok, mebibyte), 200, mebibyte},
-		"1 MiB":                         {sized(ok, mebibyte+"x"), 200, mebibyte + "x"},
-		"gzip":                          {sized(ok+"Content-Encoding: gzip\r\nContent-Type: application/json\r\n", zipped(`{"a":1}`)), 200, zipped(`{"a":1}`)},
-		"HTML without a Content-Type":   {sized(ok, "<html><body>hello</body></html>"), 200, "<html><body>hello</body></html>"},
-		"chunked":                       {ok + "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1\r\n \r\n5\r\nworld\r\n0\r\n\r\n", 200, "hello world"},
-		"until the connection ends":     {ok + "Connection: close\r\n\r\nhello", 200, "hello"},
-		"HTTP/1.0":                      {"HTTP/1.0 200 OK\r\nX-Old: yes\r\n\r\nhello", 200, "hello"},
-		"redirect":                      {sized("HTTP/1.1 303 See Other\r\nLocation: /pay/7?a=1&b=%2F\r\n", ""), 303, ""},
-		"404":                           {sized("HTTP/1.1 404 Not Found\r\nContent-Type: application/json\r\n", `{"error":"no"}`), 404, `{"error":"no"}`},
-		"409":                           {sized("HTTP/1.1 409 Conflict\r\n", "taken"), 409, "taken"},
-		"500":                           {sized("HTTP/1.1 500 Internal Server Error\r\n", "oops"), 500, "oops"},
-		"501":                           {sized("HTTP/1.1 501 Not Implemented\r\nRetry-After: 120\r\n", ""), 501, ""},
-		"an unusual status":             {sized("HTTP/1.1 299 Odd\r\n", "x"), 299, "x"},
-		"no date":                       {sized("HTTP/1.1 200 OK\r\n", "x"), 200, "x"},
+		"non-ASCII header value":      {sized(ok+"X-Name: caf\xe9 \xf0\x9f\x92\xb3\r\n", "x"), 200, "x"},
+		"empty body":                  {sized(ok+"Content-Type: text/plain\r\n", ""), 200, ""},
+		"204":                         {"HTTP/1.1 204 No Content\r\nX-Deleted: 7\r\n\r\n", 204, ""},
+		"304":                         {"HTTP/1.1 304 Not Modified\r\nETag: \"7\"\r\n\r\n", 304, ""},
+		"1 MiB minus one byte":        {sized(ok, mebibyte), 200, mebibyte},
+		"1 MiB":                       {sized(ok, mebibyte+"x"), 200, mebibyte + "x"},
+		"gzip":                        {sized(ok+"Content-Encoding: gzip\r\nContent-Type: application/json\r\n", gzipString(`{"a":1}`)), 200, gzipString(`{"a":1}`)},
+		"HTML without a Content-Type": {sized(ok, "<html><body>hello</body></html>"), 200, "<html><body>hello</body></html>"},
+		"chunked":                     {ok + "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1\r\n \r\n5\r\nworld\r\n0\r\n\r\n", 200, "hello world"},
+		"close-delimited":             {ok + "Connection: close\r\n\r\nhello", 200, "hello"},
+		"HTTP/1.0":                    {"HTTP/1.0 200 OK\r\nX-Old: yes\r\n\r\nhello", 200, "hello"},
+		"redirect":                    {sized("HTTP/1.1 303 See Other\r\nLocation: /pay/7?a=1&b=%2F\r\n", ""), 303, ""},
+		"404":                         {sized("HTTP/1.1 404 Not Found\r\nContent-Type: application/json\r\n", `{"error":"no"}`), 404, `{"error":"no"}`},
+		"409":                         {sized("HTTP/1.1 409 Conflict\r\n", "taken"), 409, "taken"},
+		"500":                         {sized("HTTP/1.1 500 Internal Server Error\r\n", "oops"), 500, "oops"},
+		"501":                         {sized("HTTP/1.1 501 Not Implemented\r\nRetry-After: 120\r\n", ""), 501, ""},
+		"an unusual status":           {sized("HTTP/1.1 299 Odd\r\n", "x"), 299, "x"},
+		"no date":                     {sized("HTTP/1.1 200 OK\r\n", "x"), 200, "x"},
 	}
 }
 
-func TestResponsesAreKeptByteForByte(t *testing.T) {
+func TestResponsesArePreservedByteForByte(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 		for name, tc := range samples() {
@@ -70,7 +67,7 @@ func TestResponsesAreKeptByteForByte(t *testing.T) {
 				req := harness.Request{Key: harness.NewKey(), Body: name, Header: []string{"Accept-Encoding: gzip, br"}}
 				first := p.Send(t, req).WantFresh(t, tc.status)
 				if string(first.Body) != tc.body {
-					t.Errorf("%d bytes came through, the upstream sent %d: %.200q", len(first.Body), len(tc.body), first.Body)
+					t.Errorf("body differs: got %d bytes, want %d: %.200q", len(first.Body), len(tc.body), first.Body)
 				}
 				checkFields(t, first, tc.raw)
 				p.Send(t, req).WantReplayOf(t, first)
@@ -81,9 +78,8 @@ func TestResponsesAreKeptByteForByte(t *testing.T) {
 	})
 }
 
-// checkFields checks that the fields of a response are those that the upstream sent: all
-// values of each name in their order, none added but for the date and the length, none
-// lost but for those of the connection.
+// checkFields checks that got has the header fields of the raw upstream response, with each field's
+// values in order. It ignores connection and framing fields, and a Date that the proxy added.
 func checkFields(t *testing.T, got *harness.Response, raw string) {
 	t.Helper()
 	sent, err := harness.NewResponseReader(strings.NewReader(raw)).ReadHead(harness.Request{})
@@ -104,13 +100,13 @@ func checkFields(t *testing.T, got *harness.Response, raw string) {
 			}
 		}
 		if g, w := strings.Join(got.Values(name), "|"), strings.Join(sent.Values(name), "|"); g != w {
-			t.Errorf("%s: %q came through, the upstream sent %q", name, g, w)
+			t.Errorf("%s: got %q, want %q", name, g, w)
 		}
 	}
 }
 
 // A connection stays usable after each kind of response.
-func TestOneConnectionManyResponses(t *testing.T) {
+func TestClientConnectionIsReusable(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	c := p.Dial(t)

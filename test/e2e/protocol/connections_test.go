@@ -14,8 +14,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// What a service sends without having been asked belongs to nobody.
-func TestLeftoverBytes(t *testing.T) {
+// Stray bytes after an upstream response must never be delivered as the response to another
+// request.
+func TestStrayUpstreamBytesAreDiscarded(t *testing.T) {
 	const stray = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nstray"
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 		response := x.Response()
@@ -30,19 +31,19 @@ func TestLeftoverBytes(t *testing.T) {
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	var clients sync.WaitGroup
-	for range 16 { // a proxy that doesn't look gives a stray response to one client in some hundred
+	for range 16 { // without the proxy's check, one request in a few hundred gets a stray response
 		c := p.Dial(t)
 		clients.Go(func() {
 			for i := range 250 {
 				req := harness.Request{Method: []string{"HEAD", "GET", "DELETE", "POST"}[i%4], Target: "/free"}
-				_ = c.SetDeadline(time.Now().Add(harness.Timeout)) // for each, not for all
+				_ = c.SetDeadline(time.Now().Add(harness.Timeout)) // per request
 				_, err := c.Write(req.Bytes())
 				if err != nil {
 					t.Errorf("%s: %v", req.Method, err)
 					return
 				}
 				if res, err := c.Reader.ReadResponse(req); err != nil || strings.Contains(string(res.Body), "stray") {
-					t.Errorf("%s got %v, %v", req.Method, res, err)
+					t.Errorf("%s: got %v, %v; want a response without stray bytes", req.Method, res, err)
 					return
 				}
 			}
@@ -51,8 +52,8 @@ func TestLeftoverBytes(t *testing.T) {
 	clients.Wait()
 }
 
-// A part of a response reaches the client when the service sends it, also of one whose length is known.
-func TestResponsesComeAsTheyAreSent(t *testing.T) {
+// A partial response is flushed to the client as it arrives, even if it has a Content-Length.
+func TestPartialResponseIsFlushed(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewRawUpstream(t, func(c net.Conn, _ harness.Execution) bool {
@@ -70,14 +71,15 @@ func TestResponsesComeAsTheyAreSent(t *testing.T) {
 		}
 		first := make([]byte, 5)
 		if _, err := io.ReadFull(c.Reader.Buf, first); err != nil || string(first) != "first" {
-			t.Errorf("%q, %v", first, err)
+			t.Errorf("got %q, %v; want the first part of the body", first, err)
 		}
 		c.Close()
 	}
 }
 
-// A service that is away for a moment costs nobody a response: nothing was sent, so everybody waits.
-func TestAServiceThatRestarts(t *testing.T) {
+// While the upstream is briefly down, requests wait for a connection instead of failing. That is
+// safe because nothing has been sent yet.
+func TestRequestsWaitForRestartingUpstream(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), Upstream: "connect_timeout: 1h", Routes: harness.WithLimits(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
@@ -98,20 +100,21 @@ func TestAServiceThatRestarts(t *testing.T) {
 		send(harness.Request{Target: "/free"})
 	}
 	send(harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)})
-	harness.Eventually(t, "holding the large one", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= 300_000 })
-	// Half of the memory is for those who wait.
+	harness.Eventually(t, "buffering the large request", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= 300_000 })
+	// Waiting requests may use only half of max_buffered_bytes.
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)}).WantRejected(t, 502, "upstream_unreachable")
 	up := harness.NewUpstreamOnPort(t, port, harness.Created)
 	for range 7 {
 		if r := <-results; r.error != nil || r.Status != 201 {
-			t.Errorf("%s got %v, %v", r.Target, r.Response, r.error)
+			t.Errorf("%s: got %v, %v; want 201", r.Target, r.Response, r.error)
 		}
 	}
 	up.WantExecutions(t, 7)
 }
 
-// A service that keeps connections for a second only gets none that may be about to end.
-func TestTheServicesOwnKeepAliveCounts(t *testing.T) {
+// If the upstream announces a keep-alive timeout, the proxy doesn't reuse a connection that is
+// about to reach it.
+func TestUpstreamKeepAliveTimeoutIsHonored(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 		io.WriteString(c, strings.Replace(x.Response(), "\r\n", "\r\nKeep-Alive: timeout=1, max=100\r\n", 1))
@@ -124,17 +127,17 @@ func TestTheServicesOwnKeepAliveCounts(t *testing.T) {
 			p.Send(t, req).WantFresh(t, 201)
 			return up.Executions(req.Key)[0].ConnSeq > 1
 		}
-		// On a busy machine the proxy's timer may be late once.
-		harness.Eventually(t, "a new connection in the second half of that second", func() bool {
-			harness.Eventually(t, "a connection that is used again", reuses)
+		// Retry, because the proxy's idle timer can fire late on a busy machine.
+		harness.Eventually(t, "using a new connection after 700 ms", func() bool {
+			harness.Eventually(t, "reusing a connection", reuses)
 			time.Sleep(700 * time.Millisecond)
 			return !reuses()
 		})
 	}
 }
 
-// Some services send a transfer coding that means nothing, or send it twice.
-func TestNeedlessTransferEncodings(t *testing.T) {
+// Some servers send "Transfer-Encoding: identity", or repeat "Transfer-Encoding: chunked".
+func TestRedundantTransferEncodings(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawCreated, harness.PaymentsRoute)
 	for _, response := range []string{
@@ -143,22 +146,22 @@ func TestNeedlessTransferEncodings(t *testing.T) {
 	} {
 		up.SetHandler(func(c net.Conn, _ harness.Execution) bool {
 			io.WriteString(c, response[:len(response)/2])
-			time.Sleep(time.Millisecond) // it may come in two pieces
+			time.Sleep(time.Millisecond) // so that the header is likely to arrive in two reads
 			io.WriteString(c, response[len(response)/2:])
 			return true
 		})
 		req := harness.Request{Key: harness.NewKey()}
 		if first := p.SendAndReplay(t, req, 201); string(first.Body) != "ok" {
-			t.Errorf("%q", first.Body)
+			t.Errorf("got body %q, want ok", first.Body)
 		}
 		p.Send(t, harness.Request{Target: "/free"}).WantFresh(t, 201)
 		up.WantKeyExecutions(t, req.Key, 1)
 	}
 }
 
-// A kept connection that ends without a response has cost nobody anything if the request asks for nothing
-// to be done: it is sent again, once. Any other is not.
-func TestOnlyHarmlessRequestsAreSentAgain(t *testing.T) {
+// If a reused connection closes without a response, the proxy retries once, but only if the request
+// has a safe method, no key and no method override.
+func TestOnlySafeRequestsAreRetried(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		harness.Request
@@ -176,7 +179,7 @@ func TestOnlyHarmlessRequestsAreSentAgain(t *testing.T) {
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		var res *harness.Response
 		var sent, nth atomic.Int32
-		harness.Eventually(t, "sent on a kept connection", func() bool { // the proxy keeps one for a moment only
+		harness.Eventually(t, "sent on a reused connection", func() bool { // idle connections expire quickly
 			up.SetHandler(harness.RawCreated)
 			p.Send(t, harness.Request{Method: "GET", Target: "/free"}).WantFresh(t, 201)
 			if all := up.Executions(""); all[len(all)-1].ConnSeq == 1 {
@@ -196,7 +199,7 @@ func TestOnlyHarmlessRequestsAreSentAgain(t *testing.T) {
 			return nth.Load() != 1
 		})
 		if res.Status != 502 || int(sent.Load()) != test.sent {
-			t.Errorf("%s %s: %d, sent %d times, want %d", test.Method, test.Target, res.Status, sent.Load(), test.sent)
+			t.Errorf("%s %s: got status %d after %d attempts, want 502 after %d", test.Method, test.Target, res.Status, sent.Load(), test.sent)
 		}
 	}
 }

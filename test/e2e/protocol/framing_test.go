@@ -10,8 +10,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Trailers reach clients of either protocol from upstreams of either, live and replayed.
-func TestFaithfulTrailers(t *testing.T) {
+// Trailers are forwarded and replayed for every combination of HTTP/1.1 and HTTP/2 clients and
+// upstreams.
+func TestTrailers(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
 	var h2 http.Protocols
@@ -29,7 +30,7 @@ func TestFaithfulTrailers(t *testing.T) {
 		}
 		w.Header()[prefix+"X-Sum"] = []string{"abc"}
 		w.Header()[prefix+"X-Other"] = []string{"1", "2"}
-		w.Header()[prefix+harness.ReplayHeader] = []string{"true"} // which only the proxy may say
+		w.Header()[prefix+harness.ReplayHeader] = []string{"true"} // must be stripped: only the proxy may set it
 	}
 	upstreams := map[string]*harness.Upstream{"h2c://" + l.Addr().String(): harness.ServeUpstream(t, l, &h2, response)}
 	h1 := harness.NewUpstream(t, response)
@@ -46,7 +47,7 @@ func TestFaithfulTrailers(t *testing.T) {
 					body, err := io.ReadAll(res.Body)
 					if err != nil || res.Header.Get(harness.ReplayHeader) != mark || string(body) != "body" ||
 						res.Trailer.Get("X-Sum") != "abc" || strings.Join(res.Trailer["X-Other"], "|") != "1|2" || len(res.Trailer) != 2 {
-						t.Errorf("%s, %s, over %s, response %d: %q, %v, trailers %v, %v", url, how, protocol, i, body, res.Header, res.Trailer, err)
+						t.Errorf("%s, %s, over %s, response %d: unexpected body %q, header %v, trailer %v or error %v", url, how, protocol, i, body, res.Header, res.Trailer, err)
 					}
 				}
 			}
@@ -55,8 +56,8 @@ func TestFaithfulTrailers(t *testing.T) {
 	}
 }
 
-// An interim response comes before the final one; a replay has none.
-func TestFaithfulEarlyHints(t *testing.T) {
+// A 103 response is forwarded before the final response arrives, but is not replayed.
+func TestEarlyHints(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -72,20 +73,20 @@ func TestFaithfulEarlyHints(t *testing.T) {
 	line, err := c.Reader.ReadLine()
 	hints, err2 := c.Reader.ReadFields()
 	if err != nil || err2 != nil || line != "HTTP/1.1 103 Early Hints" || !slices.Contains(hints, harness.Field{Name: "Link", Value: "</a.css>; rel=preload"}) {
-		t.Fatalf("the hints came as %q, %q, %v, %v", line, hints, err, err2)
+		t.Fatalf("got %q with fields %q (errors %v, %v), want 103 with a Link header", line, hints, err, err2)
 	}
 	g.Open()
 	first, err := c.Reader.ReadResponse(req)
 	if err != nil || len(first.Values("Link")) > 0 {
-		t.Fatalf("the response came as %v, %v", first, err)
+		t.Fatalf("got %v, %v; want a final response without a Link header", first, err)
 	}
 	if again := p.Send(t, req).WantReplayOf(t, first); len(again.Interim) > 0 {
-		t.Errorf("a replay has hints: %v", again.Interim)
+		t.Errorf("replay has interim responses %v, want none", again.Interim)
 	}
 }
 
-// Responses without a body keep what they say of one.
-func TestFaithfulResponsesWithoutABody(t *testing.T) {
+// A response without a body keeps its Content-Length, or lack of one, and gains no Content-Type.
+func TestResponsesWithoutBody(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		method, raw string
@@ -96,7 +97,7 @@ func TestFaithfulResponsesWithoutABody(t *testing.T) {
 		"205":                    {"POST", "HTTP/1.1 205 Reset Content\r\nContent-Length: 0\r\nX-A: 1\r\n\r\n", 205, "0"},
 		"304":                    {"POST", "HTTP/1.1 304 Not Modified\r\nETag: \"7\"\r\nX-A: 1\r\n\r\n", 304, ""},
 		"HEAD with a length":     {"HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 12345\r\nX-A: 1\r\n\r\n", 200, "12345"},
-		"HEAD without":           {"HEAD", "HTTP/1.1 200 OK\r\nX-A: 1\r\n\r\n", 200, ""},
+		"HEAD without a length":  {"HEAD", "HTTP/1.1 200 OK\r\nX-A: 1\r\n\r\n", 200, ""},
 		"HEAD of a chunked body": {"HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-A: 1\r\n\r\n", 200, ""},
 	} {
 		up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Hijack(tc.raw), harness.PaymentsRoute)
@@ -115,10 +116,10 @@ func TestFaithfulResponsesWithoutABody(t *testing.T) {
 	}
 }
 
-// What belongs to one connection goes no further, in either direction, and nothing is
-// asked that the client did not ask. (A response's Connection that also has "close" is
-// taken away by net/http before anybody can read the other names: see docs/limits.md.)
-func TestFaithfulHopByHop(t *testing.T) {
+// Hop-by-hop headers are stripped in both directions, and the proxy adds no Accept-Encoding or
+// User-Agent. If a response's Connection header includes "close", net/http removes the header
+// before the proxy can read the other names in it; see docs/limits.md.
+func TestHopByHopHeadersAreStripped(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Hijack("HTTP/1.1 200 OK\r\nConnection: keep-alive, X-Hop\r\nConnection: x-other-hop\r\nX-Other-Hop: 2\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authenticate: Basic\r\nProxy-Connection: close\r\nX-End: 1\r\nContent-Length: 1\r\n\r\nx"), harness.PaymentsRoute)
 	hops := []string{"X-Hop", "X-Other-Hop", "Keep-Alive", "Proxy-Connection", "Proxy-Authorization", "Proxy-Authenticate", "Te", "Connection", "Upgrade", "Accept-Encoding", "User-Agent"}
@@ -128,17 +129,17 @@ func TestFaithfulHopByHop(t *testing.T) {
 		got := up.Last(t).Header
 		for _, name := range hops {
 			if name == "Te" && strings.Join(got[name], "") == "trailers" {
-				continue // our own
+				continue // added by the proxy
 			}
 			if len(got[name]) > 0 {
-				t.Errorf("%s %s: the upstream got %s %q", req.Method, req.Target, name, got[name])
+				t.Errorf("%s %s: upstream got %s %q, want none", req.Method, req.Target, name, got[name])
 			}
 			if name != "Connection" && len(res.Values(name)) > 0 {
-				t.Errorf("%s %s: the client got %s %q", req.Method, req.Target, name, res.Values(name))
+				t.Errorf("%s %s: client got %s %q, want none", req.Method, req.Target, name, res.Values(name))
 			}
 		}
 		if got.Get("X-End") != "1" || res.Get("X-End") != "1" {
-			t.Errorf("X-End is lost: %v\n%s", got, res)
+			t.Errorf("the end-to-end header X-End was dropped: %v\n%s", got, res)
 		}
 		if req.Key != "" {
 			p.Send(t, req).WantReplayOf(t, res)
@@ -146,8 +147,8 @@ func TestFaithfulHopByHop(t *testing.T) {
 	}
 }
 
-// Whose word on the original request is passed on is a setting.
-func TestFaithfulForwardedHeaders(t *testing.T) {
+// Incoming forwarding headers are kept only if the peer is in trusted_proxies.
+func TestForwardedHeaders(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	sent := []string{"X-Forwarded-For: 203.0.113.7", "X-Forwarded-For: 198.51.100.1", "X-Forwarded-Host: shop.example", "X-Forwarded-Proto: https", "Forwarded: for=203.0.113.7;proto=https", "X-Real-IP: 203.0.113.7", "X-Forwarded_For: 203.0.113.7", "X-Forwarded-Prefix: /shop", "X-Forwarded-Port: 443", "X-Forwarded-User: alice"}
@@ -177,7 +178,7 @@ func TestFaithfulForwardedHeaders(t *testing.T) {
 					t.Errorf("%q, %s: the upstream got %s %q, want %q", server, req.Target, name, g, value)
 				}
 			}
-			if req.Key != "" { // it is the same request, whatever way it came
+			if req.Key != "" { // forwarding headers are not part of the fingerprint
 				req.Header = []string{"X-Forwarded-For: 192.0.2.1"}
 				p.Send(t, req).WantReplayOf(t, first)
 			}

@@ -16,7 +16,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// callPay calls Till.Pay with the given metadata pairs, and checks the status and the proxy's error code.
+// callPay calls the Pay method with the given metadata pairs, and checks the gRPC status and the
+// proxy's error code.
 func callPay(t *testing.T, conn *grpc.ClientConn, item string, want codes.Code, code string, pairs ...string) (trailer metadata.MD) {
 	t.Helper()
 	ctx := metadata.AppendToOutgoingContext(t.Context(), pairs...)
@@ -27,7 +28,7 @@ func callPay(t *testing.T, conn *grpc.ClientConn, item string, want codes.Code, 
 	return trailer
 }
 
-func (s *till) wantPaid(t *testing.T, want int32) {
+func (s *shopServer) wantPaid(t *testing.T, want int32) {
 	t.Helper()
 	if got := s.paid.Load(); got != want {
 		t.Errorf("%d calls were executed, want %d", got, want)
@@ -36,7 +37,7 @@ func (s *till) wantPaid(t *testing.T, want int32) {
 
 func TestGRPCUnauthenticatedReleasesTheKey(t *testing.T) {
 	t.Parallel()
-	service, l := &till{}, harness.Listen(t)
+	service, l := &shopServer{}, harness.Listen(t)
 	t.Cleanup(service.serve(l, grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 		if call.Header.Get("authorization")[0] == "expired" {
 			return ctx, status.Error(codes.Unauthenticated, "token expired")
@@ -45,7 +46,7 @@ func TestGRPCUnauthenticatedReleasesTheKey(t *testing.T) {
 	})).Stop)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	conn, key := dialGRPC(t, p), harness.NewKey()
-	for range 200 { // an early flush, which loses the status, is a race
+	for range 200 { // repeated because an early flush would lose the status only occasionally
 		callPay(t, conn, "tea", codes.Unauthenticated, "", "idempotency-key", key, "authorization", "expired")
 	}
 	for range 2 {
@@ -56,7 +57,7 @@ func TestGRPCUnauthenticatedReleasesTheKey(t *testing.T) {
 
 func TestGRPCRejections(t *testing.T) {
 	t.Parallel()
-	service, addr := newTill(t)
+	service, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
 	conn, key := dialGRPC(t, p), harness.NewKey()
 	callPay(t, conn, "tea", codes.InvalidArgument, "missing_key")
@@ -67,9 +68,9 @@ func TestGRPCRejections(t *testing.T) {
 	service.wantPaid(t, 1)
 }
 
-func TestGRPCRetryPolicyGetsThroughInProgress(t *testing.T) {
+func TestGRPCRetryPolicyRetriesInProgress(t *testing.T) {
 	t.Parallel()
-	service, addr := newTill(t)
+	service, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
 	// Without pushback, this backoff would use up all attempts immediately.
 	conn, err := grpc.NewClient("passthrough:///"+p.Addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -84,7 +85,7 @@ func TestGRPCRetryPolicyGetsThroughInProgress(t *testing.T) {
 		go func() { done <- callPay(t, conn, "slow", codes.OK, "", "idempotency-key", key) }()
 	}
 	p.AwaitLog(t, `"code":"in_progress"`)
-	close(service.goOn)
+	close(service.release)
 	harness.Receive(t, "the first call", done)
 	harness.Receive(t, "the duplicate", done)
 	service.wantPaid(t, 1)

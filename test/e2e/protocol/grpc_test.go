@@ -24,14 +24,15 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A till is a gRPC service: Pay is unary, Count responds to each message of a stream.
-type till struct {
-	paid, counted atomic.Int32
-	began, goOn   chan struct{} // for the call "slow"
+// A shopServer is a gRPC service. Pay is unary, and Count responds to each message of a
+// bidirectional stream.
+type shopServer struct {
+	paid, counted    atomic.Int32
+	started, release chan struct{} // synchronize with a call whose argument is "slow"
 }
 
-//nolint:revive // the order of grpc.MethodHandler
-func (s *till) pay(_ any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+//nolint:revive // grpc.MethodHandler dictates the parameter order
+func (s *shopServer) pay(_ any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 	in := new(wrapperspb.StringValue)
 	if err := read(in); err != nil {
 		return nil, err
@@ -40,9 +41,9 @@ func (s *till) pay(_ any, ctx context.Context, read func(any) error, _ grpc.Unar
 	_ = grpc.SetHeader(ctx, metadata.Pairs("x-head", "h"))
 	_ = grpc.SetTrailer(ctx, metadata.Pairs("x-tail", strconv.Itoa(int(n)), "x-blob-bin", harness.AllBytes()))
 	if in.Value == "slow" {
-		s.began <- struct{}{}
+		s.started <- struct{}{}
 		select {
-		case <-s.goOn:
+		case <-s.release:
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
@@ -53,7 +54,7 @@ func (s *till) pay(_ any, ctx context.Context, read func(any) error, _ grpc.Unar
 	return wrapperspb.String(in.Value + " " + strconv.Itoa(int(n))), nil
 }
 
-func (s *till) count(_ any, stream grpc.ServerStream) error {
+func (s *shopServer) count(_ any, stream grpc.ServerStream) error {
 	for {
 		in := new(wrapperspb.StringValue)
 		err := stream.RecvMsg(in)
@@ -71,15 +72,15 @@ func (s *till) count(_ any, stream grpc.ServerStream) error {
 	}
 }
 
-func newTill(t *testing.T) (s *till, addr string) {
+func newShopServer(t *testing.T) (s *shopServer, addr string) {
 	t.Helper()
 	l := harness.Listen(t)
-	s = &till{began: make(chan struct{}, 9), goOn: make(chan struct{})}
+	s = &shopServer{started: make(chan struct{}, 9), release: make(chan struct{})}
 	t.Cleanup(s.serve(l).Stop)
 	return s, l.Addr().String()
 }
 
-func (s *till) serve(l net.Listener, options ...grpc.ServerOption) *grpc.Server {
+func (s *shopServer) serve(l net.Listener, options ...grpc.ServerOption) *grpc.Server {
 	server := grpc.NewServer(options...)
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: "shop.Till", HandlerType: (*any)(nil),
@@ -102,45 +103,45 @@ func dialGRPC(t *testing.T, p *harness.Proxy) *grpc.ClientConn {
 	return conn
 }
 
-// A unary call with a key is executed once, and replayed with its trailers.
-func TestFaithfulUnaryGRPC(t *testing.T) {
+// A unary call with a key is executed once and replayed with its trailers.
+func TestGRPCUnaryCallIsReplayed(t *testing.T) {
 	t.Parallel()
-	till, addr := newTill(t)
+	shop, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
 	conn := dialGRPC(t, p)
-	for n, what := range []string{"tea", "too much"} {
+	for n, item := range []string{"tea", "too much"} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
 		for i, mark := range []int{0, 1, 1} {
-			var head, tail metadata.MD
+			var header, trailer metadata.MD
 			out := new(wrapperspb.StringValue)
-			err := conn.Invoke(ctx, "/shop.Till/Pay", wrapperspb.String(what), out, grpc.Header(&head), grpc.Trailer(&tail))
-			if what == "tea" && (err != nil || out.Value != "tea 1") {
-				t.Errorf("response %d: %q, %v", i, out.Value, err)
+			err := conn.Invoke(ctx, "/shop.Till/Pay", wrapperspb.String(item), out, grpc.Header(&header), grpc.Trailer(&trailer))
+			if item == "tea" && (err != nil || out.Value != "tea 1") {
+				t.Errorf("response %d: got %q, %v; want tea 1", i, out.Value, err)
 			}
-			if got := status.Convert(err); what != "tea" && (got.Code() != codes.FailedPrecondition || got.Message() != "the account is empty: 100% ✗") {
-				t.Errorf("response %d: %v", i, err)
+			if got := status.Convert(err); item != "tea" && (got.Code() != codes.FailedPrecondition || got.Message() != "the account is empty: 100% ✗") {
+				t.Errorf("response %d: got %v, want the upstream's FailedPrecondition status", i, err)
 			}
-			both := metadata.Join(head, tail) // a response that is nothing but trailers has them in its head
+			both := metadata.Join(header, trailer) // a trailers-only response carries its trailers in the header frame
 			if len(both.Get("x-head")) != 1 || both.Get("x-tail")[0] != strconv.Itoa(n+1) || both.Get("x-blob-bin")[0] != harness.AllBytes() || len(both.Get("x-idempotent-replay")) != mark {
-				t.Errorf("%s, response %d: head %v, trailers %v", what, i, head, tail)
+				t.Errorf("%s, response %d: unexpected metadata: header %v, trailer %v", item, i, header, trailer)
 			}
 		}
 		err := conn.Invoke(ctx, "/shop.Till/Pay", wrapperspb.String("another"), new(wrapperspb.StringValue))
 		if err == nil {
-			t.Errorf("another call with the key of %q gets a response", what)
+			t.Errorf("reusing the key of %q for a different call succeeded, want an error", item)
 		}
 	}
-	if got := till.paid.Load(); got != 2 {
+	if got := shop.paid.Load(); got != 2 {
 		t.Errorf("%d calls were executed, want 2", got)
 	}
 }
 
-// A client that gives up by cancelling ends its waiting, not the call: its retry finds the
-// response. A deadline ends the call too, for the service hears of it: it is not executed again,
-// and what a retry gets is that it is over, or that nobody knows. (docs/cookbook.md tells it.)
-func TestFaithfulGRPCGivingUp(t *testing.T) {
+// Canceling a call only stops the client from waiting, so a retry gets the response. A deadline is
+// propagated to the upstream and aborts the call there too. That call is not executed again: a
+// retry gets DeadlineExceeded or outcome_unknown. See docs/cookbook.md.
+func TestGRPCCancellationAndDeadline(t *testing.T) {
 	t.Parallel()
-	till, addr := newTill(t)
+	shop, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: `  - {name: pay, path: /shop.Till/Pay, in_flight: wait}`})
 	conn := dialGRPC(t, p)
 	call := func(ctx context.Context) (string, error) {
@@ -149,65 +150,65 @@ func TestFaithfulGRPCGivingUp(t *testing.T) {
 		return out.Value, err
 	}
 
-	late := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
-	short, cancel := context.WithTimeout(late, 6*time.Second)
+	keyCtx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
+	short, cancel := context.WithTimeout(keyCtx, 6*time.Second)
 	defer cancel()
 	if _, err := call(short); status.Code(err) != codes.DeadlineExceeded {
-		t.Errorf("with a deadline: %v", err)
+		t.Errorf("got %v, want DeadlineExceeded", err)
 	}
-	<-till.began
-	if _, err := call(late); status.Code(err) != codes.DeadlineExceeded && !strings.Contains(status.Convert(err).Message(), "outcome_unknown") {
-		t.Errorf("after a deadline: %v", err)
+	<-shop.started
+	if _, err := call(keyCtx); status.Code(err) != codes.DeadlineExceeded && !strings.Contains(status.Convert(err).Message(), "outcome_unknown") {
+		t.Errorf("retry after the deadline: got %v, want DeadlineExceeded or outcome_unknown", err)
 	}
 
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
-	patient, giveUp := context.WithCancel(ctx)
+	cancelable, cancelCall := context.WithCancel(ctx)
 	go func() {
-		<-till.began
-		giveUp()
+		<-shop.started
+		cancelCall()
 	}()
-	if _, err := call(patient); status.Code(err) != codes.Canceled {
-		t.Errorf("cancelled: %v", err)
+	if _, err := call(cancelable); status.Code(err) != codes.Canceled {
+		t.Errorf("got %v, want Canceled", err)
 	}
-	close(till.goOn)
-	if got, err := call(ctx); err != nil || got != "slow 2" || till.paid.Load() != 2 {
-		t.Errorf("after cancelling: %q, %v, %d calls executed", got, err, till.paid.Load())
+	close(shop.release)
+	if got, err := call(ctx); err != nil || got != "slow 2" || shop.paid.Load() != 2 {
+		t.Errorf("retry after cancellation: got %q, %v and %d executions; want slow 2 and 2 executions", got, err, shop.paid.Load())
 	}
 }
 
-// An operator settles a call with an error, and the client's next call ends with it.
-func TestFaithfulGRPCResolved(t *testing.T) {
+// An operator resolves a call with an error status, and the client's retry gets that status.
+func TestGRPCCallResolvedWithError(t *testing.T) {
 	t.Parallel()
-	till, addr := newTill(t)
+	shop, addr := newShopServer(t)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
 	conn := dialGRPC(t, p.Proxy)
 	call := func(ctx context.Context) error {
 		return conn.Invoke(ctx, "/shop.Till/Pay", wrapperspb.String("slow"), new(wrapperspb.StringValue))
 	}
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
-	patient, giveUp := context.WithCancel(ctx)
+	cancelable, cancelCall := context.WithCancel(ctx)
 	go func() {
-		<-till.began
-		giveUp()
+		<-shop.started
+		cancelCall()
 	}()
-	if err := call(patient); status.Code(err) != codes.Canceled {
-		t.Fatalf("cancelled: %v", err)
+	if err := call(cancelable); status.Code(err) != codes.Canceled {
+		t.Fatalf("got %v, want Canceled", err)
 	}
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/keys/resolve", fmt.Sprintf(`{"keys": [{"key_hash": %q}], "force": true,
 		"response": {"status": 200, "header": {"Content-Type": ["application/grpc"], "Grpc-Status": ["6"], "Grpc-Message": ["paid"]}}}`, p.ListKeys(t, "")[0].Hash)), 200, "")
 	if err := call(ctx); status.Code(err) != codes.AlreadyExists || status.Convert(err).Message() != "paid" {
-		t.Errorf("the retry: %v", err)
+		t.Errorf("retry: got %v, want AlreadyExists with the message paid", err)
 	}
-	close(till.goOn)
-	if n := till.paid.Load(); n != 1 {
-		t.Errorf("executed %d times", n)
+	close(shop.release)
+	if n := shop.paid.Load(); n != 1 {
+		t.Errorf("got %d executions, want 1", n)
 	}
 }
 
-// Streams pass in both directions, message by message.
-func TestFaithfulStreamingGRPC(t *testing.T) {
+// Bidirectional streams are forwarded message by message, without buffering.
+func TestGRPCStreaming(t *testing.T) {
 	t.Parallel()
-	till, addr := newTill(t)
+	shop, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", harness.NewKey())
 	ctx, cancel := context.WithTimeout(ctx, harness.Timeout)
@@ -223,26 +224,27 @@ func TestFaithfulStreamingGRPC(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := stream.RecvMsg(out); err != nil || out.Value != "seen "+strconv.Itoa(i) {
-				t.Fatalf("message %d: %q, %v", i, out.Value, err)
+				t.Fatalf("message %d: got %q, %v; want its echo", i, out.Value, err)
 			}
 		}
 		_ = stream.CloseSend()
 		if err := stream.RecvMsg(new(wrapperspb.StringValue)); !errors.Is(err, io.EOF) || stream.Trailer().Get("x-tail")[0] != "end" {
-			t.Errorf("the end: %v, trailers %v", err, stream.Trailer())
+			t.Errorf("end of stream: got %v and trailer %v, want EOF and x-tail: end", err, stream.Trailer())
 		}
 	}
-	if got := till.counted.Load(); got != 40 {
+	if got := shop.counted.Load(); got != 40 {
 		t.Errorf("%d messages arrived, want 40", got)
 	}
 }
 
-// A service that renews its connections, and is replaced by a new one again and again, loses no call.
-func TestFaithfulGRPCOverRenewedConnections(t *testing.T) {
-	l, s := harness.Listen(t).(*net.TCPListener), new(till)
+// No call fails while the upstream recycles its connections with GOAWAY and is restarted
+// repeatedly.
+func TestGRPCSurvivesConnectionRecycling(t *testing.T) {
+	l, s := harness.Listen(t).(*net.TCPListener), new(shopServer)
 	defer l.Close()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	next := func() *grpc.Server {
-		socket, err := l.File() // a new service takes connections before the old one stops
+		socket, err := l.File() // the new server accepts connections before the old one stops
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -253,7 +255,7 @@ func TestFaithfulGRPCOverRenewedConnections(t *testing.T) {
 		}
 		return s.serve(again, grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 100 * time.Millisecond, MaxConnectionAgeGrace: harness.Timeout}))
 	}
-	const calls = 300 // of each client
+	const calls = 300 // per client
 	var clients sync.WaitGroup
 	for range 8 {
 		conn := dialGRPC(t, p)

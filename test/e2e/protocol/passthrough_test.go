@@ -11,8 +11,6 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests are about requests that nothing guards: they pass unchanged.
-
 func TestUnguardedRequestsPassUnchanged(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -27,12 +25,12 @@ func TestUnguardedRequestsPassUnchanged(t *testing.T) {
   - {name: off, path: /off, mode: "off"}
   - {name: elsewhere, path: /elsewhere, host: other.example}`})
 	k := harness.NewKey()
-	doubtful := []string{"Idempotency-Key:", "Idempotency_Key: x", "X-Account: a b"}
+	malformed := []string{"Idempotency-Key:", "Idempotency_Key: x", "X-Account: a b"}
 	for i, req := range []harness.Request{
-		{Method: "GET", Target: "/api/payments", Key: k, Header: doubtful},
+		{Method: "GET", Target: "/api/payments", Key: k, Header: malformed},
 		{Method: "HEAD", Target: "/api/payments", Key: k},
 		{Method: "OPTIONS", Target: "/api/payments", Key: k},
-		{Target: "/api/refunds", Key: k, Header: doubtful, Body: string(make([]byte, 100_000))},
+		{Target: "/api/refunds", Key: k, Header: malformed, Body: string(make([]byte, 100_000))},
 		{Target: "/api/refunds", Key: k},
 		{Target: "/api/payments/7", Key: k},
 		{Target: "/api", Key: k},
@@ -48,21 +46,21 @@ func TestUnguardedRequestsPassUnchanged(t *testing.T) {
 		t.Run(fmt.Sprint(i+1, " ", req.Method, " ", req.Target), func(t *testing.T) {
 			res := p.Send(t, req)
 			if res.Status != 203 || res.Get(harness.ReplayHeader) != "of the upstream" || len(res.Values("Set-Cookie")) != 2 {
-				t.Errorf("the response came as\n%s", res)
+				t.Errorf("got\n%s\nwant the upstream's response unchanged", res)
 			}
 			up.WantExecutions(t, i+1)
 			got := up.Last(t)
 			if got.Target != req.Target || string(got.Body) != req.Body {
-				t.Errorf("the upstream got %q and %d bytes", got.Target, len(got.Body))
+				t.Errorf("upstream got target %q and %d bytes, want %q and %d", got.Target, len(got.Body), req.Target, len(req.Body))
 			}
 			if keys := got.Header.Values("Idempotency-Key"); keys[0] != k {
-				t.Errorf("the upstream got the keys %q", keys)
+				t.Errorf("upstream got keys %q, want %q first", keys, k)
 			}
 		})
 	}
 }
 
-func TestWithoutAKeyAndOptional(t *testing.T) {
+func TestOptionalKey(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `  - {name: payments, path: /pay, missing_header: pass-through, max_request_body: 10}`)
 	req := harness.Request{Body: "longer than ten bytes"}
@@ -74,8 +72,7 @@ func TestWithoutAKeyAndOptional(t *testing.T) {
 	up.WantExecutions(t, 3)
 }
 
-// Neither request nor response is held back.
-func TestUnguardedRequestsStream(t *testing.T) {
+func TestUnguardedResponseIsStreamed(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
@@ -95,16 +92,16 @@ func TestUnguardedRequestsStream(t *testing.T) {
 	}
 	var first [16]byte // the chunk's size line and the first event
 	if _, err := io.ReadFull(c.Reader.Buf, first[:]); err != nil {
-		t.Fatalf("the first event is held back: %v", err)
+		t.Fatalf("reading the first event: %v", err)
 	}
 	if res.Status != 200 || string(first[:]) != "b\r\ndata: one\n\n\r\n" {
-		t.Errorf("got %q", first)
+		t.Errorf("got %q, want a 200 response that starts with the first event", first)
 	}
 	g.Open()
 }
 
-// An upgraded connection lives on when the process is told to end, within the grace.
-func TestUnguardedRequestsUpgrade(t *testing.T) {
+// An upgraded connection keeps working after SIGTERM, for up to shutdown_grace.
+func TestUpgradedConnectionSurvivesDrain(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		conn, rw, err := http.NewResponseController(w).Hijack()
@@ -126,7 +123,7 @@ func TestUnguardedRequestsUpgrade(t *testing.T) {
 		c.Send(t, text)
 		var echo [5]byte
 		if _, err := io.ReadFull(c.Reader.Buf, echo[:]); err != nil || res.Status != 101 || string(echo[:]) != text {
-			t.Errorf("status %d, echo %q, %v", res.Status, echo, err)
+			t.Errorf("got status %d, echo %q, %v; want 101 and %q", res.Status, echo, err, text)
 		}
 		if text == "hello" {
 			p.Terminate()
@@ -137,10 +134,9 @@ func TestUnguardedRequestsUpgrade(t *testing.T) {
 	p.AwaitExit()
 }
 
-// A slow upload and a slow response of an unguarded request have no time limit of ours: they
-// outlast guarded ones that began later. Many at once, because of a race in net/http: a response
-// that begins in the moment in which the last of the request is passed on may end the
-// connection to the upstream.
+// The body and response timeouts don't apply to unguarded requests, which outlast guarded requests
+// that started later. Many clients run concurrently to expose a race in net/http, which may close
+// the upstream connection if the response starts just as the end of the request body is forwarded.
 func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -168,13 +164,14 @@ func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	g.Open()
 	for _, c := range all {
 		if res, err := c.Reader.ReadResponse(half); err != nil || string(res.Body) != "0123456789end" {
-			t.Errorf("the response came as %v, %v", res, err)
+			t.Errorf("got %v, %v; want the complete response", res, err)
 		}
 	}
 	up.WantExecutions(t, clients+1)
 }
 
-// So may the rest of a form whose beginning was searched for the parameters that rules name.
+// The body timeout also doesn't apply to the rest of an unguarded form after the proxy has searched
+// its beginning for route parameters.
 func TestUnguardedFormsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -185,7 +182,7 @@ func TestUnguardedFormsMayBeSlow(t *testing.T) {
 	p.AwaitUploadTimeout(t)
 	c.Send(t, "end")
 	if res, err := c.Reader.ReadResponse(form); err != nil || res.Status != 201 {
-		t.Fatalf("the response came as %v, %v", res, err)
+		t.Fatalf("got %v, %v; want 201", res, err)
 	}
 	up.WantBodyExecutions(t, begin+"end", 1)
 }

@@ -22,8 +22,9 @@ func keyPair(a *harness.CA, file, name string) tls.Certificate {
 	return pair
 }
 
-// secure is a client of HTTPS.
-func secure(t *testing.T, config *tls.Config, h2 bool) *http.Client {
+// newTLSClient returns an HTTPS client that uses only HTTP/2 if h2 is set, and only HTTP/1.1
+// otherwise.
+func newTLSClient(t *testing.T, config *tls.Config, h2 bool) *http.Client {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!h2)
 	protocols.SetHTTP2(h2)
@@ -32,7 +33,7 @@ func secure(t *testing.T, config *tls.Config, h2 bool) *http.Client {
 	return &http.Client{Transport: transport, Timeout: harness.Timeout}
 }
 
-func securePost(t *testing.T, c *http.Client, p *harness.Proxy, key string) (*http.Response, error) {
+func postTLS(t *testing.T, c *http.Client, p *harness.Proxy, key string) (*http.Response, error) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), "POST", "https://"+p.Addr+"/pay", strings.NewReader("x"))
 	if err != nil {
@@ -47,89 +48,89 @@ func securePost(t *testing.T, c *http.Client, p *harness.Proxy, key string) (*ht
 	return res, err
 }
 
-// With certificates the listener speaks HTTP/1.1 and HTTP/2 by ALPN, and no old TLS.
-func TestFaithfulTLSListener(t *testing.T) {
+// The TLS listener negotiates HTTP/1.1 or HTTP/2 with ALPN, and requires TLS 1.2 or later.
+func TestTLSListener(t *testing.T) {
 	t.Parallel()
 	a, up := harness.NewCA(t), harness.NewUpstream(t, harness.Created)
 	p := a.StartProxy(harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}, "")
 	k := harness.NewKey()
 	for i, h2 := range []bool{false, true} {
-		res, err := securePost(t, secure(t, &tls.Config{RootCAs: a.Pool}, h2), p, k)
+		res, err := postTLS(t, newTLSClient(t, &tls.Config{RootCAs: a.Pool}, h2), p, k)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if (res.ProtoMajor == 2) != h2 || res.StatusCode != 201 || (res.Header.Get(harness.ReplayHeader) == "true") != (i > 0) || res.TLS.Version != tls.VersionTLS13 {
-			t.Errorf("over %s: %d, %v", res.Proto, res.StatusCode, res.Header)
+			t.Errorf("unexpected response over %s: status %d, header %v", res.Proto, res.StatusCode, res.Header)
 		}
 	}
 	up.WantExecutions(t, 1)
 	if got := up.Last(t).Header.Get("X-Forwarded-Proto"); got != "https" {
-		t.Errorf("X-Forwarded-Proto %q", got)
+		t.Errorf("got X-Forwarded-Proto %q, want https", got)
 	}
 	p.AddSecrets("protocol-0123456789")
 	if _, err := a.Handshake(p, &tls.Config{NextProtos: []string{"protocol-0123456789"}}); err == nil {
-		t.Error("an unknown protocol was taken")
+		t.Error("handshake with an unknown ALPN protocol succeeded, want an error")
 	}
-	for version, fine := range map[uint16]bool{tls.VersionTLS10: false, tls.VersionTLS11: false, tls.VersionTLS12: true, tls.VersionTLS13: true} {
+	for version, wantOK := range map[uint16]bool{tls.VersionTLS10: false, tls.VersionTLS11: false, tls.VersionTLS12: true, tls.VersionTLS13: true} {
 		_, err := a.Handshake(p, &tls.Config{MinVersion: version, MaxVersion: version})
-		if (err == nil) != fine {
-			t.Errorf("%s: %v", tls.VersionName(version), err)
+		if (err == nil) != wantOK {
+			t.Errorf("%s: got error %v, want success = %v", tls.VersionName(version), err, wantOK)
 		}
 	}
 }
 
-// Clients without a certificate of the right authority reach nothing.
-func TestFaithfulTLSClientCertificates(t *testing.T) {
+// With client_ca_file, clients need a certificate issued by that CA.
+func TestTLSClientCertificates(t *testing.T) {
 	t.Parallel()
-	a, stranger, up := harness.NewCA(t), harness.NewCA(t), harness.NewUpstream(t, harness.Created)
+	a, untrusted, up := harness.NewCA(t), harness.NewCA(t), harness.NewUpstream(t, harness.Created)
 	p := a.StartProxy(harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}, fmt.Sprintf(", client_ca_file: %q", a.File))
-	for name, certs := range map[string][]tls.Certificate{"none": nil, "a stranger's": {keyPair(stranger, "client", "client")}} {
+	for name, certs := range map[string][]tls.Certificate{"none": nil, "untrusted": {keyPair(untrusted, "client", "client")}} {
 		for _, h2 := range []bool{false, true} {
-			if res, err := securePost(t, secure(t, &tls.Config{RootCAs: a.Pool, Certificates: certs}, h2), p, harness.NewKey()); err == nil {
-				t.Errorf("with the certificate %s: %v", name, res)
+			if res, err := postTLS(t, newTLSClient(t, &tls.Config{RootCAs: a.Pool, Certificates: certs}, h2), p, harness.NewKey()); err == nil {
+				t.Errorf("client certificate %s: got %v, want an error", name, res)
 			}
 		}
 	}
 	up.WantExecutions(t, 0)
 	for _, h2 := range []bool{false, true} {
-		res, err := securePost(t, secure(t, &tls.Config{RootCAs: a.Pool, Certificates: []tls.Certificate{keyPair(a, "client", "client")}}, h2), p, harness.NewKey())
+		res, err := postTLS(t, newTLSClient(t, &tls.Config{RootCAs: a.Pool, Certificates: []tls.Certificate{keyPair(a, "client", "client")}}, h2), p, harness.NewKey())
 		if err != nil || res.StatusCode != 201 || (res.ProtoMajor == 2) != h2 {
-			t.Errorf("%v, %v", res, err)
+			t.Errorf("trusted client certificate: got %v, %v; want 201 over the requested protocol", res, err)
 		}
 	}
 	up.WantExecutions(t, 2)
 }
 
-// A renewed certificate is served without a restart, and half of a renewal does no harm.
-func TestFaithfulTLSRenewal(t *testing.T) {
+// A renewed certificate is served without a restart, and a partially written one is ignored.
+func TestTLSCertificateRenewal(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
 	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
-	half, whole := harness.NewCA(t), harness.NewCA(t)
-	p, q := half.StartProxy(s, ""), whole.StartProxy(s, "")
-	shows := func(a *harness.CA, p *harness.Proxy, want string) bool {
+	partial, renewed := harness.NewCA(t), harness.NewCA(t)
+	p, q := partial.StartProxy(s, ""), renewed.StartProxy(s, "")
+	serves := func(a *harness.CA, p *harness.Proxy, want string) bool {
 		name, err := a.Handshake(p, &tls.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return name == want
 	}
-	harness.WriteFile(t, filepath.Join(half.Dir, "server.pem"), "-----BEGIN CERTIFICATE-----\nAAAA")
-	for _, name := range []string{"second", "third"} { // by the third one both have looked at their files
-		whole.Issue("server", name)
-		harness.Eventually(t, "showing the renewed one", func() bool {
-			if !shows(half, p, "first") {
-				t.Fatal("half of a renewal is taken up")
+	harness.WriteFile(t, filepath.Join(partial.Dir, "server.pem"), "-----BEGIN CERTIFICATE-----\nAAAA")
+	for _, name := range []string{"second", "third"} { // by the second renewal, both proxies have checked their files
+		renewed.Issue("server", name)
+		harness.Eventually(t, "serving the renewed certificate", func() bool {
+			if !serves(partial, p, "first") {
+				t.Fatal("a partially written certificate replaced the valid one")
 			}
-			return shows(whole, q, name)
+			return serves(renewed, q, name)
 		})
 	}
-	half.Issue("server", "second")
-	harness.Eventually(t, "showing the renewed one", func() bool { return shows(half, p, "second") })
+	partial.Issue("server", "second")
+	harness.Eventually(t, "serving the renewed certificate", func() bool { return serves(partial, p, "second") })
 }
 
-// secureUpstream speaks HTTPS, and wants a certificate of this authority.
-func secureUpstream(t *testing.T, a *harness.CA, name string) *harness.Upstream {
+// newMTLSUpstream starts an HTTPS upstream that requires a client certificate issued by a.
+func newMTLSUpstream(t *testing.T, a *harness.CA, name string) *harness.Upstream {
 	t.Helper()
 	l := harness.Listen(t)
 	u := &harness.Upstream{Addr: l.Addr().String(), Handler: harness.Created}
@@ -141,37 +142,37 @@ func secureUpstream(t *testing.T, a *harness.CA, name string) *harness.Upstream 
 	return u
 }
 
-// An https upstream is verified, and shown our certificate. If either fails nothing was
-// sent, and the key is free.
-func TestFaithfulTLSUpstream(t *testing.T) {
+// The proxy verifies an HTTPS upstream and presents its own client certificate. If the handshake
+// fails, the request was not sent, so the key is released.
+func TestTLSUpstream(t *testing.T) {
 	t.Parallel()
-	s, a, stranger := harness.RedisStore(t), harness.NewCA(t), harness.NewCA(t)
+	s, a, untrusted := harness.RedisStore(t), harness.NewCA(t), harness.NewCA(t)
 	certFile, keyFile := a.Issue("proxy", "proxy")
-	badCert, badKey := stranger.Issue("proxy", "proxy")
-	up := secureUpstream(t, a, "upstream")
-	tlsOf := func(ca, cert, key string) harness.Config {
+	badCert, badKey := untrusted.Issue("proxy", "proxy")
+	up := newMTLSUpstream(t, a, "upstream")
+	newConfig := func(ca, cert, key string) harness.Config {
 		more := ""
 		if cert != "" {
 			more = fmt.Sprintf(", cert_file: %q, key_file: %q", cert, key)
 		}
 		return harness.Config{Store: s, UpstreamURL: up.URL, Upstream: fmt.Sprintf("tls: {ca_file: %q%s}", ca, more), Routes: harness.PaymentsRoute}
 	}
-	good := harness.Start(t, tlsOf(a.File, certFile, keyFile))
+	good := harness.Start(t, newConfig(a.File, certFile, keyFile))
 	good.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 	good.Send(t, harness.Request{Target: "/other"}).WantFresh(t, 201)
 	up.WantExecutions(t, 2)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	for name, bad := range map[string]harness.Config{
-		"an upstream of another authority": tlsOf(stranger.File, certFile, keyFile),
-		"a certificate of another":         tlsOf(a.File, badCert, badKey),
-		"no certificate":                   tlsOf(a.File, "", ""),
+		"untrusted upstream":           newConfig(untrusted.File, certFile, keyFile),
+		"untrusted client certificate": newConfig(a.File, badCert, badKey),
+		"no client certificate":        newConfig(a.File, "", ""),
 	} {
 		p := harness.Start(t, bad)
 		if got := p.Send(t, req); got.Status != 502 || harness.ParseProblem(got).Code != "upstream_unreachable" {
-			t.Errorf("%s: want 502 upstream_unreachable; the response:\n%s", name, got)
+			t.Errorf("%s: got\n%s\nwant 502 upstream_unreachable", name, got)
 		}
 		if got := p.Send(t, harness.Request{Target: "/other"}); got.Status != 502 {
-			t.Errorf("%s, unguarded:\n%s", name, got)
+			t.Errorf("%s, unguarded: got\n%s\nwant 502", name, got)
 		}
 	}
 	up.WantExecutions(t, 2)

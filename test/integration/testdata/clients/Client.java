@@ -10,7 +10,7 @@ class Client {
         for (int i = 1; i < args.length; i += 2) {
             var type = "application/x-www-form-urlencoded";
             var body = ("item=" + args[i + 1]).getBytes();
-            if (args[i + 1].contains("/")) { // it has no forms of its own
+            if (args[i + 1].contains("/")) { // HttpClient has no built-in multipart support
                 var boundary = java.util.UUID.randomUUID().toString();
                 type = "multipart/form-data; boundary=" + boundary;
                 var form = new ByteArrayOutputStream();

@@ -1,5 +1,5 @@
-# curl.sh OPTIONS URL [KEY ITEM]...: an item with a slash is a file. The options are for the first request:
-# curl 7.88 can't use a connection again with --http2-prior-knowledge.
+# Usage: curl.sh OPTIONS URL [KEY ITEM]... An item that contains a slash is a file. OPTIONS apply only to the
+# first request, because curl 7.88 cannot reuse a connection with --http2-prior-knowledge.
 options=$1 url=$2
 shift 2
 while [ $# -gt 0 ]; do
@@ -7,7 +7,7 @@ while [ $# -gt 0 ]; do
 	*/*) form=(-F "file=@$2") ;;
 	*) form=(-d "item=$2") ;;
 	esac
-	# shellcheck disable=SC2206 # options are words
+	# shellcheck disable=SC2206 # word splitting is intended
 	all+=(--next $options --retry 5 -sS -w '\n= %{http_code} %header{x-idempotent-replay}\n' -H "Idempotency-Key: $1" "${form[@]}" "$url")
 	options=
 	shift 2

@@ -15,4 +15,4 @@ async function main([url, ...args]) {
     );
   }
 }
-main(process.argv.slice(2)).then(process.exit); // it leaves the body of a 409 unread, and the connection open
+main(process.argv.slice(2)).then(process.exit); // the SDK never reads a 409 body, so its connection would keep Node running

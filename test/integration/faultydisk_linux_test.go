@@ -10,17 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A badDisk is a folder on a loop device that can be made to fail: then the disk takes nothing, and
-// the system notices only when it is to sync what it has in memory.
-type badDisk struct {
+// A faultyDisk is a file system on a loop device that can be made to fail. Writes then still reach
+// the page cache, and the error appears only on fsync.
+type faultyDisk struct {
 	t      *testing.T
 	dir    string
 	device int
 }
 
-func newBadDisk(t *testing.T) *badDisk {
+func newFaultyDisk(t *testing.T) *faultyDisk {
 	t.Helper()
-	d := &badDisk{t: t, dir: t.TempDir()}
+	d := &faultyDisk{t: t, dir: t.TempDir()}
 	image := filepath.Join(t.TempDir(), "image")
 	for _, command := range [][]string{
 		{"truncate", "--size=32M", image},
@@ -29,7 +29,7 @@ func newBadDisk(t *testing.T) *badDisk {
 	} {
 		out, err := exec.Command(command[0], command[1:]...).Output()
 		if err != nil {
-			t.Skipf("no disk to break: %s: %v", command[0], err)
+			t.Skipf("cannot create a loop device: %s: %v", command[0], err)
 		}
 		if command[0] != "losetup" {
 			continue
@@ -43,7 +43,7 @@ func newBadDisk(t *testing.T) *badDisk {
 			_ = unix.Close(d.device)
 		})
 		if err := syscall.Mount(device, d.dir, "ext2", 0, ""); err != nil {
-			t.Skipf("no disk to break: mount: %v", err)
+			t.Skipf("cannot mount the loop device: %v", err)
 		}
 		t.Cleanup(func() {
 			if err := syscall.Unmount(d.dir, syscall.MNT_DETACH); err != nil {
@@ -54,12 +54,12 @@ func newBadDisk(t *testing.T) *badDisk {
 	return d
 }
 
-// fail takes all of the disk away but its first block.
-func (d *badDisk) fail() { d.limit(4096) }
+// fail shrinks the device to its first block, so that I/O beyond that block fails.
+func (d *faultyDisk) fail() { d.limit(4096) }
 
-func (d *badDisk) repair() { d.limit(0) }
+func (d *faultyDisk) repair() { d.limit(0) }
 
-func (d *badDisk) limit(size uint64) {
+func (d *faultyDisk) limit(size uint64) {
 	d.t.Helper()
 	info, err := unix.IoctlLoopGetStatus64(d.device)
 	if err == nil {
@@ -71,9 +71,9 @@ func (d *badDisk) limit(size uint64) {
 	}
 }
 
-// forget makes the system read a file from the disk again, even if it takes what it has in memory for
-// written.
-func (d *badDisk) forget(file string) {
+// dropCache evicts file from the page cache. After a failed write, the cache may hold data that is
+// marked as clean but never reached the disk.
+func (d *faultyDisk) dropCache(file string) {
 	d.t.Helper()
 	f, err := os.Open(filepath.Join(d.dir, file))
 	if err == nil {

@@ -11,12 +11,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// These tests speak HTTP/2 without TLS to the proxy, and have upstreams that speak it,
-// or listen on a socket in the file system.
-
-// A client that resets its stream cancels nothing, and the process waits for its request
-// when it ends.
-func TestAnHTTP2ClientThatLeaves(t *testing.T) {
+// Resetting an HTTP/2 stream does not cancel a guarded request, and shutdown waits until its
+// response is recorded.
+func TestHTTP2StreamResetDoesNotCancelRequest(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
@@ -34,13 +31,13 @@ func TestAnHTTP2ClientThatLeaves(t *testing.T) {
 		g.Open()
 		p.AwaitExit()
 		if again := other.Send(t, req); again.Status != 201 || again.Get(harness.ReplayHeader) != "true" {
-			t.Errorf("it was not recorded:\n%s", again)
+			t.Errorf("retry got\n%s\nwant a replayed 201", again)
 		}
 		up.WantExecutions(t, 1)
 	})
 }
 
-func TestAnUpstreamOnASocket(t *testing.T) {
+func TestUnixSocketUpstream(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "up.sock")
 	l, err := net.Listen("unix", socket)
@@ -52,13 +49,12 @@ func TestAnUpstreamOnASocket(t *testing.T) {
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Target: "/pay?a=1", Body: "x"}, 201)
 	up.WantExecutions(t, 1)
 	if got := up.Last(t); got.Target != "/pay?a=1" || got.Host != "service.example" {
-		t.Errorf("the upstream got %s for %s", got.Target, got.Host)
+		t.Errorf("upstream got target %s and host %s, want /pay?a=1 and service.example", got.Target, got.Host)
 	}
 	l.Close()
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"})
 }
 
-// A client may ask before it sends its body.
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
@@ -79,34 +75,34 @@ func TestExpectContinue(t *testing.T) {
 	}
 	first.WantFresh(t, 201)
 	if got := up.Last(t); string(got.Body) != "hello" || got.Header.Get("Expect") != "" {
-		t.Errorf("the upstream got %q and Expect %q", got.Body, got.Header.Get("Expect"))
+		t.Errorf("upstream got body %q and Expect %q, want hello and no Expect", got.Body, got.Header.Get("Expect"))
 	}
 	p.Send(t, harness.Request{Key: k, Body: "hello"}).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 }
 
-// The absolute form of a target is guarded as the other one.
-func TestTheAbsoluteForm(t *testing.T) {
+// A request target in absolute form is guarded like its origin form (RFC 9112, section 3.2).
+func TestAbsoluteFormTarget(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	p.Send(t, harness.Request{Target: "http://service.example/pay?a=1"}).WantRejected(t, 400, "missing_key")
 	req := harness.Request{Target: "http://service.example/pay?a=1", Key: harness.NewKey()}
 	first := p.SendAndReplay(t, req, 201)
 	if got := up.Last(t).Target; got != "/pay?a=1" {
-		t.Errorf("the upstream got %q", got)
+		t.Errorf("upstream got target %q, want /pay?a=1", got)
 	}
 	req.Target = "/pay?a=1"
 	p.Send(t, req).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 }
 
-// OPTIONS * asks about the upstream, not about the proxy.
-func TestOptionsOfTheServer(t *testing.T) {
+// The proxy forwards "OPTIONS *" instead of answering it itself.
+func TestOptionsAsteriskIsForwarded(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
 	p.Send(t, harness.Request{Method: "OPTIONS", Target: "*"}).WantFresh(t, 201)
 	up.WantExecutions(t, 1)
 	if got := up.Last(t).Target; got != "*" {
-		t.Errorf("the upstream got %q", got)
+		t.Errorf("upstream got target %q, want *", got)
 	}
 }
