@@ -1,5 +1,5 @@
-// The development tools, apart from the program's own module so that their
-// dependencies never reach it. Run them by `go tool -modfile=tools/go.mod NAME`.
+// Development tools live in a separate module so that their dependencies stay out of
+// the main module. Run them with `go tool -modfile=tools/go.mod NAME`.
 module idemproxy/tools
 
 go 1.27

@@ -27,7 +27,7 @@ import (
 //	/crash        executes, and raises an unhandled exception
 //	/static/...   the framework's file server
 //
-// To execute is to append a line to the file that the X-Run header names.
+// Executing a request appends a line to the file named by its X-Run header.
 type goApp struct{ executionDir string }
 
 func (a goApp) handler() http.Handler {

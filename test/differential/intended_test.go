@@ -35,7 +35,8 @@ func TestIntendedDifferences(t *testing.T) {
 				check("proxied", d.proxyAddr, s.proxied)
 			})
 		}
-		// net/http does this in the Go server too, so the direct result depends on the server.
+		// net/http also adds this header in the Go upstream, so the direct result depends on the
+		// server.
 		t.Run("Cache-Control added to Pragma", func(t *testing.T) {
 			request := get(require("Cache-Control:no-cache", 400), "Pragma:no-cache")
 			if got := request(d.newClient(t, d.proxyAddr)); got.status != 201 {

@@ -22,8 +22,8 @@ const (
 	clientError = -1 // any 4xx status, where the frameworks disagree
 )
 
-// A scenario must end the same way with and without the proxy. Its status and executions are
-// checked against the direct run, so that a broken scenario cannot pass by failing twice.
+// A scenario must have the same result with and without the proxy. The direct run must match status
+// and executions, so that a broken scenario cannot pass by failing both times.
 type scenario struct {
 	name       string
 	status     int
@@ -31,8 +31,8 @@ type scenario struct {
 	run        step
 }
 
-// TestRecordedOperations also repeats each scenario with the same key, which must return the same
-// response and execute nothing.
+// TestRecordedOperations compares the direct and proxied runs of each scenario, and then repeats it
+// with the same key. The retry must return the same response and execute nothing.
 func TestRecordedOperations(t *testing.T) {
 	scenarios := slices.Concat(redirects(), redirectTargets(), authentication(), retries(), uploads(), requests(), responses())
 	forEachServer(t, func(t *testing.T, d deployment) {
@@ -66,7 +66,7 @@ func (s scenario) compare(t *testing.T, d deployment) (*client, response) {
 	want := s.run(direct)
 	statusOK := want.status == s.status || s.status == clientError && want.status/100 == 4
 	if n := strings.Count(direct.executions(), "\n"); !statusOK || n != s.executions {
-		t.Fatalf("direct run: %d executions and %v, want %d and status %d", n, want, s.executions, s.status)
+		t.Fatalf("direct run: got %d executions and %v, want %d and status %d", n, want, s.executions, s.status)
 	}
 	got := s.run(proxied)
 	if got.String() != want.String() || proxied.executions() != direct.executions() {

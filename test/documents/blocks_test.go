@@ -11,19 +11,19 @@ import (
 	"testing"
 )
 
-// A block is a fenced block of a document.
+// A block is a fenced code block in a Markdown document.
 type block struct {
-	place string // FILE:LINE
-	info  string // all of the info string
-	lang  string // its first word
-	mark  string // the rest: "", "fragment", "untested: WHY" or "elsewhere: make TARGET"
-	text  string // without the indentation of a block in a list
+	pos  string // FILE:LINE
+	info string // the complete info string
+	lang string // first word of info
+	mark string // rest of info: "", "fragment", "untested: REASON" or "elsewhere: make TARGET"
+	text string // contents, with any list indentation removed
 }
 
-var fence = regexp.MustCompile("^( *)(```+)(.*)$")
+var fenceRE = regexp.MustCompile("^( *)(```+)(.*)$")
 
-// blocks are those of a document, in order.
-func blocks(t *testing.T, name string) (found []block) {
+// codeBlocks returns the code blocks of a document, in order.
+func codeBlocks(t *testing.T, name string) (found []block) {
 	t.Helper()
 	content, err := os.ReadFile(filepath.Join(root, name))
 	if err != nil {
@@ -32,11 +32,11 @@ func blocks(t *testing.T, name string) (found []block) {
 	var open *block
 	var indent, ticks string
 	for i, line := range strings.Split(string(content), "\n") {
-		m := fence.FindStringSubmatch(line)
+		m := fenceRE.FindStringSubmatch(line)
 		switch {
 		case open == nil && m != nil:
 			indent, ticks = m[1], m[2]
-			open = &block{place: fmt.Sprintf("%s:%d", name, i+1), info: strings.TrimSpace(m[3])}
+			open = &block{pos: fmt.Sprintf("%s:%d", name, i+1), info: strings.TrimSpace(m[3])}
 			open.lang, open.mark, _ = strings.Cut(open.info, " ")
 		case open != nil && m != nil && m[2] == ticks && m[3] == "":
 			found, open = append(found, *open), nil
@@ -45,55 +45,55 @@ func blocks(t *testing.T, name string) (found []block) {
 		}
 	}
 	if open != nil {
-		t.Errorf("%s: the block has no end", open.place)
+		t.Errorf("%s: unterminated code block", open.pos)
 	}
 	return found
 }
 
-// heading makes the anchor that a link to a heading names.
-func heading(line string) string {
+// headingAnchor returns the URL fragment that links to a Markdown heading.
+func headingAnchor(line string) string {
 	line = regexp.MustCompile(`\[([^]]*)\]\([^)]*\)`).ReplaceAllString(strings.ToLower(strings.TrimLeft(line, "# ")), "$1")
 	return strings.ReplaceAll(regexp.MustCompile(`[^\p{L}\p{N} _-]`).ReplaceAllString(line, ""), " ", "-")
 }
 
-// prose is a document without its blocks.
+// prose returns the text of a document without its code blocks.
 func prose(t *testing.T, name string) string {
 	t.Helper()
 	content, err := os.ReadFile(filepath.Join(root, name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return fenced.ReplaceAllString(string(content), "")
+	return codeBlockRE.ReplaceAllString(string(content), "")
 }
 
 var (
-	fenced   = regexp.MustCompile("(?m)^ *```(?s:.*?)\n *```$")
-	headings = regexp.MustCompile(`(?m)^#+ .*$`)
-	links    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	codeBlockRE = regexp.MustCompile("(?m)^ *```(?s:.*?)\n *```$")
+	headingRE   = regexp.MustCompile(`(?m)^#+ .*$`)
+	linkRE      = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 )
 
-// TestLinks: what a document links to in the repository is there, and so is the heading.
+// TestLinks verifies that relative links point to existing files and headings.
 func TestLinks(t *testing.T) {
 	for _, name := range documents(t) {
-		for _, m := range links.FindAllStringSubmatch(prose(t, name), -1) {
+		for _, m := range linkRE.FindAllStringSubmatch(prose(t, name), -1) {
 			path, anchor, _ := strings.Cut(m[1], "#")
 			if strings.Contains(path, ":") {
-				continue // an address
+				continue // an external URL
 			}
 			to := name
 			if path != "" {
 				to = filepath.Join(filepath.Dir(name), path)
 			}
 			if _, err := os.Stat(filepath.Join(root, to)); err != nil {
-				t.Errorf("%s: the link to %s leads nowhere", name, m[1])
+				t.Errorf("%s: broken link to %s", name, m[1])
 				continue
 			}
 			if anchor == "" {
 				continue
 			}
 			found := false
-			for _, h := range headings.FindAllString(prose(t, to), -1) {
-				found = found || heading(h) == anchor
+			for _, h := range headingRE.FindAllString(prose(t, to), -1) {
+				found = found || headingAnchor(h) == anchor
 			}
 			if !found {
 				t.Errorf("%s: %s has no heading for #%s", name, to, anchor)

@@ -1,4 +1,5 @@
-// Package documents has no code of its own. Its tests run what the documents for people
-// show: commands with the program that `make build` makes, configurations, responses. It
-// imports nothing of the program; CONTRIBUTING.md says how blocks are marked.
+// Package documents tests the examples in the documentation. It runs their commands with the binary
+// from `make build`, validates their configurations, and compares the documented output with the
+// actual output. It imports none of the program's packages. CONTRIBUTING.md explains how code
+// blocks are marked.
 package documents

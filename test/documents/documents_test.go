@@ -21,19 +21,20 @@ import (
 )
 
 var (
-	root string // the repository
-	bin  string // a directory with the program
+	root   string // repository root
+	binDir string // directory that contains the idemproxy binary
 )
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		_ = f.Value.Set("8") // these tests wait more than they compute
+		_ = f.Value.Set("8") // these tests mostly wait rather than compute
 	}
 	os.Exit(run(m))
 }
 
-// run makes the program as people do, and takes a copy: README.md makes it again.
+// run builds idemproxy with `make build` and runs the tests. They use a copy of the binary, because
+// the commands in README.md rebuild the original.
 func run(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "idemproxy-documents-")
 	if err != nil {
@@ -41,9 +42,9 @@ func run(m *testing.M) int {
 		return 1
 	}
 	defer os.RemoveAll(dir)
-	bin = dir
+	binDir = dir
 	if root, err = filepath.Abs("../.."); err == nil && !testing.Short() {
-		build := exec.Command("bash", "-c", `make build && cp bin/idemproxy "$0"`, bin)
+		build := exec.Command("bash", "-c", `make build && cp bin/idemproxy "$0"`, binDir)
 		build.Dir = root
 		var out []byte
 		if out, err = build.CombinedOutput(); err != nil {
@@ -57,13 +58,13 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// documents are those for people.
+// documents returns the paths of the documents to test, relative to the repository root.
 func documents(t *testing.T) []string {
 	t.Helper()
 	names := []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md"}
 	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	if err != nil || len(found) < 8 {
-		t.Fatal(found, err)
+		t.Fatalf("list docs/*.md: got %q, %v; want at least 8 files", found, err)
 	}
 	for _, f := range found {
 		names = append(names, "docs/"+filepath.Base(f))
@@ -71,7 +72,8 @@ func documents(t *testing.T) []string {
 	return names
 }
 
-// untested are all the blocks that are not tried out: a new one must be argued for here.
+// untested lists every block that is exempt from testing, so that a new exemption has to be added
+// deliberately.
 var untested = []string{
 	"ARCHITECTURE.md: text untested: a drawing",
 	"ARCHITECTURE.md: text untested: a drawing",
@@ -81,10 +83,10 @@ var untested = []string{
 	"docs/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }
 
-// before are commands that make what a document takes for granted. What they write into the
-// file key_hash is meant wherever the document shows the hash of a key.
-var before = map[string]string{
-	// A payment that takes long, and what tells its state.
+// setupScripts creates the state that each document assumes but doesn't show. If a script writes
+// the file key_hash, its contents replace the example key hash in the document.
+var setupScripts = map[string]string{
+	// A slow payment that is still in progress, and a control API to inspect it with.
 	"docs/control-api.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-control
 cat >idemproxy.yaml <<END
@@ -97,7 +99,8 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' >slow 2>&1 &
 until idemproxy keys list -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
 `,
-	// Two payments with an unknown outcome, one with the hash and one with the key that is shown.
+	// Two payments with an unknown outcome. The document refers to the first by its key hash and to
+	// the second by its key.
 	"docs/operations.md": `
 cat >idemproxy.yaml <<END
 upstream: {url: "http://127.0.0.1:3000", response_timeout: 100ms}
@@ -123,115 +126,116 @@ idemproxy serve -c idemproxy.yaml
 `,
 }
 
-// TestDocuments reads every document as its reader does: the commands are run, one after the
-// other, the configurations used, the responses compared.
+// TestDocuments follows each document from top to bottom, as a reader would. It runs the commands,
+// applies the configurations and compares the output.
 func TestDocuments(t *testing.T) {
 	testenv.RequireProgram(t, "curl")
 	var skipped []string
 	names := documents(t)
 	for _, name := range names {
-		for _, b := range blocks(t, name) {
+		for _, b := range codeBlocks(t, name) {
 			if strings.HasPrefix(b.mark, "untested: ") {
 				skipped = append(skipped, name+": "+b.info)
-				if err := named(b); err != nil {
-					t.Errorf("%s: %v", b.place, err)
+				if err := checkReferences(b); err != nil {
+					t.Errorf("%s: %v", b.pos, err)
 				}
 			}
 		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			follow(t, name)
+			runDocument(t, name)
 		})
 	}
 	want := slices.Clone(untested)
 	slices.Sort(want)
 	slices.Sort(skipped)
 	if !slices.Equal(skipped, want) {
-		t.Errorf("blocks that are not tried out:\n%s\nwant\n%s", strings.Join(skipped, "\n"), strings.Join(want, "\n"))
+		t.Errorf("got untested blocks\n%s\nwant\n%s", strings.Join(skipped, "\n"), strings.Join(want, "\n"))
 	}
 }
 
-// follow does what a document says.
-func follow(t *testing.T, name string) {
+// runDocument runs the code blocks of a document in a new session.
+func runDocument(t *testing.T, name string) {
 	s := newSession(t)
-	if script := before[name]; script != "" {
-		s.run(block{place: "before " + name, text: script})
+	if script := setupScripts[name]; script != "" {
+		s.run(block{pos: "setup for " + name, text: script})
 		if hash, err := os.ReadFile(filepath.Join(s.dir, "key_hash")); err == nil {
-			s.replace["47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"] = strings.TrimSpace(string(hash))
+			s.replacements["47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"] = strings.TrimSpace(string(hash))
 		}
 	}
-	for _, b := range blocks(t, name) {
+	for _, b := range codeBlocks(t, name) {
 		switch {
 		case strings.HasPrefix(b.mark, "untested: "):
 		case strings.HasPrefix(b.mark, "elsewhere: make "):
-			if err := elsewhere(b); err != nil {
-				t.Errorf("%s: %v", b.place, err)
+			if err := checkElsewhere(b); err != nil {
+				t.Errorf("%s: %v", b.pos, err)
 			}
 		case b.info == "sh":
 			s.run(b)
 		case b.info == "yaml":
 			s.configure(b)
 		case b.info == "yaml fragment":
-			s.fragment(b)
+			s.validateFragment(b)
 		case b.info == "text" || b.info == "json":
 			if !matches(b.text, s.output) || !s.samePayments(b.text, s.output) {
-				t.Errorf("%s: the response is\n%s\nshown is\n%s%s", b.place, s.output, b.text, s.log())
+				t.Errorf("%s: got output\n%s\nwant\n%s%s", b.pos, s.output, b.text, s.proxyLog())
 			}
-		case programs[b.info].with != "":
-			s.program(b)
+		case programs[b.info].command != "":
+			s.runProgram(b)
 		case b.info == "redis":
-			s.redis(b)
+			s.runRedisCommands(b)
 		default:
-			t.Errorf("%s: what is a block marked %q? CONTRIBUTING.md says which there are", b.place, b.info)
+			t.Errorf("%s: unknown info string %q; see CONTRIBUTING.md for the supported ones", b.pos, b.info)
 		}
 	}
 }
 
-// fragment checks a part of a configuration.
-func (s *session) fragment(b block) {
-	whole := b.text
+// validateFragment validates a partial configuration after adding the required sections that it
+// lacks.
+func (s *session) validateFragment(b block) {
+	config := b.text
 	for _, section := range []string{"upstream: {url: \"http://127.0.0.1:3000\"}", "routes: [{name: orders, path: /orders}]"} {
 		key, _, _ := strings.Cut(section, " ")
-		if !regexp.MustCompile(`(?m)^` + key).MatchString(whole) {
-			whole += section + "\n"
+		if !regexp.MustCompile(`(?m)^` + key).MatchString(config) {
+			config += section + "\n"
 		}
 	}
 	file := filepath.Join(s.t.TempDir(), "fragment.yaml")
-	if err := os.WriteFile(file, []byte(s.here(whole)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(s.substitute(config)), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 	s.execute(b, "idemproxy validate "+file, new(strings.Builder))
 }
 
-// programs are languages of whole programs, and what runs them.
-var programs = map[string]struct{ file, with string }{
+// programs maps a code block's language to its source file name and the command that runs it.
+var programs = map[string]struct{ file, command string }{
 	"go":         {"client.go", "go run"},
 	"python":     {"client.py", "python3"},
 	"javascript": {"client.mjs", "node"},
 }
 
-// program runs one; like commands it prints what a following block may show.
-func (s *session) program(b block) {
+// runProgram runs a block that holds a complete program, and saves its output in s.output.
+func (s *session) runProgram(b block) {
 	p := programs[b.info]
-	tool, _, _ := strings.Cut(p.with, " ")
+	tool, _, _ := strings.Cut(p.command, " ")
 	testenv.RequireProgram(s.t, tool)
-	if err := os.WriteFile(filepath.Join(s.dir, p.file), []byte(s.here(b.text)), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(s.dir, p.file), []byte(s.substitute(b.text)), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 	var out strings.Builder
-	script := p.with + " '" + filepath.Join(s.dir, p.file) + "'" // go: with the modules of the repository
+	script := p.command + " '" + filepath.Join(s.dir, p.file) + "'" // go commands run in the repository, so they can use its modules
 	s.execute(b, script, &out)
 	s.output = out.String()
 }
 
-// redis sends commands, each a line, to a Redis.
-func (s *session) redis(b block) {
+// runRedisCommands sends each line of a block to Redis and expects the reply OK.
+func (s *session) runRedisCommands(b block) {
 	conn, err := net.Dial("tcp", "127.0.0.1:"+strconv.Itoa(s.port("6379")))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(patience))
+	_ = conn.SetDeadline(time.Now().Add(commandTimeout))
 	for line := range strings.Lines(b.text) {
 		response := make([]byte, 200)
 		if _, err := fmt.Fprintf(conn, "%s\r\n", strings.TrimSpace(line)); err != nil {
@@ -239,55 +243,55 @@ func (s *session) redis(b block) {
 		}
 		n, err := conn.Read(response)
 		if err != nil || !strings.HasPrefix(string(response[:n]), "+OK") {
-			s.t.Errorf("%s: %s: %s, %v", b.place, line, response[:n], err)
+			s.t.Errorf("%s: command %q: got %q, %v; want +OK", b.pos, line, response[:n], err)
 		}
 	}
 }
 
-// elsewhere checks that a block is one for tools that this test hasn't got, and that what
-// tries it out exists.
-func elsewhere(b block) error {
-	if err := isTarget(strings.TrimPrefix(b.mark, "elsewhere: make ")); err != nil {
+// checkElsewhere verifies that a block marked "elsewhere" can't be run by this package, and that
+// the make target that tests it exists.
+func checkElsewhere(b block) error {
+	if err := checkMakeTarget(strings.TrimPrefix(b.mark, "elsewhere: make ")); err != nil {
 		return err
 	}
 	switch b.lang {
 	case "yaml":
 		if regexp.MustCompile(`(?m)^(upstream|routes|defaults|store):`).MatchString(b.text) {
-			return errors.New("this configuration could be tried out here")
+			return errors.New("an idemproxy configuration can be tested here; remove the elsewhere mark")
 		}
 	case "sh":
 		for line := range strings.Lines(strings.ReplaceAll(b.text, "\\\n", " ")) {
 			words := strings.Fields(line)
-			if len(words) > 0 && words[0] != "#" && !slices.Contains(tools, words[0]) && !strings.HasPrefix(line, "make image ") {
-				return fmt.Errorf("%s could be tried out here", words[0])
+			if len(words) > 0 && words[0] != "#" && !slices.Contains(externalTools, words[0]) && !strings.HasPrefix(line, "make image ") {
+				return fmt.Errorf("command %s can be tested here; remove the elsewhere mark", words[0])
 			}
 		}
 	case "javascript":
 		if !strings.Contains(b.text, "document.") {
-			return errors.New("this program needs no browser, and could be tried out here")
+			return errors.New("the program needs no browser and can be tested here; remove the elsewhere mark")
 		}
 	default:
-		return errors.New("only commands, YAML and programs of pages are tried out elsewhere")
+		return errors.New("only sh, yaml and javascript blocks can be marked elsewhere")
 	}
 	return nil
 }
 
-// tools are those that need more than this test has got.
-var tools = []string{"docker", "helm", "kubectl", "systemctl"}
+// externalTools lists the commands that need infrastructure that these tests don't have.
+var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
 
 var (
-	targets = regexp.MustCompile(`(?m)^make ([a-z0-9-]+)`)
-	files   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|\.ci/)[\w./-]+)`)
+	makeTargetRE = regexp.MustCompile(`(?m)^make ([a-z0-9-]+)`)
+	filePathRE   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|\.ci/)[\w./-]+)`)
 )
 
-// named checks that what an untested block names exists.
-func named(b block) error {
-	for _, m := range targets.FindAllStringSubmatch(b.text, -1) {
-		if err := isTarget(m[1]); err != nil {
+// checkReferences verifies that the make targets and files that an untested block mentions exist.
+func checkReferences(b block) error {
+	for _, m := range makeTargetRE.FindAllStringSubmatch(b.text, -1) {
+		if err := checkMakeTarget(m[1]); err != nil {
 			return err
 		}
 	}
-	for _, m := range files.FindAllStringSubmatch(b.text, -1) {
+	for _, m := range filePathRE.FindAllStringSubmatch(b.text, -1) {
 		if _, err := os.Stat(filepath.Join(root, m[1])); err != nil {
 			return err
 		}
@@ -295,7 +299,7 @@ func named(b block) error {
 	return nil
 }
 
-func isTarget(target string) error {
+func checkMakeTarget(target string) error {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	if err != nil {
 		return err
@@ -306,11 +310,11 @@ func isTarget(target string) error {
 	return nil
 }
 
-// TestMarks: a block doesn't escape by its mark.
-func TestMarks(t *testing.T) {
+// TestBlockMarks verifies that a mark can't exempt a testable block or hide a stale reference.
+func TestBlockMarks(t *testing.T) {
 	for _, test := range []struct {
 		mark, text string
-		fine       bool
+		valid      bool
 	}{
 		{"sh elsewhere: make test", "docker run x \\\n  --rm\nkubectl get pods\n", true},
 		{"sh elsewhere: make nothing", "docker run x\n", false},
@@ -323,14 +327,14 @@ func TestMarks(t *testing.T) {
 	} {
 		b := block{info: test.mark, text: test.text}
 		b.lang, b.mark, _ = strings.Cut(b.info, " ")
-		if err := elsewhere(b); (err == nil) != test.fine {
-			t.Errorf("%s, %q: %v", test.mark, test.text, err)
+		if err := checkElsewhere(b); (err == nil) != test.valid {
+			t.Errorf("%s, %q: got error %v, want valid = %t", test.mark, test.text, err, test.valid)
 		}
 	}
-	if err := named(block{text: "make nothing\n"}); err == nil {
-		t.Error("a target that isn't there is let pass")
+	if err := checkReferences(block{text: "make nothing\n"}); err == nil {
+		t.Error("got no error for a missing make target")
 	}
-	if err := named(block{text: "bash scripts/nothing.sh\n"}); err == nil {
-		t.Error("a script that isn't there is let pass")
+	if err := checkReferences(block{text: "bash scripts/nothing.sh\n"}); err == nil {
+		t.Error("got no error for a missing script")
 	}
 }

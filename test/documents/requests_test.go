@@ -10,25 +10,26 @@ import (
 	"testing"
 )
 
-// TestRequestsOfScripts: what scripts/docker-e2e.sh sends is what README.md's reader sends, in this order.
-func TestRequestsOfScripts(t *testing.T) {
+// TestDemoRequestsMatchReadme verifies that README.md shows the requests that scripts/docker-e2e.sh
+// sends, in the same order.
+func TestDemoRequestsMatchReadme(t *testing.T) {
 	const file = "scripts/demo-requests.txt"
 	requests, err := os.ReadFile(filepath.Join(root, file))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var shown []string
-	for _, b := range blocks(t, "README.md") {
+	var documented []string
+	for _, b := range codeBlocks(t, "README.md") {
 		if b.lang == "sh" {
-			// How curl shows the response is no part of the request.
-			shown = append(shown, strings.Split(strings.ReplaceAll(b.text, "curl -i ", "curl "), "\n")...)
+			// The -i flag affects only curl's output, not the request.
+			documented = append(documented, strings.Split(strings.ReplaceAll(b.text, "curl -i ", "curl "), "\n")...)
 		}
 	}
 	for line := range strings.Lines(string(requests)) {
-		i := slices.Index(shown, strings.TrimSpace(line))
+		i := slices.Index(documented, strings.TrimSpace(line))
 		if i < 0 {
-			t.Fatalf("README.md has no such command (any more), or not in this order; make %s the same:\n%s", file, line)
+			t.Fatalf("command is missing from README.md or out of order; update %s to match:\n%s", file, line)
 		}
-		shown = shown[i+1:]
+		documented = documented[i+1:]
 	}
 }

@@ -21,30 +21,31 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// What should take a moment, and what compiles, on a machine that may be busy.
+// Timeouts for ordinary commands and for commands that compile code. They are generous so that the
+// tests pass on a busy machine.
 const (
-	patience = time.Minute
-	building = 10 * time.Minute
+	commandTimeout = time.Minute
+	buildTimeout   = 10 * time.Minute
 )
 
-// A session is a reader who does what a document says, from its beginning to its end, in a
-// directory that has bin/idemproxy and configs.
+// A session runs the code blocks of one document, in a temporary directory that contains
+// bin/idemproxy and configs.
 type session struct {
-	t        *testing.T
-	dir      string
-	ports    map[string]int    // a port in the document → the one that is used
-	replace  map[string]string // more that is written otherwise than in the document
-	payments map[string]string // a payment in the document → the real one
-	output   string            // what the last commands printed
-	server   *service          // has port 8080
-	serve    string            // its command, if it has a configuration
-	others   []*service
+	t            *testing.T
+	dir          string
+	ports        map[string]int    // maps documented ports to actual ports
+	replacements map[string]string // other substitutions to apply to the document's text
+	payments     map[string]string // maps documented payment IDs to actual IDs
+	output       string            // output of the most recent block
+	proxy        *process          // the proxy on documented port 8080
+	serveCommand string            // the proxy's command line, if it uses idemproxy.yaml
+	others       []*process
 }
 
 func newSession(t *testing.T) *session {
 	s := &session{t: t, dir: t.TempDir(), ports: map[string]int{}, payments: map[string]string{}}
-	s.replace = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/", "systemctl restart shop": "true"}
-	for name, to := range map[string]string{"bin": bin, "configs": filepath.Join(root, "configs")} {
+	s.replacements = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/", "systemctl restart shop": "true"}
+	for name, to := range map[string]string{"bin": binDir, "configs": filepath.Join(root, "configs")} {
 		if err := os.Symlink(to, filepath.Join(s.dir, name)); err != nil {
 			t.Fatal(err)
 		}
@@ -52,33 +53,33 @@ func newSession(t *testing.T) *session {
 	if err := os.Mkdir(filepath.Join(s.dir, "secrets"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// On a terminal, as a reader has one, curl shows no progress.
+	// Hide curl's progress meter, which a reader wouldn't see on a terminal.
 	if err := os.WriteFile(filepath.Join(s.dir, ".curlrc"), []byte("no-progress-meter\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		for _, o := range append(s.others, s.server) {
+		for _, o := range append(s.others, s.proxy) {
 			o.stop()
 		}
 	})
 	return s
 }
 
-var address = regexp.MustCompile(`((?:127\.0\.0\.1|localhost|["' ]):)(\d{4,5})\b`)
+var addressRE = regexp.MustCompile(`((?:127\.0\.0\.1|localhost|["' ]):)(\d{4,5})\b`)
 
-// here is a text of the document with the ports and paths of this session.
-func (s *session) here(text string) string {
-	for from, to := range s.replace {
+// substitute replaces the ports and paths in text with the session's own.
+func (s *session) substitute(text string) string {
+	for from, to := range s.replacements {
 		text = strings.ReplaceAll(text, from, to)
 	}
-	return address.ReplaceAllStringFunc(text, func(found string) string {
-		m := address.FindStringSubmatch(found)
+	return addressRE.ReplaceAllStringFunc(text, func(found string) string {
+		m := addressRE.FindStringSubmatch(found)
 		return m[1] + strconv.Itoa(s.port(m[2]))
 	})
 }
 
-// port is the one that stands for a port of the document. Services are started when they
-// are named: Redis on 6379, an application on 8000, a gRPC service on 50051.
+// port returns the actual port for a documented one. The first use of certain ports starts a
+// server: Redis for 6379, an HTTP upstream for 8000 and a gRPC upstream for 50051.
 func (s *session) port(number string) int {
 	if s.ports[number] == 0 {
 		s.ports[number] = testenv.FreePort()
@@ -86,9 +87,9 @@ func (s *session) port(number string) int {
 		case "6379":
 			s.startRedis(s.ports[number])
 		case "8000":
-			serveNumbers(s.t, s.ports[number])
+			startHTTPUpstream(s.t, s.ports[number])
 		case "50051":
-			serveTill(s.t, s.ports[number])
+			startGRPCUpstream(s.t, s.ports[number])
 		}
 	}
 	return s.ports[number]
@@ -106,12 +107,12 @@ func (s *session) startRedis(port int) {
 	}
 }
 
-// command is a command line of the document, as bash reads it.
+// command returns a command that runs line with bash in the session's directory.
 func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", line)
 	cmd.Dir = s.dir
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "IDEMPROXY_") })
-	// What a configuration doesn't say would be the ports that documents name.
+	// Override the default listen addresses, which are the documented ports.
 	cmd.Env = append(cmd.Env, "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "NO_COLOR=1", "CURL_HOME="+s.dir,
 		"IDEMPROXY_SERVER_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("8080")),
 		"IDEMPROXY_ADMIN_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("9090")),
@@ -123,29 +124,29 @@ func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 }
 
 var (
-	serving  = regexp.MustCompile(`^(make run$|(?:bin/)?idemproxy (?:serve|demo)\b)`)
-	ofTheAPI = regexp.MustCompile(`--api 127\.0\.0\.1:(\d+)`)
-	listens  = regexp.MustCompile(`--listen 127\.0\.0\.1:(\d+)`)
+	serverCommandRE = regexp.MustCompile(`^(make run$|(?:bin/)?idemproxy (?:serve|demo)\b)`)
+	apiFlagRE       = regexp.MustCompile(`--api 127\.0\.0\.1:(\d+)`)
+	listenFlagRE    = regexp.MustCompile(`--listen 127\.0\.0\.1:(\d+)`)
 )
 
-// run does a block of commands. Those that serve go on in the background; s.output is what
-// the others print, or, if there are none, what the last one that serves has printed so far.
+// run runs a block of shell commands, starting servers in the background. It sets s.output to the
+// output of the foreground commands or, if that is empty, to the last server's output so far.
 func (s *session) run(b block) {
-	var now, rest strings.Builder
-	var started *service
-	for line := range strings.Lines(s.here(b.text)) {
+	var output, pending strings.Builder
+	var started *process
+	for line := range strings.Lines(s.substitute(b.text)) {
 		trimmed, _, _ := strings.Cut(line, " #")
 		trimmed = strings.TrimSpace(trimmed)
-		if !serving.MatchString(trimmed) {
-			rest.WriteString(line)
+		if !serverCommandRE.MatchString(trimmed) {
+			pending.WriteString(line)
 			continue
 		}
-		s.execute(b, rest.String(), &now)
-		rest.Reset()
+		s.execute(b, pending.String(), &output)
+		pending.Reset()
 		started = s.background(trimmed)
 	}
-	s.execute(b, rest.String(), &now)
-	if s.output = now.String(); s.output == "" && started != nil {
+	s.execute(b, pending.String(), &output)
+	if s.output = output.String(); s.output == "" && started != nil {
 		s.output = started.out.String()
 	}
 }
@@ -154,149 +155,149 @@ func (s *session) execute(b block, script string, out *strings.Builder) {
 	if strings.TrimSpace(script) == "" {
 		return
 	}
-	limit := patience
-	if regexp.MustCompile(`(?m)^(make|go) `).MatchString(script) { // of the repository
-		script, limit = "cd '"+root+"'\n"+script, building
+	timeout := commandTimeout
+	if regexp.MustCompile(`(?m)^(make|go) `).MatchString(script) { // make and go run in the repository root
+		script, timeout = "cd '"+root+"'\n"+script, buildTimeout
 	}
-	ctx, cancel := context.WithTimeout(s.t.Context(), limit)
+	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
 	defer cancel()
 	cmd := s.command(ctx, script)
-	var both bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &both, &both
+	var combined bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &combined, &combined
 	err := cmd.Run()
-	out.WriteString(both.String())
+	out.WriteString(combined.String())
 	if err != nil {
-		s.t.Errorf("%s: %v\n%s%s%s", b.place, err, script, both.String(), s.log())
+		s.t.Errorf("%s: %v\n%s%s%s", b.pos, err, script, combined.String(), s.proxyLog())
 	}
 }
 
-// log is what the proxy has said, for the one who looks for a fault.
-func (s *session) log() string {
-	if s.server == nil {
+// proxyLog returns the end of the proxy's log, for use in failure messages.
+func (s *session) proxyLog() string {
+	if s.proxy == nil {
 		return ""
 	}
-	said := s.server.out.String()
-	return "\nthe proxy, at the end:\n" + said[max(0, len(said)-1000):]
+	log := s.proxy.out.String()
+	return "\nend of the proxy's log:\n" + log[max(0, len(log)-1000):]
 }
 
-// background starts a command that serves. One on the proxy's port takes the place of the
-// one before.
-func (s *session) background(line string) *service {
-	if m := ofTheAPI.FindStringSubmatch(line); m != nil {
+// background starts a server command. A server on the proxy's port replaces the previous one.
+func (s *session) background(line string) *process {
+	if m := apiFlagRE.FindStringSubmatch(line); m != nil {
 		port, _ := strconv.Atoi(m[1])
 		o := s.start(line, port)
 		s.others = append(s.others, o)
 		return o
 	}
 	if line == "make run" {
-		s.server = s.start("cd '"+root+"'; "+line, 0)
-		s.ports["8080"] = s.server.port
-		return s.server
+		s.proxy = s.start("cd '"+root+"'; "+line, 0)
+		s.ports["8080"] = s.proxy.port
+		return s.proxy
 	}
 	port := s.port("8080")
-	if m := listens.FindStringSubmatch(line); m != nil {
-		if other, _ := strconv.Atoi(m[1]); other != port { // a second replica
+	if m := listenFlagRE.FindStringSubmatch(line); m != nil {
+		if other, _ := strconv.Atoi(m[1]); other != port { // a second proxy instance
 			o := s.start(line, other)
 			s.others = append(s.others, o)
 			return o
 		}
 	}
-	s.server.stop()
-	if s.server != nil && strings.Contains(s.server.line, "make run") {
-		delete(s.ports, "8080") // it chose the port itself
+	s.proxy.stop()
+	if s.proxy != nil && strings.Contains(s.proxy.line, "make run") {
+		delete(s.ports, "8080") // make run chose its own port
 		port = s.port("8080")
 	}
-	s.server = s.start(line, port)
-	if s.serve = ""; strings.Contains(line, "idemproxy.yaml") {
-		s.serve = line
+	s.proxy = s.start(line, port)
+	if s.serveCommand = ""; strings.Contains(line, "idemproxy.yaml") {
+		s.serveCommand = line
 	}
-	return s.server
+	return s.proxy
 }
 
-// configure makes a block the configuration idemproxy.yaml. A proxy that runs with it is
-// started again.
+// configure saves a block as idemproxy.yaml, validates it, and restarts the proxy if it uses that
+// file.
 func (s *session) configure(b block) {
 	file := filepath.Join(s.dir, "idemproxy.yaml")
-	if err := os.WriteFile(file, []byte(s.here(b.text)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(s.substitute(b.text)), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 	s.execute(b, "idemproxy validate idemproxy.yaml", new(strings.Builder))
-	if s.serve != "" {
-		s.background(s.serve)
+	if s.serveCommand != "" {
+		s.background(s.serveCommand)
 	}
 }
 
-// A service is a command that runs until it is stopped.
-type service struct {
+// A process is a background command that runs until it is stopped.
+type process struct {
 	line string
 	port int
 	cmd  *exec.Cmd
-	out  *lines
+	out  *syncBuffer
 	done chan error
 }
 
-// start waits until the port is listened on; port 0 is one that `idemproxy demo` tells.
-func (s *session) start(line string, port int) *service {
+// start runs line in the background and waits until it listens on port. If port is 0, start reads
+// the port from the output of `idemproxy demo`.
+func (s *session) start(line string, port int) *process {
 	s.t.Helper()
-	// Not by s.t.Context: that ends before the cleanup, which stops it in order.
-	v := &service{line: line, port: port, cmd: s.command(context.Background(), "exec "+line), out: &lines{}, done: make(chan error, 1)}
-	limit := patience
+	// Don't use s.t.Context, which is canceled before the cleanup can stop the process gracefully.
+	p := &process{line: line, port: port, cmd: s.command(context.Background(), "exec "+line), out: &syncBuffer{}, done: make(chan error, 1)}
+	timeout := commandTimeout
 	if port == 0 {
-		v.cmd, limit = s.command(context.Background(), line), building
+		p.cmd, timeout = s.command(context.Background(), line), buildTimeout
 	}
-	v.cmd.Stdout, v.cmd.Stderr = v.out, v.out
-	if err := v.cmd.Start(); err != nil {
+	p.cmd.Stdout, p.cmd.Stderr = p.out, p.out
+	if err := p.cmd.Start(); err != nil {
 		s.t.Fatal(err)
 	}
-	go func() { v.done <- v.cmd.Wait() }()
-	for end := time.Now().Add(limit); time.Now().Before(end) && len(v.done) == 0; time.Sleep(20 * time.Millisecond) {
-		if m := told.FindStringSubmatch(v.out.String()); port == 0 && m != nil {
-			v.port, _ = strconv.Atoi(m[1])
-			return v
+	go func() { p.done <- p.cmd.Wait() }()
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline) && len(p.done) == 0; time.Sleep(20 * time.Millisecond) {
+		if m := demoBannerRE.FindStringSubmatch(p.out.String()); port == 0 && m != nil {
+			p.port, _ = strconv.Atoi(m[1])
+			return p
 		}
 		if port == 0 {
 			continue
 		}
 		if c, err := net.Dial("tcp", "127.0.0.1:"+strconv.Itoa(port)); err == nil {
 			c.Close()
-			return v
+			return p
 		}
 	}
-	v.stop()
-	s.t.Fatalf("%s does not listen on port %d:\n%s", line, port, v.out)
+	p.stop()
+	s.t.Fatalf("%s is not listening on port %d:\n%s", line, port, p.out)
 	return nil
 }
 
-var told = regexp.MustCompile(`(?s)the proxy +http://127\.0\.0\.1:(\d+).*Ctrl-C ends it`)
+var demoBannerRE = regexp.MustCompile(`(?s)the proxy +http://127\.0\.0\.1:(\d+).*Ctrl-C ends it`)
 
-func (v *service) stop() {
-	if v == nil || v.cmd == nil {
+func (p *process) stop() {
+	if p == nil || p.cmd == nil {
 		return
 	}
-	_ = syscall.Kill(-v.cmd.Process.Pid, syscall.SIGTERM)
+	_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGTERM)
 	select {
-	case <-v.done:
-	case <-time.After(5 * time.Second): // a request may still run
-		_ = syscall.Kill(-v.cmd.Process.Pid, syscall.SIGKILL)
-		<-v.done
+	case <-p.done:
+	case <-time.After(5 * time.Second): // a request may still be in flight
+		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
+		<-p.done
 	}
-	v.cmd = nil
+	p.cmd = nil
 }
 
-// lines can be read while they are written.
-type lines struct {
-	mu sync.Mutex
-	b  bytes.Buffer
+// syncBuffer is a buffer that is safe for concurrent use.
+type syncBuffer struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.Write(p)
 }
 
-func (l *lines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.String()
 }

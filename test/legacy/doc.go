@@ -1,6 +1,7 @@
-// Package legacy has no code of its own. Its tests run the program in front of the application servers
-// that people have, with Debian's packages and defaults, and count what each server executed.
+// Package legacy tests idemproxy in front of widely used application servers, and counts the
+// requests that each server executes. The servers come from Debian's packages and use their default
+// settings.
 //
-//	go test ./test/legacy         the servers of make test
-//	go test ./test/legacy -all    those of make test-legacy
+//	go test ./test/legacy         # Apache and uWSGI only
+//	go test ./test/legacy -all    # all servers, with restarts (make test-legacy)
 package legacy

@@ -38,12 +38,13 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// In normal running every payment is made once, at the first try, and its retry gets the same response.
+// TestServers verifies that, in normal operation, every payment succeeds on the first attempt and
+// is executed once, and that its retry gets the same response.
 func TestServers(t *testing.T) {
 	for _, server := range servers {
 		t.Run(server.name, func(t *testing.T) {
 			if !server.always && !*all {
-				t.Skip("only with -all")
+				t.Skip("requires -all")
 			}
 			t.Parallel()
 			s := server.run(t)
@@ -52,15 +53,15 @@ func TestServers(t *testing.T) {
 					break
 				}
 				t.Run(fmt.Sprint("keep_alive ", keepAlive), func(t *testing.T) {
-					c := newClients(t, s, keepAlive)
+					c := newLoadGenerator(t, s, keepAlive)
 					for _, clients := range []int{1, 8} {
 						if r := c.pay(clients, 500); r != (result{paid: 500}) {
-							t.Errorf("%d clients: %+v, want all paid at the first try", clients, r)
+							t.Errorf("%d clients: got %+v, want all paid on the first attempt", clients, r)
 						}
 					}
 					c.payUnguarded(200)
 					if *all {
-						restart(t, c, keepAlive)
+						testRestarts(t, c, keepAlive)
 					}
 				})
 			}
@@ -68,9 +69,10 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// restart restarts the service under load. That may cost keys, but nothing is paid twice.
-func restart(t *testing.T, c *clients, keepAlive bool) {
-	s := c.service
+// testRestarts restarts the upstream under load. A restart may leave keys with an unknown outcome,
+// but no payment may be executed twice.
+func testRestarts(t *testing.T, c *loadGenerator, keepAlive bool) {
+	s := c.upstream
 	if s.processes[0].restart != 0 {
 		r := c.payDuring(func(wait func()) {
 			for range 3 {
@@ -79,8 +81,8 @@ func restart(t *testing.T, c *clients, keepAlive bool) {
 			}
 		})
 		t.Logf("graceful restarts: %+v", r)
-		if s.graceful && !keepAlive && r.burnt+r.unknown > 0 {
-			t.Error("graceful restarts cost keys")
+		if s.graceful && !keepAlive && r.blocked+r.unknown > 0 {
+			t.Errorf("got %d rejected keys after graceful restarts, want 0", r.blocked+r.unknown)
 		}
 	}
 	r := c.payDuring(func(wait func()) {

@@ -19,28 +19,28 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// patience bounds every wait: long, so that a busy machine fails no test.
-const patience = time.Minute
+// timeout limits every wait. It is generous so that the tests pass on a busy machine.
+const timeout = time.Minute
 
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !condition(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("%v later: not %s", patience, what)
+	for deadline := time.Now().Add(timeout); !condition(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out after %v waiting for %s", timeout, what)
 		}
 	}
 }
 
-// A child is a running process, which leads a group of its own.
+// A child is a running process in its own process group.
 type child struct {
 	*exec.Cmd
-	log   bytes.Buffer // complete when it has ended
-	ended chan struct{}
+	log    bytes.Buffer // safe to read once the process has exited
+	exited chan struct{}
 }
 
 func start(t *testing.T, command string, environment ...string) *child {
 	t.Helper()
-	c := &child{Cmd: exec.Command("sh", "-c", "exec "+command), ended: make(chan struct{})}
+	c := &child{Cmd: exec.Command("sh", "-c", "exec "+command), exited: make(chan struct{})}
 	c.Stdout, c.Stderr, c.WaitDelay = &c.log, &c.log, time.Second
 	c.Env = append(os.Environ(), environment...)
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
@@ -49,24 +49,24 @@ func start(t *testing.T, command string, environment ...string) *child {
 	}
 	go func() {
 		_ = c.Wait()
-		close(c.ended)
+		close(c.exited)
 	}()
 	return c
 }
 
-// stop ends the process, and what it has started.
+// stop signals the process and waits for it to exit, and then kills its process group.
 func (c *child) stop(signal syscall.Signal) {
 	_ = c.Process.Signal(signal)
 	select {
-	case <-c.ended:
-	case <-time.After(10 * time.Second): // as Docker does
+	case <-c.exited:
+	case <-time.After(10 * time.Second): // Docker's default grace period
 	}
 	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL)
-	<-c.ended
+	<-c.exited
 }
 
-// A service is a running server.
-type service struct {
+// An upstream is a running application server.
+type upstream struct {
 	server
 	t        *testing.T
 	dir      string
@@ -75,9 +75,9 @@ type service struct {
 	replacer *strings.Replacer
 }
 
-func (s server) run(t *testing.T) *service {
+func (s server) run(t *testing.T) *upstream {
 	t.Helper()
-	testenv.RequireProgram(t, s.needs)
+	testenv.RequireProgram(t, s.requires)
 	dir := t.TempDir()
 	root, err := filepath.Abs("../../.cache/services/root") // see scripts/services.sh
 	if err != nil {
@@ -87,27 +87,27 @@ func (s server) run(t *testing.T) *service {
 		root = ""
 	}
 	port := strconv.Itoa(testenv.FreePort())
-	v := &service{server: s, t: t, dir: dir, addr: "127.0.0.1:" + port}
-	v.replacer = strings.NewReplacer("{dir}", dir, "{port}", port, "{root}", root)
+	u := &upstream{server: s, t: t, dir: dir, addr: "127.0.0.1:" + port}
+	u.replacer = strings.NewReplacer("{dir}", dir, "{port}", port, "{root}", root)
 	s.files["executed"] = ""
 	for name, content := range s.files {
 		name = filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(name, []byte(v.replacer.Replace(content)), 0o644); err != nil {
+		if err := os.WriteFile(name, []byte(u.replacer.Replace(content)), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// Some servers give up root.
+	// Some servers drop root privileges and still need access to these files.
 	for name, mode := range map[string]os.FileMode{filepath.Dir(dir): 0o755, dir: 0o777, dir + "/executed": 0o666} {
 		if err := os.Chmod(name, mode); err != nil {
 			t.Fatal(err)
 		}
 	}
-	t.Cleanup(v.stop)
-	v.start()
-	return v
+	t.Cleanup(u.stop)
+	u.start()
+	return u
 }
 
 func exists(name string) bool {
@@ -115,21 +115,21 @@ func exists(name string) bool {
 	return err == nil
 }
 
-// start starts the processes, and waits until the application responds.
-func (s *service) start() {
-	s.t.Helper()
-	for _, p := range s.processes {
-		s.children = append(s.children, start(s.t, s.replacer.Replace(p.command), "PATH="+os.Getenv("PATH")+":/usr/sbin"))
+// start starts the server's processes and waits until the application responds.
+func (u *upstream) start() {
+	u.t.Helper()
+	for _, p := range u.processes {
+		u.children = append(u.children, start(u.t, u.replacer.Replace(p.command), "PATH="+os.Getenv("PATH")+":/usr/sbin"))
 	}
-	eventually(s.t, "ready: "+s.name, func() bool {
-		for _, c := range s.children {
+	eventually(u.t, u.name+" to be ready", func() bool {
+		for _, c := range u.children {
 			select {
-			case <-c.ended:
-				s.t.Fatalf("%s has ended: %v\n%s", s.name, c.ProcessState, &c.log)
+			case <-c.exited:
+				u.t.Fatalf("%s exited unexpectedly: %v\n%s", u.name, c.ProcessState, &c.log)
 			default:
 			}
 		}
-		res, err := http.Get("http://" + s.addr + s.path + "?ready")
+		res, err := http.Get("http://" + u.addr + u.path + "?ready")
 		if err != nil {
 			return false
 		}
@@ -138,27 +138,27 @@ func (s *service) start() {
 	})
 }
 
-// stop stops the processes gracefully, the one that listens first.
-func (s *service) stop() {
-	for i, c := range slices.Backward(s.children) {
-		c.stop(s.processes[i].stop)
+// stop stops the processes gracefully, starting with the one that accepts connections.
+func (u *upstream) stop() {
+	for i, c := range slices.Backward(u.children) {
+		c.stop(u.processes[i].stop)
 	}
-	s.children = nil
+	u.children = nil
 }
 
-// restart makes the processes restart gracefully.
-func (s *service) restart() {
-	for i, c := range s.children {
-		_ = c.Process.Signal(s.processes[i].restart)
+// restart signals the processes to restart gracefully.
+func (u *upstream) restart() {
+	for i, c := range u.children {
+		_ = c.Process.Signal(u.processes[i].restart)
 	}
 }
 
-// executions counts what the application executed, by its query.
-func (s *service) executions() map[string]int {
-	s.t.Helper()
-	executed, err := os.ReadFile(s.dir + "/executed")
+// executions returns the number of times that the application executed each query string.
+func (u *upstream) executions() map[string]int {
+	u.t.Helper()
+	executed, err := os.ReadFile(u.dir + "/executed")
 	if err != nil {
-		s.t.Fatal(err)
+		u.t.Fatal(err)
 	}
 	count := map[string]int{}
 	for line := range strings.Lines(string(executed)) {
@@ -167,20 +167,20 @@ func (s *service) executions() map[string]int {
 	return count
 }
 
-// proxy starts the program in front of a service, and returns its address.
-func (s *service) proxy(t *testing.T, keepAlive bool) (addr string) {
+// startProxy starts idemproxy in front of the upstream and returns its address.
+func (u *upstream) startProxy(t *testing.T, keepAlive bool) (addr string) {
 	t.Helper()
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
-	p := start(t, program+" serve --upstream http://"+s.addr, "GORACE=atexit_sleep_ms=0",
+	p := start(t, program+" serve --upstream http://"+u.addr, "GORACE=atexit_sleep_ms=0",
 		"IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
 	t.Cleanup(func() {
 		p.stop(syscall.SIGTERM)
 		if code := p.ProcessState.ExitCode(); code != 0 || t.Failed() || bytes.Contains(p.log.Bytes(), []byte("DATA RACE")) {
 			log := p.log.String()
-			t.Errorf("the proxy ended with %v\n%s", p.ProcessState, log[max(0, len(log)-4000):])
+			t.Errorf("the proxy exited with %v\n%s", p.ProcessState, log[max(0, len(log)-4000):])
 		}
 	})
-	eventually(t, "ready: the proxy", func() bool {
+	eventually(t, "the proxy to be ready", func() bool {
 		res, err := http.Get("http://" + admin + "/readyz")
 		if err != nil {
 			return false

@@ -4,23 +4,23 @@ package legacy
 
 import "syscall"
 
-// A server is an application server with the defaults that Debian or its own documentation gives it.
-// Each application reads the request's body, adds the query to the file "executed", and responds
-// with 201.
+// A server describes an application server, configured with Debian's defaults or those in its own
+// documentation. Each application reads the request body, appends the query string to the file
+// "executed", and responds with 201.
 type server struct {
 	name      string
-	always    bool              // also without -all
-	needs     string            // a program
-	files     map[string]string // {dir}, {port} and {root} are replaced, as in commands
-	processes []process         // the one that listens is the last
-	path      string            // of the application
-	graceful  bool              // a graceful restart fails no request that has a connection of its own
+	always    bool              // tested even without -all
+	requires  string            // program that must be installed
+	files     map[string]string // {dir}, {port} and {root} are expanded here and in commands
+	processes []process         // the last one accepts the connections
+	path      string            // URL path of the application
+	graceful  bool              // whether graceful restarts fail no requests when keep-alive is off
 }
 
-// A process stays in the foreground.
+// A process describes a server command that runs in the foreground.
 type process struct {
-	command string         // for the shell
-	restart syscall.Signal // graceful; 0: it has none
+	command string         // shell command line
+	restart syscall.Signal // triggers a graceful restart; 0 if unsupported
 	stop    syscall.Signal
 }
 
@@ -65,7 +65,7 @@ Files.writeString(Path.of("{dir}/executed"), request.getQueryString() + "\n", St
 response.setStatus(201);
 %>paid <%= request.getQueryString() %>`
 
-	// The numbers are those of Debian's apache2.conf and mpm_prefork.conf.
+	// The limits and timeouts come from Debian's apache2.conf and mpm_prefork.conf.
 	apache = `ServerRoot {dir}
 ServerName localhost
 PidFile {dir}/apache.pid
@@ -128,42 +128,42 @@ pm.max_spare_servers = 3
 
 var servers = []server{
 	{
-		name: "Apache with mod_php", always: true, needs: "apache2", path: "/pay.php", graceful: true,
+		name: "Apache with mod_php", always: true, requires: "apache2", path: "/pay.php", graceful: true,
 		files:     map[string]string{"apache.conf": apache, "pay.php": php},
 		processes: []process{{"apache2 -DFOREGROUND -f {dir}/apache.conf -c \"LoadModule php_module $(echo {root}/usr/lib/apache2/modules/libphp*.so)\"", syscall.SIGUSR1, syscall.SIGWINCH}},
 	},
 	{
-		name: "uWSGI", always: true, needs: "uwsgi-core", path: "/pay", graceful: true,
+		name: "uWSGI", always: true, requires: "uwsgi-core", path: "/pay", graceful: true,
 		files:     map[string]string{"app.py": wsgi},
 		processes: []process{{"uwsgi-core --plugins-dir {root}/usr/lib/uwsgi/plugins --plugins python3 --http-socket 127.0.0.1:{port} --master --die-on-term --processes 4 --wsgi-file {dir}/app.py", syscall.SIGHUP, syscall.SIGTERM}},
 	},
 	{
-		name: "uWSGI with its HTTP router", needs: "uwsgi-core", path: "/pay",
+		name: "uWSGI with its HTTP router", requires: "uwsgi-core", path: "/pay",
 		files:     map[string]string{"app.py": wsgi},
 		processes: []process{{"uwsgi-core --plugins http,python3 --http 127.0.0.1:{port} --master --die-on-term --processes 4 --wsgi-file {dir}/app.py", syscall.SIGHUP, syscall.SIGTERM}},
 	},
 	{
-		name: "Tomcat", needs: "/usr/share/tomcat10/bin/catalina.sh", path: "/pay.jsp",
+		name: "Tomcat", requires: "/usr/share/tomcat10/bin/catalina.sh", path: "/pay.jsp",
 		files:     map[string]string{"conf/server.xml": tomcat, "app/pay.jsp": jsp},
 		processes: []process{{command: "env CATALINA_HOME=/usr/share/tomcat10 CATALINA_BASE={dir} CATALINA_TMPDIR={dir} sh /usr/share/tomcat10/bin/catalina.sh run", stop: syscall.SIGTERM}},
 	},
 	{
-		name: "gunicorn", needs: "gunicorn", path: "/pay", graceful: true,
+		name: "gunicorn", requires: "gunicorn", path: "/pay", graceful: true,
 		files:     map[string]string{"app.py": wsgi},
 		processes: []process{{"gunicorn --chdir {dir} --bind 127.0.0.1:{port} --workers 4 app:application", syscall.SIGHUP, syscall.SIGTERM}},
 	},
 	{
-		name: "gunicorn with threads", needs: "gunicorn", path: "/pay", graceful: true,
+		name: "gunicorn with threads", requires: "gunicorn", path: "/pay", graceful: true,
 		files:     map[string]string{"app.py": wsgi},
 		processes: []process{{"gunicorn --chdir {dir} --bind 127.0.0.1:{port} --workers 2 --threads 4 app:application", syscall.SIGHUP, syscall.SIGTERM}},
 	},
 	{
-		name: "Express", needs: "node", path: "/pay",
+		name: "Express", requires: "node", path: "/pay",
 		files:     map[string]string{"app.js": express},
 		processes: []process{{command: "env NODE_PATH=/usr/share/nodejs node {dir}/app.js", stop: syscall.SIGTERM}},
 	},
 	{
-		name: "nginx with php-fpm", needs: "nginx", path: "/pay.php", graceful: true,
+		name: "nginx with php-fpm", requires: "nginx", path: "/pay.php", graceful: true,
 		files: map[string]string{"nginx.conf": nginx, "fpm.conf": fpm, "pay.php": php},
 		processes: []process{
 			{"/usr/sbin/php-fpm* -F -y {dir}/fpm.conf", syscall.SIGUSR2, syscall.SIGQUIT},
@@ -171,12 +171,12 @@ var servers = []server{
 		},
 	},
 	{
-		name: "Puma", needs: "puma", path: "/pay",
+		name: "Puma", requires: "puma", path: "/pay",
 		files:     map[string]string{"config.ru": rack},
 		processes: []process{{"puma --dir {dir} --bind tcp://127.0.0.1:{port} {dir}/config.ru", syscall.SIGUSR2, syscall.SIGTERM}},
 	},
 	{
-		name: "Puma without a queue", needs: "puma", path: "/pay", graceful: true,
+		name: "Puma without a queue", requires: "puma", path: "/pay", graceful: true,
 		files:     map[string]string{"config.ru": rack, "puma.rb": "queue_requests false"},
 		processes: []process{{"puma --config {dir}/puma.rb --dir {dir} --bind tcp://127.0.0.1:{port} {dir}/config.ru", syscall.SIGUSR2, syscall.SIGTERM}},
 	},

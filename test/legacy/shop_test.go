@@ -20,14 +20,14 @@ import (
 )
 
 const (
-	apacheOfShop = apache + `LoadModule dir_module {root}/usr/lib/apache2/modules/mod_dir.so
+	shopApacheConf = apache + `LoadModule dir_module {root}/usr/lib/apache2/modules/mod_dir.so
 LoadModule setenvif_module {root}/usr/lib/apache2/modules/mod_setenvif.so
 DirectoryIndex index.php
 <Directory {dir}>
   AllowOverride All
 </Directory>
 `
-	nginxOfShop = `daemon off; master_process off; pid {dir}/nginx.pid;
+	shopNginxConf = `daemon off; master_process off; pid {dir}/nginx.pid;
 events {}
 http {
   access_log off;
@@ -35,8 +35,8 @@ http {
   include {dir}/shop.conf;
 }
 `
-	// A payment lasts while the file "bank" is there.
-	payment = `<?php
+	// A paymentPHP blocks for as long as the file "bank" exists.
+	paymentPHP = `<?php
 function pay($customer)
 {
     file_put_contents('{dir}/executed', "$customer\n", FILE_APPEND);
@@ -49,19 +49,19 @@ function payments() {}
 `
 )
 
-// A shop is deploy/docker/legacy without Docker: nginx, the program, Apache.
+// A shop runs the example in deploy/docker/legacy without Docker: nginx, idemproxy and Apache.
 type shop struct {
-	*service
+	*upstream
 	url   string
-	addr  string // of the program
+	addr  string // the proxy's listen address
 	proxy *child
 }
 
-func openShop(t *testing.T) *shop {
+func startShop(t *testing.T) *shop {
 	t.Helper()
 	testenv.RequireProgram(t, "nginx")
 	front, proxy := testenv.FreeAddr(), testenv.FreeAddr()
-	copied := func(name string, replace ...string) string {
+	readExample := func(name string, replace ...string) string {
 		b, err := os.ReadFile("../../deploy/docker/legacy/" + name)
 		if err != nil {
 			t.Fatal(err)
@@ -71,80 +71,82 @@ func openShop(t *testing.T) *shop {
 	application := servers[0]
 	application.path = "/ready.php"
 	application.files = map[string]string{
-		"apache.conf":    apacheOfShop,
+		"apache.conf":    shopApacheConf,
 		"ready.php":      "<?php http_response_code(201);",
-		"index.php":      copied("shop/index.php"),
-		"payment.php":    payment,
-		".htaccess":      copied("shop/.htaccess") + "php_value session.save_path {dir}\n",
-		"idemproxy.yaml": copied("idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"), // longer than this test
-		"nginx.conf":     nginxOfShop,
-		"shop.conf":      copied("nginx.conf", "listen 443", "listen "+front, "idemproxy:8080", proxy, "/tmp/", "{dir}/"),
+		"index.php":      readExample("shop/index.php"),
+		"payment.php":    paymentPHP,
+		".htaccess":      readExample("shop/.htaccess") + "php_value session.save_path {dir}\n",
+		"idemproxy.yaml": readExample("idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"), // must outlast the test
+		"nginx.conf":     shopNginxConf,
+		"shop.conf":      readExample("nginx.conf", "listen 443", "listen "+front, "idemproxy:8080", proxy, "/tmp/", "{dir}/"),
 	}
-	s := &shop{service: application.run(t), url: "https://" + front + "/", addr: proxy}
-	http.DefaultClient.CloseIdleConnections() // Apache would wait for them at its end
+	s := &shop{upstream: application.run(t), url: "https://" + front + "/", addr: proxy}
+	http.DefaultClient.CloseIdleConnections() // idle connections would delay Apache's shutdown
 	s.startProxy()
-	t.Cleanup(func() { s.stopProxy(s.endPayment) })
+	t.Cleanup(func() { s.stopProxy(s.finishPayment) })
 
 	certificate := exec.Command("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-out", s.dir+"/certificate", "-keyout", s.dir+"/key")
 	if out, err := certificate.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("generate certificate: %v\n%s", err, out)
 	}
 	c := start(t, "nginx -e stderr -c "+s.dir+"/nginx.conf", "PATH="+os.Getenv("PATH")+":/usr/sbin")
 	t.Cleanup(func() { c.stop(syscall.SIGTERM) })
-	eventually(t, "ready: nginx", func() bool { return listens(front) })
+	eventually(t, "nginx to be ready", func() bool { return isListening(front) })
 	return s
 }
 
-func listens(addr string) bool { return testenv.Dial(addr) == nil }
+func isListening(addr string) bool { return testenv.Dial(addr) == nil }
 
 func (s *shop) startProxy() {
 	s.t.Helper()
 	s.proxy = start(s.t, program+" serve -c "+s.dir+"/idemproxy.yaml", "GORACE=atexit_sleep_ms=0", "IDEMPROXY_SERVER_LISTEN="+s.addr,
-		"IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_UPSTREAM_URL=http://"+s.service.addr, "IDEMPROXY_STORE_FILE_PATH="+s.dir+"/keys.db", "IDEMPROXY_STORE_TIMEOUT=5s")
-	eventually(s.t, "ready: the proxy", func() bool { return listens(s.addr) })
+		"IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_UPSTREAM_URL=http://"+s.upstream.addr, "IDEMPROXY_STORE_FILE_PATH="+s.dir+"/keys.db", "IDEMPROXY_STORE_TIMEOUT=5s")
+	eventually(s.t, "the proxy to be ready", func() bool { return isListening(s.addr) })
 }
 
-// stopProxy stops it as docker stop does. While it waits for requests, meanwhile is called.
-func (s *shop) stopProxy(meanwhile func()) {
+// stopProxy sends SIGTERM, as docker stop does, and calls whileDraining while the proxy waits for
+// in-flight requests.
+func (s *shop) stopProxy(whileDraining func()) {
 	s.t.Helper()
 	_ = s.proxy.Process.Signal(syscall.SIGTERM)
-	eventually(s.t, "closed", func() bool { return !listens(s.addr) })
-	meanwhile()
-	<-s.proxy.ended
+	eventually(s.t, "the proxy to close its listener", func() bool { return !isListening(s.addr) })
+	whileDraining()
+	<-s.proxy.exited
 	if code := s.proxy.ProcessState.ExitCode(); code != 0 {
-		s.t.Errorf("the proxy ended with %d\n%s", code, &s.proxy.log)
+		s.t.Errorf("the proxy exited with code %d, want 0\n%s", code, &s.proxy.log)
 	}
 }
 
-func (s *shop) endPayment() { _ = os.Remove(s.dir + "/bank") }
+func (s *shop) finishPayment() { _ = os.Remove(s.dir + "/bank") }
 
-// A customer is one browser.
+// A customer simulates one browser.
 type customer struct {
 	*http.Client
 	*shop
 	clicks int
 }
 
-func (s *shop) customer() *customer {
+func (s *shop) newCustomer() *customer {
 	jar, _ := cookiejar.New(nil)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	s.t.Cleanup(transport.CloseIdleConnections)
-	return &customer{Client: &http.Client{Jar: jar, Transport: transport, Timeout: patience}, shop: s}
+	return &customer{Client: &http.Client{Jar: jar, Transport: transport, Timeout: timeout}, shop: s}
 }
 
-// visitor returns a customer who has a session.
-func (s *shop) visitor() *customer {
-	c := s.customer()
+// newCustomerWithSession returns a customer that already has a PHP session.
+func (s *shop) newCustomerWithSession() *customer {
+	c := s.newCustomer()
 	<-c.request("GET", "", "")
 	return c
 }
 
-// buy clicks on a picture: each time the pointer is elsewhere.
+// buy submits the checkout form with an image button, so the click coordinates differ each time.
 func (c *customer) buy() (page chan string) {
 	return c.request("POST", "index.php?route=checkout/confirm", fmt.Sprintf("x=%d&y=12", c.clicks))
 }
 
-// request returns the status and the page when they are there. Each time the cookie of analytics is another.
+// request sends a request in the background and returns a channel that receives the status and
+// body. The analytics cookie changes with every request.
 func (c *customer) request(method, target, form string) (page chan string) {
 	c.clicks++
 	req, err := http.NewRequestWithContext(c.t.Context(), method, c.url+target, strings.NewReader(form))
@@ -165,7 +167,7 @@ func (c *customer) request(method, target, form string) (page chan string) {
 		defer res.Body.Close()
 		b, err := io.ReadAll(res.Body)
 		if err != nil || !strings.HasPrefix(res.Header.Get("Content-Type"), "text/html") {
-			c.t.Errorf("%v, %v\n%s", err, res.Header, b)
+			c.t.Errorf("got error %v and header %v, want an HTML page\n%s", err, res.Header, b)
 		}
 		page <- res.Status + string(b)
 	}()
@@ -182,15 +184,16 @@ func (c *customer) session() string {
 	return ""
 }
 
-// paidOnce checks what the shop did, and what the customer saw.
-func (c *customer) paidOnce(page string) {
+// wantPaidOnce checks that the customer was charged once and that page is the confirmation page.
+func (c *customer) wantPaidOnce(page string) {
 	c.t.Helper()
 	if n := c.executions()[c.session()]; n != 1 || !strings.HasPrefix(page, "200 OK<h1>Thank you") {
-		c.t.Errorf("paid %d times, and got\n%s", n, page)
+		c.t.Errorf("got %d payments, want 1 and the confirmation page; the page:\n%s", n, page)
 	}
 }
 
-// buyWhile does something while the customer pays.
+// buyWhile makes a purchase, and calls do with the PHP process's ID while the payment is in
+// progress.
 func (c *customer) buyWhile(do func(php int)) (page string) {
 	c.t.Helper()
 	_ = os.Remove(c.dir + "/paying")
@@ -199,51 +202,54 @@ func (c *customer) buyWhile(do func(php int)) (page string) {
 	}
 	first := c.buy()
 	var php int
-	eventually(c.t, "paying", func() bool {
+	eventually(c.t, "the payment to start", func() bool {
 		pid, _ := os.ReadFile(c.dir + "/paying")
 		php, _ = strconv.Atoi(string(pid))
 		return php != 0
 	})
 	do(php)
-	c.endPayment()
+	c.finishPayment()
 	return <-first
 }
 
+// TestShop verifies that a PHP shop without idempotency keys charges each customer once, despite
+// repeated clicks, a proxy restart and a PHP crash.
 func TestShop(t *testing.T) {
 	t.Parallel()
-	s := openShop(t)
+	s := startShop(t)
 
-	ann, bob := s.visitor(), s.visitor()
+	ann, bob := s.newCustomerWithSession(), s.newCustomerWithSession()
 	var second, third chan string
 	page := ann.buyWhile(func(int) { second, third = ann.buy(), ann.buy() })
 	if <-second != page || <-third != page {
-		t.Error("three clicks got several pages")
+		t.Error("three clicks got different pages, want the same page")
 	}
-	ann.paidOnce(page)
-	bob.paidOnce(<-bob.buy())
+	ann.wantPaidOnce(page)
+	bob.wantPaidOnce(<-bob.buy())
 
 	<-ann.request("POST", "index.php?route=cart/add", "")
 	if cart := <-ann.request("POST", "index.php?route=cart/add", ""); !strings.Contains(cart, "In your cart: 2") {
-		t.Errorf(`"one more", twice: %s`, cart)
+		t.Errorf(`after adding to the cart twice: got %s, want 2 items`, cart)
 	}
 
-	// Their first requests are alike.
-	first, other := s.customer(), s.customer()
-	first.paidOnce(<-first.buy())
-	other.paidOnce(<-other.buy())
+	// New customers have no session yet, so their first requests are identical. Both must be
+	// executed.
+	first, other := s.newCustomer(), s.newCustomer()
+	first.wantPaidOnce(<-first.buy())
+	other.wantPaidOnce(<-other.buy())
 
-	carl := s.visitor()
-	last := carl.buyWhile(func(int) { s.stopProxy(s.endPayment) })
+	carl := s.newCustomerWithSession()
+	last := carl.buyWhile(func(int) { s.stopProxy(s.finishPayment) })
 	s.startProxy()
 	if <-carl.buy() != last || <-ann.buy() != page {
-		t.Error("a restart forgot a payment")
+		t.Error("got a different page after the proxy restarted, want a replay")
 	}
-	carl.paidOnce(last)
-	ann.paidOnce(page)
+	carl.wantPaidOnce(last)
+	ann.wantPaidOnce(page)
 
-	dora := s.visitor()
+	dora := s.newCustomerWithSession()
 	page = dora.buyWhile(func(php int) { _ = syscall.Kill(php, syscall.SIGKILL) })
 	if again := <-dora.buy(); !strings.HasPrefix(page, "502") || !strings.HasPrefix(again, "409") || s.executions()[dora.session()] != 1 {
-		t.Errorf("PHP died:\n%s\nThe next click:\n%s", page, again)
+		t.Errorf("after killing PHP, want 502, then 409, and one execution; got\n%s\nand then\n%s", page, again)
 	}
 }

@@ -24,8 +24,9 @@ type Postgres struct {
 	bin string // directory of initdb and postgres
 }
 
-// NewPostgres creates a database cluster in dir, without starting its server. PostgreSQL
-// doesn't run as root, so root hands dir over to an unprivileged user; see Owner.
+// NewPostgres creates a database cluster in dir, without starting its server. PostgreSQL doesn't
+// run as root, so when root calls NewPostgres, an unprivileged user becomes the owner of dir; see
+// Owner.
 func NewPostgres(dir string, port int) (*Postgres, error) {
 	s := &Postgres{process: process{dir: dir, port: port}}
 	return s, s.init((*Postgres).initdb)
@@ -38,7 +39,7 @@ func LaunchPostgres(settings ...string) (*Postgres, error) {
 }
 
 func launchPostgres(createData func(*Postgres) error, settings []string) (*Postgres, error) {
-	// Not $TMPDIR: the socket path must be short, and reachable by the server's user.
+	// Avoid $TMPDIR, because the socket path must be short and accessible to the server's user.
 	dir, err := os.MkdirTemp("/tmp", "idempg")
 	if err != nil {
 		return nil, err

@@ -1,5 +1,5 @@
-// Package release tests .goreleaser.yaml by goreleaser's own types. To build goreleaser itself takes
-// minutes; `make release-snapshot` does.
+// Package release validates .goreleaser.yaml with GoReleaser's configuration loader. This avoids
+// building GoReleaser itself, which takes minutes; `make release-snapshot` does that.
 package release
 
 import (

@@ -47,7 +47,7 @@ func (r *Response) WantRejected(t *testing.T, status int, code string) Problem {
 		t.Errorf("title %q, want %q", p.Title, want)
 	}
 	if p.Detail == "" || p.Error == "" || strings.Contains(p.Error, "\n") {
-		t.Errorf("detail %q and error %q: want a sentence and a line", p.Detail, p.Error)
+		t.Errorf("got detail %q and error %q, want a non-empty detail and a single-line error", p.Detail, p.Error)
 	}
 	if want := "idempotency-key in-flight; retry shortly"; code == "in_progress" && p.Error != want {
 		t.Errorf("error %q, want %q", p.Error, want)
@@ -85,7 +85,7 @@ func (r *Response) WantNoSecrets(t *testing.T) {
 	t.Helper()
 	for _, s := range r.request.Secrets() {
 		if strings.Contains(r.String(), s) {
-			t.Errorf("the response repeats %q, which the client sent:\n%s", s, r)
+			t.Errorf("the response echoes %q, which the client sent:\n%s", s, r)
 		}
 	}
 }

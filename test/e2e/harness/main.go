@@ -21,8 +21,8 @@ var Suite struct {
 	Binary string // path of the idemproxy binary
 }
 
-// Main runs a package's tests and exits. It tests the binary that TEST_PROGRAM names, or
-// else builds one. With -short, it runs no tests.
+// Main runs a package's tests and exits. It tests the binary named by TEST_PROGRAM, or builds one
+// if that variable is unset. With -short, it runs no tests.
 func Main(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
@@ -72,7 +72,7 @@ var (
 	sharedPostgres = &sharedServer{launch: func() (server, error) { return testenv.LaunchPostgres("max_connections=500") }}
 )
 
-// sharedURL returns the URL in the environment variable, or else the URL of s.
+// sharedURL returns the URL in the environment variable or, if that is unset, the URL of s.
 func sharedURL(t *testing.T, variable, program string, s *sharedServer) string {
 	t.Helper()
 	if url := os.Getenv(variable); url != "" {

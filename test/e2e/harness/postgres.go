@@ -12,8 +12,8 @@ import (
 // Postgres runs SQL on the PostgreSQL server at URL.
 type Postgres struct{ URL string }
 
-// SharedPostgres returns the server that a package's tests share: the one that
-// TEST_POSTGRES names, or else a temporary one.
+// SharedPostgres returns the server that a package's tests share. It uses TEST_POSTGRES if set, and
+// otherwise starts a temporary server.
 func SharedPostgres(t *testing.T) Postgres {
 	t.Helper()
 	return Postgres{sharedURL(t, "TEST_POSTGRES", "initdb", sharedPostgres)}

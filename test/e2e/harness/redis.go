@@ -20,8 +20,8 @@ var DurableRedisArgs = []string{"--appendonly", "yes", "--appendfsync", "always"
 // Redis is the Redis server that a package's tests share.
 type Redis struct{ URL string }
 
-// SharedRedis returns the server that TEST_REDIS names, or else one without persistence
-// or eviction.
+// SharedRedis returns the server that a package's tests share. It uses TEST_REDIS if set, and
+// otherwise starts a server without persistence or eviction.
 func SharedRedis(t *testing.T) Redis {
 	t.Helper()
 	return Redis{sharedURL(t, "TEST_REDIS", "redis-server", sharedRedis)}

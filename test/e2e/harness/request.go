@@ -68,7 +68,7 @@ func (r Request) Secrets() []string {
 			}
 		}
 	}
-	return notShort(parts)
+	return filterByLength(parts)
 }
 
 // secrets returns the parts of r that the proxy must not log: the body and cookies.
@@ -77,7 +77,7 @@ func (r *Response) secrets() []string {
 	for _, cookie := range r.Values("Set-Cookie") {
 		parts = append(parts, pairs(cookie)...)
 	}
-	return notShort(parts)
+	return filterByLength(parts)
 }
 
 // pairs returns the values of a header's name=value pairs.
@@ -91,8 +91,8 @@ func pairs(header string) []string {
 	return values
 }
 
-// notShort drops values that are short enough to match by accident, and those over 4 KiB.
-func notShort(parts []string) []string {
+// filterByLength drops values that are short enough to match by accident, and those over 4 KiB.
+func filterByLength(parts []string) []string {
 	var secrets []string
 	for _, s := range parts {
 		if len(s) >= 12 && len(s) <= 4096 {

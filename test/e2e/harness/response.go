@@ -166,12 +166,12 @@ func (w *ResponseReader) ReadFields() ([]Field, error) {
 func (w *ResponseReader) ReadLine() (string, error) {
 	line, err := w.Buf.ReadString('\n')
 	if err != nil {
-		return "", errors.Join(err, wasCut(line))
+		return "", errors.Join(err, truncatedLineError(line))
 	}
 	return strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"), nil
 }
 
-func wasCut(line string) error {
+func truncatedLineError(line string) error {
 	if line == "" {
 		return nil
 	}

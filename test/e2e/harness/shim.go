@@ -6,8 +6,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// StartWithShim starts two proxies on the same store. The first reaches it through the
-// returned shim, with the additional backend settings in more. The second connects directly.
+// StartWithShim starts two proxies on the same store. The first connects through the returned shim
+// and uses any additional backend settings. The second connects directly.
 func StartWithShim(t *testing.T, s Store, conf Config, more ...string) (k *testenv.Shim, p, direct *Proxy) {
 	t.Helper()
 	k = testenv.StartShim(t, s.Addr)

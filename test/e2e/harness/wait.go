@@ -22,8 +22,8 @@ func Poll(condition func() bool) bool {
 	return true
 }
 
-// Eventually polls condition and fails the test if it doesn't become true. The failure message
-// includes what.
+// Eventually polls condition and fails the test if it doesn't become true. The what argument
+// describes the condition in the failure message.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	if !Poll(condition) {
@@ -50,7 +50,7 @@ type Gate struct {
 	Open     func()
 }
 
-// NewGate returns a closed gate, which opens at the latest when the test ends.
+// NewGate returns a closed gate. It opens automatically when the test ends.
 func NewGate(t *testing.T) *Gate {
 	opened := make(chan struct{})
 	g := &Gate{Arrivals: make(chan struct{}, 1000), opened: opened, Open: sync.OnceFunc(func() { close(opened) })}

@@ -10,10 +10,10 @@ import (
 	"testing"
 )
 
-// volatile is what differs from one run to the next, and what stands for it.
+// volatile lists the values that vary between runs, each with its placeholder.
 var volatile = []struct {
-	is *regexp.Regexp
-	as string
+	re          *regexp.Regexp
+	placeholder string
 }{
 	{regexp.MustCompile(`127\.0\.0\.1:\d+`), "127.0.0.1:PORT"},
 	{regexp.MustCompile(`\b(Mon|Tue|Wed|Thu|Fri|Sat|Sun), \d\d \w{3} \d{4} [\d:]{8} GMT`), "DATE"},
@@ -27,53 +27,52 @@ var volatile = []struct {
 	{regexp.MustCompile(`[ \t\r]+(\n|$)`), "$1"},
 }
 
-// masked is a text without what is volatile, and, if it is JSON, without its white space.
-func masked(text string) string {
+// mask replaces the volatile values in text with placeholders. It also compacts JSON.
+func mask(text string) string {
 	var compact bytes.Buffer
 	if json.Compact(&compact, []byte(text)) == nil {
 		text = compact.String()
 	}
 	for _, v := range volatile {
-		text = v.is.ReplaceAllString(text, v.as)
+		text = v.re.ReplaceAllString(text, v.placeholder)
 	}
 	return strings.TrimSpace(text)
 }
 
-// matches says whether an output is the one that is shown, in which "…" stands for
-// anything.
-func matches(shown, output string) bool {
-	parts := strings.Split(masked(shown), "…")
+// matches reports whether output matches the documented text, in which "…" is a wildcard.
+func matches(documented, output string) bool {
+	parts := strings.Split(mask(documented), "…")
 	for i, p := range parts {
 		parts[i] = regexp.QuoteMeta(p)
 	}
-	return regexp.MustCompile(`(?s)^` + strings.Join(parts, `.*`) + `$`).MatchString(masked(output))
+	return regexp.MustCompile(`(?s)^` + strings.Join(parts, `.*`) + `$`).MatchString(mask(output))
 }
 
-var payment = regexp.MustCompile(`\bpay_[a-z0-9]{10}\b`)
+var paymentIDRE = regexp.MustCompile(`\bpay_[a-z0-9]{10}\b`)
 
-// samePayments says whether payments that are shown as one are one in the output, and others
-// others, here and in all of the document before: a replay has the payment of its first response.
-func (s *session) samePayments(shown, output string) bool {
-	here, there := payment.FindAllString(shown, -1), payment.FindAllString(output, -1)
-	if len(here) != len(there) {
-		return strings.Contains(shown, "…")
+// samePayments reports whether the documented payment IDs map one-to-one to the actual IDs, across
+// all blocks so far. This verifies that a replay has the same ID as the original response.
+func (s *session) samePayments(documented, output string) bool {
+	documentedIDs, actualIDs := paymentIDRE.FindAllString(documented, -1), paymentIDRE.FindAllString(output, -1)
+	if len(documentedIDs) != len(actualIDs) {
+		return strings.Contains(documented, "…")
 	}
-	for i, p := range here {
-		for known, is := range s.payments {
-			if (known == p) != (is == there[i]) {
+	for i, p := range documentedIDs {
+		for known, actual := range s.payments {
+			if (known == p) != (actual == actualIDs[i]) {
 				return false
 			}
 		}
-		s.payments[p] = there[i]
+		s.payments[p] = actualIDs[i]
 	}
 	return true
 }
 
-// TestMatches: what is shown is compared, not waved through.
+// TestMatches verifies that masking and wildcards don't hide real differences.
 func TestMatches(t *testing.T) {
 	for _, test := range []struct {
-		shown, output string
-		same          bool
+		documented, output string
+		same               bool
 	}{
 		{`{"charges": 2}`, `{"charges":2}`, true},
 		{`{"charges":2}`, `{"charges":3}`, false},
@@ -82,15 +81,15 @@ func TestMatches(t *testing.T) {
 		{"", "a response", false},
 		{"{…}", "{}", true},
 	} {
-		if matches(test.shown, test.output) != test.same {
-			t.Errorf("%q for %q: want %t", test.shown, test.output, test.same)
+		if matches(test.documented, test.output) != test.same {
+			t.Errorf("matches(%q, %q) = %t, want %t", test.documented, test.output, !test.same, test.same)
 		}
 	}
 	s := &session{payments: map[string]string{}}
 	if !s.samePayments("pay_aaaaaaaaaa", "pay_bbbbbbbbbb") || s.samePayments("pay_aaaaaaaaaa", "pay_cccccccccc") {
-		t.Error("a replay may have another payment than its first response")
+		t.Error("samePayments does not map a documented ID to exactly one actual ID")
 	}
 	if s.samePayments("pay_zzzzzzzzzz", "pay_bbbbbbbbbb") {
-		t.Error("two payments may be one")
+		t.Error("samePayments accepted one actual ID for two documented IDs")
 	}
 }

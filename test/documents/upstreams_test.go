@@ -24,8 +24,8 @@ func listen(t *testing.T, port int) net.Listener {
 	return l
 }
 
-// serveNumbers serves an application that responds to each request with its number.
-func serveNumbers(t *testing.T, port int) {
+// startHTTPUpstream starts an HTTP server that responds to each request with its sequence number.
+func startHTTPUpstream(t *testing.T, port int) {
 	var n atomic.Int32
 	app := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s: no. %d\n", r.Method, r.URL.Path, n.Add(1))
@@ -35,8 +35,9 @@ func serveNumbers(t *testing.T, port int) {
 	t.Cleanup(func() { app.Close() })
 }
 
-// serveTill serves gRPC: shop.Till's Pay responds to each call with its number.
-func serveTill(t *testing.T, port int) {
+// startGRPCUpstream starts a gRPC server whose method shop.Till/Pay responds to each call with its
+// sequence number.
+func startGRPCUpstream(t *testing.T, port int) {
 	var n atomic.Int32
 	pay := func(_ any, _ context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		in := new(wrapperspb.StringValue)
