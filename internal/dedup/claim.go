@@ -13,7 +13,7 @@ import (
 )
 
 // A Claim is the exclusive right to execute an operation. It renews its lease in the background
-// until Complete, Unknown, Release or RollBack ends it. Complete, Unknown and Release may be
+// until Complete, MarkUnknown, Release or RollBack ends it. Complete, MarkUnknown and Release may be
 // retried after an error.
 type Claim struct {
 	ledger    *Ledger
@@ -30,7 +30,7 @@ type Claim struct {
 	extended  time.Time // when extendAncestors last succeeded
 
 	completed   atomic.Bool // Complete has sent a record to the store
-	undelivered atomic.Bool // see Undelivered
+	undelivered atomic.Bool // see MarkUndelivered
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
@@ -93,7 +93,7 @@ func (c *Claim) encodeClaim(cause string) []byte {
 
 // encode fills in the fields of r that identify the operation, and returns the encoded record.
 func (c *Claim) encode(r *Record) []byte {
-	r.Fingerprint, r.ReplayScope, r.Route, r.Replica = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
+	r.Fingerprint, r.ReplayScope, r.Route, r.Instance = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
 	r.slot, r.redirect = c.slot, c.redirect
 	return r.Encode()
 }
@@ -189,10 +189,10 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 	return err
 }
 
-// Unknown ends the claim of an operation that may have been executed but produced no response.
+// MarkUnknown ends the claim of an operation that may have been executed but produced no response.
 // Depending on the rule's on_unknown_outcome, the key is either released or held. Operators see
 // cause as the reason for the hold.
-func (c *Claim) Unknown(ctx context.Context, cause string) error {
+func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
 	}
@@ -305,7 +305,7 @@ func (c *Claim) stopRenewing() {
 	}
 }
 
-// Persist retries end, which must call Complete, Unknown or Release, with exponential backoff. It
+// Persist retries end, which must call Complete, MarkUnknown or Release, with exponential backoff. It
 // stops when end succeeds or returns ErrFenced, when the entry would have expired, or when ctx is
 // done, and returns the last error. Until then this instance reports the key as in progress.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {

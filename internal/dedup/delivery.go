@@ -12,10 +12,10 @@ import (
 // the client disconnected, the record is therefore kept for the operation's hold time or until it
 // is first delivered.
 
-// Undelivered marks the response as not fully received by the client. It may be called before or
+// MarkUndelivered marks the response as not fully received by the client. It may be called before or
 // after Complete, and concurrently with Persist. It accesses the store only if a record was written
 // with a TTL below the hold time.
-func (c *Claim) Undelivered(ctx context.Context) error {
+func (c *Claim) MarkUndelivered(ctx context.Context) error {
 	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
 	}
@@ -25,25 +25,25 @@ func (c *Claim) Undelivered(ctx context.Context) error {
 	return nil
 }
 
-// Delivered marks the response as fully received by the client. It accesses the store only if
-// Undelivered has extended the record's TTL.
-func (c *Claim) Delivered(ctx context.Context) error {
+// MarkDelivered marks the response as fully received by the client. It accesses the store only if
+// MarkUndelivered has extended the record's TTL.
+func (c *Claim) MarkDelivered(ctx context.Context) error {
 	if !c.undelivered.Swap(false) {
 		return nil
 	}
-	return c.ledger.Delivered(ctx, c.op, c.token)
+	return c.ledger.MarkDelivered(ctx, c.op, c.token)
 }
 
-// AwaitsDelivery reports whether the caller must call Ledger.Delivered after it has sent all of
+// AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after it has sent all of
 // d.Replay. It must be called before d.Recording is read.
 func (d *Decision) AwaitsDelivery() bool {
 	op := &d.Operation
 	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)
 }
 
-// Delivered lowers the TTL of the record that holder wrote to op's window. It
+// MarkDelivered lowers the TTL of the record that holder wrote to op's window. It
 // never raises the TTL, and keeps the token, which the record's parts refer to.
-func (l *Ledger) Delivered(ctx context.Context, op Operation, holder driver.Token) error {
+func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, holder driver.Token) error {
 	e, err := LastHop(ctx, l.store, op.ID) // a redirect with a successor keeps its TTL
 	if err == nil && e.Version() == (driver.Version{Token: holder, State: driver.Recorded}) && e.TTL > op.TTL {
 		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})

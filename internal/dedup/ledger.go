@@ -70,7 +70,7 @@ type Decision struct {
 // redirect hops and quotas take more.
 //
 // A store error is returned as a Rejection. The caller must end a returned claim
-// with Complete, Release, Unknown or RollBack. Claim is safe for concurrent use.
+// with Complete, Release, MarkUnknown or RollBack. Claim is safe for concurrent use.
 func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
 	found, err := c.acquire(ctx)

@@ -121,7 +121,7 @@ func (l *keyModel) end(ctx context.Context, verb string, i int, mine bool) (got,
 	case releases:
 		err = c.Release(ctx)
 	case verb == "unknown":
-		err = c.Unknown(ctx, "test")
+		err = c.MarkUnknown(ctx, "test")
 	default:
 		err = c.Complete(ctx, &dedup.Record{Status: 200, Time: time.Now()})
 	}
@@ -418,7 +418,7 @@ func TestPersistUnknownOutcome(t *testing.T) {
 			if d := ledger.Claim(ctx, r, op); !d.InProgress() || d.Rejection.RetryAfter != time.Second {
 				t.Errorf("retry during Persist: got %s with RetryAfter %v, want in_progress with 1s", outcome(d), d.Rejection.RetryAfter)
 			}
-			return c.Unknown(ctx, "timeout")
+			return c.MarkUnknown(ctx, "timeout")
 		})
 		if err != nil {
 			t.Fatal(err)

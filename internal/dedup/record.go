@@ -19,7 +19,7 @@ type Record struct {
 	Fingerprint policy.Fingerprint
 	ReplayScope policy.ReplayScope
 	Route       string // the rule's name
-	Replica     string // name of the executing instance; may be empty
+	Instance    string // name of the executing instance; may be empty
 	// Time is when the key was claimed or, for a response, when it was completed. It comes from the
 	// executing instance's clock and has millisecond precision.
 	Time  time.Time
@@ -72,7 +72,7 @@ const (
 
 // Encode returns the binary encoding of r. The encoding is deterministic.
 func (r *Record) Encode() []byte {
-	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Replica)+r.Header.size()+r.Trailer.size()+len(r.Body))
+	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Instance)+r.Header.size()+r.Trailer.size()+len(r.Body))
 	flags := byte(0)
 	if r.NotStored {
 		flags |= flagNotStored
@@ -90,7 +90,7 @@ func (r *Record) Encode() []byte {
 	b = binary.AppendUvarint(b, uint64(max(0, r.Time.UnixMilli())))
 	b = binary.AppendUvarint(b, uint64(r.Lease.Milliseconds()))
 	b = appendPart(b, r.Route)
-	b = appendPart(b, r.Replica)
+	b = appendPart(b, r.Instance)
 	b = appendPart(b, r.Cause)
 	b = binary.AppendUvarint(b, uint64(r.Status))
 	if flags&flagTraced != 0 {
@@ -130,7 +130,7 @@ func DecodeRecord(b []byte) (*Record, error) {
 	copy(r.ReplayScope[:], d.take(uint64(len(r.ReplayScope))))
 	r.Time = time.UnixMilli(int64(d.number())).UTC()
 	r.Lease = time.Duration(d.number()) * time.Millisecond
-	r.Route, r.Replica, r.Cause = d.text(), d.text(), d.text()
+	r.Route, r.Instance, r.Cause = d.text(), d.text(), d.text()
 	status := d.number()
 	if b[5]&flagTraced != 0 {
 		copy(r.Trace[:], d.take(uint64(len(r.Trace))))

@@ -25,7 +25,7 @@ import (
 func goldenRecords() map[string]*dedup.Record {
 	at := time.Date(2026, 3, 1, 12, 34, 56, 789e6, time.UTC)
 	full := &dedup.Record{
-		Time: at, Status: 201, Route: "payments", Replica: "idemproxy-7d9f-x2x",
+		Time: at, Status: 201, Route: "payments", Instance: "idemproxy-7d9f-x2x",
 		Header: dedup.Fields{
 			"Content-Type":   {"application/octet-stream"},
 			"Content-Length": {"256"},
@@ -47,7 +47,7 @@ func goldenRecords() map[string]*dedup.Record {
 		"record-not-stored.bin": notStored,
 		"record-claim.bin": {
 			Fingerprint: full.Fingerprint, ReplayScope: full.ReplayScope, Time: at, Lease: 30 * time.Second,
-			Route: "orders", Replica: "b", Cause: "timeout",
+			Route: "orders", Instance: "b", Cause: "timeout",
 		},
 		"record-traced.bin": {
 			Time: time.UnixMilli(0).UTC(), Status: 200, Route: "orders",
@@ -71,7 +71,7 @@ func equalRecords(a, b *dedup.Record) bool {
 	fields := func(a, b dedup.Fields) bool { return maps.EqualFunc(a, b, slices.Equal) }
 	return a.NotStored == b.NotStored && a.Fingerprint == b.Fingerprint && a.ReplayScope == b.ReplayScope &&
 		a.Time.UnixMilli() == b.Time.UnixMilli() && a.Lease == b.Lease && a.Cause == b.Cause &&
-		a.Status == b.Status && a.Route == b.Route && a.Replica == b.Replica && a.Trace == b.Trace &&
+		a.Status == b.Status && a.Route == b.Route && a.Instance == b.Instance && a.Trace == b.Trace &&
 		fields(a.Header, b.Header) && fields(a.Trailer, b.Trailer) && bytes.Equal(a.Body, b.Body)
 }
 
@@ -237,7 +237,7 @@ func FuzzRecord(f *testing.F) {
 		}
 		wantRoundTrip(t, &dedup.Record{
 			Fingerprint: policy.Fingerprint{byte(status)}, ReplayScope: policy.ReplayScope{1: byte(at)},
-			Time: time.UnixMilli(max(0, at)), Status: int(status) % 1000, Body: body, Route: name, Replica: value, Trace: dedup.TraceID{3: byte(status)},
+			Time: time.UnixMilli(max(0, at)), Status: int(status) % 1000, Body: body, Route: name, Instance: value, Trace: dedup.TraceID{3: byte(status)},
 			Header:  dedup.Fields{name: {value, "", value}, value: {name}, "-": {}},
 			Trailer: dedup.Fields{value: {value}},
 		})

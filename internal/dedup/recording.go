@@ -132,7 +132,7 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 }
 
 // Reopen undoes a successful Complete for a response that was not stored and was later cut off.
-// The caller must then end the claim with Unknown.
+// The caller must then end the claim with MarkUnknown.
 func (c *Claim) Reopen(ctx context.Context) error {
 	next := c.lease()
 	next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")

@@ -71,9 +71,9 @@ func hopID(root driver.ID, target string) driver.ID {
 	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
-// RedirectsTo marks the response as a 307 or 308 redirect to target, a path and query. It must be
+// SetRedirect marks the response as a 307 or 308 redirect to target, a path and query. It must be
 // called before Complete.
-func (c *Claim) RedirectsTo(target string) {
+func (c *Claim) SetRedirect(target string) {
 	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
 	to := hopID(root, target)

@@ -16,7 +16,7 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 		return driver.Entry{}, err
 	}
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
-	response.Route, response.Replica, response.slot = claim.Route, claim.Replica, claim.slot
+	response.Route, response.Instance, response.slot = claim.Route, claim.Instance, claim.slot
 	// A claim from version 0.1.0 has no hold time, but its TTL started when it was made.
 	ttl := cmp.Or(claim.hold, unknown.TTL+max(0, response.Time.Sub(claim.Time)))
 	// The new token keeps a returning holder from mistaking the record for its own.

@@ -37,7 +37,7 @@ func TestResolveWithResponse(t *testing.T) {
 		if err := holder.Complete(t.Context(), &dedup.Record{Status: 500, Time: time.Now()}); !errors.Is(err, dedup.ErrFenced) {
 			t.Errorf("Complete by the stale holder: got %v, want ErrFenced", err)
 		}
-		if err := holder.Unknown(t.Context(), "timeout"); !errors.Is(err, dedup.ErrFenced) {
+		if err := holder.MarkUnknown(t.Context(), "timeout"); !errors.Is(err, dedup.ErrFenced) {
 			t.Errorf("Unknown by the stale holder: got %v, want ErrFenced", err)
 		}
 

@@ -81,14 +81,14 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	if e.outcome.aborted || e.outcome.clientGone || x.w.gone {
 		e.undelivered()
 	} else {
-		e.outcome.err = errors.Join(e.outcome.err, claim.Delivered(context.Background()))
+		e.outcome.err = errors.Join(e.outcome.err, claim.MarkDelivered(context.Background()))
 	}
 	return e.outcome
 }
 
 // undelivered marks the response as possibly not received by the client.
 func (e *execution) undelivered() {
-	e.outcome.err = errors.Join(e.outcome.err, e.claim.Undelivered(context.Background()))
+	e.outcome.err = errors.Join(e.outcome.err, e.claim.MarkUndelivered(context.Background()))
 }
 
 func (e *execution) responseTimeout() time.Duration { return e.proxy.responseTimeout(e.route.rule) }
@@ -137,7 +137,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 		return nil
 	}
 	if location := redirectLocation(e.r, res); location != nil {
-		e.claim.RedirectsTo(location.RequestURI())
+		e.claim.SetRedirect(location.RequestURI())
 	}
 	return e.receive(res)
 }
@@ -226,7 +226,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 // complete runs the steps in before, stores record, and reports whether the store acknowledged it.
 // If the status is one of unknown_statuses, it marks the outcome as unknown instead.
 func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
-	if e.route.rule.Unknown(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
+	if e.route.rule.IsUnknownOutcome(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
 	}
@@ -273,7 +273,7 @@ func (e *execution) endUnknown(cause string, status int) {
 	}
 	e.outcome.result, e.outcome.unknown = failed, cause
 	claim := e.claim
-	e.end(tracing.SpanUnknown, status, func(ctx context.Context) error { return claim.Unknown(ctx, cause) })
+	e.end(tracing.SpanUnknown, status, func(ctx context.Context) error { return claim.MarkUnknown(ctx, cause) })
 }
 
 // close frees the execution's resources. If the claim is still open, as after a panic, its outcome

@@ -125,7 +125,7 @@ func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *lim
 	}
 	o = p.replay(x, o, d, memory)
 	if awaitsDelivery && !o.aborted && !o.clientGone && !x.w.gone {
-		o.err = p.ledger.Delivered(context.Background(), d.Operation, d.Holder)
+		o.err = p.ledger.MarkDelivered(context.Background(), d.Operation, d.Holder)
 	}
 	return o
 }

@@ -123,7 +123,7 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 // endClaim ends the claim as enforcement would, and returns the simulated outcome.
 func (s *simulation) endClaim(ctx context.Context, claim *dedup.Claim, end observedEnd) (string, error) {
 	if s.location != nil {
-		claim.RedirectsTo(s.location.RequestURI())
+		claim.SetRedirect(s.location.RequestURI())
 	}
 	would := string(executed)
 	write := func(ctx context.Context) error {
@@ -136,10 +136,10 @@ func (s *simulation) endClaim(ctx context.Context, claim *dedup.Claim, end obser
 		would, write = cmp.Or(string(end.reason), string(released)), claim.Release
 	case end.reason != "":
 		would = string(end.reason)
-		write = func(ctx context.Context) error { return claim.Unknown(ctx, end.unknown) }
-	case s.route.rule.Unknown(end.status):
+		write = func(ctx context.Context) error { return claim.MarkUnknown(ctx, end.unknown) }
+	case s.route.rule.IsUnknownOutcome(end.status):
 		would = string(failed)
-		write = func(ctx context.Context) error { return claim.Unknown(ctx, metrics.CauseGateway) }
+		write = func(ctx context.Context) error { return claim.MarkUnknown(ctx, metrics.CauseGateway) }
 	}
 	err := write(ctx)
 	if err != nil && !errors.Is(err, dedup.ErrFenced) {

@@ -27,7 +27,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Options configures a Proxy. All fields except Tracing, Version, AccessLog and Replica are
+// Options configures a Proxy. All fields except Tracing, Version, AccessLog and Instance are
 // required.
 type Options struct {
 	Server    ServerConfig
@@ -41,7 +41,7 @@ type Options struct {
 	Metrics   *metrics.Metrics
 	Log       *zap.Logger
 	AccessLog bool   // log each request that matches a route
-	Replica   string // name of this instance, stored in claims and records
+	Instance  string // name of this instance, stored in claims and records
 }
 
 // A Proxy is a reverse proxy that makes the requests that match its rules safe to retry. Create one with
@@ -71,7 +71,7 @@ type Proxy struct {
 func New(o Options) (*Proxy, error) {
 	p := &Proxy{
 		options:    o,
-		ledger:     dedup.NewLedger(o.Store, o.Replica),
+		ledger:     dedup.NewLedger(o.Store, o.Instance),
 		limits:     limits.New(o.Limits, o.Metrics),
 		parsers:    make(parsers, runtime.GOMAXPROCS(0)),
 		authClient: newAuthClient(),

@@ -128,5 +128,5 @@ func removeHopByHop(h http.Header) {
 			h.Del(strings.TrimSpace(name))
 		}
 	}
-	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.HopByHop(name) })
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.IsHopByHop(name) })
 }

@@ -28,7 +28,7 @@ func isStream(res *http.Response) bool {
 // recordStream arranges for res to be recorded while it is delivered. prefix holds the bytes that were
 // already read from the body.
 func (e *execution) recordStream(res *http.Response, prefix []byte) {
-	if e.route.rule.Unknown(res.StatusCode) {
+	if e.route.rule.IsUnknownOutcome(res.StatusCode) {
 		e.deliverUnstored(res, prefix, "")
 		return
 	}

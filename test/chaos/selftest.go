@@ -24,7 +24,7 @@ func lifecycleMutants() []mutant {
 	return []mutant{
 		{
 			name: "frees the key on a timeout", store: "memory", want: executedTwice,
-			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == UnknownRelease {\n\t\treturn c.Release(ctx)",
+			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == policy.UnknownRelease {\n\t\treturn c.Release(ctx)",
 			new: "if cause == \"timeout\" {\n\t\treturn c.Release(ctx)",
 		},
 		{
@@ -51,7 +51,7 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "renews a claim forever after a timeout", store: "memory", want: stuck,
-			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == UnknownRelease {\n\t\treturn c.Release(ctx)",
+			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == policy.UnknownRelease {\n\t\treturn c.Release(ctx)",
 			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // only 1 in 20, because stuck keys slow down the run
 		},
 		{
@@ -74,7 +74,7 @@ func workloadMutants() []mutant {
 		},
 		{
 			name: "holds a fingerprint only for its window", store: "memory", want: executedTwice,
-			file: "internal/dedup/operation.go", old: "minFingerprintHold = 10 * time.Minute", new: "minFingerprintHold = 0",
+			file: "internal/dedup/policy/operation.go", old: "minFingerprintHold = 10 * time.Minute", new: "minFingerprintHold = 0",
 		},
 		{
 			name: "ignores that a client disconnected", store: "memory", want: executedTwice,

@@ -56,7 +56,7 @@ func TestShowResolveRemove(t *testing.T) {
 		}
 		running, _ := claim("running")
 		unknown, c := claim("unknown")
-		must(t, c.Unknown(t.Context(), "timeout"))
+		must(t, c.MarkUnknown(t.Context(), "timeout"))
 		recorded, c := claim("recorded")
 		must(t, c.Complete(t.Context(), &dedup.Record{Status: 201, Time: time.Now(), Body: []byte("paid")}))
 		free := newOperation(r, "free").ID
@@ -70,7 +70,7 @@ func TestShowResolveRemove(t *testing.T) {
 			got, err := keys.Show(t.Context(), id, true)
 			must(t, err)
 			if got.State != want.State || got.Cause != want.Cause || got.Status != want.Status || got.ID != id ||
-				(got.Replica == "replica-1" && got.Route == "payments") != (id != free) || (got.Response != nil) != (id == recorded) {
+				(got.Instance == "replica-1" && got.Route == "payments") != (id != free) || (got.Response != nil) != (id == recorded) {
 				t.Errorf("Show = %+v, want %+v", got, want)
 			}
 		}
@@ -211,7 +211,7 @@ func TestStoreFailureDuringBatch(t *testing.T) {
 		resolution := keyadmin.Resolution{NotExecuted: true}
 		for i := range 3 {
 			op := newOperation(r, fmt.Sprint(i))
-			must(t, ledger.Claim(t.Context(), r, op).Claim.Unknown(t.Context(), "reset"))
+			must(t, ledger.Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), "reset"))
 			resolution.Keys = append(resolution.Keys, keyadmin.KeyRef{ID: op.ID})
 		}
 		keys := keyadmin.Admin{Store: &failingStore{store, 1}}
@@ -245,7 +245,7 @@ func TestRemoveSkipsChangedKey(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r, keys := dedup.NewLedger(store, "a"), newRule("payments"), keyadmin.Admin{Store: store}
 		op := newOperation(r, "key")
-		must(t, ledger.Claim(t.Context(), r, op).Claim.Unknown(t.Context(), "reset"))
+		must(t, ledger.Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), "reset"))
 		known, err := keys.Show(t.Context(), op.ID, false)
 		must(t, err)
 		seen := keyadmin.KeyRef{ID: op.ID, Since: known.Since}

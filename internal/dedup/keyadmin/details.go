@@ -16,7 +16,7 @@ type KeyDetails struct {
 	ID        driver.ID      `json:"key_hash"`
 	State     dedup.KeyState `json:"state"`
 	Route     string         `json:"route,omitempty"`
-	Replica   string         `json:"replica,omitempty"` // instance that claimed the key
+	Instance  string         `json:"replica,omitempty"` // instance that claimed the key
 	Since     time.Time      `json:"since,omitzero"`    // claim or completion time, by that instance's clock
 	Cause     string         `json:"cause,omitempty"`   // reason for an unknown outcome or for NotStored
 	LeaseLeft Seconds        `json:"lease_left_seconds,omitempty"`
@@ -50,7 +50,7 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 		}
 		return k
 	}
-	k.Route, k.Replica, k.Since, k.Cause = r.Route, r.Replica, r.Time, r.Cause
+	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, r.Cause
 	k.Status, k.NotStored = r.Status, r.NotStored
 	k.Size += int(r.Parts.Length)
 	if withResponse && e.State == driver.Recorded && !r.NotStored {

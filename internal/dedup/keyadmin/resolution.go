@@ -83,7 +83,7 @@ func (r *ManualResponse) Validate() error { return r.validate().Err() }
 func (r *ManualResponse) validate() setting.Errors {
 	var errs setting.Errors
 	errs.Require(r.Status >= 200 && r.Status <= 599, "status", "must be between 200 and 599")
-	if defaults := policy.DefaultRule(); defaults.Releases(r.Status) || defaults.Unknown(r.Status) {
+	if defaults := policy.DefaultRule(); defaults.Releases(r.Status) || defaults.IsUnknownOutcome(r.Status) {
 		errs.Add("status", "%d makes clients retry, and every retry would get the same response until the record expires; if the request was not executed, free its key instead", r.Status)
 	}
 	errs.Require(len(r.Body) == 0 || r.Status != 204 && r.Status != 304, "body", "must be empty for status %d", r.Status)
@@ -99,7 +99,7 @@ func (r *ManualResponse) validate() setting.Errors {
 		switch {
 		case !httpguts.ValidHeaderFieldName(name) || !allOf(values, httpguts.ValidHeaderFieldValue):
 			errs.Add("header", "contains an invalid name or value")
-		case policy.HopByHop(name) || textproto.CanonicalMIMEHeaderKey(name) == "Content-Length":
+		case policy.IsHopByHop(name) || textproto.CanonicalMIMEHeaderKey(name) == "Content-Length":
 			errs.Add("header", "%s is managed by the proxy; remove it", textproto.CanonicalMIMEHeaderKey(name))
 		}
 	}

@@ -86,9 +86,9 @@ func unquote(s string) (inner string, at int, ok bool) {
 // stands in for invalid UTF-8.
 func notPrintable(c rune) bool { return c < 0x21 || c > 0x7E }
 
-// HopByHop reports whether a header applies only to a single connection (RFC 9110, section 7.6.1).
+// IsHopByHop reports whether a header applies only to a single connection (RFC 9110, section 7.6.1).
 // Such headers are neither forwarded nor recorded.
-func HopByHop(name string) bool {
+func IsHopByHop(name string) bool {
 	switch textproto.CanonicalMIMEHeaderKey(name) {
 	case "Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade":
 		return true

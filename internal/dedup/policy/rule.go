@@ -227,8 +227,8 @@ func (r *Rule) ReleasesRedirect(request *url.URL, status int, location string) b
 	return slices.Contains(r.ReleaseRedirects, path)
 }
 
-// Unknown reports whether a response with this status leaves the outcome unknown.
-func (r *Rule) Unknown(status int) bool {
+// IsUnknownOutcome reports whether a response with this status leaves the outcome unknown.
+func (r *Rule) IsUnknownOutcome(status int) bool {
 	return hasStatus(r.UnknownStatuses, status) && !r.Releases(status)
 }
 

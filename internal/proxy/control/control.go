@@ -48,7 +48,7 @@ type Route struct {
 	Settings any
 }
 
-// Options configures a Server. Version and Replica may be empty.
+// Options configures a Server. Version and Instance may be empty.
 type Options struct {
 	Config
 	Requests  net.Addr // address of the main listener, which names the local socket; nil disables that socket
@@ -59,7 +59,7 @@ type Options struct {
 	Log       *zap.Logger
 	LogLevel  zap.AtomicLevel
 	Version   string
-	Replica   string
+	Instance  string
 }
 
 const (

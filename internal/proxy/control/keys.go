@@ -33,7 +33,7 @@ func (s *Server) actor(r *http.Request) string {
 	if err != nil {
 		host = "a local command"
 	}
-	return "control@" + s.Replica + " from " + host
+	return "control@" + s.Instance + " from " + host
 }
 
 func (s *Server) listKeys(r *http.Request) (any, error) {

@@ -60,7 +60,7 @@ func ErrorOf(code string) error {
 // Unrecognized errors are reported as store_unavailable.
 func (s *Server) writeProblem(w http.ResponseWriter, result any, err error) {
 	code, status, detail := problemCode("store_unavailable"), http.StatusServiceUnavailable, "The store is unavailable. See the proxy's log for details."
-	if errors.Is(err, driver.ErrCursor) {
+	if errors.Is(err, driver.ErrInvalidCursor) {
 		err = badRequest("cursor: must be the next value of a previous page")
 	}
 	if bad, ok := errors.AsType[badRequest](err); ok {

@@ -57,7 +57,7 @@ func (s *Server) status(*http.Request) (any, error) {
 	}
 	status := processStatus{
 		Ready: ready, Conditions: conditions,
-		Version: s.Version, Go: runtime.Version(), Replica: s.Replica,
+		Version: s.Version, Go: runtime.Version(), Replica: s.Instance,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
 		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil,
 		Store:  storeStatus{s.StoreType, totals.Store},

@@ -51,7 +51,7 @@ type Store interface {
 
 	// List returns one page of the entries whose state is filter, or of all entries if filter is
 	// Free. Pass an empty cursor for the first page, and the returned next for each later page,
-	// until next is empty. A malformed cursor results in ErrCursor.
+	// until next is empty. A malformed cursor results in ErrInvalidCursor.
 	//
 	// Each call examines about limit entries before filtering, so any page may be empty. An entry
 	// that exists throughout the iteration is returned at least once. List skips internal IDs and
@@ -79,8 +79,8 @@ var (
 	ErrUnreadable = errors.New("stored entry is unreadable")
 	// ErrClosed means that Close has been called.
 	ErrClosed = errors.New("store is closed")
-	// ErrCursor means that the cursor passed to List is malformed.
-	ErrCursor = errors.New("invalid cursor")
+	// ErrInvalidCursor means that the cursor passed to List is malformed.
+	ErrInvalidCursor = errors.New("invalid cursor")
 	// ErrUnsafe means that the server is configured in a way that can lose acknowledged writes.
 	ErrUnsafe = errors.New("store may lose claims")
 	// ErrNotApplied accompanies another error and guarantees that the call changed nothing.

@@ -176,7 +176,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	}
 	after, err := strconv.ParseUint(cursor, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
+		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
 	}
 	err = recoverPanics(func() error {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)

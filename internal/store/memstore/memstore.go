@@ -86,7 +86,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		n, err = strconv.Atoi(number)
 		left, leftErr = strconv.Atoi(rest)
 		if err != nil || leftErr != nil || n < 0 || n >= shards || left < 0 {
-			return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
+			return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
 		}
 	}
 	var page []driver.Entry

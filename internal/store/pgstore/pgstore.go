@@ -166,7 +166,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		return nil
 	})
 	if state := sqlState(err); state == "22021" || state == "22P05" { // the cursor is not valid text in the database's encoding
-		err = driver.NotApplied(driver.ErrCursor)
+		err = driver.NotApplied(driver.ErrInvalidCursor)
 	}
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)

@@ -23,7 +23,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	address, position, _ := strings.Cut(cursor, " ")
 	at, err := strconv.ParseUint(position, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrCursor))
+		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()

@@ -65,7 +65,7 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		Metrics:   m,
 		Log:       log,
 		AccessLog: cfg.Log.Access,
-		Replica:   instanceName(),
+		Instance:  instanceName(),
 	})
 	if err != nil {
 		inst.close(log)

@@ -92,7 +92,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	}
 	controlServer, err := control.Start(control.Options{
 		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Store: inst.store, StoreType: cfg.Store.Type, Metrics: r.metrics,
-		Log: log, LogLevel: r.level, Version: version, Replica: instanceName(),
+		Log: log, LogLevel: r.level, Version: version, Instance: instanceName(),
 	})
 	if err != nil {
 		return err

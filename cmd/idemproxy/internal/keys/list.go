@@ -177,6 +177,6 @@ func printRow(w io.Writer, k keyadmin.KeyDetails, first bool) error {
 		k.Cause = "" // this cause contains spaces, which would break the columns
 	}
 	_, err := fmt.Fprintf(w, line, k.ID, k.State, orDash(cli.Sanitize(k.Cause)), orDash(age(k)), orDash(remaining(k.LeaseLeft)), orDash(remaining(k.TTLLeft)), orDash(status(k)),
-		fmt.Sprint(k.Size), orDash(cli.Sanitize(k.Route)), orDash(cli.Sanitize(k.Replica)))
+		fmt.Sprint(k.Size), orDash(cli.Sanitize(k.Route)), orDash(cli.Sanitize(k.Instance)))
 	return err
 }

@@ -67,7 +67,7 @@ func printDetails(w io.Writer, k keyadmin.KeyDetails) error {
 	}
 	row("cause", cli.Sanitize(k.Cause))
 	row("route", cli.Sanitize(k.Route))
-	row("replica", cli.Sanitize(k.Replica))
+	row("replica", cli.Sanitize(k.Instance))
 	if !k.Since.IsZero() {
 		row("age", age(k)+" (since "+k.Since.Format(time.RFC3339)+")")
 	}
@@ -148,7 +148,7 @@ func summary(k keyadmin.KeyDetails) string {
 		}
 	}
 	add("route", cli.Sanitize(k.Route))
-	add("replica", cli.Sanitize(k.Replica))
+	add("replica", cli.Sanitize(k.Instance))
 	add("age", age(k))
 	add("lease left", remaining(k.LeaseLeft))
 	add("status", status(k))
