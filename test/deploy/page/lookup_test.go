@@ -49,7 +49,7 @@ func TestLookUpAndFree(t *testing.T) {
 	}
 	b.fill("#hash", strings.Repeat("x", 42))
 	b.click("#by-hash button")
-	b.waitText("#found .error", "43 characters")
+	b.waitText("#found .error", "invalid key_hash")
 	b.fill("#hash", hash)
 	b.click("#by-hash button")
 	b.waitState("unknown")
@@ -216,7 +216,7 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 		if n := u.executed(key); n != 1 {
 			t.Errorf("got %d executions, want 1", n)
 		}
-		if log := p.log.String(); strings.Contains(log, "draining") || strings.Contains(log, "an operator changed") {
+		if log := p.log.String(); strings.Contains(log, "draining") || strings.Contains(log, "operator changed keys") {
 			t.Errorf("the log shows that another origin changed state:\n%s", log)
 		}
 	}

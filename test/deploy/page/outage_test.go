@@ -24,7 +24,7 @@ func TestStoreOutage(t *testing.T) {
 	b.waitText("#summary-upstream", "ms")
 
 	redis.Kill()
-	const why = "the store can't be reached: connection refused"
+	const why = "the store is unreachable: connection refused"
 	b.waitText("#notices > [data-tone=bad]:first-child", "Not ready since ")
 	b.waitText("#notices > [data-tone=bad]:first-child", why)
 	b.waitText("#health", "not ready")
