@@ -80,13 +80,13 @@ case ${1:-} in
 	summarize default_suite
 	;;
 cover)
-	covered=$(go list ./cmd/... ./internal/... | grep -Ev '/(archtest|storetest)$' | paste -sd , -)
+	covered=./cmd/...,./internal/...
 	rm -rf .cache/cover
 	mkdir -p .cache/cover/e2e
 	build -cover -coverpkg "$covered"
 	summarize cover_suite
 	go tool covdata textfmt -i .cache/cover/e2e -o .cache/cover/all.out
-	tail -n +2 .cache/cover/unit.out >>.cache/cover/all.out
+	grep -Ev '^mode:|/storetest/' .cache/cover/unit.out >>.cache/cover/all.out
 	go tool cover -html .cache/cover/all.out -o .cache/cover/index.html
 	go tool cover -func .cache/cover/all.out | awk 'END { print $NF " of statements covered; see .cache/cover/index.html" }'
 	;;
