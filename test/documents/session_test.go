@@ -268,7 +268,7 @@ func (s *session) start(line string, port int) *process {
 	return nil
 }
 
-var demoBannerRE = regexp.MustCompile(`(?s)the proxy +http://127\.0\.0\.1:(\d+).*Ctrl-C ends it`)
+var demoBannerRE = regexp.MustCompile(`(?s)Proxy +http://127\.0\.0\.1:(\d+).*Press Ctrl-C to stop`)
 
 func (p *process) stop() {
 	if p == nil || p.cmd == nil {
