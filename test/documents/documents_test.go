@@ -76,7 +76,6 @@ func documents(t *testing.T) []string {
 // deliberately.
 var untested = []string{
 	"ARCHITECTURE.md: text untested: a drawing",
-	"ARCHITECTURE.md: text untested: a drawing",
 	"CONTRIBUTING.md: sh untested: takes many minutes, and CI runs it",
 	"README.md: text untested: a drawing",
 	"docs/deploying.md: sh untested: it installs; test/deploy/systemd checks the unit",

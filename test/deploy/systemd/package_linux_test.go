@@ -152,7 +152,7 @@ func TestPackage(t *testing.T) {
 
 	m.run("sed -i /missing_header/d "+file+"; systemctl reload idemproxy; curl -sS -d x http://127.0.0.1:8080/", "missing_key")
 	m.run("echo 'nonsense: 1' >>" + file + "; ! systemctl reload idemproxy")
-	m.run(status, "old configuration")
+	m.run(status, "previous configuration")
 	m.run(install, file, "nonsense: unknown setting", "run: systemctl restart idemproxy")
 	m.run(ready, "ready")
 	if m.run(pid) != old {
