@@ -49,10 +49,10 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 		return nil, nil
 	}
 	if x.form != nil {
-		x.form.release() // its bytes move to memory, and must not count twice
+		x.form.release() // readBody reserves memory for the same bytes, which must not count twice
 	}
-	// MaxBytesReader needs the server's own ResponseWriter to close the connection instead of
-	// reading the excess.
+	// Pass the server's own ResponseWriter, so that MaxBytesReader can close the connection instead
+	// of reading the rest of an oversized body.
 	source := &minRateReader{
 		Reader: http.MaxBytesReader(x.w.ResponseWriter, x.r.Body, int64(limit)),
 		client: x.w.ResponseWriter, timeout: p.options.Server.BodyTimeout,
@@ -78,7 +78,7 @@ func bodyRejection(err error) *policy.Rejection {
 		return overloaded()
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return &policy.Rejection{Reason: policy.ReasonRequestTimeout, Err: err, Detail: "The request body arrived too slowly. The request was not forwarded."}
-	default: // the error may contain client data
+	default: // omit err, which may contain client data
 		return badRequest("The request body is truncated or malformed. The request was not forwarded.")
 	}
 }
@@ -112,17 +112,18 @@ func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {
 // unreadGrace is how long a rejection waits for the rest of the request body.
 const unreadGrace = 100 * time.Millisecond
 
-// limitUnreadBody limits how long net/http drains an unread body, which it does before responding
-// so that it can reuse the connection.
+// limitUnreadBody limits how long net/http spends draining an unread request body. net/http drains
+// the body before it responds, in order to reuse the connection.
 func limitUnreadBody(w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unreadGrace))
 	}
 }
 
-// drainAfterResponse returns a function that drains the request body after the response, if the
-// client asked to close the connection, as nginx does by default. net/http would close it
-// immediately, and closing with unread data sends a TCP reset that can discard the response.
+// drainAfterResponse returns a function that drains the request body after the response is sent. It
+// applies only if the client asked to close the connection, as nginx does by default. Without the
+// drain, net/http would close the connection with unread data, and the resulting TCP reset can
+// discard the response.
 func drainAfterResponse(w *responseWriter, r *http.Request) func() {
 	if !r.Close || r.ContentLength == 0 || r.ProtoMajor != 1 {
 		return func() {}
@@ -140,9 +141,9 @@ func drainAfterResponse(w *responseWriter, r *http.Request) func() {
 	}
 }
 
-// readAhead buffers a small body before a request waits out a pause. net/http detects a disconnect
-// only after the body has been read, and a form that the user has abandoned and resubmitted must
-// not be forwarded.
+// readAhead buffers a small body before the request waits for a pause to end. net/http detects a
+// disconnect only after the body has been read. Without this, the proxy could forward a form that
+// the user has already abandoned and resubmitted.
 func readAhead(r *http.Request) {
 	if 0 < r.ContentLength && r.ContentLength <= smallForm {
 		ahead := bufio.NewReaderSize(r.Body, int(r.ContentLength)+1)

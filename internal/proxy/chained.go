@@ -21,10 +21,11 @@ import (
 const (
 	// claimHeader carries the fencing token of the outer proxy's claim.
 	claimHeader = "Idempotency-Claim"
-	// notForwardedHeader proves that the inner proxy rejected a request without
-	// forwarding it, so the outer proxy can release its claim. The value is a digest
-	// of the outer claim, method, target and body. A service between the two that
-	// acts, makes a request of its own and relays the rejection does not produce it.
+	// notForwardedHeader proves that the inner proxy rejected a request without forwarding it, so
+	// the outer proxy can release its claim. The value is a digest of the outer claim, method,
+	// target and body. If a service between the two proxies makes a different request and relays
+	// the rejection, the digest does not match. That matters because the service may already have
+	// acted.
 	notForwardedHeader = "Idempotency-Not-Forwarded"
 )
 
@@ -37,7 +38,7 @@ const (
 // A proof computes the value of notForwardedHeader. The request body is written to it.
 type proof struct {
 	hash.Hash
-	body *hashedBody // set on the inner proxy
+	body *hashedBody // the incoming request body; nil on the outer proxy
 }
 
 func newProof(claim string, r *http.Request) *proof {
@@ -48,8 +49,8 @@ func newProof(claim string, r *http.Request) *proof {
 
 func (p *proof) value() string { return base64.RawURLEncoding.EncodeToString(p.Sum(nil)) }
 
-// beginProof hashes the body of a request from an outer proxy while it is read. It
-// returns nil for any other request.
+// beginProof wraps the body of a request from an outer proxy, so that the body is hashed as it is
+// read. It returns nil for any other request.
 func beginProof(r *http.Request) *proof {
 	claim := r.Header.Get(claimHeader)
 	if claim == "" {
@@ -65,7 +66,7 @@ func beginProof(r *http.Request) *proof {
 type hashedBody struct {
 	io.ReadCloser
 	hash   io.Writer
-	unread int64 // bytes; negative if the length is unknown
+	unread int64 // bytes left to read; negative if the length is unknown
 }
 
 // Read implements io.Reader.
@@ -93,8 +94,8 @@ func (x exchange) proveNotForwarded() {
 	}
 }
 
-// provesNotForwarded reports whether res is an inner proxy's rejection of exactly
-// the request that was forwarded under claim.
+// provesNotForwarded reports whether res is an inner proxy's rejection of exactly the request that
+// was forwarded with the given claim token.
 func provesNotForwarded(res *http.Response, claim driver.Token, r *http.Request, body []byte) bool {
 	got := res.Header.Get(notForwardedHeader)
 	if got == "" || problem.EffectiveStatus(res.StatusCode, res.Header) < 300 {
@@ -113,8 +114,9 @@ func isNested(r *http.Request, d dedup.Decision) bool {
 var errNested = errors.New("the request came through another idemproxy that shares this store and store.key_prefix; give each proxy its own store.key_prefix")
 
 // nestedProxy returns the rejection for a request that satisfies isNested. Status 421 makes the
-// outer proxy release its key, so it is used only for an identical request. A different one may
-// come from an intermediate service that has already acted and passed the header on.
+// outer proxy release its key, so that status is used only if the request is identical to the outer
+// proxy's. A different request may come from an intermediate service that has already acted and
+// copied the claim header.
 func nestedProxy(d dedup.Decision) *policy.Rejection {
 	if !d.SameRequest {
 		d.Rejection.Err = errNested

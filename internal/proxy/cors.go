@@ -36,13 +36,13 @@ func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// replaceCORS replaces the CORS headers of a live or replayed response with the route's, which
-// expose all response headers to scripts.
+// replaceCORS replaces the CORS headers of a live or replayed response with the route's own. It
+// exposes all response headers to scripts.
 func (rt *route) replaceCORS(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	removeCORS(h)
-	// r.Method may not be one of the rule's methods if the route matched through a method override
-	// header.
+	// Use one of the rule's methods, because r.Method may not be among them if the route matched
+	// through a method override header.
 	rt.cors.HandlerFunc(w, &http.Request{Method: rt.rule.Methods[0], Header: r.Header})
 	if h.Get(allowOrigin) != "" {
 		h.Set("Access-Control-Expose-Headers", strings.Join(slices.Sorted(maps.Keys(h)), ", "))

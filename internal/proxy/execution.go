@@ -37,7 +37,7 @@ var errResponseTimeout = errors.New("no complete response within response_timeou
 var errStopped = errors.New("the proxy stopped before the response was complete; increase server.shutdown_grace")
 
 // An execution forwards one claimed request and records its response. It ends the claim exactly
-// once; see end.
+// once, in the end method.
 type execution struct {
 	exchange
 	proxy   *Proxy
@@ -48,7 +48,7 @@ type execution struct {
 	cancel  context.CancelCauseFunc
 	timeout *time.Timer
 	sent    time.Time
-	span    *tracing.Span // upstream span
+	span    *tracing.Span // span of the upstream request
 	ended   bool
 	outcome outcome
 
@@ -86,7 +86,7 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	return e.outcome
 }
 
-// undelivered marks the response as possibly not received by the client.
+// undelivered tells the ledger that the client may not have received the response.
 func (e *execution) undelivered() {
 	e.outcome.err = errors.Join(e.outcome.err, e.claim.MarkUndelivered(context.Background()))
 }
@@ -111,7 +111,7 @@ func (e *execution) rewrite(pr *httputil.ProxyRequest) {
 }
 
 // modifyResponse runs before any part of the response reaches the client. It ends the claim or
-// starts a recording, and leaves the body to deliver in res.
+// starts a recording, and sets res.Body to the body that the client will receive.
 func (e *execution) modifyResponse(res *http.Response) error {
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		return errors.New("the upstream switched protocols without an upgrade request")
@@ -119,7 +119,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 	rule := e.route.rule
 	release := e.releaseFor(res)
 	removeReservedHeaders(rule, res)
-	if len(res.Header["Date"]) == 0 { // so that replays have the same Date (RFC 9110, section 6.6.1)
+	if len(res.Header["Date"]) == 0 { // add a Date now, so that replays have the same one (RFC 9110, section 6.6.1)
 		res.Header.Set("Date", httpDate(time.Now()))
 	}
 	if rule.EventIDs {
@@ -146,7 +146,7 @@ func (e *execution) modifyResponse(res *http.Response) error {
 // request was not processed, and nil otherwise.
 func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
 	if provesNotForwarded(res, e.claim.Token(), e.r, e.body) {
-		e.proveNotForwarded() // this proxy may have an outer one too
+		e.proveNotForwarded() // pass the proof on, in case this proxy is itself behind another
 	} else if !e.releases(res) {
 		return nil
 	}
@@ -156,11 +156,12 @@ func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
 	return e.claim.Release
 }
 
-// maxMemoryWait limits how long a response waits for buffer memory. After that it is
-// delivered without being stored.
+// maxMemoryWait limits how long a response waits for buffer memory. If the wait times out, the
+// response is delivered without being stored.
 const maxMemoryWait = 30 * time.Second
 
-// receive records a response, either buffered or while it is being delivered.
+// receive reads and records a response. A small response is buffered first; a streamed or large one
+// is recorded during delivery.
 func (e *execution) receive(res *http.Response) error {
 	limit := int64(e.route.rule.MaxResponseBody)
 	whole := min(limit, recorder.MaxInlineBody)
@@ -204,11 +205,12 @@ func (e *execution) record(res *http.Response, body []byte) {
 	if e.complete(record) && !record.NotStored && e.route.rule.ExposeExpiry {
 		res.Header.Set(expiresHeader, httpDate(record.Time.Add(e.claim.TTL())))
 	}
-	maps.Copy(e.w.Header(), res.Header) // ReverseProxy would copy each value
+	maps.Copy(e.w.Header(), res.Header) // move the headers here, which saves ReverseProxy from copying each value
 	res.Header = nil
 }
 
-// newRecord returns the record of a response. body is nil if it is stored in parts.
+// newRecord returns the record of a response. The body argument is nil if the body is stored in
+// parts.
 func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	header := res.Header
 	if dropped := e.route.rule.DropResponseHeaders; len(dropped) > 0 {
@@ -223,15 +225,16 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	}
 }
 
-// complete runs the steps in before, stores record, and reports whether the store acknowledged it.
-// If the status is one of unknown_statuses, it marks the outcome as unknown instead.
+// complete runs the "before" functions, stores record, and reports whether the store acknowledged
+// the write. If the status is one of unknown_statuses, complete marks the outcome as unknown
+// instead.
 func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
 	if e.route.rule.IsUnknownOutcome(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
 	}
 	e.outcome.result = executed
-	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // a large delivery can stall
+	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // sending a large body may stall
 		e.undelivered()
 	}
 	claim := e.claim // the closure may be retried for a long time, and must not retain the request
@@ -266,7 +269,7 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 }
 
 // endUnknown ends the claim of a request that may have been executed. status is 0 if there was no
-// response. A cause that is already in the outcome is more specific, and takes precedence.
+// response. If e.outcome already has a cause, that more specific cause overrides the argument.
 func (e *execution) endUnknown(cause string, status int) {
 	if e.outcome.unknown != "" {
 		cause = e.outcome.unknown
@@ -276,8 +279,8 @@ func (e *execution) endUnknown(cause string, status int) {
 	e.end(tracing.SpanUnknown, status, func(ctx context.Context) error { return claim.MarkUnknown(ctx, cause) })
 }
 
-// close frees the execution's resources. If the claim is still open, as after a panic, its outcome
-// becomes unknown.
+// close frees the execution's resources. If the claim is still open, for example after a panic,
+// close marks the outcome as unknown.
 func (e *execution) close() {
 	e.timeout.Stop()
 	e.cancel(nil)
@@ -290,8 +293,9 @@ func (e *execution) close() {
 	}
 }
 
-// end writes the claim's result by calling end, and reports whether the store acknowledged it. A
-// failed write is retried in the background, so the client does not wait; see persist.
+// end writes the claim's result by calling the given function, and reports whether the store
+// acknowledged the write. A failed write is retried in the background, so that the client does not
+// have to wait; see persist.
 func (e *execution) end(spanName string, status int, end func(context.Context) error) bool {
 	e.outcome.upstream = time.Since(e.sent)
 	e.span.EndUpstream(status, e.outcome.result == failed)
@@ -313,8 +317,9 @@ func (e *execution) end(spanName string, status int, end func(context.Context) e
 // recordOverhead approximates the memory that a response uses in addition to its body, in bytes.
 const recordOverhead = 16 << 10
 
-// persist retries a failed write of the claim's result in the background, and keeps the response's
-// memory reserved until then. It counts only events that the outcome does not already include.
+// persist retries a failed write of the claim's result in the background. The response's memory
+// stays reserved until the retries stop. A lost lease or unknown outcome is added to the metrics
+// only if the request's own outcome has not counted it.
 func (e *execution) persist(end func(context.Context) error) {
 	p, claim, rt, o := e.proxy, e.claim, e.route, e.outcome
 	memory := *e.memory

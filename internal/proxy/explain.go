@@ -11,7 +11,8 @@ import (
 type Explanation struct {
 	// Route is the index of the matching rule, or -1 if there is none.
 	Route int
-	// Rejection is set if the request is invalid. A route in observe mode forwards it regardless.
+	// Rejection is set if the request is invalid. A route in observe mode would still forward the
+	// request.
 	Rejection *policy.Rejection
 	// HasKey reports whether the request has a valid key header.
 	HasKey bool
@@ -21,8 +22,8 @@ type Explanation struct {
 	Others []router.Mismatch
 }
 
-// Explain routes and validates a request with the given body as the proxy would, except that it assumes
-// bearer tokens to be valid. The rules must have passed router.Validate.
+// Explain routes and validates a request with the given body as the proxy would, except that it
+// assumes that bearer tokens are valid. The rules must have passed router.Validate.
 func Explain(rules []policy.Rule, r *http.Request, body []byte) Explanation {
 	routes, _ := router.New(rules)
 	e := Explanation{Route: -1, Rejection: router.Normalize(r)}

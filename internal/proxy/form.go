@@ -22,17 +22,18 @@ const smallForm = 64 << 10
 // A searchedForm is the result of reading ahead in a request body for routing.
 type searchedForm struct {
 	fields  router.Fields
-	release func() // returns the reserved memory; idempotent and safe for concurrent use
+	release func() // frees the reserved memory; idempotent and safe for concurrent use
 
-	// If the search failed although a field could have selected an enforcing route, forwarding the
-	// request might bypass that route. The route rejects it instead.
+	// These fields are set if reading the form failed and one of its fields could have selected an
+	// enforcing route. Forwarding the request might bypass that route, so the request is rejected
+	// instead.
 	undecided *router.Route
 	rejection *policy.Rejection
 }
 
-// searchForm reads ahead in a form whose fields could select a route, and replaces r.Body so that
-// it can still be read from the start. It returns nil for other requests. The caller must release
-// the form.
+// searchForm reads ahead in the body of r if it is a form whose fields could select a route. It
+// replaces r.Body so that the body can still be read from the start. It returns nil for other
+// requests. The caller must release the returned form.
 func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *router.Router) *searchedForm {
 	search := routes.FormSearch(r)
 	if search.Limit == 0 {
@@ -60,7 +61,7 @@ func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *route
 
 	body := r.Body
 	rest := readerFunc(func(b []byte) (int, error) {
-		form.release() // MultiReader has dropped the text
+		form.release() // the buffered text has been consumed, so its memory can be freed
 		if err != nil && !errors.Is(err, limits.ErrFull) {
 			return 0, err
 		}
@@ -70,8 +71,8 @@ func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *route
 	return form
 }
 
-// reserveForm reserves memory for searching a form, optionally waiting up to body_timeout for it. The
-// release function is never nil.
+// reserveForm reserves memory for searching a form. If the wait argument is true, it waits up to
+// body_timeout for memory to become available. The returned function is never nil.
 func (p *Proxy) reserveForm(ctx context.Context, size int64, wait bool) (release func(), err error) {
 	// Polling keeps forms out of the memory queue, where they would block guarded requests.
 	const interval = 25 * time.Millisecond
@@ -85,9 +86,9 @@ func (p *Proxy) reserveForm(ctx context.Context, size int64, wait bool) (release
 	return sync.OnceFunc(func() { p.limits.ReleaseLookahead(size) }), nil
 }
 
-// watchUpload returns a reader that times out if the client falls below the minimum upload rate while other
-// requests need its memory. Otherwise the client may stall, as in any unguarded upload. The caller must call
-// stop when it has finished reading.
+// watchUpload returns a reader that times out if the client falls below the minimum upload rate
+// while other requests need the form's memory. If memory is not contended, the client may stall, as
+// in any unguarded upload. The caller must call the stop function when it has finished reading.
 func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Reader, stop func()) {
 	timeout, done := p.options.Server.BodyTimeout, make(chan struct{})
 	var received atomic.Int64
@@ -115,7 +116,8 @@ func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Re
 	}
 }
 
-// readUpTo extends prefix from source to size bytes. It returns io.EOF if the body is shorter.
+// readUpTo appends data from source to prefix until the result is size bytes long. It returns
+// io.EOF if source ends first.
 func readUpTo(source io.Reader, prefix string, size int64) (string, error) {
 	var text strings.Builder
 	text.Grow(int(size))

@@ -64,8 +64,8 @@ func (f *forwarder) reverseProxy(transport http.RoundTripper) *httputil.ReverseP
 	return &httputil.ReverseProxy{Rewrite: f.rewrite, Transport: transport, BufferPool: f.buffers, ErrorLog: f.silent}
 }
 
-// serveReverseProxy calls rp.ServeHTTP and reports whether it aborted the response, which it
-// signals by panicking with http.ErrAbortHandler.
+// serveReverseProxy calls rp.ServeHTTP and reports whether the response was aborted. ReverseProxy
+// signals an abort by panicking with http.ErrAbortHandler.
 func serveReverseProxy(rp *httputil.ReverseProxy, w http.ResponseWriter, r *http.Request) (aborted bool) {
 	defer func() {
 		switch value := recover(); value {
@@ -80,8 +80,8 @@ func serveReverseProxy(rp *httputil.ReverseProxy, w http.ResponseWriter, r *http
 	return false
 }
 
-// forward proxies a request that matches no route. hasKey reports whether it looks like it should
-// have matched one.
+// forward proxies a request that matches no route. hasKey is true if the request has an idempotency
+// key and an unsafe method, which suggests that a route is missing.
 func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 	p.unmatched.metrics.PassedThrough()
 	if hasKey {
@@ -118,8 +118,8 @@ func (p *Proxy) unguardedFailure(r *http.Request, err error) *policy.Rejection {
 	return rejection
 }
 
-// passThrough forwards a request unguarded even though it matches a route. It waits out a pause;
-// see waitToEnter.
+// passThrough forwards a request unguarded even though it matches a route. During a pause, it first
+// waits for the pause to end; see waitToEnter.
 func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) outcome {
 	if !p.waitToEnter(x.w, x.r, memory) {
 		if x.r.Context().Err() == nil {
@@ -131,7 +131,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 	span := x.span.Upstream()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Unguarded)
 	if o.id != "" {
-		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // a request with a key is never resent
+		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // the guarded transport never resends, which a request with a key requires
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		p.forwarder.rewrite(pr)
@@ -158,7 +158,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 	out, base := pr.Out, f.upstream.URL
 	out.URL.Scheme, out.URL.Host = base.Scheme, base.Host
-	delete(out.Header, "Content-Length") // the transport writes it from ContentLength, and maps above eight entries use far more memory
+	delete(out.Header, "Content-Length") // the transport sets this header itself, and a map with at most eight entries uses far less memory
 	keepTarget(pr)
 	if f.preserveHost {
 		out.Host = pr.In.Host
@@ -166,7 +166,7 @@ func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 		out.Host = base.Host
 	}
 	f.trusted.setForwarded(pr)
-	out.Trailer = pr.In.Trailer // shared, because the values arrive after the body
+	out.Trailer = pr.In.Trailer // share the map, because trailer values arrive only after the body
 }
 
 // keepTarget forwards the request target byte for byte. Otherwise ReverseProxy would drop query
@@ -179,9 +179,9 @@ func keepTarget(pr *httputil.ProxyRequest) {
 	}
 }
 
-// rewriteHeader restores the headers that the rule depends on if the client listed them in
-// Connection, which would hide them from the upstream. It removes the key unless forward_key is
-// set.
+// rewriteHeader restores any header that the rule depends on and that ReverseProxy removed because
+// the client listed it in Connection. It also removes the idempotency key header unless forward_key
+// is set.
 func (rt *route) rewriteHeader(pr *httputil.ProxyRequest) {
 	if len(pr.In.Header["Connection"]) > 0 {
 		for name := range rt.headers.names {
@@ -231,7 +231,7 @@ func (p *Proxy) upstreamFailure(ctx context.Context, err error) *policy.Rejectio
 	return r
 }
 
-// unknownCause maps a result of upstreamFailure to the cause of an unknown outcome.
+// unknownCause converts a rejection from upstreamFailure to the cause of an unknown outcome.
 func unknownCause(r *policy.Rejection) string {
 	switch {
 	case r.Reason == policy.ReasonUpstreamTimeout:

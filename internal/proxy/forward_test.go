@@ -171,7 +171,8 @@ func (e endlessReader) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// An early response reaches the client immediately, even if its upload is incomplete.
+// An early response reaches the client immediately, even if the client has not finished uploading
+// the request body.
 func TestEarlyResponse(t *testing.T) {
 	for _, body := range []string{"", "too large"} {
 		f := newTestProxy(t, options(serveBytes(t, fmt.Sprintf("HTTP/1.1 413 X\r\nContent-Length: %d\r\n\r\n%s", len(body), body)), ruleFor("/g")))
@@ -183,7 +184,8 @@ func TestEarlyResponse(t *testing.T) {
 	}
 }
 
-// The method is client-supplied data. The cleanup in newTestProxy checks the log for it.
+// The method is client-supplied data, so it must not be logged. The cleanup in newTestProxy fails
+// the test if "SEKRIT" appears in the log.
 func TestMethodIsNotLogged(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })))
 	if res, _ := f.send("SEKRIT / HTTP/1.1\r\nHost: x\r\n\r\n"); res.StatusCode != 502 || f.logs.Len() == 0 {

@@ -64,7 +64,7 @@ func (p *Proxy) guard(x exchange) outcome {
 }
 
 // decide gets the ledger's decision for op and carries it out. From here on, a client disconnect
-// has no effect unless the request is waiting.
+// cancels the request only while it is waiting, for example for a pause to end.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
 	decide, admitted := p.peek, p.limits.Admit()
@@ -84,7 +84,8 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	}
 	o.stuck = d.Stuck
 	if rule.ReplayAuth.URL != "" && d.RevealsResponse() {
-		// The authorization service may be the paused upstream.
+		// Wait for any pause to end, because the paused upstream may also be the authorization
+		// service.
 		if x.w.ticket.Enter() != nil && (d.Replay != nil && !reserveReplay(memory, d) || !p.waitToEnter(x.w, x.r, memory)) {
 			return x.reject(o, overloaded())
 		}
@@ -98,7 +99,7 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 		o.takenOver = d.TakenOver
 		return p.execute(x, o, d.Claim, body, memory)
 	case d.Replay != nil:
-		leave() // a slow download or a follower must not block new keys
+		leave() // free the concurrency slot, so that a slow replay does not block new keys
 		return p.serveReplay(x, o, d, memory)
 	case d.Rejection.Reason == policy.ReasonStoreUnavailable && rule.OnStoreFailure == policy.StorePassThrough:
 		o.err = d.Rejection
@@ -112,7 +113,8 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	}
 }
 
-// serveReplay sends a recorded response, and tells the ledger if that was its first delivery.
+// serveReplay sends a recorded response. If no client has received that response before,
+// serveReplay marks it as delivered in the ledger.
 func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
 	if !reserveReplay(memory, d) {
 		return x.reject(o, overloaded())
@@ -130,8 +132,9 @@ func (p *Proxy) serveReplay(x exchange, o outcome, d dedup.Decision, memory *lim
 	return o
 }
 
-// peek decides a request that exceeds max_concurrent. Duplicates don't need the
-// upstream, so they get their usual response; only new keys are rejected.
+// peek returns the decision for a request that exceeds max_concurrent, without claiming its key.
+// Duplicates don't need the upstream, so they get their usual response; only new keys are rejected
+// as overloaded.
 func (p *Proxy) peek(x exchange, op dedup.Operation, _ *limits.Reservation) (outcome, dedup.Decision) {
 	if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
 		return outcome{id: d.Operation.ID}, d
@@ -139,8 +142,9 @@ func (p *Proxy) peek(x exchange, op dedup.Operation, _ *limits.Reservation) (out
 	return outcome{id: op.ID}, dedup.Decision{Rejection: overloaded()}
 }
 
-// claim gets the ledger's decision, waiting for a running duplicate if the rule says
-// so. It returns a claim only if the request may be forwarded now.
+// claim gets the ledger's decision for op. With "in_flight: wait", a duplicate first waits for the
+// original request to finish. The decision contains a claim only if the request may be forwarded
+// now.
 func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation) (outcome, dedup.Decision) {
 	var o outcome
 	for {
@@ -160,7 +164,9 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 		if d.Claim == nil || x.w.ticket.Enter() == nil {
 			return o, d
 		}
-		// The running request released the key during a pause, so this one is new after all.
+		// This request got the claim, but a pause keeps it from being forwarded. That happens if
+		// the original request released the key during the pause. Roll back, and try again after
+		// the pause.
 		d.Claim.RollBack(context.Background())
 		if !p.awaitResume(x, &o, op, memory) {
 			return o, dedup.Decision{Rejection: overloaded()}
@@ -185,7 +191,7 @@ func (x exchange) rejectUnread(rejection *policy.Rejection) outcome {
 // wait blocks until the running request with the same key finishes, wait_timeout passes, the client
 // disconnects or the proxy shuts down.
 //
-// The request gives up its concurrency slot while it waits, but keeps its body, because it may
+// The duplicate gives up its concurrency slot while it waits, but keeps its body, because it may
 // still have to execute. If the wait queue is full, wait returns the original in_progress
 // rejection.
 func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, inProgress dedup.Decision) (outcome, dedup.Decision) {
@@ -221,7 +227,8 @@ func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.R
 	return o, d
 }
 
-// run calls handle, recovers from its panics, and records whether the client disconnected.
+// run calls the handle function, recovers from any panic in it, and records whether the client
+// disconnected.
 func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 	defer func() {
 		if value := recover(); value != nil {
@@ -235,8 +242,9 @@ func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 	return handle(x)
 }
 
-// waitToEnter admits a request to the upstream, waiting out a pause if necessary. It returns false
-// if the client disconnects or the wait queue is full. memory is nil if the body has not been read.
+// waitToEnter admits a request to the upstream, first waiting for any pause to end. It returns
+// false if the client disconnects or the wait queue is full. The memory argument is nil if the body
+// has not been read.
 func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
 	paused := w.ticket.Enter()
 	switch {
@@ -261,9 +269,9 @@ func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.R
 	return true
 }
 
-// decideDuringPause holds a guarded request back during a pause, unless it is a
-// duplicate, which does not need the upstream. It returns false once the request has
-// entered and may claim its key.
+// decideDuringPause holds a guarded request back during a pause. A duplicate does not need the
+// upstream, so its decision is returned immediately. The boolean result is false once the request
+// has passed the pause gate and may claim its key.
 func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) (dedup.Decision, bool) {
 	for x.w.ticket.Enter() != nil {
 		if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {
@@ -276,9 +284,9 @@ func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, me
 	return dedup.Decision{}, false
 }
 
-// awaitResume waits for the pause to end, but for at most a third of op's TTL, so that
-// the caller cannot miss a record that another instance writes meanwhile. It returns
-// false if the client disconnects or too many requests are waiting.
+// awaitResume waits for the pause to end. It waits at most a third of op's TTL, so that the caller
+// checks the store again before a record written by another instance can expire. It returns false
+// if the client disconnects or too many requests are waiting.
 func (p *Proxy) awaitResume(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) bool {
 	paused := p.gate.Current()
 	if paused == nil {

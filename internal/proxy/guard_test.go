@@ -20,8 +20,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// panicsOnce wraps s so that it panics once, with client data in the panic value. at selects the
-// moment: before a write ("claim", "record") or after it ("claimed", "recorded").
+// panicsOnce wraps s so that it panics once, with client data in the panic value. The "at" argument
+// selects the moment: before a write ("claim", "record") or after it ("claimed", "recorded").
 func panicsOnce(s driver.Store, at string) driver.Store {
 	var done atomic.Bool
 	check := func(now string) {
@@ -116,8 +116,8 @@ func (breakingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{Request: r, StatusCode: 200, Header: http.Header{"Content-Type": {"text/event-stream"}}, ContentLength: -1, Body: io.NopCloser(body)}, nil
 }
 
-// After a panic in mid-response, the client sees a truncated response and no error response after
-// it.
+// After a panic in the middle of a response, the client sees a truncated response with no error
+// response appended.
 func TestPanicDuringResponse(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay")))
 	f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport = breakingTransport{}, breakingTransport{}
@@ -186,7 +186,7 @@ func TestResponseIsDeliveredWhenMemoryIsExhausted(t *testing.T) {
 	}
 }
 
-// largeTransport responds with 200 KiB.
+// A largeTransport responds with a 200 KiB body.
 type largeTransport struct{}
 
 func (largeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -219,7 +219,8 @@ func TestMemoryWaitIsLimited(t *testing.T) {
 }
 
 // A rejection must not leave a read deadline set once the body has been read. net/http would
-// mistake its expiry for a client disconnect, and cancel later requests on the connection.
+// mistake the expired deadline for a client disconnect, and cancel later requests on the
+// connection.
 func TestRejectionKeepsConnectionUsable(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay")))
 	f.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -236,8 +237,9 @@ func TestRejectionKeepsConnectionUsable(t *testing.T) {
 	}
 }
 
-// A request that waits out a pause gives up its concurrency slot, even if its client cannot be
-// identified. It is not forwarded if the client disconnects.
+// A request that waits for a pause to end gives up its concurrency slot, even if it is unguarded
+// because its client cannot be identified. A waiting request is not forwarded if its client
+// disconnects.
 func TestPausedRequestReleasesItsSlot(t *testing.T) {
 	var served atomic.Int64
 	o := options(serve(t, func(http.ResponseWriter, *http.Request) { served.Add(1) }), ruleFor("/pay", func(r *policy.Rule) {
@@ -273,13 +275,13 @@ func TestPausedRequestReleasesItsSlot(t *testing.T) {
 	}
 }
 
-// Every key on a request that matches no rule is counted, but the warning is logged only once a
-// minute.
+// Every request that has a key but matches no rule is counted, but the warning is logged only once
+// a minute.
 func TestUnmatchedKeys(t *testing.T) {
 	url := serve(t, func(http.ResponseWriter, *http.Request) {})
 	f := newTestProxy(t, options(url, ruleFor("/pay", withMethods("POST")), ruleFor("/off", withMode(policy.ModeOff))))
 	for _, request := range []string{
-		post("/pays", "SEKRIT"), strings.Replace(post("/pay", "SEKRIT"), "POST", "PUT", 1), // only these two count
+		post("/pays", "SEKRIT"), strings.Replace(post("/pay", "SEKRIT"), "POST", "PUT", 1), // only these two requests are counted
 		post("/pay", "SEKRIT"), post("/off", "SEKRIT"), strings.Replace(post("/pays", ""), "POST", "GET", 1), "POST /pays HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n",
 	} {
 		if res, _ := f.send(request); res.StatusCode != 200 {

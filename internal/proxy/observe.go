@@ -18,8 +18,8 @@ import (
 	"idemproxy/internal/proxy/problem"
 )
 
-// observe forwards a request unguarded, while another goroutine simulates guard. The simulation
-// uses separate IDs in the store, and does not store the response.
+// observe forwards a request unguarded, while another goroutine simulates Proxy.guard. The
+// simulation uses separate IDs in the store, and does not store the response.
 func (p *Proxy) observe(x exchange, began time.Time) {
 	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), done: make(chan struct{})}
 	requests := make(chan outcome, 1)
@@ -50,23 +50,23 @@ func (p *Proxy) observe(x exchange, began time.Time) {
 	}
 }
 
-// A simulation determines what mode: enforce would have done with a request.
+// A simulation determines what would have happened to a request if its route were in enforce mode.
 type simulation struct {
 	exchange
 	proxy    *Proxy
 	bodies   chan observedBody // receives the request body once it has been forwarded
 	ends     chan observedEnd  // receives the result of the request
 	done     chan struct{}     // closed when the simulation has finished, including its store writes
-	released bool              // the response means "not processed"; valid after a receive from ends
-	streams  bool              // the response is an event stream; valid after a receive from ends
-	location *url.URL          // target of a 307 or 308; valid after a receive from ends
+	released bool              // the response means "not processed"; valid after receiving from s.ends
+	streams  bool              // the response is an event stream; valid after receiving from s.ends
+	location *url.URL          // target of a 307 or 308; valid after receiving from s.ends
 }
 
 // An observedBody is the copy of a request body that a simulation receives.
 type observedBody struct {
 	bytes   []byte
 	trailer http.Header   // nil unless the body was read to EOF
-	partial bool          // the upstream did not read all of it
+	partial bool          // the upstream did not read the whole body
 	reason  policy.Reason // why enforcement would have rejected the body
 	memory  limits.Reservation
 }
@@ -76,7 +76,7 @@ type observedEnd struct {
 	status    int
 	notStored bool
 	reason    policy.Reason // why there was no upstream response
-	unknown   string        // cause to record if that leaves the outcome unknown
+	unknown   string        // cause to record if the failure leaves the outcome unknown
 }
 
 // guard simulates Proxy.guard for r, a private copy of the request.
@@ -180,7 +180,8 @@ func (s *simulation) forward(x exchange) outcome {
 	}
 	enableFullDuplex(x.w, x.r)
 	if o.aborted = serveReverseProxy(rp, x.w, x.r); o.aborted && x.r.Context().Err() != nil {
-		// Enforcement would let the request finish. 499 is nginx's status for a client disconnect.
+		// The client disconnected. In enforce mode, the request would have run to completion, so
+		// report it as executed. 499 is nginx's status for a client disconnect.
 		s.end(observedEnd{status: cmp.Or(x.w.status, 499)})
 	}
 	return o
@@ -201,8 +202,8 @@ type teeBody struct {
 	observedBody
 	simulation *simulation
 	renewed    time.Time  // when body_timeout last restarted
-	received   int        // bytes read since renewed
-	mu         sync.Mutex // the transport may still be reading after the handler returns
+	received   int        // bytes read since body_timeout last restarted
+	mu         sync.Mutex // needed because the transport may still be reading after the handler returns
 	ended      bool
 }
 
@@ -253,8 +254,8 @@ func (b *teeBody) end(body observedBody) {
 	}
 }
 
-// recordGrace is how long the end of a response waits for the simulation's store write, so that an
-// immediate retry is counted as a replay.
+// recordGrace is how long the end of a response may be delayed until the simulation has stored its
+// result. The delay lets an immediate retry be counted as a replay.
 const recordGrace = 100 * time.Millisecond
 
 // An observedResponse is a response body that reports its size and completion to a simulation.

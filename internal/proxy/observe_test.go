@@ -13,7 +13,7 @@ import (
 
 func observeMode(r *policy.Rule) { r.Mode = policy.ModeObserve }
 
-// A panic in the simulation does not affect the request, which is still counted and logged.
+// A panic in the simulation does not affect the request. The request is still counted and logged.
 func TestObserveModePanic(t *testing.T) {
 	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode))
 	o.Store = panicsOnce(o.Store, "claim")
@@ -56,8 +56,8 @@ func TestObserveModeComparesBodies(t *testing.T) {
 	}
 }
 
-// A failed write is retried concurrently with the request's access logging. Run with -race to check
-// for data races between the two.
+// A failed store write is retried while the request is being written to the access log. Run with
+// -race to check for data races between the retry and the logging.
 func TestObserveModeRetriesFailedWrite(t *testing.T) {
 	o := options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode))
 	var records atomic.Int64

@@ -19,11 +19,11 @@ type outcome struct {
 	unknown    string // metrics.Cause* constant if the outcome is unknown
 	takenOver  bool   // the claim replaced an unknown outcome
 	leaseLost  bool
-	stuck      bool          // see dedup.Decision
+	stuck      bool          // copied from dedup.Decision.Stuck
 	forwarded  time.Time     // when the execution began; zero if there was none
 	overhead   time.Duration // latency added by the proxy and its store
 	upstream   time.Duration // upstream latency
-	waited     time.Duration // time spent waiting for a duplicate or a pause
+	waited     time.Duration // time spent waiting for the original request to finish or for a pause to end
 	wait       string        // metrics.Wait* constant; empty if the request did not wait
 	replayAuth string        // metrics.Replay* constant; empty if replay_auth was not called
 	unguarded  string        // why no key could be derived for a request that passed through
@@ -46,7 +46,8 @@ const (
 	abandoned     result = "abandoned" // the client disconnected before a claim was made
 )
 
-// report logs a request, updates its metrics and ends its span. It is the only place that does so.
+// report logs a request, updates its metrics and ends its span. It is called exactly once for each
+// request that matches a route.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)
 	if o.reason == policy.ReasonOverloaded {
@@ -56,14 +57,14 @@ func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	x.span.EndRequest(x.w.status, string(o.result), string(o.reason), string(o.id), o.unknown)
 }
 
-// overhead returns how long the proxy and its store delayed the start of the response. From then on, the
-// client and the upstream set the pace.
+// overhead returns how long the proxy and its store delayed the start of the response. Later delays
+// are not counted, because they depend on the client and the upstream.
 func overhead(w *responseWriter, o *outcome, began time.Time) time.Duration {
 	responded := w.responded
 	if responded.IsZero() {
 		responded = time.Now()
 	}
-	upstream := min(o.upstream, responded.Sub(o.forwarded)) // a stream continues after its header
+	upstream := min(o.upstream, responded.Sub(o.forwarded)) // for a stream, count only the time until the headers were sent
 	return max(0, responded.Sub(began)-w.upload-o.waited-upstream)
 }
 

@@ -74,7 +74,7 @@ func (w *lingeringWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// A client counts as gone only if it disconnects before the response has been delivered.
+// clients_gone_total counts a client only if it disconnects before the response has been delivered.
 func TestDisconnectAfterDeliveryIsNotCounted(t *testing.T) {
 	const size = 100_000
 	reached, proceed := make(chan struct{}), make(chan struct{})

@@ -36,8 +36,8 @@ func marked(path, body string, header ...string) string {
 
 const markedKey = "Idempotency-Key: SEKRIT"
 
-// rejectingRules returns rules that together can trigger the rule-specific rejections. Each has its
-// own scope.
+// rejectingRules returns rules that together can trigger the rule-specific rejections. Each rule
+// has its own key scope.
 func rejectingRules(t *testing.T) []policy.Rule {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(strings.Repeat("s", 32)), 0o600); err != nil {
@@ -58,8 +58,8 @@ func rejectingRules(t *testing.T) []policy.Rule {
 	return rules
 }
 
-// This test triggers every rejection reason with a marked request, and checks that the marker
-// appears in no response or log.
+// This test triggers every rejection reason with a request that contains the marker SEKRIT, and
+// checks that the marker appears in no response or log.
 func TestRejectionsLeakNoClientData(t *testing.T) {
 	arrived, proceed := make(chan string, 2), make(chan struct{})
 	url := serve(t, func(w http.ResponseWriter, r *http.Request) {

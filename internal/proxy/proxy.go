@@ -44,8 +44,8 @@ type Options struct {
 	Instance  string // name of this instance, stored in claims and records
 }
 
-// A Proxy is a reverse proxy that makes the requests that match its rules safe to retry. Create one with
-// New, then call Listen and Serve once each.
+// A Proxy is a reverse proxy that makes requests safe to retry if they match one of its rules.
+// Create one with New, then call Listen and Serve once each.
 type Proxy struct {
 	options Options
 	table   atomic.Pointer[routeTable]
@@ -55,7 +55,7 @@ type Proxy struct {
 	parsers    parsers
 	forwarder  *forwarder
 	unmatched  unmatched
-	authClient *http.Client    // for replay_auth
+	authClient *http.Client    // client for replay_auth endpoints
 	tracer     *tracing.Tracer // nil if tracing is disabled
 
 	server  *listener.Server
@@ -66,8 +66,8 @@ type Proxy struct {
 	stop    context.CancelFunc
 }
 
-// New returns a Proxy that neither listens nor connects yet. It fails if the options are invalid, or if
-// certificates or keys cannot be read.
+// New returns a Proxy. It does not listen or open any connections. It fails if the options are
+// invalid, or if certificates or keys cannot be read.
 func New(o Options) (*Proxy, error) {
 	p := &Proxy{
 		options:    o,
@@ -110,7 +110,7 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	defer p.active.requests.Add(-1)
 	w := p.newResponseWriter(rw, r)
 	defer w.ticket.Leave()
-	defer w.startDeadline() // net/http sends the end of the response after this
+	defer w.startDeadline() // net/http writes the last bytes of the response after ServeHTTP returns
 	listener.ResetOnAbort(r, func() {
 		defer p.recoverPanic(w, r)
 		defer drainAfterResponse(w, r)()
@@ -118,8 +118,8 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// dispatch answers requests for the proxy itself, serves requests that match a route under its rule, and
-// forwards all others unchanged.
+// dispatch answers status queries and CORS preflights itself, applies the matching rule to requests
+// that have a route, and forwards all other requests unchanged.
 func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	if rejection := router.Normalize(r); rejection != nil {
 		limitUnreadBody(w, r)
@@ -149,7 +149,7 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 		matched = form.undecided
 	}
 	route := table.route(matched)
-	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // if so, claim waits out a pause
+	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // guarded requests wait for a pause to end later, in Proxy.claim
 	if !guarded && !p.waitToEnter(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client disconnected
 	}
@@ -190,7 +190,7 @@ func (p *Proxy) handlePanic(x exchange, o outcome, value any) outcome {
 	return o
 }
 
-// internalError returns the rejection that follows a panic.
+// internalError returns the rejection to send after a panic.
 func internalError() *policy.Rejection {
 	return &policy.Rejection{
 		Reason: policy.ReasonUpstreamFailed,

@@ -135,7 +135,8 @@ func serve(t *testing.T, handle http.HandlerFunc) string {
 	return s.URL
 }
 
-// metrics returns the nonzero series whose names start with one of names, joined by semicolons.
+// metrics returns the nonzero series whose names start with one of the given prefixes, joined by
+// semicolons.
 func (f *testProxy) metrics(names ...string) string {
 	w := httptest.NewRecorder()
 	f.options.Metrics.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
@@ -164,7 +165,8 @@ func (s *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Versio
 	return s.swap(id, next, swap)
 }
 
-// ruleFor returns a default rule whose name and path are path, with the given changes applied.
+// ruleFor returns a default rule for the given path, with the given changes applied. The rule is
+// named after the path.
 func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
 	r := policy.DefaultRule()
 	r.Name, r.Path = path, path

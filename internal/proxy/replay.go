@@ -34,7 +34,7 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 		h.Add("Trailer", name)
 	}
 	last := x.lastEventID(h)
-	if last != "" || follows { // the body is shorter than recorded, or must not look complete before it is recorded
+	if last != "" || follows { // a resumed body is shorter, and a live one must not look complete until it is recorded
 		h.Del("Content-Length")
 	}
 	x.w.WriteHeader(record.Status)
@@ -50,8 +50,9 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 	return o
 }
 
-// setTrailers sets the trailers after the body has been written. A follower's header is sent before the
-// response ends, so it announces only the trailers that the upstream announced.
+// setTrailers sets the trailers after the body has been written. Trailers that were not announced
+// in the Trailer header need http.TrailerPrefix. They occur when a client follows a live recording,
+// because its headers are sent before all trailers are known.
 func setTrailers(h http.Header, trailer dedup.Fields, announced []string) {
 	for _, name := range announced {
 		h[name] = trailer[name]
@@ -76,9 +77,9 @@ func reserveReplay(memory *limits.Reservation, d dedup.Decision) bool {
 	}
 }
 
-// replayParts sends a body that is stored in parts and may still be growing, starting after the SSE
-// event with the ID last. It returns the latest version of the record. The response is incomplete
-// if gone is true or err is not nil.
+// replayParts sends a body that is stored in parts and may still be growing. If the "last" argument
+// is not empty, the replay starts after the SSE event with that ID. replayParts returns the latest
+// version of the record. The response is incomplete if the client is gone or there is an error.
 func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string, memory *limits.Reservation) (record *dedup.Record, gone bool, err error) {
 	control, ctx := http.NewResponseController(x.w), x.r.Context()
 	var part []byte
@@ -89,7 +90,7 @@ func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string,
 		_, err = x.w.Write(part) // the first write may be empty, and then sends only the headers
 		if err == nil && recording.Live {
 			err = control.Flush()
-			memory.HoldForStream(recording.BufferSize()) // shrinks once the follower has caught up
+			memory.HoldForStream(recording.BufferSize()) // the buffer shrinks once the client has caught up with the recording
 		}
 		if err != nil {
 			return recording.Record, true, nil
@@ -115,8 +116,8 @@ const (
 
 func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
 
-// removeReservedHeaders removes the fields that only the proxy may set from an upstream response's
-// headers and, once they arrive, from its trailers.
+// removeReservedHeaders removes reserved fields, which only the proxy may set, from the headers and
+// trailers of an upstream response. Trailers are filtered when they arrive.
 func removeReservedHeaders(rule *policy.Rule, res *http.Response) {
 	removeReserved(rule, res.Header)
 	removeReserved(rule, res.Trailer)
@@ -165,8 +166,9 @@ func (x exchange) lastEventID(h http.Header) string {
 	return last
 }
 
-// resume skips a recording past the SSE event with the ID last. The remaining body is rest followed
-// by the parts of from. If there is no such event, nothing is skipped.
+// resume skips past the SSE event whose ID is the "last" argument. It returns the rest of the part
+// that contains the event, and a recording positioned at the next part. If there is no such event,
+// nothing is skipped.
 func resume(ctx context.Context, recording *dedup.Recording, last string) (rest []byte, from *dedup.Recording) {
 	if recording.Live {
 		limited, cancel := context.WithTimeout(ctx, resumeTimeout)

@@ -19,7 +19,8 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
-// maxDenialBody limits the body of a denial from replay_auth, which is buffered in memory.
+// maxDenialBody limits the size of a replay_auth denial's body, because that body is buffered in
+// memory.
 const maxDenialBody = 1 << 20
 
 // newAuthClient returns the client for all replay_auth endpoints. Its requests have no side
@@ -40,8 +41,8 @@ func newAuthClient() *http.Client {
 }
 
 // authorizeReplay calls the rule's replay_auth endpoint, and reports whether the client may receive
-// the recorded response. If not, it has already responded, normally by relaying the denial. A
-// client disconnect cancels the call.
+// the recorded response. If it returns false, it has already handled the request, normally by
+// relaying the endpoint's denial. A client disconnect cancels the call.
 func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservation) (outcome, bool) {
 	ctx, cancel := context.WithTimeout(x.r.Context(), x.route.rule.ReplayAuth.Timeout)
 	defer cancel()
@@ -72,9 +73,9 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 	return o, false
 }
 
-// callReplayAuth sends a GET with the client's headers, and describes the original request as
-// Traefik's ForwardAuth and nginx's auth_request do. It returns the response, and also its body if
-// the status is 300 or above.
+// callReplayAuth sends a GET with the client's headers to the replay_auth endpoint. It adds the
+// headers that Traefik's ForwardAuth and nginx's auth_request use to describe the original request.
+// It returns the response, and also its body if the status is 300 or above.
 func (p *Proxy) callReplayAuth(ctx context.Context, x exchange, memory *limits.Reservation) (*http.Response, []byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, string(x.route.rule.ReplayAuth.URL), nil)
 	if err != nil {

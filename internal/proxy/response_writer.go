@@ -19,20 +19,20 @@ import (
 type responseWriter struct {
 	http.ResponseWriter
 	client  context.Context // canceled when the client disconnects
-	interim bool            // the client supports 1xx responses, which HTTP/1.0 does not
+	interim bool            // the client supports 1xx responses; false for HTTP/1.0
 	health  *health.Monitor
 	ticket  pause.Ticket
 
 	replaceCORS func() // nil if the upstream's CORS headers are kept
 
-	reconnects bool // GET request: the client reconnects to an SSE stream, so a pause need not wait for it
+	reconnects bool // true for GET: SSE clients reconnect by themselves, so a pause need not wait for their streams
 	// fullDuplex means that the response may begin before the request body has been read.
 	fullDuplex bool
 	status     int  // final status; 0 until it is written
 	gone       bool // the client disconnected before the response began
 
-	upload    time.Duration // spent receiving the request body
-	responded time.Time     // when status was set
+	upload    time.Duration // time spent receiving the request body
+	responded time.Time     // when the final status was written
 
 	// sendTimeout is set only for HTTP/2, where each stream needs its own deadline. For HTTP/1, the
 	// connection enforces it.
@@ -55,9 +55,10 @@ func (w *responseWriter) WriteHeader(status int) {
 		if !w.interim {
 			return
 		}
-		removeHopByHop(w.Header()) // HTTP/2 clients treat them as a protocol error
-		// This key makes net/http clone the header map. Otherwise it may still be reading the map
-		// for a disconnected HTTP/2 client while ReverseProxy clears it, which crashes the process.
+		removeHopByHop(w.Header()) // HTTP/2 clients treat hop-by-hop headers as a protocol error
+		// A Content-Length entry makes net/http clone the header map. Without the clone, net/http
+		// may still be reading the map for a disconnected HTTP/2 client while ReverseProxy clears
+		// it. That data race crashes the process.
 		w.Header()["Content-Length"] = nil
 	} else {
 		w.status, w.gone = problem.EffectiveStatus(status, w.Header()), w.client.Err() != nil
@@ -118,12 +119,13 @@ func (w *responseWriter) FlushError() error {
 }
 
 // startDeadline sets the deadline for the next write. It adds one second for every 16 KiB already
-// written, because Envoy and browsers buffer megabytes quickly and then stall.
+// written, because Envoy and browsers buffer megabytes quickly and then stop reading for a while.
 func (w *responseWriter) startDeadline() {
 	w.setWriteDeadline(time.Now().Add(w.sendTimeout + time.Duration(w.written/(16<<10))*time.Second))
 }
 
-// clearDeadline removes the deadline between writes, when a delay is caused by the upstream.
+// clearDeadline removes the write deadline. It is called between writes, because a delay there is
+// caused by the upstream and not by the client.
 func (w *responseWriter) clearDeadline() { w.setWriteDeadline(time.Time{}) }
 
 func (w *responseWriter) setWriteDeadline(t time.Time) {

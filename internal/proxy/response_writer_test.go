@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// While draining, every final response tells the client to close the connection. A 1xx response
-// must not, because that would be malformed in HTTP/2.
+// While the proxy is draining, every final response has "Connection: close". A 1xx response must
+// not have that header, because it would be malformed in HTTP/2.
 func TestDraining(t *testing.T) {
 	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusEarlyHints)

@@ -39,7 +39,7 @@ type routeTable struct {
 	accessLog bool
 }
 
-// route returns the route for a result of the router, or nil if that is nil.
+// route returns the proxy's state for a matched route, or nil if the argument is nil.
 func (t *routeTable) route(matched *router.Route) *route {
 	if matched == nil {
 		return nil

@@ -67,8 +67,8 @@ func (p *Proxy) Pause(ctx context.Context, limit time.Duration, by string) (end 
 // Resume ends a pause; see [pause.Gate.Resume].
 func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 
-// Drain makes the instance unready and asks clients to close their connections. The proxy keeps serving
-// until Serve's context is done. The argument by names the requester in the log.
+// Drain makes the instance unready and asks clients to close their connections. The proxy keeps
+// serving until Serve's context is done. The "by" argument identifies the requester in the log.
 func (p *Proxy) Drain(by string) {
 	p.health.Drain()
 	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance is now unready, and keeps serving until SIGTERM"))
@@ -90,8 +90,9 @@ func (p *Proxy) Serve(ctx context.Context) (err error) {
 	return err
 }
 
-// drain shuts the proxy down gracefully. It counts requests itself because Shutdown waits neither
-// for upgraded connections nor for HTTP/2 requests whose client has disconnected.
+// drain shuts the proxy down gracefully. It uses the proxy's own request count, because
+// http.Server.Shutdown waits neither for upgraded connections nor for HTTP/2 requests whose client
+// has disconnected.
 func (p *Proxy) drain() {
 	p.health.Drain()
 	p.options.Log.Info("draining", zap.Duration("drain_delay", p.options.Server.DrainDelay), zap.Duration("shutdown_grace", p.options.Server.ShutdownGrace))
@@ -112,7 +113,7 @@ func (p *Proxy) drain() {
 		p.options.Log.Warn("shutdown grace period expired",
 			zap.String("hint", "remaining requests and upgraded connections are aborted, and guarded requests become unknown outcomes; consider increasing server.shutdown_grace"))
 		p.active.cancel(errStopped)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // time to store the unknown outcomes
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // allow time to store the unknown outcomes
 		defer cancel()
 		p.active.requests.Wait(ctx)
 	}

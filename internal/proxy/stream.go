@@ -25,15 +25,15 @@ func isStream(res *http.Response) bool {
 	return kind == "text/event-stream" || kind == "application/x-ndjson"
 }
 
-// recordStream arranges for res to be recorded while it is delivered. prefix holds the bytes that were
-// already read from the body.
+// recordStream arranges for res to be recorded during delivery. The prefix argument holds the bytes
+// that were already read from the body.
 func (e *execution) recordStream(res *http.Response, prefix []byte) {
 	if e.route.rule.IsUnknownOutcome(res.StatusCode) {
 		e.deliverUnstored(res, prefix, "")
 		return
 	}
 	e.timeout.Stop() // the recorder enforces its own timeout
-	e.undelivered()  // the recording can end long before the delivery
+	e.undelivered()  // the recording may finish long before the client has received the response
 	e.recorded = recorder.Record(e.r.Context(), res, prefix, recorder.Options{
 		Execution: &recordedExecution{execution: e, response: res, stream: isStream(res)},
 		Claim:     e.claim, Rule: e.route.rule, Memory: e.memory, Sent: e.sent, Timeout: e.responseTimeout(),
@@ -45,7 +45,7 @@ func (e *execution) recordStream(res *http.Response, prefix []byte) {
 // closeRecording waits for the recorder, if there is one, and adds its result to the outcome.
 func (e *execution) closeRecording() {
 	if e.recorded != nil {
-		e.recorded.Close() // ReverseProxy skips this if it panics
+		e.recorded.Close() // ReverseProxy does not close the body if it panics
 		clientGone, err := e.recorded.Result()
 		e.outcome.clientGone, e.outcome.err, e.recorded = clientGone, errors.Join(e.outcome.err, err), nil
 	}
@@ -73,8 +73,9 @@ func (e *recordedExecution) Abandon(cause string, before ...func(context.Context
 	e.abandoned, e.reopenable = true, e.completeUnstored(e.response, cause, before...) && e.stream
 }
 
-// Fail records an incomplete response as an unknown outcome. An abandoned recording already counts as
-// executed. That is revised only for a stream that the proxy cut, which interrupts the upstream's work.
+// Fail records an incomplete response as an unknown outcome. If the recording was abandoned, the
+// request is already stored as executed. Fail changes that result only if the proxy itself canceled
+// a stream, because canceling interrupts the upstream's work.
 func (e *recordedExecution) Fail(err error) {
 	cut, cause := context.Cause(e.ctx), metrics.CauseBody
 	if cut != nil {
@@ -99,20 +100,21 @@ func (e *recordedExecution) Fail(err error) {
 
 // deliverUnstored records that the operation was executed, then delivers res without storing it.
 func (e *execution) deliverUnstored(res *http.Response, prefix []byte, cause string) {
-	e.timeout.Stop() // the outcome is known, so the body may take any time
+	e.timeout.Stop() // the outcome is known, so the rest of the body needs no timeout
 	e.completeUnstored(res, cause)
 	e.deliver(res, prefix)
 }
 
-// completeUnstored is like complete, but records only the status and why the response was not stored.
+// completeUnstored is like execution.complete, but records only the status and the reason why the
+// response was not stored.
 func (e *execution) completeUnstored(res *http.Response, cause string, before ...func(context.Context) error) bool {
 	e.outcome.notStored = cause
 	go e.claim.KeepRecordAlive(e.ctx)
 	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, before...)
 }
 
-// deliver passes prefix and the rest of res to the client after the claim has ended. Once the client is
-// gone, the upstream has response_timeout to finish.
+// deliver sends the already-read prefix and the rest of res to the client after the claim has
+// ended. If the client disconnects, the upstream is given response_timeout to finish.
 func (e *execution) deliver(res *http.Response, prefix []byte) {
 	b := &unrecordedBody{
 		Reader: io.MultiReader(bytes.NewReader(prefix), res.Body), upstream: res.Body,
@@ -127,10 +129,11 @@ type unrecordedBody struct {
 	io.Reader
 	upstream     io.Closer
 	startTimeout func()
-	unwatch      func() bool // stops watching for a disconnect; false if one was already seen
+	unwatch      func() bool // stops watching for a disconnect; returns false if the client has already disconnected
 }
 
-// Close discards the rest of the body, so that a client that leaves doesn't interrupt the upstream's work.
+// Close reads and discards the rest of the body, so that a client disconnect doesn't interrupt the
+// upstream's work.
 func (b *unrecordedBody) Close() error {
 	if b.unwatch() {
 		b.startTimeout()
@@ -139,8 +142,8 @@ func (b *unrecordedBody) Close() error {
 	return b.upstream.Close()
 }
 
-// isTrailersOnly reports whether res is a gRPC status without a body. It must not be flushed: its header has
-// to end the HTTP/2 stream.
+// isTrailersOnly reports whether res is a gRPC status without a body. Such a response must not be
+// flushed early, because its HEADERS frame has to end the HTTP/2 stream.
 func isTrailersOnly(res *http.Response) bool {
 	return res.ContentLength == 0 && res.Header.Get("Grpc-Status") != ""
 }

@@ -16,8 +16,8 @@ import (
 type validator struct {
 	route  *route
 	verify func(*http.Request) (*policy.Subject, *policy.Rejection)
-	// readBody returns the whole body, and is called only if the header is valid. It is nil for a status
-	// query, which names a key but is not an operation.
+	// readBody returns the whole body, and is called only if the headers are valid. It is nil for a
+	// status query, which has a key but no body to check.
 	readBody func() ([]byte, *policy.Rejection)
 	parsers  parsers
 }
@@ -26,13 +26,14 @@ func (p *Proxy) validator(rt *route, readBody func() ([]byte, *policy.Rejection)
 	return validator{route: rt, verify: rt.tokens.Verify, readBody: readBody, parsers: p.parsers}
 }
 
-// validated describes a request, as far as validation got.
+// validated holds the results of validating a request. After a rejection, it is only partly filled
+// in.
 type validated struct {
 	key      policy.Key // empty if the client sent none
 	scope    policy.Scope
 	body     []byte
 	bodyRead bool
-	op       dedup.Operation // its ID is empty if the request passes unguarded
+	op       dedup.Operation // op.ID is empty if the request is forwarded unguarded
 }
 
 // validate checks the key, framing, identity and body of r, in that order.
@@ -49,7 +50,7 @@ func (v validator) validate(r *http.Request) (req validated, rejection *policy.R
 		return req, rejection
 	}
 	if unguarded {
-		return req, v.route.checkTrailer(r) // only announced fields are known yet
+		return req, v.route.checkTrailer(r) // the body is unread, so only the announced trailer names can be checked
 	}
 	subject, rejection := v.verify(r)
 	if rejection != nil {
@@ -83,11 +84,11 @@ func missingKey(rule *policy.Rule, statusQuery bool) *policy.Rejection {
 	return &policy.Rejection{Reason: policy.ReasonMissingKey, Detail: "This request requires the header " + rule.HeaderName[0] + ": " + value}
 }
 
-// parsers is a semaphore that limits concurrent parsing of large bodies, which briefly takes several times
-// their size in memory. A nil semaphore sets no limit.
+// parsers is a semaphore that limits concurrent parsing of large bodies. Parsing briefly uses
+// several times a body's size in memory. A nil semaphore sets no limit.
 type parsers chan struct{}
 
-// largeBody is the size in bytes above which parsing needs a slot.
+// largeBody is the size in bytes above which parsing a body must acquire the parsers semaphore.
 const largeBody = 64 << 10
 
 // acquire waits until a body of the given size may be parsed.
@@ -99,8 +100,8 @@ func (p parsers) acquire(size int) (release func()) {
 	return func() { <-p }
 }
 
-// checkHeader rejects a request that disguises one of the rule's headers, or that must be guarded
-// but uses an unsupported protocol feature.
+// checkHeader rejects a request that uses an alternative spelling of one of the rule's headers. It
+// also rejects a guarded request that uses an unsupported protocol feature.
 func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 	detail := ""
 	switch {
@@ -117,7 +118,7 @@ func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 }
 
 // checkTrailer rejects a request whose trailers contain a field that is allowed only in the
-// headers, because some servers merge the two (RFC 9110, section 6.5.1).
+// headers. Some servers merge trailers into the headers (RFC 9110, section 6.5.1).
 func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 	for name := range r.Trailer {
 		switch plain := fold(name); {
@@ -130,8 +131,8 @@ func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 
 // ruleHeaders are the request headers that a rule relies on.
 type ruleHeaders struct {
-	names         map[string]bool // lowercase
-	folded        map[string]bool // lowercase, with underscores replaced by hyphens
+	names         map[string]bool // header names in lowercase
+	folded        map[string]bool // header names in lowercase, with underscores replaced by hyphens
 	hasUnderscore bool            // some name contains an underscore
 }
 

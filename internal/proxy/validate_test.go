@@ -9,8 +9,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// parseRequest builds a server-side request from a request line, without the HTTP version, and
-// header lines.
+// parseRequest builds a server-side request from a request line and header lines. The request line
+// must omit the HTTP version.
 func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
 	t.Helper()
 	r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\n" + strings.Join(headers, "\r\n") + "\r\n\r\n")))

@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Condition is a reason why requests currently fail or wait, or why the active configuration differs
-// from the file.
+// A Condition is a health condition. It explains why requests are currently failing or waiting, or
+// why the active configuration differs from the configuration file.
 type Condition struct {
 	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded or config_rejected
 	Since  time.Time `json:"since"`

@@ -11,9 +11,10 @@ import (
 type Config struct {
 	// Listen is the address of the admin listener. An empty value disables it.
 	Listen string `yaml:"listen"`
-	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With startup, an instance that has a
-	// fail-closed route is unready until it has reached the store once. With true, it is unready during every
-	// store outage, and with false during none.
+	// ReadyRequiresStore selects when an unusable store makes /readyz fail. With "startup", an
+	// instance that has a fail-closed route is unready until it has reached the store once. With
+	// true, the instance is unready during every store outage. With false, the store never affects
+	// readiness.
 	ReadyRequiresStore StoreRequirement `yaml:"ready_requires_store"`
 }
 

@@ -116,7 +116,7 @@ func TestConcurrentReadinessChecks(t *testing.T) {
 	}
 }
 
-// However often WatchStore is called, the store is probed once per second until it recovers.
+// No matter how often WatchStore is called, the store is probed once per second until it recovers.
 func TestWatchStore(t *testing.T) {
 	withSlowStore(t, 0, func(t *testing.T, m *Monitor, s *slowStore, logs *observer.ObservedLogs) {
 		fail := func(seconds int) int64 {

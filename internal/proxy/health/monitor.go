@@ -42,7 +42,7 @@ type Monitor struct {
 	overload    atomic.Pointer[outage]
 }
 
-// NewMonitor returns a Monitor that polls the store on demand until serving is done.
+// NewMonitor returns a Monitor that polls the store on demand until the serving context is done.
 func NewMonitor(serving context.Context, o Options) *Monitor {
 	return &Monitor{options: o, serving: serving}
 }
@@ -81,7 +81,7 @@ const (
 	probeTimeout = 900 * time.Millisecond
 	// probeInterval is how long a failed probe's result is cached.
 	probeInterval = time.Second
-	// outageCooldown is how long an outage lasts after the most recent failure.
+	// outageCooldown is how long an outage is still reported after its most recent failure.
 	outageCooldown = 15 * time.Second
 )
 
@@ -90,7 +90,8 @@ type storeHealth struct {
 	probed time.Time
 	err    error
 	since  time.Time // start of the current outage; zero if err is nil
-	// started is set once the store has been reached, or was not needed. It is never cleared.
+	// The started field is set once a probe has reached the store, or has run while readiness did
+	// not require the store. It is never cleared.
 	started bool
 }
 
@@ -106,7 +107,7 @@ func (m *Monitor) checkStore() (since time.Time, err error) {
 }
 
 func (m *Monitor) probeStore() *storeHealth {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // shared, so not tied to any caller's context
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // callers share this probe, so it uses none of their contexts
 	defer cancel()
 	h := &storeHealth{err: m.options.Probe(ctx), probed: time.Now()}
 	prev := m.storeHealth.Load()

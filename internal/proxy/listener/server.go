@@ -23,7 +23,8 @@ import (
 // maxHeaderBytes limits the size of request headers. net/http responds to larger ones with 431.
 const maxHeaderBytes = 64 << 10
 
-// Options configures a Server. The timeouts and limits are those of the configuration's server section.
+// Options configures a Server. The timeouts and limits correspond to the settings in the
+// configuration's server section.
 type Options struct {
 	Addr, AdminAddr       string // host:port; an empty AdminAddr disables the admin listener
 	Handler, AdminHandler http.Handler
@@ -44,7 +45,7 @@ type Server struct {
 	options                 Options
 	tls                     *tls.Config // nil for plain HTTP
 	listener, adminListener net.Listener
-	closed                  atomic.Bool // fails all writes to client connections
+	closed                  atomic.Bool // once set, all writes to client connections fail
 }
 
 // New returns a Server that is not listening yet. It fails if the TLS files cannot be loaded.
@@ -67,8 +68,9 @@ func New(o Options) (*Server, error) {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          errorLog,
 
-		// A small stream window keeps an upload that the upstream does not read from stalling the other
-		// streams of its connection. The connection window is the largest that net/http accepts.
+		// The stream window is small so that one upload that the upstream does not read cannot
+		// stall the other streams on the connection. The connection window is the largest that
+		// net/http accepts.
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1},
 
 		DisableGeneralOptionsHandler: true, // forward OPTIONS * to the upstream
@@ -88,7 +90,8 @@ func New(o Options) (*Server, error) {
 // ErrLoop reports that the upstream's address is the proxy's own.
 var ErrLoop = errors.New("upstream.url points to this proxy's own server.listen; set it to the address of the upstream")
 
-// Listen binds both addresses. It returns ErrLoop if up points to the main listener.
+// Listen binds the main and admin addresses. It returns ErrLoop if the upstream's address points to
+// the main listener.
 func (s *Server) Listen(up *upstream.Upstream) (err error) {
 	if s.listener, err = net.Listen("tcp", s.options.Addr); err != nil {
 		return fmt.Errorf("listen for requests (server.listen): %w", err)

@@ -19,7 +19,7 @@ import (
 type Gate struct {
 	upstream *upstream.Upstream
 	log      *zap.Logger
-	inFlight task.Counter // requests that have entered and not yet left
+	inFlight task.Counter // requests that have called Ticket.Enter but not yet Ticket.Leave
 	current  atomic.Pointer[Pause]
 }
 
@@ -38,9 +38,10 @@ type Pause struct {
 // Current returns the active pause, or nil.
 func (g *Gate) Current() *Pause { return g.current.Load() }
 
-// Pause closes the gate and waits for the requests in flight to finish. It fails, and reopens the
-// gate, if that takes more than half of limit or ctx is done first. The pause lasts until end or
-// Resume is called, or until limit has elapsed. The argument by names the requester in the log.
+// Pause closes the gate and waits for the requests in flight to finish. If they take more than half
+// of the limit, or ctx is done first, Pause reopens the gate and fails. The pause lasts until the
+// returned function or Resume is called, or until the limit has elapsed. The "by" argument
+// identifies the requester in the log.
 func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
@@ -70,8 +71,8 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end f
 	return p.end, nil
 }
 
-// Resume waits until the upstream is ready, and then ends the pause. See [upstream.Upstream.WaitReady]
-// for the meaning of path.
+// Resume waits until the upstream is ready, and then ends the pause. See
+// [upstream.Upstream.WaitReady] for the meaning of the path argument.
 func (g *Gate) Resume(path string) error {
 	p := g.Current()
 	if p == nil {
@@ -84,22 +85,23 @@ func (g *Gate) Resume(path string) error {
 	return nil
 }
 
-// A Ticket is one request's passage through a Gate. It is not safe for concurrent use.
+// A Ticket tracks whether one request has been admitted through a Gate. It is not safe for
+// concurrent use.
 type Ticket struct {
 	gate    *Gate
 	entered bool
 }
 
-// Ticket returns a Ticket that has not entered yet.
+// Ticket returns a Ticket for a request that has not been admitted yet.
 func (g *Gate) Ticket() Ticket { return Ticket{gate: g} }
 
-// Enter admits the request and returns nil, or returns the pause that blocks it. A new pause waits until
-// admitted requests call Leave. Enter is idempotent.
+// Enter admits the request and returns nil. During a pause, it returns that pause instead, without
+// blocking. A new pause waits until all admitted requests have called Leave. Enter is idempotent.
 func (t *Ticket) Enter() *Pause {
 	if t.entered {
 		return nil
 	}
-	t.gate.inFlight.Add(1) // before the check, so that a concurrent Pause cannot miss this request
+	t.gate.inFlight.Add(1) // increment before checking for a pause, so that a concurrent Pause cannot miss this request
 	if p := t.gate.Current(); p != nil {
 		t.gate.inFlight.Add(-1)
 		return p

@@ -17,8 +17,8 @@ import (
 type template struct {
 	status  int
 	title   string
-	summary string // one-line summary for the error field
-	retry   string // X-Should-Retry, which official SDKs obey: "true", "false" or ""
+	summary string // one-line summary for the JSON field "error"
+	retry   string // value of X-Should-Retry, a header that some API SDKs obey: "true", "false" or ""
 	page    string // HTML page text: one sentence for the heading, followed by advice
 }
 
@@ -60,8 +60,8 @@ func defaultTemplates() map[policy.Reason]template {
 	}
 }
 
-// details is an RFC 9457 problem details object with the extension members code and error. A rule
-// can override Code, but not Type.
+// details is an RFC 9457 problem details object with the extension members "code" and "error". A
+// rule can override Code, but not Type.
 type details struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
@@ -71,7 +71,7 @@ type details struct {
 	Error  string `json:"error"`
 }
 
-// A simpleError is the response body when errors.format is simple.
+// A simpleError is the response body when errors.format is "simple".
 type simpleError struct {
 	Error string `json:"error"`
 	Code  string `json:"code"`
@@ -157,8 +157,9 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 
 // isNavigation reports whether a browser will display the response as a page.
 //
-// Browsers send no Sec-Fetch-Mode to plain-HTTP origins. There, XHTML in Accept distinguishes them from
-// libraries that also list HTML first, such as Java's HttpURLConnection.
+// Browsers send no Sec-Fetch-Mode to plain-HTTP origins, so the Accept header is the fallback. It
+// must include XHTML, because some libraries, such as Java's HttpURLConnection, also list HTML
+// first.
 func isNavigation(r *http.Request) bool {
 	if mode := r.Header.Get("Sec-Fetch-Mode"); mode != "" {
 		return mode == "navigate"

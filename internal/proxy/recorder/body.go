@@ -21,19 +21,19 @@ import (
 	"idemproxy/internal/proxy/task"
 )
 
-// An Execution is the claimed request whose response is recorded. The recorder ends it with Complete or
-// Fail, or with Abandon, which Fail may follow. Calls are never concurrent, and none is made after
-// Body.Close has returned.
+// An Execution is the claimed request whose response is recorded. The recorder ends it by calling
+// Complete, Fail or Abandon. Fail may also be called after Abandon. Calls are never concurrent, and
+// none is made after Body.Close has returned.
 type Execution interface {
 	// Head returns a record with the response's status and headers, and its trailers once they have arrived.
 	Head() *dedup.Record
-	// Complete stores record after the steps in before have succeeded.
+	// Complete runs the "before" functions and, if they succeed, stores the record.
 	Complete(record *dedup.Record, before ...func(context.Context) error)
 	// Abandon records that the operation was executed, but that its response is not stored.
 	Abandon(cause string, before ...func(context.Context) error)
 	// Fail reports that the upstream's body ended prematurely.
 	Fail(err error)
-	// CutOff cancels the upstream request because it has timed out.
+	// CutOff cancels the upstream request after a timeout.
 	CutOff()
 }
 
@@ -50,9 +50,10 @@ type Options struct {
 	Log        *zap.Logger
 }
 
-// Record returns a Body that delivers res and records it at the same time. The client sees the end of the
-// body only after the claim has ended. prefix holds the bytes that were already read from res.Body, and
-// request is the context of the client's request. The caller must close the Body.
+// Record returns a Body that delivers res and records it at the same time. The client sees the end
+// of the body only after the claim has ended. The request argument is the context of the client's
+// request, and prefix holds the bytes that were already read from res.Body. The caller must close
+// the Body.
 func Record(request context.Context, res *http.Response, prefix []byte, o Options) *Body {
 	client, leave := context.WithCancel(request)
 	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
@@ -67,9 +68,11 @@ func Record(request context.Context, res *http.Response, prefix []byte, o Option
 	return &Body{recorder: r, upstream: res.Body, spool: spooled, tail: tail, leave: leave}
 }
 
-// A Body is the client's side of a recording: the spool, followed by the recorder's tail.
-// Only the handler's goroutine uses it. The first Read hands the execution to the recorder's goroutine,
-// and Close takes it back.
+// A Body is the client's side of a recording. It reads the recorded bytes from the spool, and then
+// any unrecorded remainder from the recorder's tail pipe.
+//
+// Only the handler's goroutine uses a Body. The first Read transfers ownership of the execution to
+// the recorder's goroutine, and Close takes it back.
 type Body struct {
 	recorder *recorder
 	upstream io.Closer
@@ -82,8 +85,8 @@ type Body struct {
 	started, closed bool
 }
 
-// start runs the recorder. It can't run before ReverseProxy has announced the trailers, because reading
-// the upstream's body modifies Response.Trailer.
+// start launches the recorder's goroutine. It must not be called before ReverseProxy has announced
+// the trailers, because reading the upstream's body modifies Response.Trailer.
 func (b *Body) start() {
 	if b.started {
 		return
@@ -113,7 +116,8 @@ func (b *Body) Read(p []byte) (n int, err error) {
 	return n, b.spoolErr
 }
 
-// Close ends the delivery and waits for the recorder, which continues without the client. It is idempotent.
+// Close ends the delivery and waits for the recorder to finish reading the response without the
+// client. Close is idempotent.
 func (b *Body) Close() error {
 	if b.closed {
 		return nil
@@ -127,8 +131,8 @@ func (b *Body) Close() error {
 	return b.upstream.Close()
 }
 
-// Result reports whether the client had disconnected when the upstream's body ended, and any error in
-// loading parts for a slow client. It is valid after Close.
+// Result reports whether the client had disconnected when the upstream's body ended. It also
+// returns any error from loading parts for a slow client. Call it only after Close.
 func (b *Body) Result() (clientGone bool, err error) {
 	if b.spoolErr != nil && b.spoolErr != io.EOF { //nolint:errorlint // a store error may wrap io.EOF
 		err = fmt.Errorf("deliver response to slow client: %w", b.spoolErr)

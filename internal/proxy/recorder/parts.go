@@ -23,7 +23,8 @@ type partWriter struct {
 	last        *partWrite
 }
 
-// newPartWriter starts storing head as part 0. The parts stay in the store at least until close is called.
+// newPartWriter starts storing the response's status and headers as part 0. The parts stay in the
+// store at least until partWriter.close is called.
 func newPartWriter(claim *dedup.Claim, b *task.Group, head *dedup.Record) *partWriter {
 	claim.PinParts()
 	w, first := &partWriter{claim: claim, background: b}, claim.FirstPart(head)
@@ -31,7 +32,7 @@ func newPartWriter(claim *dedup.Claim, b *task.Group, head *dedup.Record) *partW
 	return w
 }
 
-// write waits for the previous write and, if that succeeded, starts storing part.
+// write waits for the previous write and, if that succeeded, starts storing the given part.
 func (w *partWriter) write(part []byte) error {
 	if err := w.last.wait(); err != nil {
 		return err
@@ -40,7 +41,7 @@ func (w *partWriter) write(part []byte) error {
 	return nil
 }
 
-// add counts part and returns the function that stores it.
+// add includes the given part in w.Parts, and returns the function that stores it.
 func (w *partWriter) add(part []byte) func(context.Context) error {
 	w.Add(part)
 	claim, n := w.claim, w.Count
@@ -62,7 +63,8 @@ func (w *partWriter) busy() bool {
 	}
 }
 
-// finish adds the final part, if it is not empty, and returns the writes that must precede the record.
+// finish adds the final part, unless it is empty. It returns the writes that must succeed before
+// the record is stored.
 func (w *partWriter) finish(part []byte) (remaining []func(context.Context) error) {
 	if err := w.last.wait(); err != nil {
 		remaining = append(remaining, postponed(err), w.last.put)
@@ -73,7 +75,7 @@ func (w *partWriter) finish(part []byte) (remaining []func(context.Context) erro
 	return remaining
 }
 
-// close unpins the parts in the background, and removes them unless keep is set.
+// close unpins the parts in the background, and removes them unless the keep argument is true.
 func (w *partWriter) close(keep bool) {
 	w.background.Go(func(ctx context.Context) {
 		_ = w.last.wait() // a write in flight could otherwise land after the removal
@@ -86,13 +88,14 @@ func (w *partWriter) close(keep bool) {
 
 // A partWrite is the background write of one part.
 type partWrite struct {
-	put      func(context.Context) error // idempotent
-	deadline atomic.Pointer[time.Time]   // for retries; nil until wait is called
+	put      func(context.Context) error // stores the part; idempotent
+	deadline atomic.Pointer[time.Time]   // when to stop retrying; nil until partWrite.wait is called
 	done     chan struct{}               // closed when err is final
 	err      error
 }
 
-// run retries the write until it succeeds or has blocked a call to wait for retryWindow.
+// run retries the write until it succeeds. Once partWrite.wait has been called, it gives up after
+// retryWindow, or as soon as the store is full.
 func (w *partWrite) run(ctx context.Context) {
 	defer close(w.done)
 	w.err = w.put(ctx)
@@ -111,7 +114,7 @@ func (w *partWrite) run(ctx context.Context) {
 	}
 }
 
-// wait limits the retries and returns the result of the write.
+// wait allows retries for another retryWindow, and returns the result of the write.
 func (w *partWrite) wait() error {
 	deadline := time.Now().Add(retryWindow)
 	w.deadline.Store(&deadline)

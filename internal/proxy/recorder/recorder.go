@@ -24,14 +24,17 @@ const (
 const (
 	// MaxInlineBody is the largest body that is stored inside its record. Larger ones are stored in parts.
 	MaxInlineBody = 1 << 20
-	// flushInterval is how often an incomplete part is stored for followers.
+	// flushInterval is how often an incomplete part is stored, so that duplicates that follow the
+	// live stream can read it.
 	flushInterval = 250 * time.Millisecond
-	// clientGrace is the total time that a recording waits for its client before it runs ahead.
-	// It keeps a brief lag from causing store reads.
+	// clientGrace is the total time that the recorder waits for a slow client before continuing
+	// without it. The client then has to catch up from the store, so the grace period avoids store
+	// reads for a brief lag.
 	clientGrace = time.Second
 )
 
-// errRecorderPanic aborts a response after a panic, which has been logged.
+// errRecorderPanic aborts a response after a panic in the recorder. The panic itself is logged
+// separately.
 var errRecorderPanic = errors.New("internal error while recording the response")
 
 // A recorderState determines how a recorder handles the next bytes. States only move forward.
@@ -42,7 +45,8 @@ const (
 	stateBuffering recorderState = iota
 	// stateSpilling stores the body in parts and keeps only the newest ones in memory.
 	stateSpilling
-	// stateAbandoned waits for the client to read the spool. The claim has ended without a stored response.
+	// stateAbandoned means that the claim has ended without a stored response. The recorder waits
+	// for the client to finish reading the spool.
 	stateAbandoned
 	// stateRelaying relays the rest of an abandoned recording at the client's pace.
 	stateRelaying
@@ -51,22 +55,22 @@ const (
 // A recorder reads a streamed or large response at the upstream's pace, records it and ends the
 // claim.
 //
-// The goroutine that calls run owns the recorder and its execution until run returns. It shares
-// only spool and tail with the client; see Body.
+// The goroutine that calls recorder.run owns the recorder and its execution until that call
+// returns. Only the spool and tail fields are shared with the client's goroutine; see Body.
 type recorder struct {
 	Options
 	body    io.Reader       // the upstream's body
 	request context.Context // canceled when the client disconnects
-	client  context.Context // also canceled when the delivery ends
+	client  context.Context // canceled when the client disconnects or the delivery ends
 	spool   *spool          // the recorded bytes
 	tail    *io.PipeWriter  // the relayed bytes, followed by the end of the body or its error
 
 	state      recorderState
 	length     int64            // bytes recorded so far
 	parts      *partWriter      // nil until parts are needed
-	timeout    *time.Timer      // see timedOut
+	timeout    *time.Timer      // enforces response_timeout; see timedOut
 	flushDue   <-chan time.Time // nil unless a flush is scheduled
-	waited     time.Duration    // the used share of clientGrace
+	waited     time.Duration    // how much of clientGrace has been used
 	ranAhead   bool             // the client has had to read from the store
 	clientGone bool             // the client had disconnected when the body ended
 }
@@ -77,7 +81,8 @@ type chunk struct {
 	err  error
 }
 
-// run consumes the upstream's body and returns the error that ended it: io.EOF if it is complete.
+// run consumes the upstream's body and returns the error that ended it. The error is io.EOF if the
+// body is complete.
 func (r *recorder) run() error {
 	r.timeout = time.NewTimer(r.Timeout)
 	defer r.timeout.Stop()
@@ -109,12 +114,14 @@ func (r *recorder) run() error {
 	}
 }
 
-// limit shortens buf so that a read doesn't start a new part before an old one can be evicted.
+// limit shortens buf so that a read stops at the end of the open part. That lets an old part be
+// evicted before a new one begins.
 func (r *recorder) limit(buf []byte) []byte {
 	return buf[:min(len(buf), dedup.PartSize-len(r.spool.open()))]
 }
 
-// read reads from the upstream once. It runs in its own goroutine so that run can react to timers.
+// read performs one read from the upstream. It runs in its own goroutine so that recorder.run can
+// react to timers.
 func (r *recorder) read(buf []byte, chunks chan<- chunk) {
 	c := chunk{err: errRecorderPanic}
 	defer func() { chunks <- c }()
@@ -151,7 +158,8 @@ func (r *recorder) accept(b []byte) {
 	}
 }
 
-// catchUpMemory covers the open part, the part being stored and the part that a slow client has loaded.
+// catchUpMemory is the memory needed while a slow client reads from the store. It covers three
+// parts: the open one, the one being stored, and the one loaded for the client.
 const catchUpMemory = 3 * dedup.PartSize
 
 func (r *recorder) memoryNeeded() int64 {
@@ -178,7 +186,8 @@ func (r *recorder) storeSealed() {
 	}
 }
 
-// flush stores the open part early so that followers see its events.
+// flush stores the open part before it is full, so that duplicates that follow the live stream see
+// its events.
 func (r *recorder) flush() {
 	r.flushDue = nil
 	switch {
@@ -191,12 +200,13 @@ func (r *recorder) flush() {
 	}
 }
 
-// advance frees memory for the next chunk, which may mean waiting for the client, and restarts the timeout.
+// advance frees memory for the next chunk and restarts the timeout. It may have to wait for the
+// client.
 func (r *recorder) advance() {
 	switch r.state {
 	case stateBuffering:
 	case stateSpilling:
-		for r.spool.sealedBytes() > dedup.PartSize { // at least two parts, so the oldest is stored
+		for r.spool.sealedBytes() > dedup.PartSize { // there are at least two sealed parts, so the oldest is already in the store
 			r.awaitClient()
 			r.spool.evictOldest()
 		}
@@ -204,13 +214,14 @@ func (r *recorder) advance() {
 		r.drain(false)
 		r.state = stateRelaying
 	case stateRelaying:
-		return // data doesn't extend the timeout, or an endless stream would outlive its client forever
+		return // don't restart the timeout, or an endless stream would keep running after its client disconnects
 	}
 	r.timeout.Reset(r.Timeout)
 }
 
-// awaitClient gives the client the rest of clientGrace to read the oldest part from memory. If there is
-// no memory for catching up from the store, it waits for as long as server.send_timeout allows.
+// awaitClient waits until the client has read the oldest part from memory, or until clientGrace is
+// used up. If there is not enough memory for the client to catch up from the store, it keeps
+// waiting for as long as server.send_timeout allows.
 func (r *recorder) awaitClient() {
 	for wait := clientGrace - r.waited; !r.ranAhead; wait = clientGrace {
 		began := time.Now()
@@ -223,8 +234,9 @@ func (r *recorder) awaitClient() {
 	}
 }
 
-// timedOut handles response_timeout. Without a client, it cuts the upstream off, which fails the pending
-// read. A connected client may wait indefinitely, but an idle recording must not hold memory that long.
+// timedOut is called when response_timeout expires. If the client is gone, it cancels the upstream
+// request, and the pending read fails. If the client is still connected, the response may continue,
+// but the idle recording is abandoned to free its memory.
 func (r *recorder) timedOut() {
 	switch {
 	case r.client.Err() != nil:
@@ -249,7 +261,7 @@ func (r *recorder) finish(err error) {
 	case r.state == stateBuffering:
 		record := r.Execution.Head()
 		record.Body = r.spool.body()
-		r.Execution.Complete(record) // followers continue from the record
+		r.Execution.Complete(record) // duplicates that follow the stream read the rest from the record
 	case r.state == stateSpilling:
 		remaining := r.parts.finish(r.spool.open())
 		record := r.Execution.Head()
@@ -257,7 +269,8 @@ func (r *recorder) finish(err error) {
 		r.Execution.Complete(record, remaining...)
 	}
 	if r.state != stateRelaying {
-		// Writes to a closed connection can succeed, so the delivery may never notice.
+		// Check the request's context, because writes to a closed connection can succeed and hide
+		// the disconnect.
 		r.clientGone = r.request.Err() != nil
 		r.drain(keepParts)
 	}

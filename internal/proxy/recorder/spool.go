@@ -20,21 +20,22 @@ import (
 // The client's goroutine calls Read and detach. All other methods belong to the recorder.
 type spool struct {
 	load     func(n int) ([]byte, error) // reads a part from the store
-	loaded   []byte                      // unread rest of the last loaded part; used only by Read
+	loaded   []byte                      // unread remainder of the most recently loaded part; used only by Read
 	readable chan struct{}               // wakes Read
 	consumed chan struct{}               // wakes awaitOldest
 	detached chan struct{}               // closed when the client needs nothing more from the spool
-	detach   func()                      // closes detached; idempotent
+	detach   func()                      // closes the detached channel; idempotent
 
-	// Only the recorder writes this group, so it may read it without locking.
+	// Only the recorder writes the following fields, so the recorder may read them without locking.
 	mu       sync.Mutex
 	parts    [][]byte // the parts in memory; never empty
 	evicted  int      // number of parts before parts[0]
-	resident int      // bytes in parts
+	resident int      // total size of the parts in memory, in bytes
 	missing  int64    // bytes until Content-Length is reached; negative if unknown
 	closed   bool
 
-	// The client's position, guarded by mu: it reads missed first, then parts[index][offset:].
+	// The client's read position, guarded by mu. The client first reads the missed parts, and then
+	// continues at parts[index][offset:].
 	missed        []missedPart
 	index, offset int
 }
@@ -144,7 +145,8 @@ func (s *spool) evictOldest() {
 	s.offset = 0
 }
 
-// drain ends the spool, waits until the client has read it or has detached, and frees the memory.
+// drain marks the spool as complete, waits until the client has read all of it or has detached, and
+// frees the memory.
 func (s *spool) drain() {
 	s.mu.Lock()
 	s.closed = true

@@ -38,9 +38,9 @@ func withoutConditions(rule policy.Rule) policy.Rule {
 	return rule
 }
 
-// findConditional returns the most specific route for r: either rt, which may be nil, or a route
-// whose conditions r meets. If only some servers would consider the conditions met, the stricter of
-// the two routes wins.
+// findConditional returns the most specific route for r. That is either rt, which may be nil, or a
+// route whose conditions r meets. If servers would disagree on whether r meets the conditions, the
+// stricter of the two routes wins.
 func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
 	if rt != nil {
@@ -64,8 +64,9 @@ func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route
 	return rt
 }
 
-// meetsConditions reports whether some servers, and whether all servers, would interpret r as
-// meeting the rule's conditions.
+// meetsConditions reports whether r meets the rule's conditions. Servers parse requests
+// differently, so there are two results: whether at least one server would consider the conditions
+// met, and whether all servers would.
 func (rt *Route) meetsConditions(r *http.Request, parameters Fields) (some, all bool) {
 	some, all = true, true
 	check := func(s fieldMatch) { some, all = some && s.matches, all && s.matches && !s.conflicts }
@@ -127,7 +128,7 @@ func headerFields(h http.Header, name string) (fields []field) {
 		}
 		for _, value := range values {
 			fields = append(fields, field{key, unquote(value), false})
-			if strings.ContainsAny(value, ",;") { // a list, or parameters such as charset=utf-8
+			if strings.ContainsAny(value, ",;") { // the value is a list, or has parameters such as charset=utf-8
 				for element := range strings.FieldsFuncSeq(value, func(c rune) bool { return c == ',' || c == ';' }) {
 					fields = append(fields, field{key, unquote(element), true})
 				}
@@ -144,8 +145,8 @@ func headerFields(h http.Header, name string) (fields []field) {
 
 // A fieldMatch summarizes the values that a request has for the field named by one condition.
 type fieldMatch struct {
-	matches   bool // some server would read a value as the wanted one
-	conflicts bool // some value is not exactly the wanted one
+	matches   bool // at least one server would interpret a value as the wanted one
+	conflicts bool // at least one value is not exactly the wanted one
 }
 
 func (s fieldMatch) with(found, wanted field) fieldMatch {

@@ -53,7 +53,7 @@ func TestMatchHeaderConditions(t *testing.T) {
 	rs, errs := New([]policy.Rule{
 		ruleFor("/soap", withHeader("SOAPAction", `"urn:pay"`)), ruleFor("/soap", withHeader("X-Dry-Run", "1"), withMode(policy.ModeOff)), ruleFor("/soap"),
 	})
-	if len(errs) != 2 { // a request may have both headers
+	if len(errs) != 2 { // the first two rules conflict, because a request may have both headers
 		t.Fatalf("got errors %v, want 2", errs)
 	}
 	for header, want := range map[string]string{

@@ -13,9 +13,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// conflicts finds pairs of rules that can match the same request although neither is more specific,
-// and returns an error for both rules of each pair. It covers only pairs with conditions; ServeMux
-// detects the others.
+// conflicts finds pairs of rules where both can match the same request and neither is more
+// specific. It returns an error for both rules of each pair. It covers only pairs with conditions;
+// ServeMux detects the other conflicts.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
 		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
@@ -43,8 +43,9 @@ func areAmbiguous(a, b *policy.Rule) bool {
 	return overlap && (!same || !decided)
 }
 
-// isRefinedBy reports whether rule has the same host and path as other, all of its methods and
-// conditions, and at least one more condition.
+// isRefinedBy reports whether the second rule is a more specific version of the first: it has the
+// same host and path, all of the first rule's methods and conditions, and at least one more
+// condition.
 func isRefinedBy(other, rule *policy.Rule) bool {
 	lacks := func(method string) bool { return !slices.Contains(rule.Methods, method) }
 	n, _ := sharedConditions(other, rule)
@@ -88,8 +89,9 @@ func comparePaths(a, b string) (overlap, same bool) {
 	return false, false
 }
 
-// CheckReload returns an error if a reload would make a retry execute again or be rejected. It routes
-// sample requests for each pair of an old and a new rule.
+// CheckReload returns an error if replacing rs with the given Router would cause a retry to be
+// executed again or rejected. It checks this by routing sample requests for each pair of an old and
+// a new rule.
 func (rs *Router) CheckReload(after *Router) error {
 	for _, a := range rs.all {
 		for _, b := range after.all {
@@ -113,8 +115,8 @@ func (rs *Router) CheckReload(after *Router) error {
 	return nil
 }
 
-// sampleRequests returns requests that match both rules if the rules overlap, chosen to match as
-// few other rules as possible.
+// sampleRequests returns requests that match both rules, if the rules overlap. The requests are
+// chosen to match as few other rules as possible.
 func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 	common, ok := commonPath(a.Path, b.Path)
 	if !ok {
@@ -129,8 +131,8 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 			header.Set(name, value)
 		}
 	}
-	// A pattern that ends in a slash or {$} also matches the second path. The third is too deep for
-	// any wildcard other than {rest...}.
+	// Try three paths: the common path; its parent, which a pattern ending in a slash or {$} also
+	// matches; and a path that is too deep for any wildcard other than {rest...}.
 	for _, p := range []string{common, path.Dir(common), common + strings.Repeat("/any", 32)} {
 		u, err := url.Parse(p)
 		if err != nil {

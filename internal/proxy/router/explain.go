@@ -49,8 +49,8 @@ func explainMismatch(rule policy.Rule, matched *Route, r *http.Request, form Fie
 	}
 }
 
-// isNear reports whether a segment of path equals the last literal segment of pattern, allowing for
-// a small typo.
+// isNear reports whether any segment of the request path equals the pattern's last literal segment,
+// allowing for a small typo.
 func isNear(pattern, path string) bool {
 	literals := slices.DeleteFunc(strings.Split(strings.ToLower(pattern), "/"), func(s string) bool { return s == "" || s[0] == '{' })
 	if len(literals) == 0 {
@@ -81,7 +81,8 @@ func describeConditions(rule *policy.Rule) string {
 	return strings.Join(all, " and ")
 }
 
-// Mismatches explains why each rule other than matched, which may be nil, does not apply to r.
+// Mismatches explains, for each rule except the matched one, why it does not apply to r. The
+// matched argument may be nil.
 func (rs *Router) Mismatches(r *http.Request, form Fields, matched *Route) (all []Mismatch) {
 	for _, rt := range rs.all {
 		if rt != matched {

@@ -10,10 +10,12 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// smallForm is the number of bytes of a form that are searched even if a rule allows only smaller bodies.
+// smallForm is the minimum search limit in bytes. It applies even if a rule's body size limit is
+// lower.
 const smallForm = 64 << 10
 
-// A formRoute is a route with query conditions, which form fields can also meet.
+// A formRoute is a route with query conditions. Fields in a form body can meet those conditions
+// too.
 type formRoute struct {
 	rt     *Route
 	byPath *Router // matches the route's requests regardless of its conditions
@@ -46,7 +48,7 @@ func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
 	case strings.HasPrefix(media, "multipart/form-data"):
 		s.scan = rs.scanMultipart
-	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack's default
+	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack treats a POST without a Content-Type as a form
 		s.scan = rs.scanQuery
 	default:
 		return s
@@ -70,7 +72,8 @@ func (s FormSearch) Scan(body string) Fields {
 	return found
 }
 
-// scanQuery searches a query string or URL-encoded form, splitting it at each & and also at each semicolon.
+// scanQuery searches a query string or URL-encoded form. It splits the text at each &, and also at
+// each semicolon, which only some servers treat as a separator.
 func (rs *Router) scanQuery(seen Fields, query string) {
 	add := func(piece string, ambiguous bool) {
 		if name, value, _ := strings.Cut(piece, "="); name != "" {
@@ -87,7 +90,8 @@ func (rs *Router) scanQuery(seen Fields, query string) {
 	}
 }
 
-// recordParameter updates the conditions that refer to f. PHP treats route[]=x as a value of route.
+// recordParameter compares f with each query condition on that name, and records the results in the
+// seen map. PHP treats "route[]=x" as a value of the parameter "route", so array names match too.
 func (rs *Router) recordParameter(seen Fields, f field) {
 	array, _, isArray := strings.Cut(f.name, "[")
 	for name, values := range rs.parameters {
@@ -131,7 +135,7 @@ func (rs *Router) scanMultipart(seen Fields, form string) {
 			continue
 		}
 		value := strings.TrimSpace(part[end[1]:])
-		value = value[:min(len(value), 1<<10)] // the value is compared once per name, and a part may have thousands of names
+		value = value[:min(len(value), 1<<10)] // limit the work: the value is compared once per name, and a part may have thousands of names
 		for _, name := range partName.FindAllStringSubmatch(part[:end[0]], -1) {
 			rs.recordParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
 		}

@@ -112,7 +112,8 @@ func scriptDepth(pattern string) int {
 	return strings.Count(pattern, "/")
 }
 
-// findWithPathInfo returns the route for a cleaned path, or for a script that the path begins with.
+// findWithPathInfo returns the route for a cleaned path. It also considers routes for a script at
+// the start of the path, so /index.php/x can match a route for /index.php.
 func (rs *Router) findWithPathInfo(r request, method, path string) *Route {
 	rt := rs.find(r, method, &url.URL{Path: path})
 	for _, depth := range rs.scriptDepths {
@@ -131,6 +132,6 @@ func (rs *Router) findWithPathInfo(r request, method, path string) *Route {
 	return rt
 }
 
-// pathInfoRank orders routes by host, literal segments and conditions. It ignores wildcards, so that an
-// explicit route for /index.php/{rest...} does not lose its requests to one for /index.php.
+// pathInfoRank orders routes by host, literal segments and conditions. It ignores wildcards, so
+// that a route for /index.php does not outrank an explicit route for /index.php/{rest...}.
 func (rt *Route) pathInfoRank() []int { return []int{rt.rank[0], rt.rank[1], conditionCount(rt.Rule)} }

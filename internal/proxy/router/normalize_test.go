@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// If any server in the table interprets a request as the guarded path, the router must match or
-// reject that request.
+// If any server in testdata/normalizations.txt interprets a request as one for the guarded path,
+// the router must match or reject that request.
 func TestServerNormalizations(t *testing.T) {
 	text, err := os.ReadFile("testdata/normalizations.txt")
 	if err != nil {
@@ -30,7 +30,7 @@ func TestServerNormalizations(t *testing.T) {
 		}
 		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(head + "\r\n\r\n")))
 		if err != nil || checkTarget(r) != nil || rs.Match(r, nil) != nil || r.RequestURI[0] != '/' && cleanHost(r.Host) != "pay.example" {
-			continue // in absolute form, the target's host is the one that is forwarded
+			continue // matched, rejected, or in absolute form and forwarded with another host
 		}
 		for _, normalized := range columns[1:] {
 			normalized, _ = strconv.Unquote(normalized)

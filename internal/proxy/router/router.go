@@ -21,7 +21,7 @@ import (
 // A Route is a rule together with its position in the configuration.
 type Route struct {
 	Rule  *policy.Rule
-	Index int // in the slice passed to New
+	Index int // position in the slice passed to New
 
 	patterns    patterns // private to this route if it has conditions, otherwise shared
 	rank        []int    // orders routes by specificity; see rankOf
@@ -47,7 +47,7 @@ type Router struct {
 	conditional []*Route            // routes with conditions, least specific first
 	parameters  map[string][]string // values of all query conditions, by parameter name
 	forms       []formRoute         // routes with query conditions
-	byPath      *Router             // the same routes, ignoring their conditions
+	byPath      *Router             // matches the same routes, but ignores their conditions
 	all         []*Route            // in configuration order
 	hasHosts    bool                // at least one rule is limited to a host
 	methods     map[string]bool     // methods of all rules, to skip other requests quickly
@@ -149,9 +149,9 @@ func (ps patterns) patternError(text string) error {
 	return fmt.Errorf("conflicts with route %q (%s): some request matches both, and neither pattern is more specific", ps.byPattern[other].Rule.Name, other)
 }
 
-// Match returns the route for r, or nil if there is none or its mode is off. form is the result of
-// FormSearch.Scan, or nil. Match tries every common normalization of the path, so that no spelling
-// can bypass a rule; see testdata/normalizations.txt.
+// Match returns the route for r, or nil if there is none or its mode is off. The form argument is
+// the result of FormSearch.Scan, or nil. Match tries every common normalization of the path, so
+// that no spelling can bypass a rule; see testdata/normalizations.txt.
 func (rs *Router) Match(r *http.Request, form Fields) *Route {
 	rt := rs.lookup(request{r, form})
 	if rt == nil || rt.Rule.Mode == policy.ModeOff {
@@ -171,7 +171,7 @@ func (rs *Router) HasUnmatchedKey(r *http.Request, form Fields) bool {
 }
 
 // lookup is like Match, but also returns routes that are off. The upstream may honor a method
-// override header, so the rules for both methods are considered.
+// override header, so lookup considers the rules for both the actual and the overriding method.
 func (rs *Router) lookup(r request) *Route {
 	rt := rs.lookupMethod(r, r.Method)
 	for name, values := range r.Header {
@@ -193,7 +193,8 @@ func (rs *Router) lookupMethod(r request, method string) (rt *Route) {
 	path, raw := r.URL.Path, r.URL.RawPath
 	rt = rs.lookupPath(r, method, path)
 	if plain := withoutFormat(path); plain != path {
-		// A rule for /import.csv is more specific than one for /{rest...}.
+		// Prefer the route for the path without its extension only if it is more specific. For
+		// example, /import.csv keeps its own rule and does not fall back to one for /{rest...}.
 		if other := rs.lookupPath(r, method, plain); rt == nil || other != nil && slices.Compare(other.rank, rt.rank) > 0 {
 			rt = stricter(rt, other)
 		}
@@ -293,8 +294,8 @@ func cleanHost(h string) string {
 	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
 }
 
-// ignoringConditions returns a Router that matches only host, path and method. Among rules that then
-// become identical, one that handles CORS wins.
+// ignoringConditions returns a Router that matches only host, path and method. If several rules
+// differ only in their conditions, a rule that handles CORS takes precedence.
 func ignoringConditions(rules []policy.Rule) *Router {
 	var order, others []int
 	for i, rule := range rules {

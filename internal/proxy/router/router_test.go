@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// parseRequest builds a server-side request from a request line, without the HTTP version, and
-// header lines.
+// parseRequest builds a server-side request from a request line and header lines. The request line
+// must omit the HTTP version.
 func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
 	t.Helper()
 	r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\n" + strings.Join(headers, "\r\n") + "\r\n\r\n")))
@@ -22,7 +22,8 @@ func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
 	return r
 }
 
-// ruleFor returns a default rule whose name and path are path, with the given changes applied.
+// ruleFor returns a default rule for the given path, with the given changes applied. The rule is
+// named after the path.
 func ruleFor(path string, change ...func(*policy.Rule)) policy.Rule {
 	r := policy.DefaultRule()
 	r.Name, r.Path = path, path
@@ -88,7 +89,7 @@ func TestRoutesMatchEverySpelling(t *testing.T) {
 		"": {
 			"GET /payments", "OPTIONS *", "LOCK /payments", "POST /", "POST http://api.example.com", "POST /payments/x", "POST /paymentsx",
 			"POST /payments%00", "POST /payment", "POST /orders", "POST /orders/", "POST /orders/a/b", "POST /orders/x/..",
-			"POST /%2570ayments", // decoded only once, like an upstream would
+			"POST /%2570ayments", // escapes are decoded only once, as in an upstream
 		},
 	})
 	wantMatches(t, []policy.Rule{ruleFor("/{$}")}, map[string][]string{
@@ -136,7 +137,8 @@ func TestMatchHost(t *testing.T) {
 	})
 }
 
-// A path with %2F is guarded if either interpretation of the %2F matches a guarding rule.
+// A path with %2F is guarded if it matches an enforcing rule under either interpretation: %2F as a
+// separator, or as part of a segment.
 func TestMatchEscapedSlash(t *testing.T) {
 	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
 		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{

@@ -15,8 +15,8 @@ func Normalize(r *http.Request) *policy.Rejection {
 	return checkTarget(r)
 }
 
-// checkTarget rejects a request whose target or Host is interpreted so differently by different
-// servers that the router cannot predict what the upstream would see.
+// checkTarget rejects a request whose target or Host is so ambiguous that the router cannot predict
+// how the upstream would interpret it.
 func checkTarget(r *http.Request) *policy.Rejection {
 	t := Target(r)
 	path, _, _ := strings.Cut(t, "?")
@@ -72,9 +72,9 @@ func Target(r *http.Request) string {
 	return r.URL.RequestURI()
 }
 
-// removeHTTPUpgrades removes upgrades to another HTTP version or to TLS, which would open a tunnel
-// that bypasses all rules. They are common: Java's HttpClient offers h2c on every cleartext
-// request.
+// removeHTTPUpgrades removes requests to upgrade to another HTTP version or to TLS. Such an upgrade
+// would open a tunnel that bypasses all rules. These requests are common: Java's HttpClient offers
+// h2c on every cleartext request.
 func removeHTTPUpgrades(h http.Header) {
 	delete(h, "Http2-Settings")
 	if len(h["Upgrade"]) == 0 {

@@ -1,5 +1,6 @@
-// Package sse parses Server-Sent Events (WHATWG HTML, section 9.2) as far as needed to resume a stream from
-// a Last-Event-ID. Lines end with CR, LF or CRLF, and an empty line ends an event.
+// Package sse implements just enough Server-Sent Events parsing (WHATWG HTML, section 9.2) to
+// resume a stream from a Last-Event-ID. Lines end with CR, LF or CRLF, and an empty line ends an
+// event.
 package sse
 
 import (
@@ -34,7 +35,8 @@ type lineReader struct {
 	afterCR bool   // the previous byte was a CR, so a following LF ends the same line
 }
 
-// maxLineLength is the number of bytes kept of each line. It only needs to fit an id field.
+// maxLineLength is the maximum number of bytes kept from each line. It only needs to be large
+// enough for an "id" field.
 const maxLineLength = 1024
 
 // read consumes one byte. If b ends a line, read returns that line, which is valid until the next
@@ -65,12 +67,12 @@ func parseID(line []byte) (id []byte, found bool) {
 // A Finder locates an event by its ID in a stream that arrives in chunks.
 type Finder struct {
 	lineReader
-	ID      string // the event to find
-	matched bool   // the current event has that ID
+	ID      string // ID of the event to find
+	matched bool   // the current event has the wanted ID
 }
 
-// Scan consumes the next chunk of the stream. If the event ends in this chunk, Scan returns the
-// offset just past it and true.
+// Scan consumes the next chunk of the stream. If the wanted event ends in this chunk, Scan returns
+// the offset just past the event, and true.
 func (s *Finder) Scan(chunk []byte) (offset int, found bool) {
 	for i, b := range chunk {
 		line, ended := s.read(b)

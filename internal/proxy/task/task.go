@@ -22,7 +22,7 @@ type Group struct {
 	running Counter
 }
 
-// NewGroup returns a Group that logs the panics of its tasks to log.
+// NewGroup returns a Group that reports panics in its tasks to the given logger.
 func NewGroup(log *zap.Logger) *Group {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Group{log: log, ctx: ctx, cancel: cancel}
@@ -75,8 +75,9 @@ func Recover(log *zap.Logger) {
 	}
 }
 
-// LogPanic logs a recovered panic with its stack trace, so it must be called from the deferred function.
-// The value may contain client data, so only its type is logged unless it is a runtime error.
+// LogPanic logs a recovered panic with its stack trace. It must be called from the deferred
+// function, while that stack is still available. The panic value may contain client data, so only
+// its type is logged unless it is a runtime error.
 func LogPanic(log *zap.Logger, value any) {
 	description := fmt.Sprintf("%T", value)
 	if err, _ := value.(error); err != nil {

@@ -79,8 +79,8 @@ func (s *Span) Upstream() *Span {
 	return s.Child(spanUpstream, trace.WithSpanKind(trace.SpanKindClient))
 }
 
-// Replay starts a child span for a replay, linked to the span of the original execution. origin is
-// that span's ID, or zero for no link.
+// Replay starts a child span for a replay, linked to the span of the original execution. The origin
+// argument is the ID of that original span, or zero for no link.
 func (s *Span) Replay(origin [24]byte) *Span {
 	if s == nil {
 		return nil
