@@ -75,7 +75,8 @@ func rows() map[string]row {
 // httpguts validates header names and values. It is the only third-party package that dedup may import.
 const httpguts = "golang.org/x/net/http/httpguts"
 
-// isForbidden reports whether the package from, or its tests if test is set, must not import the given path.
+// isForbidden reports whether the package named by "from" is forbidden to import the given path. If
+// "test" is true, it applies the rules for the package's tests.
 func isForbidden(from, imports string, test bool) bool {
 	r, known := rows()[from]
 	if !known && strings.HasPrefix(from, "internal/") {

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-const maxFunctionLines = 50 // between the braces
+const maxFunctionLines = 50 // counted between the function's braces
 
 // TestSize limits the length of functions. It also bans two kinds of hidden behavior: init
 // functions, and reading os.Args under internal/.
@@ -29,7 +29,8 @@ func TestSize(t *testing.T) {
 		if ast.IsGenerated(tree) {
 			continue
 		}
-		// The conformance suite consists of test tables, although not in _test.go files.
+		// The conformance suite is exempt from the length limit. It consists of test tables, even
+		// though its files are not named _test.go.
 		isSuite := strings.HasPrefix(file, "internal/store/storetest/")
 		line := func(p token.Pos) int { return fset.Position(p).Line }
 		ast.Inspect(tree, func(n ast.Node) bool {

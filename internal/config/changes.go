@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Changes returns the paths of the settings whose effective values differ in next, in declaration
-// order. A list whose length changed is reported by its own path. Changes to defaults are reported
-// only in the routes that inherit them.
+// Changes returns the paths of the settings whose effective values differ between c and the next
+// configuration, in declaration order. If the length of a list changed, only the path of the list
+// is reported. Changes to the "defaults" section are reported only in the routes that inherit them.
 func (c *Config) Changes(next *Config) []string {
 	var paths []string
 	diff(reflect.ValueOf(*c), reflect.ValueOf(*next), "", func(path string) { paths = append(paths, path) })
@@ -21,7 +21,7 @@ func Reloadable(path string) bool {
 	return slices.ContainsFunc([]string{"routes", "limits", "log.level", "log.access"}, func(section string) bool { return within(section, path) })
 }
 
-// within reports whether path is section or one of its descendants.
+// within reports whether path refers to the given section or to a setting nested in it.
 func within(section, path string) bool {
 	rest, ok := strings.CutPrefix(path, section)
 	return ok && (rest == "" || rest[0] == '.' || rest[0] == '[')

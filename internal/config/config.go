@@ -28,12 +28,12 @@ type Config struct {
 	// Admin configures the read-only listener for health probes and metrics.
 	Admin health.Config `yaml:"admin"`
 	// Control configures the operator API for keys, status, draining, reloading and the log level.
-	// It is disabled unless listen is set.
+	// It is disabled unless control.listen is set.
 	Control control.Config `yaml:"control"`
 	// Upstream is the service behind the proxy.
 	Upstream upstream.Config `yaml:"upstream"`
-	// Limits apply to guarded requests. A request that exceeds either limit gets 503 overloaded,
-	// and its key is not claimed.
+	// Limits apply to guarded requests. A request that exceeds a limit is rejected with 503
+	// "overloaded", and its key is not claimed.
 	Limits limits.Config `yaml:"limits"`
 	// Store holds claims and records. Only the subsection of the selected type may be set.
 	Store store.Config `yaml:"store"`
@@ -47,8 +47,8 @@ type Config struct {
 	// conflict with it; for example, identity overrides identity_header.
 	Defaults policy.Rule `yaml:"defaults"`
 	// Routes match requests and define their idempotency policy. Omitted settings are inherited
-	// from defaults. The most specific path wins, and requests that match no route pass through
-	// unguarded.
+	// from the "defaults" section. The most specific path wins, and requests that match no route
+	// pass through unguarded.
 	Routes []policy.Rule `yaml:"routes"`
 
 	origins map[string]Origin
@@ -100,7 +100,7 @@ func Default() Config {
 
 // Origin returns the source of the setting at path: "file:line:column", "environment NAME", "flag
 // --name", or "default" if it was not set. For an inherited route setting, it returns the source of
-// the value in defaults.
+// the value in the "defaults" section.
 func (c *Config) Origin(path string) string {
 	if at, ok := c.origins[c.sourcePath(path)]; ok {
 		return at.String()
@@ -108,8 +108,8 @@ func (c *Config) Origin(path string) string {
 	return "default"
 }
 
-// sourcePath returns the path at which a setting was written: its path under defaults if a route
-// inherited it, otherwise path itself.
+// sourcePath returns the path at which a setting was written. For a setting that a route inherited,
+// this is the path in the "defaults" section. Any other path is returned unchanged.
 func (c *Config) sourcePath(path string) string {
 	_, field, inRoute := strings.Cut(path, "].")
 	_, own := c.origins[path]
@@ -154,7 +154,7 @@ func (c LogConfig) Validate() setting.Errors {
 	return errs
 }
 
-// routeOnlyKeys returns the route settings that are not allowed in defaults.
+// routeOnlyKeys returns the route settings that are not allowed in the "defaults" section.
 func routeOnlyKeys() []string {
 	return []string{"name", "methods", "host", "path", "query", "headers", "release_redirects"}
 }

@@ -59,7 +59,7 @@ func TestReferenceListsEverySetting(t *testing.T) {
 		name := path[strings.LastIndex(path, ".")+1:]
 		switch {
 		case strings.HasPrefix(path, "defaults."):
-		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout": // 0.1.0 rejects these two
+		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout": // commented out because version 0.1.0 rejects the last two settings
 			if !strings.Contains(string(text), "  # "+name+": ") {
 				t.Errorf("reference has no commented-out example of %s", path)
 			}

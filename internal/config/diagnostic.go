@@ -73,7 +73,8 @@ func sortDiagnostics(diags []Diagnostic) []Diagnostic {
 	return slices.Compact(diags)
 }
 
-// parent returns the path of the enclosing node: routes[2].ttl → routes[2] → routes → "".
+// parent returns the path of the enclosing node. For example, the parent of "routes[2].ttl" is
+// "routes[2]", and the parent of "routes" is "".
 func parent(path string) string {
 	return path[:max(0, strings.LastIndexAny(path, ".["))]
 }

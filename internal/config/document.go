@@ -36,7 +36,7 @@ const (
 	null     kind = "null"
 	mapping  kind = "a section of settings"
 	sequence kind = "a list"
-	invalid  kind = "" // an error has already been reported
+	invalid  kind = "" // an error has already been reported for the node
 )
 
 // get returns the mapping entry with the given key.
@@ -118,8 +118,8 @@ func (t *treeBuilder) errorf(at Origin, format string, args ...any) {
 	t.diags = append(t.diags, Diagnostic{Origin: at, Message: fmt.Sprintf(format, args...)})
 }
 
-// origin returns the position at which n starts. For a block mapping that is its first key, whereas
-// the parser reports its first colon.
+// origin returns the position at which n starts. For a block mapping it returns the position of the
+// first key, because the parser reports the position of the first colon.
 func (t *treeBuilder) origin(n ast.Node) Origin {
 	switch m := n.(type) {
 	case *ast.MappingNode:
@@ -136,8 +136,8 @@ func (t *treeBuilder) origin(n ast.Node) Origin {
 	return Origin{t.file, at.Line, at.Column}
 }
 
-// node converts an AST value. If it is unsupported, node records an error and returns a node of
-// kind invalid.
+// node converts an AST value to a node. If the value is unsupported, it records an error and
+// returns a node whose kind is "invalid".
 func (t *treeBuilder) node(n ast.Node) *node {
 	out := &node{kind: null, origin: t.origin(n)}
 	switch n := n.(type) {

@@ -10,7 +10,8 @@ import (
 // FileVariable is the environment variable that names the configuration file if no flag does.
 const FileVariable = "IDEMPROXY_CONFIG"
 
-// imageTagVariable is ignored, because deployments commonly use it to select a release.
+// imageTagVariable is not a setting, but it is not reported as unknown because deployments commonly
+// use it to select a release.
 const imageTagVariable = "IDEMPROXY_VERSION"
 
 // envName returns the environment variable for a setting, such as IDEMPROXY_ROUTES_0_TTL for
@@ -24,7 +25,7 @@ func envName(path string) string {
 var kubernetesServiceVar = regexp.MustCompile(`^IDEMPROXY(_.+)?(_SERVICE_HOST=|_SERVICE_PORT(_.+)?=|_PORT=(tcp|udp)://|_PORT_[0-9]+_(TCP|UDP)(_.+)?=)`)
 
 // checkEnvironment reports IDEMPROXY_ variables that match no setting and are not referenced by the
-// file. environment has the format of os.Environ.
+// file. The environment argument has the format of os.Environ.
 func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	known := variables(&cfg)
 	var unknown []string
@@ -40,7 +41,8 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	}
 	// Add a first element to empty lists, so that its settings can be suggested.
 	extend(reflect.ValueOf(&cfg).Elem(), "", d.rule, func(_ reflect.Value, path string) bool { return strings.HasSuffix(path, "[0]") })
-	// Never suggest a rule's version: set to a release number, it would discard all keys at every upgrade.
+	// Never suggest a route's "version" setting. A user who set it to the release number would
+	// discard all keys at every upgrade.
 	known = slices.DeleteFunc(variables(&cfg), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, name := range unknown {
 		message := "does not match any setting; "
@@ -58,9 +60,9 @@ func variables(cfg *Config) []string {
 	return names
 }
 
-// suggestVariable returns the known variable that name was probably meant to be, or "". It prefers
-// a likely typo, and otherwise picks the shortest variable that contains all words of name or is a
-// prefix of it.
+// suggestVariable returns the known variable that the user probably meant, or "". It first looks
+// for a likely typo. Failing that, it picks the shortest variable that contains every word of the
+// given name or is a prefix of that name.
 func suggestVariable(name string, known []string) string {
 	lower := make([]string, len(known))
 	for i := range known {

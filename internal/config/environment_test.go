@@ -46,7 +46,7 @@ func TestEnvironmentVariables(t *testing.T) {
 		"IDEMPROXY_ROUTES_0_METHODS=POST, PATCH":                                              "- PATCH",
 		"IDEMPROXY_ROUTES_1_NAME=b\nIDEMPROXY_ROUTES_1_PATH=/b":                               "path: /b",
 		"IDEMPROXY_ROUTES_0_KEY_FROM_0_HEADER=X-Id\nIDEMPROXY_ROUTES_0_MISSING_HEADER=derive": "- header: X-Id",
-		// Injected by Kubernetes for the Services idemproxy and idemproxy-admin.
+		// Kubernetes injects these variables for Services named idemproxy and idemproxy-admin.
 		"IDEMPROXY_SERVICE_HOST=10.0.0.1\nIDEMPROXY_SERVICE_PORT=80\nIDEMPROXY_SERVICE_PORT_HTTP=80":                           "",
 		"IDEMPROXY_PORT=tcp://10.0.0.1:80\nIDEMPROXY_PORT_80_TCP=tcp://10.0.0.1:80\nIDEMPROXY_PORT_80_TCP_ADDR=10.0.0.1":       "",
 		"IDEMPROXY_ADMIN_SERVICE_HOST=10.0.0.1\nIDEMPROXY_ADMIN_PORT=tcp://10.0.0.1:90\nIDEMPROXY_ADMIN_PORT_90_TCP_PROTO=tcp": "",

@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// references matches $${, ${VAR}, ${VAR:-default}, and any other ${, which is malformed.
+// references matches the escape "$${" and the references "${VAR}" and "${VAR:-default}". It also
+// matches any other "${", so that it can be reported as malformed.
 var references = regexp.MustCompile(`\$\$\{|\$\{(?:([A-Za-z_][A-Za-z0-9_]*)(:-[^}]*)?\})?`)
 
-// expand replaces ${VAR} and ${VAR:-default} in text; $${ is a literal ${. Expansion is not
-// recursive. Errors include variable names but never their values.
+// expand replaces ${VAR} and ${VAR:-default} in text. The escape "$${" produces a literal "${".
+// Expansion is not recursive. Errors include variable names but never their values.
 func expand(text string, lookup func(string) (string, bool)) (string, error) {
 	var err error
 	expanded := references.ReplaceAllStringFunc(text, func(reference string) string {

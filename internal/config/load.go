@@ -26,7 +26,8 @@ type Sources struct {
 	Flags map[string]*pflag.Flag
 }
 
-// maxFileSize keeps a reload of the wrong file from consuming a running proxy's memory and CPU.
+// maxFileSize limits the size of the configuration file, so that reloading the wrong file cannot
+// exhaust a running proxy's memory and CPU.
 const maxFileSize = 4 << 20
 
 func readFile(name string) ([]byte, error) {
@@ -78,8 +79,8 @@ func Load(from Sources) (*Config, error) {
 	return &cfg, nil
 }
 
-// decodeAll applies the file, the environment and the flags to cfg. It decodes defaults first,
-// because routes start as copies of them.
+// decodeAll applies the file, the environment and the flags to cfg. It decodes the "defaults"
+// section first, because each route starts as a copy of it.
 func (d *decoder) decodeAll(root *node, cfg *Config, flags map[string]*pflag.Flag) {
 	defaults := reflect.ValueOf(&cfg.Defaults).Elem()
 	if root != nil {
@@ -130,7 +131,7 @@ func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 }
 
 // validate records the errors from cfg.Validate with their positions. An error in an inherited
-// setting is reported once, in defaults.
+// setting is reported once, in the "defaults" section.
 func (d *decoder) validate(cfg *Config) {
 	reported := map[setting.Error]bool{}
 	invalidPaths := slices.Collect(maps.Keys(d.failed))
@@ -159,8 +160,8 @@ func isFollowOn(e setting.Error, invalidPaths []string) bool {
 	})
 }
 
-// nearestOrigin returns the position of path. If path was not set, it falls back to a descendant,
-// and then to the enclosing section.
+// nearestOrigin returns the position of the setting at path. If that setting was not set, it
+// returns the position of a setting nested in it, or else the position of the enclosing section.
 func nearestOrigin(origins map[string]Origin, path string) Origin {
 	if at, set := origins[path]; set {
 		return at

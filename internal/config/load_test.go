@@ -104,7 +104,7 @@ func TestEmptyIsDefault(t *testing.T) {
 	}
 }
 
-// An empty file is rejected because it may be in the middle of being written.
+// An empty file is rejected because another process may still be writing it.
 func TestEmptyFileIsRejected(t *testing.T) {
 	for _, text := range []string{"", "# nothing\n", "---\n", "null"} {
 		file := filepath.Join(t.TempDir(), "empty.yaml")
@@ -135,7 +135,7 @@ func TestValidEdgeCases(t *testing.T) {
 		"routes: [{name: a, path: /a, ttl: 1d12h}]":                          "ttl: 36h",
 		"x-long: &long {ttl: 30d}\nroutes: [{name: a, path: /a, <<: *long}]": "ttl: 720h",
 		"routes: [{name: a, path: /a, mode: off}]":                           "mode: \"off\"",
-		"routes: [{name: a, path: /a, mode: false}]":                         "mode: \"off\"", // off, to YAML 1.1
+		"routes: [{name: a, path: /a, mode: false}]":                         "mode: \"off\"", // YAML 1.1 tools rewrite "off" as false
 		"server: {listen: '127.0.0.1:90'}\nadmin: {listen: '127.0.0.2:90'}":  "listen: 127.0.0.2:90",
 		"server: {listen: '127.0.0.1:0'}\nadmin: {listen: ':0'}":             "listen: :0",
 	} {

@@ -30,8 +30,8 @@ func TestForeignPathSyntax(t *testing.T) {
 	}
 }
 
-// TestCommonMistakes checks values that users of other proxies are likely to write. Each is either
-// rejected with a helpful error or, if want is "", accepted.
+// TestCommonMistakes checks values that users of other proxies are likely to write. Each value must
+// be rejected with a helpful error, or accepted if the expected message is empty.
 func TestCommonMistakes(t *testing.T) {
 	for text, want := range map[string]string{
 		"paths: [/pay]": "paths: unknown setting; did you mean path?",

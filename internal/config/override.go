@@ -14,9 +14,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// override applies environment variables and flags to every setting at or under path. Viper only
-// decides precedence between the two. It never sees the file, because it folds case, splits keys at
-// dots and guesses types.
+// override applies environment variables and flags to every setting at or under path. Viper is used
+// only to decide the precedence between variables and flags. It is not used for the file, because
+// it folds case, splits keys at dots and guesses types.
 func (d *decoder) override(value reflect.Value, path string, flags map[string]*pflag.Flag) {
 	extend(value, path, d.rule, func(item reflect.Value, path string) bool {
 		named := ""
@@ -34,7 +34,7 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	v.AllowEmptyEnv(true)
 	walkLeaves(value, path, func(path string, field reflect.Value) {
 		origin := Origin{Source: "environment " + envName(path)}
-		_ = v.BindEnv(path, envName(path)) // fails only without a key
+		_ = v.BindEnv(path, envName(path)) // fails only if the key is missing
 		if flag := flags[path]; flag != nil {
 			_ = v.BindPFlag(path, flag) // fails only with a nil flag
 			if flag.Changed {
@@ -50,8 +50,9 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	})
 }
 
-// extend appends elements to every list of sections at or under path for as long as wanted returns
-// true. It copies each list first, since routes may share one with defaults.
+// extend appends elements to every list of sections at or under path, as long as the "wanted"
+// callback accepts them. It copies each list first, because a route may share the list with the
+// "defaults" section.
 func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(item reflect.Value, path string) bool) {
 	switch t := value.Type(); {
 	case isSections(t):
@@ -78,8 +79,8 @@ func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(ite
 	}
 }
 
-// newElement returns the initial value of a list element: a copy of rule for a route, otherwise the
-// zero value.
+// newElement returns the initial value of a list element. A route starts as a copy of the given
+// rule, and any other element starts as the zero value.
 func newElement(t reflect.Type, rule *policy.Rule) reflect.Value {
 	item := reflect.New(t).Elem()
 	if route, ok := item.Addr().Interface().(*policy.Rule); ok {
@@ -135,7 +136,7 @@ func walkLeaves(value reflect.Value, path string, visit func(string, reflect.Val
 	}
 }
 
-// misplaced reports whether name is a route-only setting that appears in defaults.
+// misplaced reports whether name is a route-only setting that appears in the "defaults" section.
 func misplaced(path, name string) bool {
 	return path == "defaults" && slices.Contains(routeOnlyKeys(), name)
 }

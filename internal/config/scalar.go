@@ -13,8 +13,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// setScalar parses text into field according to the field's type. Errors never include text, which
-// may be a secret.
+// setScalar parses text and stores the result in field, according to the field's type. Errors never
+// include the input, because it may be a secret.
 func setScalar(field reflect.Value, text string) error {
 	if field.Kind() == reflect.Pointer {
 		inner := reflect.New(field.Type().Elem())

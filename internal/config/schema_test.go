@@ -31,7 +31,7 @@ import (
 
 const (
 	variablePattern = `\$\{`                                   // any value may contain ${VAR}
-	durationPattern = `^([0-9]+(\.[0-9]+)?(d|h|m|s|ms))+$|^0$` // Go's syntax, plus days
+	durationPattern = `^([0-9]+(\.[0-9]+)?(d|h|m|s|ms))+$|^0$` // Go duration syntax, extended with days
 	sizePattern     = `^[0-9]+ ?(B|KiB|MiB|GiB)?$`
 )
 
@@ -219,7 +219,7 @@ func scalarSchema(t reflect.Type, enums map[string][]any) *jsonschema.Schema {
 	case t == reflect.TypeFor[health.StoreRequirement]():
 		return either(&jsonschema.Schema{Enum: enums[t.String()]}, &jsonschema.Schema{Type: "boolean"})
 	case t == reflect.TypeFor[policy.Mode]():
-		return either(&jsonschema.Schema{Enum: enums[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 parses off as false
+		return either(&jsonschema.Schema{Enum: enums[t.String()]}, &jsonschema.Schema{Const: false}) // YAML 1.1 parses "off" as false
 	case t.Kind() == reflect.String && enums[t.String()] != nil:
 		return either(&jsonschema.Schema{Enum: enums[t.String()]})
 	case t.Kind() == reflect.String:

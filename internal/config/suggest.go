@@ -19,7 +19,8 @@ func example(t reflect.Type) string {
 	}
 }
 
-// nearest returns the known name that word is most likely a typo of, or "".
+// nearest returns the known name that is closest to a misspelled word, or "" if none is close
+// enough.
 func nearest(word string, known []string) string {
 	best, minDist := "", 3 // more than two edits is not a typo
 	plain := strings.ToLower(strings.ReplaceAll(word, "-", "_"))

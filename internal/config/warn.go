@@ -9,8 +9,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Warnings returns, in file order, diagnostics for settings that are valid but probably unintended.
-// environment has the format of os.Environ.
+// Warnings returns diagnostics for settings that are valid but probably unintended, in file order.
+// The environment argument has the format of os.Environ.
 func (c *Config) Warnings(environment []string) []Diagnostic {
 	var found setting.Errors
 	found.Require(len(c.Routes) > 0, "routes", "no routes are configured, so every request passes through unguarded")
@@ -78,7 +78,8 @@ func (c *Config) ineffectiveSettings() setting.Errors {
 	return found
 }
 
-// disabledRouteSettings reports the policy settings of a route whose mode is off.
+// disabledRouteSettings warns about the settings that are ignored because the route's mode is
+// "off".
 func (c *Config) disabledRouteSettings(route string) setting.Errors {
 	var names []string
 	for path := range c.origins {

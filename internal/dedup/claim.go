@@ -22,9 +22,9 @@ type Claim struct {
 	token     driver.Token
 	began     time.Time
 	takenOver bool
-	inDoubt   bool // the store may hold the claim, so it must be rolled back unless it executes
-	stuck     bool // the rollback queue was full
-	mayBeFree bool // a release got no reply, so a retry may have claimed the key since
+	inDoubt   bool // the store may hold the claim, so it must be rolled back unless the request is forwarded
+	stuck     bool // the claim could not be rolled back because the rollback queue was full
+	mayBeFree bool // the store did not reply to a release, so a retry may have claimed the key since
 	slot      quotaSlot
 	redirect  redirectLink
 	extended  time.Time // when extendAncestors last succeeded
@@ -34,14 +34,14 @@ type Claim struct {
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
-	leaseEnd time.Time // local estimate; never later than the store's
+	leaseEnd time.Time // local estimate of the lease's expiry; never later than the actual expiry
 	ended    bool
 	lost     bool
 	pin      partPin
 }
 
-// ErrFenced reports that the holder has lost its claim: another request took it over after the
-// lease expired, or an operator resolved it.
+// ErrFenced reports that the holder has lost its claim. Either another request took over the key
+// after the lease expired, or an operator resolved the key.
 var ErrFenced = errors.New("claim is no longer held")
 
 // acquire tries to reserve the key. It returns the conflicting entry, or a zero Entry on success.
@@ -86,7 +86,8 @@ func (c *Claim) lease() driver.Entry {
 	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
 }
 
-// encodeClaim returns the Data of the claim or, with a cause, of its unknown outcome.
+// encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
+// marked as unknown.
 func (c *Claim) encodeClaim(cause string) []byte {
 	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold}})
 }
@@ -98,8 +99,8 @@ func (c *Claim) encode(r *Record) []byte {
 	return r.Encode()
 }
 
-// finish fills in the rest of d. Unless d grants this claim, it rolls back any write that may have
-// reached the store.
+// finish fills in the Operation and Stuck fields of d. Unless d grants this claim, it also rolls
+// back any write that may have reached the store.
 func (c *Claim) finish(d Decision) Decision {
 	if d.Operation.ID == "" {
 		d.Operation = c.op
@@ -127,9 +128,8 @@ func (c *Claim) rollBackIfInDoubt() {
 	c.inDoubt = false
 }
 
-// reset prepares for another attempt after acquire has failed. The attempt needs a new token,
-// because a rollback of the old one may still reach the store and would free the key while the
-// request runs.
+// reset prepares for another attempt after Claim.acquire has failed. The attempt needs a new token.
+// Otherwise a late rollback of the failed attempt could free the key while the request runs.
 func (c *Claim) reset() {
 	c.rollBackIfInDoubt()
 	c.token = driver.NewToken()
@@ -147,8 +147,8 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 }
 
 // shortenLease resets the lease of another holder's claim if it clearly exceeds the duration that
-// the holder requested. That happens when the store's clock is set back, and would keep the key of
-// a crashed instance in progress for too long.
+// the holder requested. This happens when the store's clock is set back. Without the reset, the key
+// of a crashed instance would stay in progress for too long.
 func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
@@ -159,17 +159,17 @@ func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.En
 	return found
 }
 
-// maxRetriedBody is the largest response body that is kept in memory and retried while the store is
-// full. Most API responses are smaller.
+// maxRetriedBody is the size of the largest response body that is kept in memory for further write
+// attempts while the store is full. Most API responses are smaller.
 const maxRetriedBody = 64 << 10
 
-// Complete records the operation's response and ends the claim. It first runs the before functions,
-// which store the final parts, and stops at the first error.
+// Complete records the operation's response and ends the claim. It first runs the "before"
+// callbacks, which store the final parts, and stops at the first error.
 //
 // If the store is too full for a large response, Complete writes a record without the response and
-// sets r.NotStored, so that the operation is not executed again. For a small response it returns
-// driver.ErrFull, and the caller can retry with Persist. It returns ErrFenced if the claim was
-// lost.
+// sets r.NotStored, so that the operation is not executed again. If the store is too full for a
+// small response, Complete returns driver.ErrFull, and the caller can retry with Persist. Complete
+// returns ErrFenced if the claim was lost.
 func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
 	var err error
 	for i := 0; i < len(before) && err == nil; i++ {
@@ -190,8 +190,8 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 }
 
 // MarkUnknown ends the claim of an operation that may have been executed but produced no response.
-// Depending on the rule's on_unknown_outcome, the key is either released or held. Operators see
-// cause as the reason for the hold.
+// Depending on the rule's on_unknown_outcome, the key is either released or held. The cause
+// argument is shown to operators as the reason for the hold.
 func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
@@ -210,7 +210,7 @@ func (c *Claim) Release(ctx context.Context) error {
 	return err
 }
 
-// end stops renewing the claim and replaces its entry with next.
+// end stops renewing the claim and replaces its store entry with the given one.
 func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 	c.stopRenewing()
 	for seen := c.version(driver.Claimed); ; {
@@ -262,7 +262,7 @@ func (c *Claim) checkLease() {
 	}
 }
 
-// startRenewing schedules the lease to be renewed after each third of its duration.
+// startRenewing starts renewing the lease in the background, three times per lease period.
 func (c *Claim) startRenewing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -274,7 +274,7 @@ func (c *Claim) renew() {
 	sent := time.Now()
 	_, swapped, err := c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), c.lease())
 	if swapped {
-		_ = c.extendAncestors(context.Background()) // retried at the next renewal
+		_ = c.extendAncestors(context.Background()) // a failure is retried at the next renewal
 	}
 
 	c.mu.Lock()
@@ -305,16 +305,17 @@ func (c *Claim) stopRenewing() {
 	}
 }
 
-// Persist retries end, which must call Complete, MarkUnknown or Release, with exponential backoff. It
-// stops when end succeeds or returns ErrFenced, when the entry would have expired, or when ctx is
-// done, and returns the last error. Until then this instance reports the key as in progress.
+// Persist retries the "end" callback with exponential backoff, and returns its last error. The
+// callback must call Complete, MarkUnknown or Release. Persist stops when the callback succeeds or
+// returns ErrFenced, when the entry would have expired, or when ctx is done. While Persist runs,
+// this instance reports the key as in progress.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
 	defer cancel()
-	defer c.stopRenewing() // end may fail before it stops the renewals
+	defer c.stopRenewing() // the callback may fail before it stops the renewals
 	c.ledger.ending.Store(c.token, nil)
-	// Keep the token a little longer: a request may have read the entry just before it was
-	// replaced.
+	// Remember the token a little longer. A concurrent request may have read the expired claim just
+	// before it was replaced, and must not report an unknown outcome.
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })
 	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 500*time.Millisecond) {
 		err := end(ctx)

@@ -7,10 +7,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A key derived from a fingerprint has a short TTL, its window, because an identical request after
-// the window counts as a deliberate repeat. That is only true if the client saw the response. If
-// the client disconnected, the record is therefore kept for the operation's hold time or until it
-// is first delivered.
+// A key derived from a fingerprint has a short TTL, called its window. An identical request after
+// the window counts as a deliberate repeat. That assumption holds only if the client saw the
+// response. If the client disconnected, the record is therefore kept until the response is first
+// delivered, but no longer than Operation.Hold.
 
 // MarkUndelivered marks the response as not fully received by the client. It may be called before or
 // after Complete, and concurrently with Persist. It accesses the store only if a record was written
@@ -41,10 +41,11 @@ func (d *Decision) AwaitsDelivery() bool {
 	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)
 }
 
-// MarkDelivered lowers the TTL of the record that holder wrote to op's window. It
-// never raises the TTL, and keeps the token, which the record's parts refer to.
+// MarkDelivered lowers the TTL of a delivered record to op.TTL, provided that the record was
+// written by the given holder. It never raises the TTL. The record keeps its token, because the IDs
+// of its parts contain the token.
 func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, holder driver.Token) error {
-	e, err := LastHop(ctx, l.store, op.ID) // a redirect with a successor keeps its TTL
+	e, err := LastHop(ctx, l.store, op.ID) // a redirect that has been followed must keep its TTL
 	if err == nil && e.Version() == (driver.Version{Token: holder, State: driver.Recorded}) && e.TTL > op.TTL {
 		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})
 	}

@@ -16,9 +16,9 @@ import (
 // pollInterval is the interval at which followers poll the store.
 const pollInterval = 200 * time.Millisecond
 
-// follow decides whether op can follow the response of a running request. The decision is empty if
-// there is nothing to follow yet. cannotFollow reports that op is not entitled to a replay of that
-// response.
+// follow decides whether op can receive the response of a running request while it is being
+// recorded. The decision is empty if no part has been recorded yet. If op is not entitled to a
+// replay of that response, cannotFollow is true.
 func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, cannotFollow bool) {
 	if rule.InFlight != policy.InFlightWait {
 		return Decision{}, false
@@ -28,7 +28,7 @@ func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, ru
 		return Decision{}, false
 	}
 	record, err := DecodeRecord(first.Data)
-	if err != nil || PreservesRequest(record.Status) { // op may be the redirect's next hop
+	if err != nil || PreservesRequest(record.Status) { // do not replay a redirect, because op may be its next hop
 		return Decision{}, true
 	}
 	if d = l.replay(op, first, record); d.Replay == nil {
@@ -38,7 +38,8 @@ func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, ru
 	return d, false
 }
 
-// firstPart returns part 0 of a running request's response. Its state is Recorded if it can be followed.
+// firstPart returns part 0 of a running request's response. The entry's state is Recorded only if
+// the part exists and could be read.
 func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entry {
 	first, err := l.store.Get(ctx, partID(holder, 0))
 	if err != nil {
@@ -47,9 +48,10 @@ func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entr
 	return first
 }
 
-// load reads a store entry. Followers of a live recording share one read, and reuse a miss for half
-// a polling interval, so that the load on the store does not grow with their number. The read
-// ignores the client's context, because canceling it would cost a store connection.
+// load reads a store entry. Followers of a live recording share one read, and a miss is cached for
+// half a polling interval. The load on the store therefore does not grow with the number of
+// followers. The read ignores the client's context, because canceling it would close a store
+// connection.
 func (r *Recording) load(id driver.ID) (driver.Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
@@ -57,7 +59,7 @@ func (r *Recording) load(id driver.ID) (driver.Entry, error) {
 	key := readKey{r.holder, id}
 	read, _ := r.ledger.reads.LoadOrStore(key, sync.OnceValues(func() (driver.Entry, error) {
 		e, err := r.ledger.store.Get(context.Background(), id)
-		if e.State == driver.Recorded { // too large to cache
+		if e.State == driver.Recorded { // recorded entries can be large, so do not cache them
 			r.ledger.reads.Delete(key)
 		} else {
 			time.AfterFunc(pollInterval/2, func() { r.ledger.reads.Delete(key) })
@@ -81,7 +83,7 @@ func (r *Recording) pollForEnd(ctx context.Context) error {
 	switch {
 	case errors.Is(err, driver.ErrUnreadable):
 		return err
-	case err != nil: // the next call to get handles a store outage
+	case err != nil: // the next call to Recording.get handles a store outage
 	case e.Token != r.holder:
 		return ErrTruncated
 	case r.ledger.stateOf(e) == driver.Claimed:
@@ -96,8 +98,8 @@ func (r *Recording) pollForEnd(ctx context.Context) error {
 	return nil
 }
 
-// end switches from the live recording to its final record. A small body is inside that record, and its
-// parts may already have been removed.
+// end switches from the live recording to its final record. If the body is small, the final record
+// contains it, and the parts may already have been removed.
 func (r *Recording) end(e driver.Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {

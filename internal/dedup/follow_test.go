@@ -14,7 +14,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A countingStore counts calls, and fails to read the ID in unreadable.
+// A countingStore counts calls. Reading the ID in its "unreadable" field fails with ErrUnreadable.
 type countingStore struct {
 	driver.Store
 	calls      atomic.Int64
@@ -59,8 +59,8 @@ func readAll(ctx context.Context, r *dedup.Recording) (string, error) {
 	}
 }
 
-// While a response is idle, 100 requests follow it and 100 different requests wait for it to
-// finish. They must share their store polls.
+// While a streamed response is idle, 100 retries follow it, and 100 requests that reuse the key
+// with another body wait for it to finish. The requests must share their store polls.
 func TestFollowersSharePolls(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		s, r := &countingStore{Store: store}, shortRule(t)
@@ -104,8 +104,9 @@ func TestFollowersSharePolls(t *testing.T) {
 	})
 }
 
-// A missing part invalidates the response and removes its other parts. An unreadable part causes an
-// immediate rejection but is kept, because another instance may be able to read it.
+// A missing part invalidates the response, and the remaining parts are removed. An unreadable part
+// causes an immediate rejection. It is not removed, because another instance may be able to read
+// it.
 func TestMissingPartInvalidatesResponse(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		s, r := &countingStore{Store: store}, shortRule(t)

@@ -22,7 +22,8 @@ func headers(lines ...string) policy.Header {
 	return func(name string) []string { return h[strings.ToLower(name)] }
 }
 
-// newRule returns the default rule with change applied, and fails the test if it is invalid.
+// newRule returns the default rule as modified by the callback. It fails the test if the result is
+// invalid.
 func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
 	r := policy.DefaultRule()
@@ -52,7 +53,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// shortRule returns a rule with the test lease and ttl.
+// shortRule returns a rule that uses the short lease and TTL defined for these tests.
 func shortRule(t testing.TB) *policy.Rule {
 	return newRule(t, func(r *policy.Rule) { r.Lease, r.TTL = lease, ttl })
 }

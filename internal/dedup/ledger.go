@@ -28,10 +28,10 @@ type Ledger struct {
 	waiters   waiters
 	quotas    quotaWriter
 	rollbacks rollbacks
-	// ending holds the tokens of claims whose result has not reached the store yet; see
-	// Claim.Persist and rollbacks.
+	// ending holds the tokens of claims whose result or rollback has not reached the store yet.
+	// This instance reports their keys as in progress.
 	ending sync.Map
-	reads  sync.Map // shared store reads by readKey; see Recording.load
+	reads  sync.Map // store reads shared between followers, keyed by readKey; see Recording.load
 }
 
 // NewLedger returns a Ledger backed by store. The instance name is saved in every claim and record.
@@ -50,35 +50,35 @@ type Decision struct {
 	Replay    *Record           // send this recorded response
 	Rejection *policy.Rejection // reject the request
 
-	// Operation is the subject of the decision. If the request follows a recorded
-	// redirect, it is that hop and has the hop's ID.
+	// Operation is the operation that the decision applies to. If the request follows a recorded
+	// redirect, Operation has the ID of that hop instead of the key's ID.
 	Operation Operation
 
 	Recording   *Recording    // reads the body of Replay if it is stored in parts
 	Holder      driver.Token  // token of the conflicting claim or the replayed record
 	SameRequest bool          // the conflicting claim has the same fingerprint
 	TTL         time.Duration // remaining TTL of the replayed record
-	TakenOver   bool          // Claim replaced an unknown outcome
-	// Stuck reports that the key may stay blocked until its TTL expires, although the request was
-	// not forwarded. That happens when the store does not reply and the rollback queue is full.
+	TakenOver   bool          // the new claim replaced an unknown outcome
+	// Stuck reports that the key may stay blocked until its TTL expires, even though the request
+	// was not forwarded. This happens when the store does not reply and the rollback queue is full.
 	Stuck bool
 
-	cannotFollow bool // the request may not follow the running response and must wait for it to finish
+	cannotFollow bool // the request may not see the partial response and must wait for the final one
 }
 
-// Claim atomically reserves op's key, normally in one store round trip. Takeovers,
-// redirect hops and quotas take more.
+// Claim atomically reserves op's key, normally in one store round trip. Takeovers, redirect hops
+// and quotas need additional round trips.
 //
-// A store error is returned as a Rejection. The caller must end a returned claim
-// with Complete, Release, MarkUnknown or RollBack. Claim is safe for concurrent use.
+// A store error is returned as a Rejection. The caller must end a returned claim with Complete,
+// Release, MarkUnknown or RollBack. Claim is safe for concurrent use.
 func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
 	found, err := c.acquire(ctx)
 	return c.finish(l.decide(ctx, c, found, err))
 }
 
-// Peek is like Claim, but never claims. It returns false if Claim would try to
-// reserve the key, or if the store failed.
+// Peek is like Claim, but never reserves the key. It returns false if Claim would try to reserve
+// the key, or if the store failed.
 func (l *Ledger) Peek(ctx context.Context, rule *policy.Rule, op Operation) (Decision, bool) {
 	found, err := l.store.Get(ctx, op.ID)
 	if err != nil {
@@ -92,8 +92,8 @@ func (l *Ledger) newClaim(rule *policy.Rule, op Operation) *Claim {
 	return &Claim{ledger: l, rule: rule, op: op, token: driver.NewToken()}
 }
 
-// errLeaseExpired reports that a claim succeeded too late to be used: another request may hold it
-// by now.
+// errLeaseExpired reports that the store confirmed a claim too late. Another request may already
+// hold the key.
 var errLeaseExpired = errors.New("store replied after the claim's lease had expired")
 
 // decide turns the result of c.acquire into a decision.
@@ -106,7 +106,7 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	}
 	if found.State != driver.Free {
 		d := l.decideExisting(ctx, c.rule, c.op, found)
-		if d.claimable() { // a new hop, or an entry that a waiter on another route could not take over
+		if d.claimable() { // either a new hop, or an unknown outcome that a waiter on another route polled but could not take over
 			return l.Claim(ctx, c.rule, d.Operation)
 		}
 		return d
@@ -122,8 +122,9 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	return Decision{Claim: c, TakenOver: c.takenOver}
 }
 
-// decideExisting decides op from the entry under its ID, without writing to the
-// store. If the request should execute, the decision has only its Operation set.
+// decideExisting returns the decision for op, given the entry stored under its ID. It does not
+// write to the store. If the request should be executed, only the decision's Operation field is
+// set.
 func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) (d Decision) {
 	switch l.stateOf(found) {
 	case driver.Free:
@@ -142,12 +143,12 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 	return d
 }
 
-// claimable reports whether a result of decideExisting leaves the key to be claimed.
+// claimable reports whether the caller of decideExisting should go on to claim the key.
 func (d *Decision) claimable() bool { return d.Replay == nil && d.Rejection == nil }
 
-// mayTakeOver reports whether a request under rule may replace an unknown outcome,
-// and returns the old claim's record. Only the route that made the claim decides
-// this, so a route that releases cannot free a key that another route holds.
+// mayTakeOver reports whether a request under the given rule may replace an unknown outcome, and
+// returns the old claim's record. Only the route that made the claim may replace it. Otherwise a
+// route with on_unknown_outcome set to "release" could free a key that another route holds.
 func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
 	if rule.OnUnknownOutcome != policy.UnknownRelease {
 		return nil, false
@@ -201,7 +202,8 @@ func unavailable(err error) Decision {
 	return Decision{Rejection: r}
 }
 
-// replay decides whether op may receive the response in record, which was decoded from found.
+// replay decides whether op may receive a recorded response. The record must be the decoded Data of
+// the given entry.
 func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {
 	switch {
 	case record.Status == 0:

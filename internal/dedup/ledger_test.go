@@ -30,12 +30,12 @@ type keyModel struct {
 	op      dedup.Operation
 	claims  [2]*dedup.Claim
 
-	state   string    // free, claimed, unknown or recorded
+	state   string    // "free", "claimed", "unknown" or "recorded"
 	holder  int       // index of the ledger that holds the claim
 	since   time.Time // time of the claim
 	dead    bool      // the holder has stopped renewing
 	marked  bool      // the holder reported the unknown outcome itself
-	expires time.Time // ignored while the claim is being renewed
+	expires time.Time // when the entry expires; ignored while the claim is being renewed
 }
 
 const maxEvents = 6
@@ -183,7 +183,8 @@ func TestKeyLifecycle(t *testing.T) {
 // A faultyStore injects failures into a store.
 type faultyStore struct {
 	driver.Store
-	// lose and fail count the upcoming swaps that lose their reply or fail without being applied.
+	// lose is the number of upcoming swaps that are applied but lose their reply. fail is the
+	// number of upcoming swaps that fail without being applied.
 	lose, fail  atomic.Int64
 	calls       atomic.Int64
 	applyLate   func() // applies the most recent failed swap
@@ -203,8 +204,8 @@ func (f *faultyStore) Get(ctx context.Context, id driver.ID) (driver.Entry, erro
 	return f.Store.Get(ctx, id)
 }
 
-// hang starts or stops a hang. When the hang stops, the store applies its backlog, delaying every
-// second swap by 500ms.
+// hang starts or stops a simulated hang. When the hang stops, the store applies its backlog, and
+// every other swap is delayed by 500ms.
 func (f *faultyStore) hang(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -215,7 +216,8 @@ func (f *faultyStore) hang(on bool) {
 	f.backlog = nil
 }
 
-// enqueueIfHanging adds do to the backlog and returns true if the store is hanging.
+// enqueueIfHanging reports whether the store is hanging, and if so adds the function to the
+// backlog.
 func (f *faultyStore) enqueueIfHanging(do func()) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -324,7 +326,7 @@ func TestRollbackPeriod(t *testing.T) {
 	}
 }
 
-// A releaseFailingStore fails every release while failing is set.
+// A releaseFailingStore fails every release while its "failing" flag is set.
 type releaseFailingStore struct {
 	driver.Store
 	failing atomic.Bool
@@ -462,8 +464,8 @@ func TestLargeResponseIsDroppedWhenStoreIsFull(t *testing.T) {
 	})
 }
 
-// Any number of waiters poll the store only a few times per second in total, and all get the
-// response.
+// Regardless of their number, waiters poll the store only a few times per second in total, and all
+// of them get the response.
 func TestWait(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := &faultyStore{Store: store}
@@ -579,7 +581,8 @@ func TestStoreClockJumpsBack(t *testing.T) {
 	})
 }
 
-// TestStoreClockJumpsForward pins down the exceptions that docs/guarantees.md lists for this case.
+// TestStoreClockJumpsForward checks the exceptions that docs/guarantees.md lists for a forward jump
+// of the store's clock.
 func TestStoreClockJumpsForward(t *testing.T) {
 	for _, tc := range []struct {
 		policy   policy.UnknownOutcome

@@ -11,11 +11,11 @@ import (
 // metadata is the ledger's internal bookkeeping in a Record. All fields are zero in a record
 // written by version 0.1.0.
 //
-// That version rejects any change to the record layout, so each item is encoded as a header field
+// Version 0.1.0 rejects any change to the record layout, so each item is encoded as a header field
 // that is named ":key=value" and has no values. No real field name starts with a colon, and
 // net/http writes nothing for a field without values, so 0.1.0 replays such a record unchanged.
 type metadata struct {
-	hold     time.Duration // the Operation's Hold; set only in claims
+	hold     time.Duration // copy of Operation.Hold; set only in claims
 	slot     quotaSlot
 	redirect redirectLink
 }

@@ -22,7 +22,7 @@ type quotaUsage []quotaBucket
 
 // A quotaBucket counts the keys that expire within one fixed time interval.
 type quotaBucket struct {
-	Until int64 `json:"until"` // end of the interval in Unix milliseconds, by the writer's clock
+	Until int64 `json:"until"` // end of the interval in Unix milliseconds, according to the writer's clock
 	Keys  int   `json:"keys"`
 }
 
@@ -30,7 +30,7 @@ type quotaBucket struct {
 // quota.
 type quotaSlot struct {
 	quota  driver.ID
-	bucket int64 // the bucket's Until
+	bucket int64 // the Until value of the quotaBucket
 }
 
 // newSlot returns the slot for a key that is claimed now.
@@ -78,7 +78,8 @@ func (c *quotaChange) apply(u quotaUsage) quotaUsage {
 			u[i].Keys--
 		}
 	case u.count() >= c.limit:
-		// A key may be released before it expires, and SDKs ignore a delay above a minute.
+		// Cap the delay at a minute. A key may be released before it expires, and client SDKs
+		// ignore longer delays.
 		c.retryAfter = min(max(time.Until(time.UnixMilli(u[0].Until)), time.Second), time.Minute)
 	case found:
 		u[i].Keys++
@@ -155,15 +156,15 @@ func (w *quotaWriter) flush(quota driver.ID) {
 	}
 }
 
-// acquireSlot counts a new claim against its scope's quota, if there is one. It
-// runs after the key was claimed, so that a replay still takes one round trip.
+// acquireSlot counts a new claim against its scope's quota, if there is one. It runs only after the
+// key was claimed, so that replays do not need an extra round trip.
 func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 	if c.slot.quota == "" || c.takenOver { // a takeover inherits its predecessor's slot
 		return nil
 	}
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
 	err := c.ledger.quotas.submit(ctx, c.slot.quota, change)
-	if errors.Is(err, driver.ErrInDoubt) { // the key may have been counted, so let it run
+	if errors.Is(err, driver.ErrInDoubt) { // the key may already have been counted, so let the request proceed
 		err = nil
 	}
 	if err == nil && change.retryAfter == 0 {
@@ -172,7 +173,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 	c.slot = quotaSlot{}
 	switch {
 	case err != nil && c.rule.OnStoreFailure == policy.StorePassThrough:
-		return nil // guarded, but not counted
+		return nil // the request stays guarded, but its key is not counted
 	case err != nil:
 		c.inDoubt = true
 		return unavailable(err).Rejection

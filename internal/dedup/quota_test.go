@@ -102,7 +102,8 @@ func TestQuotaIgnoresSkewedClock(t *testing.T) {
 	})
 }
 
-// Each TTL has a quiet phase with 64 keys and a busy phase with 400, so a quota of 600 is never reached.
+// Each TTL period has a quiet phase with 64 keys and a busy phase with 400. As long as expired keys
+// are not counted, the quota of 600 is never reached.
 func TestQuotaDoesNotCountExpiredKeys(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		r, ledger := quotaRule(t, 600), dedup.NewLedger(store, "a")
@@ -148,8 +149,8 @@ func TestLostQuotaReply(t *testing.T) {
 	})
 }
 
-// A retry claims the key before the failed release is repeated. The first claim must no longer be
-// counted.
+// The reply to a release is lost, and a retry claims the key before the release is repeated. The
+// first claim must no longer count against the quota.
 func TestLostReleaseReplyFreesQuotaSlot(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f, r := &faultyStore{Store: store}, singleKeyRule(t)

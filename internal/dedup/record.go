@@ -24,7 +24,7 @@ type Record struct {
 	// executing instance's clock and has millisecond precision.
 	Time  time.Time
 	Lease time.Duration // lease duration; set only in claims
-	Cause string        // human-readable reason for an unknown outcome or for NotStored
+	Cause string        // why the outcome is unknown or the response was not stored
 	metadata
 
 	// The remaining fields describe the response. Status is 0 in a claim.
@@ -51,7 +51,7 @@ type TraceID [24]byte
 //
 //	'I' 'D' 'R'  recordVersion  policy.FingerprintVersion  flags
 //	fingerprint (32 bytes)  replay scope (32 bytes)
-//	time (Unix ms)  lease (ms)  route  replica  cause
+//	time (Unix ms)  lease (ms)  route  instance  cause
 //	status  trace (24 bytes, only with flagTraced)  header  trailer  body
 //	part count, total length, CRC-32C (only with flagInParts)
 //	CRC-32C of all preceding bytes (4 bytes, big-endian)
@@ -189,7 +189,8 @@ func (f Fields) appendTo(b []byte, m *metadata) []byte {
 	return b
 }
 
-// A decoder consumes bytes from the front of rest. After a failure, all methods return zero values.
+// A decoder reads the fields of an encoded record in order. After a failure, all methods return
+// zero values.
 type decoder struct {
 	rest   []byte
 	failed bool

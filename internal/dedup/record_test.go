@@ -135,7 +135,7 @@ func withChecksum(head, rest string) []byte {
 func TestDecodeMalformedRecord(t *testing.T) {
 	const (
 		head      = "IDR\x03\x01\x00"
-		start     = "\x00\x00\x00\x00\x00\xc8\x01"             // time, lease, route, replica, cause, status 200
+		start     = "\x00\x00\x00\x00\x00\xc8\x01"             // time, lease, route, instance, cause, status 200
 		good      = start + "\x00\x00\x02ok"                   // no header, no trailer, body "ok"
 		maxUint64 = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01" // 2^64-1
 	)

@@ -15,12 +15,14 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A large or streamed response is recorded in parts while it is delivered. Each part is a store entry whose
-// ID consists of the claim's token and the part number. Part 0 is the record without its body. The record
-// that completes the claim holds the number of parts; until it exists, the response may still be truncated.
+// A large or streamed response is recorded in parts while it is delivered. Each part is a store
+// entry whose ID consists of the claim's token and the part number. Part 0 is the record without
+// its body. The final record, which completes the claim, holds the number of parts. Until the final
+// record exists, the response may still turn out to be truncated.
 
 const (
-	// PartSize is the maximum size of a part. Parts of 256 KiB would use 25% more memory in Redis.
+	// PartSize is the maximum size of a part. It is slightly below 256 KiB because Redis would use
+	// 25% more memory for parts of that size.
 	PartSize = 240 << 10
 	// partConcurrency is the number of parts that are read or removed concurrently.
 	partConcurrency = 4
@@ -61,11 +63,12 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	return nil
 }
 
-// FirstPart encodes r as part 0, which gives followers the status and headers.
+// FirstPart encodes r as part 0. Retries that follow the response while it is being recorded read
+// the status and headers from this part.
 func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 
-// RemoveParts removes parts 0 through last, or leaves that to UnpinParts while they are pinned.
-// Parts that cannot be removed expire with their TTL.
+// RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, the removal
+// is postponed until UnpinParts is called. Parts that cannot be removed expire with their TTL.
 func (c *Claim) RemoveParts(ctx context.Context, last int) {
 	c.mu.Lock()
 	pinned := c.pin.held
@@ -80,7 +83,7 @@ func (c *Claim) RemoveParts(ctx context.Context, last int) {
 type partPin struct {
 	held   bool
 	remove bool // RemoveParts was called while the pin was held
-	last   int  // the argument of that call
+	last   int  // the last part number passed to RemoveParts
 }
 
 // PinParts keeps the parts available to LoadPart until UnpinParts is called, even if Complete fails.
@@ -101,9 +104,9 @@ func (c *Claim) UnpinParts(ctx context.Context) {
 	}
 }
 
-// LoadPart reads part n back from the store; a missing part is empty. It retries store errors until
-// retryFor has passed or ctx is done. A read in flight is not canceled, because that would cost a
-// store connection.
+// LoadPart reads part n back from the store. It returns no data if the part is missing. It retries
+// store errors until retryFor has passed or ctx is done. A read in flight is never canceled,
+// because canceling it would close a store connection.
 func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]byte, error) {
 	for began := time.Now(); ; {
 		part, err := c.ledger.store.Get(context.WithoutCancel(ctx), partID(c.token, n))
@@ -116,8 +119,9 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 	}
 }
 
-// KeepRecordAlive restarts the TTL of the claim's record until ctx is done. A response that is not stored
-// completes its claim early, and the key must not expire while the upstream is still sending it.
+// KeepRecordAlive periodically restarts the TTL of the claim's record until ctx is done. When a
+// response is not stored, its claim is completed early, and the key must not expire while the
+// upstream is still sending the response.
 func (c *Claim) KeepRecordAlive(ctx context.Context) {
 	ticker := time.NewTicker(c.rule.Lease / 3)
 	defer ticker.Stop()
@@ -173,7 +177,7 @@ type Recording struct {
 	read     Parts        // totals of the parts that Next has returned
 	ready    [][]byte     // prefetched parts
 	ahead    int          // number of parts to prefetch
-	caughtUp bool         // reached the newest part while Live; prefetching stays off from then on
+	caughtUp bool         // the reader has reached the newest part of a live recording and no longer prefetches
 }
 
 const causeMissing = "a part of it is missing in the store"
@@ -185,8 +189,8 @@ func (l *Ledger) recording(id driver.ID, holder driver.Token, r *Record) *Record
 	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, holder: holder, complete: r.Parts, ahead: 1}
 }
 
-// Begin prefetches the first parts of a completed response, so that the request can still be rejected
-// if they are unavailable.
+// Begin prefetches the first parts of a completed response. If the parts are unavailable, it
+// returns a rejection, which the caller can still send because the replay has not started.
 func (r *Recording) Begin(ctx context.Context) *policy.Rejection {
 	if r.Live {
 		return nil
@@ -234,7 +238,7 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	next := r.ready[0]
 	r.ready[0], r.ready = nil, r.ready[1:] // let the part be garbage collected
 	r.read.Add(next)
-	if r.isDamaged() { // check first: with a Content-Length, these bytes would complete the response
+	if r.isDamaged() { // check before returning the last part, or the client could receive a corrupt body that looks complete
 		return nil, r.invalidate(ctx)
 	}
 	return next, nil
@@ -245,8 +249,9 @@ func (r *Recording) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// readAhead prefetches the next parts. If there are none, it checks whether a live recording has ended,
-// or invalidates a completed one.
+// readAhead prefetches the next parts. If there are none and the recording is live, it checks
+// whether the recording has ended. If there are none and the recording is complete, a part is
+// missing, so it invalidates the response.
 func (r *Recording) readAhead(ctx context.Context) error {
 	if !r.Live && !r.caughtUp {
 		r.ahead = min(partConcurrency, r.complete.Count-r.read.Count)

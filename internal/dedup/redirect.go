@@ -28,8 +28,8 @@ import (
 const (
 	// maxHops is the number of redirects that one operation may follow.
 	maxHops = 5
-	// chainMargin is how long a hop can run on one extension of its ancestors'
-	// TTL. A running hop extends them again after half of this time.
+	// chainMargin is how long a hop can run before the TTL of its ancestors must be extended again.
+	// A running hop repeats the extension after half of this time.
 	chainMargin = time.Hour
 )
 
@@ -38,7 +38,7 @@ var errChainChanged = errors.New("an earlier redirect of the operation expired o
 // A redirectLink connects a recorded redirect to the next hop.
 type redirectLink struct {
 	from driver.ID // hopID of the redirected request's target
-	to   driver.ID // hopID of the Location; empty if that leads back into the chain
+	to   driver.ID // hopID of the Location header; empty if the redirect loops back to an earlier hop
 }
 
 // PreservesRequest reports whether status is a redirect that clients follow with
@@ -77,7 +77,8 @@ func (c *Claim) SetRedirect(target string) {
 	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
 	to := hopID(root, target)
-	// A root may redirect to another spelling of its own target, such as /~user for /%7Euser.
+	// The first request may be redirected to another encoding of its own target, such as from
+	// /%7Euser to /~user. That does not count as a loop.
 	respelled := !c.op.isHop() && target != c.op.Target
 	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e driver.Entry) bool { return e.ID == to }) {
 		c.redirect.to = to
@@ -94,8 +95,8 @@ func nextHop(root driver.ID, e driver.Entry) driver.ID {
 	if r.redirect.from != "" || len(r.Header["Location"]) == 0 {
 		return r.redirect.to
 	}
-	// Version 0.1.0 and operators record redirects without a link. The request's
-	// target is then unknown, so a relative path cannot be resolved.
+	// Redirects recorded by version 0.1.0 or by an operator have no redirectLink, so use the
+	// Location header. A relative path cannot be resolved, because the original target is unknown.
 	location, err := url.Parse(r.Header["Location"][0])
 	if err != nil || !strings.HasPrefix(location.Path, "/") {
 		return ""
@@ -103,8 +104,8 @@ func nextHop(root driver.ID, e driver.Entry) driver.ID {
 	return hopID(root, location.RequestURI())
 }
 
-// ReadChain returns first followed by the hops that exist after it. Unless first
-// is a recorded redirect, it does not access the store.
+// ReadChain returns the redirect chain that starts at the given entry: the entry itself, followed
+// by all existing hops. It accesses the store only if the entry is a recorded redirect.
 func ReadChain(ctx context.Context, store driver.Store, first driver.Entry) ([]driver.Entry, error) {
 	chain := []driver.Entry{first}
 	for len(chain) <= maxHops {
@@ -140,8 +141,8 @@ func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entr
 	return chain[len(chain)-1], nil
 }
 
-// decideInChain is decideExisting for an operation whose key holds a recorded
-// redirect. The request retries the root, retries a hop, or starts a new hop.
+// decideInChain returns the decision for an operation whose key holds a recorded redirect. The
+// request is either a retry of the original request, a retry of a hop, or the start of a new hop.
 func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operation, root driver.Entry, record *Record) Decision {
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
@@ -160,7 +161,8 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 	last := chain[len(chain)-1]
 	switch {
 	case nextHop(root.ID, last) != id:
-		// A redirect can reach its client before it is recorded, so op may yet be the next hop.
+		// A client can receive a redirect before the redirect is recorded, so op may still turn out
+		// to be the next hop.
 		switch state := l.stateOf(last); {
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record)
@@ -190,7 +192,7 @@ type Operation struct {
 	ancestors []driver.Entry // for a hop, the redirects that led to it, root first and without Data
 }
 
-// hop returns op as the hop with the given ID and ancestors.
+// hop returns a copy of op that is positioned in a redirect chain, with the given ID and ancestors.
 func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 	op.ID, op.ancestors = id, slices.Clone(ancestors)
 	for i := range op.ancestors {
@@ -199,7 +201,8 @@ func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 	return op
 }
 
-// root returns op with the ID of its key, undoing hop.
+// root returns a copy of op that is positioned at the start of its redirect chain, under the key's
+// own ID.
 func (op Operation) root() Operation {
 	if op.isHop() {
 		op.ID, op.ancestors = op.ancestors[0].ID, nil
@@ -241,9 +244,9 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 }
 
 // ReleaseUnauthenticated is like Release, for a request whose credentials the upstream rejected.
-// Frameworks redirect before they authenticate, so a hop's ancestors are bound to those same
-// credentials. It opens the ancestors to other credentials, so that the client can retry with a
-// refreshed token.
+// Frameworks often redirect before they authenticate, so the earlier redirects of a hop are bound
+// to the rejected credentials. ReleaseUnauthenticated allows other credentials to follow those
+// redirects, so that the client can retry with a refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
@@ -255,8 +258,8 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	return c.Release(ctx)
 }
 
-// requireChallenge rejects a request with different credentials, unless
-// the upstream has rejected the credentials that redirect is bound to.
+// requireChallenge checks whether a request may follow a redirect that was recorded for other
+// credentials. It returns a rejection unless the upstream has since rejected those credentials.
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *policy.Rejection {
 	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
@@ -267,9 +270,9 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 	return nil
 }
 
-// replayRedirect is replay for a recorded redirect. After an authentication
-// challenge, a request with different credentials gets only what it needs to
-// follow the redirect: no cookies and no body.
+// replayRedirect is like Ledger.replay, for a recorded redirect. If the upstream has rejected the
+// original credentials, a request with different credentials also receives the redirect, but
+// without its cookies and body.
 func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
 	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonReplayScope || record.NotStored {

@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// claimAt claims one fixed key for a request to target.
+// claimAt tries to claim a key for a request to the given target. Every call uses the same key.
 func claimAt(t *testing.T, ledger *dedup.Ledger, target string) dedup.Decision {
 	t.Helper()
 	r := shortRule(t)
@@ -20,7 +20,7 @@ func claimAt(t *testing.T, ledger *dedup.Ledger, target string) dedup.Decision {
 	return ledger.Claim(t.Context(), r, dedup.Operation{Operation: op})
 }
 
-// recordRedirect records a 308 from /old to /new without a link, as version 0.1.0 does.
+// recordRedirect records a 308 from /old to /new without redirect metadata, as version 0.1.0 does.
 func recordRedirect(t *testing.T, ledger *dedup.Ledger) {
 	t.Helper()
 	must(t, claimAt(t, ledger, "/old").Claim.Complete(t.Context(), &dedup.Record{Status: 308, Header: dedup.Fields{"Location": {"/new"}}}))
@@ -48,7 +48,7 @@ func TestAncestorsOutliveHop(t *testing.T) {
 	}
 }
 
-// hookedStore calls before ahead of each Swap, and fails with its error.
+// A hookedStore calls a hook before each Swap. If the hook returns an error, Swap fails with it.
 type hookedStore struct {
 	driver.Store
 	before func(id driver.ID, seen driver.Version) error

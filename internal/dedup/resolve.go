@@ -7,9 +7,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// ResolvedEntry returns the entry that replaces an unknown outcome whose response has since been
-// established. It fills in the fields of response that identify the operation, so that the client's retry
-// is replayed.
+// ResolvedEntry returns the entry that replaces an unknown outcome once its response is known. It
+// copies the fields that identify the operation into response, so that the client's retry matches
+// the record and receives a replay.
 func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error) {
 	claim, err := DecodeRecord(unknown.Data)
 	if err != nil {
@@ -17,14 +17,16 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	}
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
 	response.Route, response.Instance, response.slot = claim.Route, claim.Instance, claim.slot
-	// A claim from version 0.1.0 has no hold time, but its TTL started when it was made.
+	// Claims written by version 0.1.0 do not store their hold time. Reconstruct it from the
+	// remaining TTL and the age of the claim.
 	ttl := cmp.Or(claim.hold, unknown.TTL+max(0, response.Time.Sub(claim.Time)))
-	// The new token keeps a returning holder from mistaking the record for its own.
+	// Use a new token, so that the original holder cannot mistake this record for its own if it
+	// resumes.
 	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}, nil
 }
 
-// CleanUp frees the response parts and the quota slot of an entry that was removed from store. If the
-// store fails, both expire on their own.
+// CleanUp frees the response parts and the quota slot of an entry that was removed from the store.
+// It ignores store errors, because the parts and the slot eventually expire anyway.
 func CleanUp(ctx context.Context, store driver.Store, removed driver.Entry) {
 	r, err := DecodeRecord(removed.Data)
 	if err != nil {

@@ -11,29 +11,29 @@ import (
 )
 
 const (
-	maxRollbacks       = 1 << 16 // about 300 bytes each
+	maxRollbacks       = 1 << 16 // each pending rollback uses about 300 bytes
 	maxRollbackWorkers = 8
 	// rollbackPeriod is how late a claim can reach the store and still be rolled back.
 	rollbackPeriod = time.Minute
-	// maxRollbackDelay is below the default lease, so that a late claim is removed
-	// before it turns into an unknown outcome.
+	// maxRollbackDelay is the longest interval between rollback attempts. It is shorter than the
+	// default lease, so that a late claim is removed before it turns into an unknown outcome.
 	maxRollbackDelay = 16 * time.Second
 )
 
-// rollbacks tracks claims that the store may hold although their requests were
-// never forwarded. Left alone, they would turn into unknown outcomes.
+// rollbacks tracks claims that the store may hold even though their requests were never forwarded.
+// Unless they are rolled back, they turn into unknown outcomes.
 //
-// A store that hung applies its backlog when it resumes, and a network can deliver
-// a claim long after the sender gave up. Each claim is therefore released until
-// the store replies, and again after 1, 2, 4, ... seconds. While more than half of
-// the capacity is in use, each is released only twice.
+// A claim can reach the store long after its sender has timed out, for example when a hung store
+// resumes and applies its backlog. The release of each claim is therefore retried until the store
+// replies, and then repeated after 1, 2, 4, ... seconds. While more than half of the capacity is in
+// use, each claim is released only twice.
 type rollbacks struct {
 	capacity    int
-	unconfirmed atomic.Int64 // claims that have not yet been released twice
+	unconfirmed atomic.Int64 // number of claims that have not yet been released twice
 
 	mu      sync.Mutex
 	queue   []rollback
-	count   int // includes rollbacks that are running or delayed
+	count   int // number of rollbacks that are queued, running or delayed
 	workers int
 }
 
@@ -43,8 +43,8 @@ type rollback struct {
 	age   time.Duration // sum of the delays so far
 }
 
-// AwaitRollbacks waits until every claim whose request was never forwarded has
-// been rolled back, or until ctx is done. It returns the number that remain.
+// AwaitRollbacks waits until every claim whose request was never forwarded has been rolled back, or
+// until ctx is done. It returns the number of rollbacks still pending.
 func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
 	for l.rollbacks.unconfirmed.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
@@ -113,12 +113,12 @@ func (l *Ledger) runRollbacks() {
 func (l *Ledger) attemptRollback(r rollback) bool {
 	_, _, err := l.store.Swap(context.Background(), r.id, driver.Version{Token: r.token, State: driver.Claimed}, driver.Entry{})
 	if err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, driver.ErrUnreadable) {
-		time.Sleep(100 * time.Millisecond) // the next attempt would fail too
+		time.Sleep(100 * time.Millisecond) // back off, because an immediate retry would probably fail too
 		return false
 	}
 	l.waiters.wake(r.id)
-	// The first release is not enough: it can overtake the claim, and a request may
-	// have read the claim just before it.
+	// Only a repeated release confirms the rollback. The first one may reach the store before the
+	// claim does, and a concurrent request may have read the claim just before it was released.
 	if r.age > 0 {
 		if _, pending := l.ending.LoadAndDelete(r.token); pending {
 			l.rollbacks.unconfirmed.Add(-1)

@@ -16,7 +16,7 @@ type KeyState string
 const (
 	KeyFree       KeyState = "free"
 	KeyInProgress KeyState = "in-progress"
-	KeyUnknown    KeyState = "unknown" // marked as unknown, or a claim whose lease has expired
+	KeyUnknown    KeyState = "unknown" // the outcome was marked as unknown, or the claim's lease has expired
 	KeyCompleted  KeyState = "completed"
 	// KeyUnreadable is the state of a record that cannot be decoded, for example because its
 	// encryption key is missing or a newer version wrote it.
@@ -53,16 +53,17 @@ func KeyStateOf(s driver.State) KeyState {
 type KeyStatus struct {
 	State     KeyState  `json:"state"`                         // KeyFree, KeyInProgress, KeyUnknown or KeyCompleted
 	Status    int       `json:"status,omitempty"`              // status code of the recorded response
-	Completed time.Time `json:"completed_at,omitzero"`         // completion time, by the executing instance's clock
+	Completed time.Time `json:"completed_at,omitzero"`         // completion time, according to the executing instance's clock
 	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored and cannot be replayed
 }
 
-// Status returns the state of a key, following its redirects to the last hop.
+// Status returns the state of a key. If the key's request was redirected, it returns the state of
+// the last hop.
 //
-// Access is decided by the rule that recorded the response, which ruleNamed looks
-// up. If ruleNamed returns nil, as it does after a route was renamed, rule decides.
-// A response bound to other credentials reads as free. Status does not call
-// replay_auth, so under such a rule it reveals only the state.
+// The rule that recorded the response decides what the client may see. Status looks that rule up
+// with ruleNamed, and falls back to the rule argument if it is not found (for example, after a
+// route was renamed). A key whose response belongs to other credentials is reported as free. Status
+// never calls the replay_auth service, so for a rule that uses one it reveals only the state.
 func (l *Ledger) Status(ctx context.Context, rule *policy.Rule, ruleNamed func(string) *policy.Rule, scope policy.Scope, key policy.Key, header policy.Header) (driver.ID, KeyStatus, *policy.Rejection) {
 	id := scope.ID(key)
 	e, err := LastHop(ctx, l.store, id)

@@ -16,7 +16,8 @@ const (
 	maxWaitInterval = 250 * time.Millisecond
 )
 
-// waiters tracks the requests in this process that wait for a key in progress.
+// waiters tracks the requests in this process that are waiting for another request with the same
+// key to finish.
 type waiters struct {
 	mu     sync.Mutex
 	queues map[driver.ID]*waitQueue
@@ -28,14 +29,15 @@ type waitQueue struct {
 	length  int           // guarded by waiters.mu
 	turn    chan struct{} // semaphore held by the polling request
 	ended   chan struct{} // signaled when the running request finishes in this process
-	decided chan struct{} // closed when found and err are set
+	decided chan struct{} // closed once the "found" and "err" fields hold the poll result
 	found   driver.Entry
 	err     error
 }
 
-// Wait decides an operation that Claim found in progress. It blocks until the running request
-// finishes or its response can be followed, and then replays the response, claims the key if it is
-// free, or rejects the request. If ctx is done first, it returns an in_progress rejection.
+// Wait handles an operation that Claim reported as in progress. It blocks until the running request
+// finishes or starts streaming a response that op can follow. It then replays the response, claims
+// the key if the key is free, or rejects the request. If ctx is done first, it returns an
+// in_progress rejection.
 func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	for queueID := op.ID; ; {
 		q, c := l.waiters.join(queueID), l.newClaim(rule, op)
@@ -44,10 +46,10 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 		if !d.InProgress() || ctx.Err() != nil {
 			return d
 		}
-		if d.Operation.ID != op.ID { // the request follows a redirect, and that hop is running
+		if d.Operation.ID != op.ID { // the request was redirected, so wait for the hop that is running
 			op, queueID = d.Operation, d.Operation.ID
 		}
-		if d.cannotFollow { // wait in a separate queue that ignores the partial response
+		if d.cannotFollow { // this request may not see the partial response, so wait for the final one
 			queueID = op.ID + endQueueSuffix
 		}
 	}

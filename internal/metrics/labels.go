@@ -62,7 +62,7 @@ const (
 	WaitTimedOut = "timed_out"
 	// WaitClientGone means that the client disconnected.
 	WaitClientGone = "client_gone"
-	// WaitDrained means that the proxy stopped serving.
+	// WaitDrained means that the wait was cut short because the proxy stopped serving.
 	WaitDrained = "drained"
 	// WaitQueueFull means that the limit on waiting requests, or on their buffered bodies, was
 	// reached.
@@ -93,7 +93,7 @@ const (
 	ReloadUnchanged = "unchanged"
 )
 
-// other replaces any label value that is not in its list.
+// other is the label value that is recorded in place of any unrecognized value.
 const other = "other"
 
 // Reasons returns the "reason" label values of idemproxy_conflicts_total and

@@ -2,8 +2,9 @@ package metrics
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// A labelSet holds a family's metrics for a fixed set of values of its last label. They are created
-// up front, so that rate() sees an initial zero and updates need no Prometheus label lookup.
+// A labelSet holds one metric for each allowed value of a family's last label. The metrics are
+// created up front, so that rate() sees an initial zero and updates need no Prometheus label
+// lookup.
 type labelSet[T any] struct {
 	known  map[string]T
 	create func(value string) T
@@ -25,8 +26,8 @@ func (s labelSet[T]) get(value string) T {
 	return s.create(other)
 }
 
-// counters returns a labelSet of counters. labels holds the values of the leading labels, and
-// values the allowed values of the last one.
+// counters returns a labelSet of counters. The "labels" argument holds the fixed values of the
+// leading labels, and "values" lists the allowed values of the last label.
 func counters(family *prometheus.CounterVec, labels, values []string) labelSet[prometheus.Counter] {
 	return newLabelSet(func(value string) prometheus.Counter {
 		return family.WithLabelValues(append(labels[:len(labels):len(labels)], value)...)

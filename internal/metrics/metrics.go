@@ -34,7 +34,8 @@ type operation struct {
 	failures prometheus.Counter
 }
 
-// New returns a Metrics with all series at zero. version is exported in idemproxy_build_info.
+// New returns a Metrics with all series at zero. The version is exported as a label of
+// idemproxy_build_info.
 func New(version string) *Metrics {
 	registry := prometheus.NewRegistry()
 	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
@@ -98,8 +99,8 @@ func (m *Metrics) Route(name string) *Route {
 	return r
 }
 
-// StoreOperation records the latency and result of a store operation. op is one of the Op
-// constants.
+// StoreOperation records the latency and result of a store operation. The op argument must be one
+// of the Op constants, such as OpClaim.
 func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) {
 	o := m.operations.get(op)
 	o.latency.Observe(latency.Seconds())
@@ -145,7 +146,8 @@ func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(line
 // UnmatchedKey counts a request that has a key and matches no rule.
 func (m *Metrics) UnmatchedKey() { m.families.unmatchedKeys.Inc() }
 
-// ConfigReload counts a configuration reload. result is one of the Reload constants.
+// ConfigReload counts a configuration reload. The result must be ReloadOK, ReloadRejected or
+// ReloadUnchanged.
 func (m *Metrics) ConfigReload(result string) {
 	m.reloads.get(result).Inc()
 }

@@ -69,7 +69,8 @@ func newRoute(name string, f families) *Route {
 	}
 }
 
-// StatusQuery counts a client's key status query. state is the state returned, or StateRejected.
+// StatusQuery counts a client's query for the status of a key. The argument is the key state that
+// was returned to the client, or StateRejected.
 func (r *Route) StatusQuery(state string) { r.statusQueries.get(state).Inc() }
 
 // RequestStarted increments the in-flight gauge. It must be paired with RequestFinished.
@@ -78,8 +79,8 @@ func (r *Route) RequestStarted() { r.inFlight.Inc() }
 // RequestFinished decrements the in-flight gauge.
 func (r *Route) RequestFinished() { r.inFlight.Dec() }
 
-// Executed counts a guarded request whose response was recorded. upstream is the upstream's
-// latency, and overhead is the latency added by the proxy.
+// Executed counts a guarded request whose response was recorded. The arguments are the latency
+// added by the proxy and the latency of the upstream.
 func (r *Route) Executed(overhead, upstream time.Duration) {
 	r.executed.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
@@ -94,8 +95,8 @@ func (r *Route) Replayed(overhead time.Duration) {
 // PassedThrough counts a request that was forwarded unguarded.
 func (r *Route) PassedThrough() { r.passedThrough.Inc() }
 
-// Rejected counts a request that the proxy rejected without forwarding it. reason is the error code
-// of the response; see Reasons.
+// Rejected counts a request that the proxy rejected without forwarding it. The reason is the error
+// code of the response; see Reasons.
 func (r *Route) Rejected(reason string, overhead time.Duration) {
 	r.rejected.observe(overhead)
 	if conflict, ok := r.conflicts.known[reason]; ok {
@@ -105,8 +106,8 @@ func (r *Route) Rejected(reason string, overhead time.Duration) {
 	r.rejects.get(reason).Inc()
 }
 
-// Released counts a guarded request whose response, such as one with a status in release_statuses,
-// freed its key.
+// Released counts a guarded request whose key was released because of its response, for example
+// because the status is listed in release_statuses.
 func (r *Route) Released(overhead, upstream time.Duration) {
 	r.released.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
@@ -117,20 +118,22 @@ func (r *Route) Released(overhead, upstream time.Duration) {
 func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
 
 // UnknownOutcome counts a guarded request that may have been executed but has no recorded response.
-// cause is one of the Cause constants.
+// The cause must be one of the values returned by Causes.
 func (r *Route) UnknownOutcome(cause string) { r.causes.get(cause).Inc() }
 
-// LostLease counts an execution that no longer held its claim when it tried to renew or complete
-// it.
+// LostLease counts a request that had lost its claim by the time it tried to renew or complete the
+// claim.
 func (r *Route) LostLease() { r.lostLeases.Inc() }
 
-// StuckKey counts a key that may be rejected until it expires although nothing was executed.
+// StuckKey counts a key that may stay blocked until it expires, even though its request was never
+// executed.
 func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 
 // Unrecorded adds delta to the number of results waiting to be written to the store.
 func (r *Route) Unrecorded(delta int) { r.unrecorded.Add(float64(delta)) }
 
-// ReplayAuth counts a replay authorization check. result is one of the Replay constants.
+// ReplayAuth counts a replay authorization check. The result must be ReplayAllowed, ReplayDenied or
+// ReplayUnavailable.
 func (r *Route) ReplayAuth(result string) { r.auths.get(result).Inc() }
 
 // WaitStarted increments the gauge of requests waiting for another request with the same key. It
@@ -140,7 +143,8 @@ func (r *Route) WaitStarted() { r.waiting.Inc() }
 // WaitFinished decrements the gauge of waiting requests.
 func (r *Route) WaitFinished() { r.waiting.Dec() }
 
-// Waited counts a finished wait. result is one of the Wait constants.
+// Waited counts a finished wait. The result must be one of the Wait constants, such as
+// WaitReplayed.
 func (r *Route) Waited(result string) { r.waits.get(result).Inc() }
 
 // ClientGone counts a client that disconnected before its response was delivered.
@@ -149,6 +153,6 @@ func (r *Route) ClientGone() { r.clientsGone.Inc() }
 // EnableObserveMode creates the idemproxy_would_total series for a rule in observe mode.
 func (r *Route) EnableObserveMode() { r.would() }
 
-// Observed counts a request in observe mode by the outcome or rejection reason it would have had in
-// enforce mode.
+// Observed counts a request in observe mode. The argument is the outcome or rejection reason that
+// the request would have had in enforce mode.
 func (r *Route) Observed(outcome string) { r.would().get(outcome).Inc() }

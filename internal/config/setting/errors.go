@@ -28,7 +28,7 @@ func (errs *Errors) Add(path, format string, args ...any) {
 	*errs = append(*errs, Error{path, fmt.Sprintf(format, args...)})
 }
 
-// Require appends an error at path if ok is false.
+// Require appends an error at path unless the condition ok holds.
 func (errs *Errors) Require(ok bool, path, format string, args ...any) {
 	if !ok {
 		errs.Add(path, format, args...)
@@ -54,8 +54,9 @@ func (errs Errors) Err() error {
 	return errors.New(strings.Join(lines, "; "))
 }
 
-// RequireListenAddress adds an error at path unless address is a host:port to listen on. It returns the host,
-// and whether the address is valid. The error suggests example.
+// RequireListenAddress adds an error at path unless address is a valid host:port to listen on. The
+// error message includes the given example. RequireListenAddress returns the host and reports
+// whether the address is valid.
 func (errs *Errors) RequireListenAddress(path, address, example string) (host string, ok bool) {
 	host, port, err := net.SplitHostPort(address)
 	if err == nil {

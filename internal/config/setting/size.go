@@ -43,7 +43,8 @@ func ParseSize(s string) (Size, error) {
 }
 
 // OrMemoryShare returns s if it is positive. Otherwise it returns a third of the Go memory limit,
-// capped at 256 MiB. With the limit that main sets, that is a quarter of the container's memory.
+// capped at 256 MiB. With the memory limit that the program sets at startup, this amounts to a
+// quarter of the container's memory.
 func (s Size) OrMemoryShare() Size {
 	if s > 0 {
 		return s

@@ -59,8 +59,8 @@ type Filter struct {
 	State     dedup.KeyState
 	Route     string
 	Cause     string        // cause of an unknown outcome, or NoCause
-	OlderThan time.Duration // minimum time since the claim or completion, by the local clock
-	Since     time.Duration // maximum time since the claim or completion, by the local clock
+	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock
+	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
 }
 
 // NoCause is the Filter.Cause that matches unknown outcomes without a recorded cause. They result
@@ -128,9 +128,9 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 	return entries, page, nil
 }
 
-// Resolve applies r, which must be valid, to keys with unknown outcomes. Keys that cannot be
-// resolved are listed in the result. If r names a single key, its KeyError is also returned as the
-// error.
+// Resolve applies r to keys with unknown outcomes. The caller must have validated r. Keys that
+// cannot be resolved are listed in the result. If r names only one key and that key cannot be
+// resolved, Resolve also returns the KeyError as its error.
 func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error) {
 	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve}
 	if r.Response != nil {
@@ -173,7 +173,7 @@ func (r *Resolution) replacement(seen KeyRef, e driver.Entry, current KeyDetails
 }
 
 // Remove deletes a recorded response or an unknown outcome, so that the next request with the key
-// is executed. It returns the key's previous details, also with a KeyError.
+// is executed. It returns the key's previous details, even if the error is a KeyError.
 func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 	old, err := k.replace(ctx, seen.ID, func(e driver.Entry, current KeyDetails) (driver.Entry, error) {
 		switch {
@@ -192,8 +192,8 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 	return old, k.appendAudit(ctx, action)
 }
 
-// replace swaps the entry at id for the result of next, and returns the details of the old entry.
-// It returns ErrKeyChanged if the entry changes concurrently.
+// replace replaces the entry at id with the one that the callback returns, and returns the details
+// of the old entry. It returns ErrKeyChanged if the entry changes concurrently.
 func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
@@ -220,8 +220,9 @@ func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry
 	return current, nil
 }
 
-// Purge removes the recorded responses and unknown outcomes that match f from one page of about
-// limit keys, starting at cursor. It skips keys that are in progress or change concurrently.
+// Purge lists one page of keys, starting at cursor, and removes the recorded responses and unknown
+// outcomes that match f. The limit argument is the approximate page size. Purge skips keys that are
+// in progress or change concurrently.
 func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (PurgeResult, error) {
 	entries, page, err := k.list(ctx, f, cursor, limit)
 	if err != nil {
@@ -238,8 +239,9 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 	return done, k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
 }
 
-// purgeChain removes first and the hops after it, last hop first, and adds their IDs to removed. It
-// stops at a hop that must be kept, because that hop needs its ancestors.
+// purgeChain removes the redirect chain that starts at the given entry, in reverse order, and adds
+// the IDs to the "removed" set. It stops at a hop that must be kept, because that hop is reachable
+// only through its ancestors.
 func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, removed map[driver.ID]bool) error {
 	chain, err := dedup.ReadChain(ctx, k.Store, first)
 	if err != nil {

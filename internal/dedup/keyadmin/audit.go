@@ -22,7 +22,7 @@ const (
 type Action struct {
 	Number int            `json:"number"` // sequence number, starting at 1
 	Action string         `json:"action"` // ActionResolve or ActionPurge
-	At     time.Time      `json:"at"`     // by the clock of the process that made the change
+	At     time.Time      `json:"at"`     // time of the change, according to the process that made it
 	By     string         `json:"by,omitempty"`
 	Keys   int            `json:"keys"`               // number of keys changed
 	ID     driver.ID      `json:"key_hash,omitempty"` // set if a single, explicitly named key was changed
@@ -49,7 +49,7 @@ func (a *Action) add(old KeyDetails) {
 const (
 	auditID     driver.ID = ".audit"
 	auditLength           = 100
-	auditTTL              = 30 * 24 * time.Hour // restarts with each action
+	auditTTL              = 30 * 24 * time.Hour // the TTL restarts with each action
 )
 
 // audit logs a batch action unless it changed no keys. err is the error that interrupted the batch,

@@ -17,14 +17,14 @@ type KeyDetails struct {
 	State     dedup.KeyState `json:"state"`
 	Route     string         `json:"route,omitempty"`
 	Instance  string         `json:"replica,omitempty"` // instance that claimed the key
-	Since     time.Time      `json:"since,omitzero"`    // claim or completion time, by that instance's clock
-	Cause     string         `json:"cause,omitempty"`   // reason for an unknown outcome or for NotStored
+	Since     time.Time      `json:"since,omitzero"`    // claim or completion time, according to that instance's clock
+	Cause     string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
 	LeaseLeft Seconds        `json:"lease_left_seconds,omitempty"`
 	TTLLeft   Seconds        `json:"ttl_left_seconds,omitempty"`
 	Status    int            `json:"status,omitempty"`              // status code of the recorded response
 	NotStored bool           `json:"response_not_stored,omitempty"` // the response was not stored
 	Size      int            `json:"size_bytes"`                    // size in the store, plus the length of any parts
-	Response  *Response      `json:"response,omitempty"`            // set only on request
+	Response  *Response      `json:"response,omitempty"`            // set only if the caller asked for the response
 }
 
 // A Response is a recorded response.

@@ -29,7 +29,7 @@ type Resolution struct {
 // A KeyRef identifies a key and, optionally, the version of it that the operator inspected.
 type KeyRef struct {
 	ID    driver.ID `json:"key_hash"`
-	Since time.Time `json:"since,omitzero"` // KeyDetails.Since of that version; zero matches any version
+	Since time.Time `json:"since,omitzero"` // KeyDetails.Since as the operator saw it; zero matches any version
 }
 
 // changed reports whether the key has changed since the operator inspected it.

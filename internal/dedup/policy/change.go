@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// ChangesKeys returns the name of a setting that makes next assign a different ID to a request than
-// r does, so that a retry would be executed again. It returns "" if there is none, or if the
-// route's version changed, which discards its keys on purpose.
+// ChangesKeys checks whether replacing r with the next rule would give a request a different ID, so
+// that its retry would be executed again. It returns the name of the responsible setting, or "" if
+// there is none. It also returns "" if the route's version changed, because that discards the keys
+// on purpose.
 func (r *Rule) ChangesKeys(next *Rule) string {
 	route := func(r *Rule) string {
 		if r.ScopeByRoute {
@@ -27,7 +28,7 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		a.Fingerprint, b.Fingerprint = min(a.Fingerprint, 1), min(b.Fingerprint, 1)
 		return reflect.DeepEqual(a, b)
 	}
-	lacks := func(a, b *Rule) bool { // b has a key header that a lacks
+	lacks := func(a, b *Rule) bool { // reports whether b accepts a key header that a does not
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
 	}
 	removed, added := lacks(next, r), lacks(r, next)
@@ -36,7 +37,7 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return ""
 	case r.Version != next.Version:
 		return "version"
-	case removed && (added || next.MissingHeader != MissingReject), added && derives: // otherwise a retry that uses a removed header is rejected, which is safe
+	case removed && (added || next.MissingHeader != MissingReject), added && derives: // merely removing a header is safe if its retries are then rejected
 		return "header_name"
 	case r.TenantHeader != next.TenantHeader:
 		return "tenant_header"
@@ -57,12 +58,12 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 	}
 }
 
-// BreaksReplay returns the name of a setting that makes next reject the retry of a request recorded
-// under r, or "" if there is none. ChangesKeys covers the changes that give the retry a different
-// ID.
+// BreaksReplay checks whether the next rule would reject the retry of a request that was recorded
+// under r. It returns the name of the responsible setting, or "" if there is none. Changes that
+// give the retry a different ID are reported by ChangesKeys instead.
 func (r *Rule) BreaksReplay(next *Rule) string {
 	switch {
-	case r.Version != next.Version: // next never sees the record
+	case r.Version != next.Version: // the new version uses different IDs, so the old record is never read
 		return ""
 	case len(next.ReplayScopeHeaders) > 0 && !slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
 		return "replay_scope_headers"

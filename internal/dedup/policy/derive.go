@@ -11,7 +11,7 @@ import (
 // A derivedKey is an idempotency key extracted from a request whose client did not send one. Unlike
 // a Key, it may contain any bytes.
 type derivedKey struct {
-	kind, name string // identify the source
+	kind, name string // the type and name of the key source
 	value      string
 	location   string // human-readable description of the source
 	// TTL overrides the rule's TTL if it is nonzero.
@@ -147,7 +147,8 @@ func (s Selector) find(req Request) keyMatch {
 	}
 }
 
-// withValues returns f with its value set. More than one value is ambiguous.
+// withValues returns a copy of f with its value taken from the given list. If the list has more
+// than one value, the match is marked as ambiguous.
 func (f keyMatch) withValues(values []string) keyMatch {
 	f.ambiguous = len(values) > 1
 	if len(values) == 1 {

@@ -114,7 +114,7 @@ func cookies(header Header, name string) (values []string) {
 
 // withoutSession removes the session ID from a path such as /order;jsessionid=1 if the request also
 // has a JSESSIONID cookie. Java servlet containers add the ID to URLs on the first page of a
-// session, but prefer the cookie.
+// session, but ignore it when the cookie is present.
 func withoutSession(path string, header Header) string {
 	before, after, found := strings.Cut(path, ";jsessionid=")
 	if !found || len(cookies(header, "JSESSIONID")) == 0 {
@@ -157,8 +157,8 @@ func appendValues(b []byte, values []string) []byte {
 }
 
 // appendQuery appends the normalized query. Parameters are stably sorted by name and otherwise
-// unchanged. A query that net/url cannot fully parse, because of a semicolon or an invalid escape,
-// is appended verbatim, since the upstream's interpretation of it is unknown.
+// unchanged. A query with a semicolon or an invalid escape is appended verbatim, because the
+// upstream's interpretation of it is unknown.
 func appendQuery(b []byte, query string) []byte {
 	if strings.IndexByte(query, '&') < 0 { // a single parameter needs no sorting
 		return appendPart(append(b, tagQuery, 1), query)
@@ -198,9 +198,9 @@ func sortedQuery(query string) ([]parameter, bool) {
 type ReplayScope [sha256.Size]byte
 
 // ReplayScope returns the digest of the rule's replay_scope_headers. The digest includes id, so
-// that credentials cannot be correlated across records. If subject is not nil, the Authorization
-// header is skipped: the subject is already part of id, and the client may refresh its token
-// between attempts.
+// that credentials cannot be correlated across records. If the client has a verified token (subject
+// is not nil), the Authorization header is skipped. The token's subject is already part of id, and
+// the client may refresh its token between attempts.
 func (r *Rule) ReplayScope(id driver.ID, header Header, subject *Subject) ReplayScope {
 	if len(r.ReplayScopeHeaders) == 0 {
 		return ReplayScope{}

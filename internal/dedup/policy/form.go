@@ -11,8 +11,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// maxFields limits the fields of a URL-encoded form that is compared by field. A field can be as
-// short as two bytes, but takes much more memory once parsed.
+// maxFields is the maximum number of fields for which a URL-encoded form is compared field by
+// field. A field can be as short as two bytes, but takes much more memory once parsed.
 const maxFields = 10_000
 
 // maxDisposition limits the length of a part's Content-Disposition header, which is much slower to
@@ -25,9 +25,9 @@ const (
 	typeMultipart  = "multipart/form-data"
 )
 
-// writeForm hashes the fields and files of a form, except ignored ones, stably sorted by name. It
-// returns false and writes nothing if the body is not a form, or if parsers could disagree about
-// it.
+// writeForm hashes the fields and files of a form, stably sorted by name, and skips the ignored
+// ones. It returns false and writes nothing if the body is not a form, or if different parsers
+// could interpret it differently.
 func (f *FingerprintRule) writeForm(h hash.Hash, req Request) bool {
 	switch media, boundary := formType(req.Header); media {
 	case typeURLEncoded:
@@ -102,9 +102,9 @@ type formPart struct {
 // A headerLine is a header field of a formPart. The name is lowercase.
 type headerLine struct{ name, value string }
 
-// multipartForm returns the parts of a multipart form in order. It rejects constructs on which
-// parsers are known to disagree and that real clients do not send: a preamble, an epilogue, line
-// endings other than CRLF, and folded header lines.
+// multipartForm returns the parts of a multipart form in order. It rejects a preamble, an epilogue,
+// line endings other than CRLF, and folded header lines. Parsers are known to disagree on these
+// constructs, and real clients do not send them.
 func multipartForm(body []byte, boundary string) ([]formPart, bool) {
 	delimiter := []byte("\r\n--" + boundary)
 	rest, ok := bytes.CutPrefix(body, delimiter[2:])

@@ -12,8 +12,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// formFingerprint returns the fingerprint of a body in auto mode. Each line of contentType becomes
-// a Content-Type header.
+// formFingerprint returns the fingerprint of a body with fingerprint.body set to "auto". Each line
+// of contentType becomes a Content-Type header.
 func formFingerprint(contentType, body string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyAuto}
 	var lines []string
@@ -80,8 +80,8 @@ func TestFingerprintIgnoresFormFields(t *testing.T) {
 	}
 }
 
-// A field is a part of a multipart form. file is the file name, if any, and kind is the content
-// type.
+// A field is one part of a multipart form. Its "file" is the optional file name, and its "kind" is
+// the content type.
 type field struct{ name, file, kind, content string }
 
 // form encodes fields with mime/multipart.
@@ -205,7 +205,8 @@ func TestFingerprintOfAmbiguousMultipart(t *testing.T) {
 	}
 }
 
-// See TestFingerprintIsGolden. The expected values come from an independent implementation.
+// If fingerprints of forms changed, retries would be rejected after an upgrade. The expected values
+// come from an independent implementation.
 func TestFingerprintOfFormsIsGolden(t *testing.T) {
 	got := formFingerprint(urlencoded, "b=2&a=1&b=1")
 	if got := hex.EncodeToString(got[:]); got != "0b3d60c7f8a08dde339026ae040ee06a9ec33ed08ae9a72747dfc3abd33e1c36" {

@@ -64,8 +64,8 @@ func fuzzRule(parts byte) *policy.FingerprintRule {
 	return r
 }
 
-// fuzzHeader splits text at the first form feed. The lines before it become the values of X-A, and
-// the rest those of X-B.
+// fuzzHeader builds a header from fuzz input. The lines before the first form feed become the
+// values of X-A, and the remaining lines become the values of X-B.
 func fuzzHeader(text string) policy.Header {
 	a, b, _ := strings.Cut(text, "\f")
 	values := func(s string) []string {
@@ -110,8 +110,8 @@ func sameRequest(r *policy.FingerprintRule, a, b policy.Request) bool {
 	return true
 }
 
-// sameQuery reports whether two queries have the same parameters in the same order for each name.
-// Ambiguous queries must be identical.
+// sameQuery reports whether two queries have the same parameters, with the values of each name in
+// the same order. Queries that cannot be parsed unambiguously must be identical.
 func sameQuery(a, b string) bool {
 	_, a, foundA := strings.Cut(a, "?")
 	_, b, foundB := strings.Cut(b, "?")

@@ -18,7 +18,8 @@ func headers(lines ...string) policy.Header {
 	return func(name string) []string { return h[strings.ToLower(name)] }
 }
 
-// newRule returns the default rule with change applied, and fails the test if it is invalid.
+// newRule returns the default rule as modified by the callback. It fails the test if the result is
+// invalid.
 func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
 	r := policy.DefaultRule()
@@ -32,8 +33,8 @@ func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	return &r
 }
 
-// wantRejection checks that got has the given reason and that its detail contains fragment. An
-// empty reason expects no rejection.
+// wantRejection checks that the rejection has the given reason and that its detail contains the
+// given fragment. If the reason is empty, it checks that there is no rejection.
 func wantRejection(t testing.TB, got *policy.Rejection, reason policy.Reason, fragment string) {
 	t.Helper()
 	switch {

@@ -70,8 +70,9 @@ func removePointers(value jsontext.Value, pointers []string) jsontext.Value {
 	return append(out, value[len(value)-1])
 }
 
-// descend advances JSON pointers (RFC 6901) by one reference token. It reports whether any pointer
-// ends at step, and returns the remainders of those that continue below it.
+// descend advances JSON pointers (RFC 6901) past one member name or array index, given as step. It
+// reports whether any pointer ends there, and returns the remainders of the pointers that continue
+// into that value.
 func descend(pointers []string, step string) (named bool, below []string) {
 	for _, p := range pointers {
 		first, rest := p, ""
@@ -114,10 +115,10 @@ func isJSON(text []byte) bool {
 	return jsontext.Value(trimBOM(text)).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
-// jsonAt returns the string or number at a JSON pointer. A number is returned as written, and a
-// string is unescaped and prefixed with a quote to distinguish the two. The result is ambiguous if
-// a name along the path is duplicated or the string is not valid Unicode. Ambiguity elsewhere in
-// text is ignored.
+// jsonAt returns the string or number at a JSON pointer. A number is returned as written. A string
+// is unescaped and prefixed with a quote, so that it cannot be confused with a number. The result
+// is ambiguous if a name along the path is duplicated or the string is not valid Unicode. Such
+// problems elsewhere in the document are ignored.
 func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
 	value := jsontext.Value(trimBOM(text))
 	if !isJSON(text) {

@@ -9,13 +9,13 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// jsonFingerprint returns the fingerprint of a body in json mode.
+// jsonFingerprint returns the fingerprint of a body with fingerprint.body set to "json".
 func jsonFingerprint(body string, ignore ...string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyJSON, Ignore: ignore}
 	return f.Of(policy.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
 }
 
-// exactFingerprint returns the fingerprint of a body in exact mode.
+// exactFingerprint returns the fingerprint of a body with fingerprint.body set to "exact".
 func exactFingerprint(body string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyExact}
 	return f.Of(policy.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
@@ -70,7 +70,8 @@ func TestFingerprintOfJSON(t *testing.T) {
 	}
 }
 
-// See TestFingerprintIsGolden. The expected value comes from an independent implementation.
+// If fingerprints of JSON bodies changed, retries would be rejected after an upgrade. The expected
+// value comes from an independent implementation.
 func TestFingerprintOfJSONIsGolden(t *testing.T) {
 	got := jsonFingerprint(`{"b": [1, "x\n", null, true, false, {}], "a": {"y": -1.5e3, "x": "é"}, "t": 0}`, "/t")
 	if got := hex.EncodeToString(got[:]); got != "8f22278672d9749b36f8e27074f565c7b546bbd6fdb9c977518242e306341a2d" {
@@ -78,7 +79,7 @@ func TestFingerprintOfJSONIsGolden(t *testing.T) {
 	}
 }
 
-// Invalid or ambiguous JSON is compared byte by byte, as in exact mode.
+// Invalid or ambiguous JSON is compared byte by byte, as if fingerprint.body were "exact".
 func TestFingerprintFallsBackToBytes(t *testing.T) {
 	for body, falls := range map[string]bool{
 		"": true, "{": true, "a=1": true, `{"a":1,"a":2}`: true, "\xff": true, `["\ud800"]`: true, strings.Repeat("[", 201) + strings.Repeat("]", 201): true,

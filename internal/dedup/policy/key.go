@@ -9,8 +9,8 @@ import (
 // (0x21 to 0x7E).
 type Key string
 
-// A Header returns the values of a request header in order, or nil if it is absent. The method
-// value http.Header.Values is a Header.
+// A Header returns the values of a request header in order, or nil if the header is absent. For an
+// http.Header h, h.Values can be used as a Header.
 type Header func(name string) []string
 
 // Key reads the idempotency key from the rule's key headers. It returns "" if none is present, and
@@ -59,8 +59,8 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 	return Key(value), nil
 }
 
-// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, at is
-// the index of the first invalid byte.
+// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, the
+// "at" result is the index of the first invalid byte.
 func unquote(s string) (inner string, at int, ok bool) {
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {

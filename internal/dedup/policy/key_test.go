@@ -117,7 +117,8 @@ func TestQuotedKey(t *testing.T) {
 	}
 }
 
-// TestRejectionDoesNotEchoKey puts a marker into each kind of invalid key.
+// TestRejectionDoesNotEchoKey embeds a marker in each kind of invalid key and checks that the
+// marker does not appear in the rejection.
 func TestRejectionDoesNotEchoKey(t *testing.T) {
 	const marker = "SEKRIT"
 	for _, value := range []string{

@@ -21,8 +21,8 @@ type Operation struct {
 	ReplayScope ReplayScope
 	// TTL is how long a record lives after its completion.
 	TTL time.Duration
-	// Hold is how long an unknown outcome or an undelivered record is kept. It
-	// exceeds TTL only for a key derived from a fingerprint.
+	// Hold is how long the key is kept if its outcome is unknown or its response has not been
+	// delivered. It exceeds TTL only for a key derived from a fingerprint.
 	Hold time.Duration
 
 	QuotaID     driver.ID // the entry that counts the scope's keys; empty without a quota
@@ -37,8 +37,9 @@ const minFingerprintHold = 10 * time.Minute
 // key_from sources. It rejects the request with missing_key if no source has a value, and with
 // invalid_key if the value is too long, repeated or malformed.
 //
-// The operation has no ID, and the request passes through unguarded, if the search reaches a pass
-// source, or reaches a fingerprint source and the client cannot be identified.
+// The request passes through unguarded in two cases: when a "pass" source is reached, and when a
+// "fingerprint" source is reached but the client cannot be identified. The returned operation then
+// has no ID.
 func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
 	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, Hold: r.TTL, Target: req.Target}
 	if key != "" {
@@ -71,8 +72,8 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	return op, nil
 }
 
-// FingerprintOf returns the fingerprint of req under r. It includes the rule's query and header
-// conditions, which may be all that distinguishes it from another rule with the same path.
+// FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query
+// and header conditions, because two rules with the same path may differ only in those.
 func (r *Rule) FingerprintOf(req Request) Fingerprint {
 	f := r.Fingerprint.Of(req)
 	if len(r.Query)+len(r.Headers) == 0 || f == (Fingerprint{}) {

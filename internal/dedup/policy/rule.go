@@ -37,7 +37,7 @@ type Rule struct {
 	// after its outcome becomes unknown.
 	TTL time.Duration `yaml:"ttl"`
 	// Lease is how long a claim lasts without renewal before its outcome becomes unknown. While the
-	// request runs, the proxy renews the lease after each third of this time. If ttl is below 1m,
+	// request runs, the proxy renews the lease three times per lease period. If ttl is below 1m,
 	// the default is half of ttl.
 	Lease time.Duration `yaml:"lease"`
 	// ResponseTimeout overrides upstream.response_timeout for this route; 0 means no override.
@@ -83,7 +83,7 @@ type Rule struct {
 	// InFlight selects how to handle a request whose key is already in progress.
 	InFlight InFlight `yaml:"in_flight"`
 	// WaitTimeout is how long a duplicate request waits for the original's response when in_flight
-	// is wait.
+	// is set to "wait".
 	WaitTimeout time.Duration `yaml:"wait_timeout"`
 	// OnUnknownOutcome selects how to handle a key whose request may or may not have been executed.
 	OnUnknownOutcome UnknownOutcome `yaml:"on_unknown_outcome"`
@@ -124,8 +124,8 @@ type Rule struct {
 	// delivered but not stored. Responses above 1MiB are recorded while they are delivered, and use
 	// little memory.
 	MaxResponseBody setting.Size `yaml:"max_response_body"`
-	// DropResponseHeaders lists response headers that are delivered to the original request but not
-	// recorded.
+	// DropResponseHeaders lists response headers that are sent in the original response but are not
+	// recorded or replayed.
 	DropResponseHeaders []string `yaml:"drop_response_headers"`
 }
 
@@ -159,8 +159,8 @@ func DefaultRule() Rule {
 	}
 }
 
-// Excludes returns the settings that conflict with the given one, because it replaces or disables
-// them. A route that specifies the setting does not inherit those from the defaults section.
+// Excludes returns the settings that the given setting replaces or disables. A route that specifies
+// the given setting does not inherit the returned ones from the defaults section.
 func (r *Rule) Excludes(setting string) []string {
 	const jwt = "identity.jwt."
 	keys := []string{jwt + "jwks_url", jwt + "jwks_file", jwt + "secret_file"}
@@ -209,8 +209,7 @@ func (r *Rule) KeyInBody() bool {
 	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.JSON != "" || s.Form != "" || len(s.All) > 0 })
 }
 
-// Releases reports whether a response of this status means that the request was not
-// processed.
+// Releases reports whether a response with this status means that the request was not processed.
 func (r *Rule) Releases(status int) bool { return hasStatus(r.ReleaseStatuses, status) }
 
 // ReleasesRedirect reports whether a redirect means that the request was not processed. A relative

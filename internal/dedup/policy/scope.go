@@ -13,17 +13,17 @@ import (
 type Scope struct {
 	Version    string    // the rule's version
 	Tenant     *string   // nil if the rule has no tenants, or an optional tenant is missing
-	Principals []*string // client identity values in the rule's order; nil if optional and missing
+	Principals []*string // client identity values in configuration order; a missing optional value is nil
 	Route      string    // the rule's name if the rule is scoped by route, otherwise ""
 
 	Subject *Subject // subject of the verified token, if any; also encoded in Principals
 }
 
-// A Subject is the client identified by a verified token. The claim's value is unique only within
-// the token's issuer.
+// A Subject is a client that is identified by a verified token. Its Value is unique only among the
+// tokens of one issuer.
 type Subject struct {
-	Issuer string // the iss claim; may be empty
-	Claim  string // the name of the claim
+	Issuer string // the token's "iss" claim; may be empty
+	Claim  string // name of the JWT claim that identifies the client
 	Value  string
 }
 
@@ -37,10 +37,10 @@ func (s *Subject) principal() *string {
 	return new(string(b))
 }
 
-// Scope builds the scope of a request from the rule's tenant and identity headers and from subject,
-// which must already be verified and is nil without a token. It rejects the request with
-// missing_identity if a required value is absent, and with invalid_identity if a value is repeated,
-// too long, or not printable ASCII.
+// Scope builds the scope of a request from the rule's tenant and identity headers and from the
+// token's subject. The subject must already be verified, and is nil if the request has no token.
+// Scope rejects the request with missing_identity if a required value is absent, and with
+// invalid_identity if a value is repeated, too long, or not printable ASCII.
 func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
 	s := Scope{Version: r.Version}
 	if r.ScopeByRoute {

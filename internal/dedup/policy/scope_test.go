@@ -192,8 +192,8 @@ func TestScopeOfSubjects(t *testing.T) {
 		}
 		seen[id] = i
 	}
-	// Length prefixes above 0x20 are printable, so only the leading NUL keeps a header from
-	// imitating this subject.
+	// With 40-byte fields, even the length prefixes are printable. Only the leading NUL byte then
+	// prevents a client from impersonating this subject through an identity header.
 	long := strings.Repeat("x", 40)
 	scope, rejection := newRule(t, token).Scope(headers(), subject(long, long, long))
 	if rejection != nil {

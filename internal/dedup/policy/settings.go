@@ -18,8 +18,8 @@ type Identity struct {
 // JWT configures the verification of a JSON Web Token (RFC 7519) sent as a bearer token (RFC 6750)
 // in the Authorization header. Exactly one source of verification keys must be set.
 type JWT struct {
-	// Claim is the token claim that identifies the client, such as sub. If empty, tokens are not
-	// read.
+	// Claim is the name of the JWT claim that identifies the client, such as "sub". If empty,
+	// tokens are not read.
 	Claim string `yaml:"claim"`
 	// JWKSURL is the URL of the issuer's public keys, as a JWK Set (RFC 7517).
 	JWKSURL URL `yaml:"jwks_url"`
@@ -27,9 +27,9 @@ type JWT struct {
 	JWKSFile string `yaml:"jwks_file"`
 	// SecretFile is the path of a file that contains an HMAC secret of at least 32 bytes.
 	SecretFile string `yaml:"secret_file"`
-	// Issuer is the required value of the iss claim. If empty, any issuer is accepted.
+	// Issuer is the required value of the "iss" claim. If empty, any issuer is accepted.
 	Issuer string `yaml:"issuer"`
-	// Audience is a value that the aud claim must contain. If empty, any audience is accepted.
+	// Audience is a value that the "aud" claim must contain. If empty, any audience is accepted.
 	Audience string `yaml:"audience"`
 	// OnInvalid selects how to handle a request with an invalid token.
 	OnInvalid InvalidToken `yaml:"on_invalid"`
@@ -51,7 +51,7 @@ type KeySource struct {
 	// time window are duplicates.
 	Fingerprint time.Duration `yaml:"fingerprint"`
 	// Pass forwards the request unguarded if no earlier source matched. It can be written as the
-	// plain string pass.
+	// plain string "pass".
 	Pass bool `yaml:"pass"`
 }
 
@@ -82,7 +82,8 @@ type ReplayAuth struct {
 type Errors struct {
 	// Format selects the format of the response body.
 	Format ErrorFormat `yaml:"format"`
-	// Codes maps built-in error codes to custom ones, such as key_reuse to IDEMPOTENCY_CONFLICT.
+	// Codes maps built-in error codes to custom ones. For example, key_reuse can be mapped to
+	// IDEMPOTENCY_CONFLICT.
 	Codes map[Reason]string `yaml:"codes"`
 }
 
@@ -104,16 +105,16 @@ type FingerprintRule struct {
 	// the meaning of a request, such as Content-Range and X-HTTP-Method-Override, are always
 	// compared; docs/rules.md lists them.
 	Parts []Part `yaml:"parts"`
-	// Body selects how bodies are compared. auto compares forms by their fields and files, and
-	// other bodies byte by byte. json additionally compares JSON by value. exact compares all
+	// Body selects how bodies are compared. "auto" compares forms by their fields and files, and
+	// other bodies byte by byte. "json" additionally compares JSON by value. "exact" compares all
 	// bodies byte by byte.
 	Body BodyMode `yaml:"body"`
 	// Headers lists additional request headers to compare.
 	Headers []string `yaml:"headers"`
 	// Cookies lists cookies to compare, such as the session cookie.
 	Cookies []string `yaml:"cookies"`
-	// Ignore lists the parts of a body to exclude from the comparison: form field names, such as
-	// token or *.x, and JSON pointers (RFC 6901).
+	// Ignore lists the parts of a body to exclude from the comparison. Each entry is a form field
+	// name, such as "token" or "*.x", or a JSON pointer (RFC 6901).
 	Ignore []string `yaml:"ignore"`
 }
 
@@ -123,12 +124,12 @@ type Mode string
 // The modes of a rule.
 const (
 	ModeEnforce Mode = "enforce" // guard requests
-	ModeObserve Mode = "observe" // pass requests through, and report what enforce would have done
+	ModeObserve Mode = "observe" // pass requests through, and report what ModeEnforce would have done
 	ModeOff     Mode = "off"     // pass requests through, even if a less specific rule matches
 )
 
 // UnmarshalText implements encoding.TextUnmarshaler. It accepts "false" for ModeOff, because YAML
-// 1.1 tools convert an unquoted off to false.
+// 1.1 tools convert an unquoted "off" to false.
 func (m *Mode) UnmarshalText(text []byte) error {
 	*m = Mode(text)
 	if *m == "false" {
@@ -251,7 +252,7 @@ func (s StatusSet) Has(status int) bool {
 	return s[1:] == "xx" || int(s[1]-'0')*10+int(s[2]-'0') == status%100
 }
 
-// valid reports whether the set is a final status code or a class of them.
+// valid reports whether s is a status code from 200 to 599, or a class from 2xx to 5xx.
 func (s StatusSet) valid() bool {
 	if len(s) != 3 || s[0] < '2' || s[0] > '5' {
 		return false

@@ -64,8 +64,9 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	}
 }
 
-// checkPath rejects paths that net/http would match literally although they were probably meant as
-// something else. The router checks the rest of the pattern syntax, and conflicts between routes.
+// checkPath rejects paths that look like another router's patterns, because net/http would match
+// them literally. The router checks the rest of the pattern syntax and detects conflicts between
+// routes.
 func (r *Rule) checkPath(errs *setting.Errors) {
 	if r.Path == "" {
 		errs.Add("path", "is required; use a pattern such as /api/payments or /api/{rest...}")
@@ -220,7 +221,7 @@ func checkNames(errs *setting.Errors, path string, names []string) {
 	}
 }
 
-// oneOf adds a validation error unless got is one of the known values.
+// oneOf adds a validation error unless the setting has one of the known values.
 func oneOf[T ~string](errs *setting.Errors, path string, got T, known ...T) {
 	words := make([]string, len(known))
 	for i, k := range known {

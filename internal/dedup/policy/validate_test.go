@@ -179,7 +179,7 @@ func TestValidateAccepts(t *testing.T) {
 	}
 }
 
-// A ttl below the minimum is also shorter than any lease, so both settings are reported.
+// A TTL below the minimum is also shorter than any valid lease, so both settings are reported.
 func TestValidateShortTTL(t *testing.T) {
 	for _, ttl := range []time.Duration{0, -time.Hour, time.Millisecond - 1} {
 		r := newRule(t, nil)
