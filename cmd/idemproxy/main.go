@@ -94,7 +94,11 @@ type reportedError struct{ error }
 // errors, in a runError.
 func wrapRunErrors(parent *cobra.Command) {
 	for _, sub := range parent.Commands() {
+		wrapRunErrors(sub)
 		run := sub.RunE
+		if run == nil {
+			continue
+		}
 		sub.RunE = func(cmd *cobra.Command, args []string) error {
 			err := run(cmd, args)
 			if err == nil || cli.IsUsage(err) {
@@ -102,7 +106,6 @@ func wrapRunErrors(parent *cobra.Command) {
 			}
 			return runError{err}
 		}
-		wrapRunErrors(sub)
 	}
 }
 

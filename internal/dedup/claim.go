@@ -180,7 +180,7 @@ func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.
 		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r)})
 	}
 	if errors.Is(err, driver.ErrFull) && !r.NotStored && (len(r.Body) > maxRetriedBody || r.Parts.Count > 0) {
-		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored("store full"))})
+		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored(CauseStoreFull))})
 		r.NotStored = err == nil
 	}
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {

@@ -180,7 +180,11 @@ type Recording struct {
 	caughtUp bool         // the reader has reached the newest part of a live recording and no longer prefetches
 }
 
-const causeMissing = "a part of it is missing in the store"
+// Reasons why a response was not stored; see Record.Cause.
+const (
+	CauseStoreFull = "store full"
+	causeMissing   = "part missing from the store"
+)
 
 // ErrTruncated reports that a response was truncated or cannot be replayed to its end.
 var ErrTruncated = errors.New("recorded response is truncated")

@@ -10,6 +10,7 @@ import (
 // ResolvedEntry returns the entry that replaces an unknown outcome once its response is known. It
 // copies the fields that identify the operation into response, so that the client's retry matches
 // the record and receives a replay.
+// The caller must set response.Time to the current time.
 func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error) {
 	claim, err := DecodeRecord(unknown.Data)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 // newCORS returns the CORS handler of a rule, or nil if CORS is left to the upstream.
 func newCORS(rule *policy.Rule) *cors.Cors {
-	if len(rule.CORS.Origins) == 0 || rule.Mode != policy.ModeEnforce {
+	if !rule.HandlesCORS() {
 		return nil
 	}
 	return cors.New(cors.Options{

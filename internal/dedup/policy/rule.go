@@ -239,3 +239,6 @@ func hasStatus(sets []StatusSet, status int) bool {
 func (r *Rule) IdentifiesClients() bool {
 	return len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "" || r.TenantHeader != ""
 }
+
+// HandlesCORS reports whether the proxy, rather than the upstream, implements CORS for the rule's requests.
+func (r *Rule) HandlesCORS() bool { return len(r.CORS.Origins) > 0 && r.Mode == ModeEnforce }

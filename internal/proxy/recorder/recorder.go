@@ -17,7 +17,6 @@ import (
 const (
 	CauseTooLarge  = "too large"
 	CauseNoMemory  = "buffer memory exhausted"
-	causeStoreFull = "store full"
 	causeStoreSlow = "store write timed out"
 )
 
@@ -177,7 +176,7 @@ func (r *recorder) storeSealed() {
 	for _, part := range r.spool.sealedAfter(r.parts.Count) {
 		switch err := r.parts.write(part); {
 		case errors.Is(err, driver.ErrFull):
-			r.abandon(causeStoreFull)
+			r.abandon(dedup.CauseStoreFull)
 			return
 		case err != nil:
 			r.abandon(causeStoreSlow, postponed(err))

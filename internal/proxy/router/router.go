@@ -299,7 +299,7 @@ func cleanHost(h string) string {
 func ignoringConditions(rules []policy.Rule) *Router {
 	var order, others []int
 	for i, rule := range rules {
-		if len(rule.CORS.Origins) > 0 && rule.Mode == policy.ModeEnforce {
+		if rule.HandlesCORS() {
 			order = append(order, i)
 		} else {
 			others = append(others, i)

@@ -91,7 +91,7 @@ func (r *reloader) Reload(trigger string) (result string, errs []string) {
 		if r.rejected != nil {
 			since = r.rejected.Since
 		}
-		r.rejected = &health.Condition{Code: "config_rejected", Since: since, Detail: "the new configuration was rejected; the previous one is still active", Errors: errs}
+		r.rejected = &health.Condition{Code: "config_refused", Since: since, Detail: "the new configuration was rejected; the previous one is still active", Errors: errs}
 	}
 	r.metrics.ConfigReload(result)
 	return result, errs

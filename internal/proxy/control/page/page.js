@@ -143,7 +143,7 @@ const conditions = {
   upstream: ["bad", "upstream unreachable", "Requests have been failing"],
   paused: ["warn", "paused", "Requests have been waiting"],
   overloaded: ["warn", "overloaded", "Requests have been rejected"],
-  config_rejected: ["warn", "configuration rejected", "The configuration has been out of date"],
+  config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
 
 // showHealth shows the health conditions, most severe first.
