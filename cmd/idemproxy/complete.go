@@ -26,7 +26,7 @@ func oneOf(words ...string) cobra.CompletionFunc {
 func registerCompletions(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if values := flagCompletion(f); values != nil {
-			_ = cmd.RegisterFlagCompletionFunc(f.Name, values) // fails only for an unknown or already registered flag
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, values) // fails only if the flag is unknown or already has a completion
 		}
 	})
 	switch cmd.Name() {
@@ -40,16 +40,16 @@ func registerCompletions(cmd *cobra.Command) {
 			return oneOf("POST", "PUT", "PATCH", "DELETE")(cmd, args, prefix)
 		}
 	case "pause":
-		cmd.ValidArgsFunction = anyFile // for the command to run and its arguments
+		cmd.ValidArgsFunction = anyFile // the arguments are a command line, so complete file names
 	}
 	for _, sub := range cmd.Commands() {
 		registerCompletions(sub)
 	}
 }
 
-// flagCompletion returns the completion function for f, or nil if it has none.
-// Flags whose usage names a `file` complete file names. Package keys registers
-// the completion for --state.
+// flagCompletion returns the completion function for f, or nil if it has none. If the flag's usage
+// text contains the placeholder `file`, the function completes file names. The completion for
+// --state is registered in package keys.
 func flagCompletion(f *pflag.Flag) cobra.CompletionFunc {
 	switch f.Name {
 	case "config":

@@ -22,7 +22,7 @@ import (
 	"idemproxy/internal/proxy"
 )
 
-// An explanation is the output of the explain command, in its --json form.
+// An explanation holds the output of the explain command. The --json flag prints it as JSON.
 type explanation struct {
 	Request     string           `json:"request"`
 	Route       string           `json:"route,omitempty"`
@@ -91,7 +91,8 @@ The command sends no request, does not connect to the store, and never prints he
 	return cmd
 }
 
-// buildRequest builds the request from the command line, and also returns its body.
+// buildRequest builds an HTTP request from the command-line arguments. The body argument names the
+// file that holds the request body, whose content is also returned.
 func buildRequest(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
 	content, err := cli.ReadBody(body)
 	if err != nil {
@@ -99,7 +100,7 @@ func buildRequest(ctx context.Context, method, target string, headers []string, 
 	}
 	r, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(content))
 	if err == nil {
-		r.URL, err = url.ParseRequestURI(target) // parse like a server, so that //a/b is a path
+		r.URL, err = url.ParseRequestURI(target) // parse as a server does, so that "//a/b" is a path and not a host
 	}
 	if err != nil || !strings.HasPrefix(r.URL.Path, "/") {
 		return nil, nil, cli.Usagef("%w", errNoRequest)
@@ -138,8 +139,8 @@ func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
 	return e
 }
 
-// print writes e in human-readable form. If all is true, settings that have their
-// default value are listed after the others.
+// print writes e in human-readable form. Settings that have their default value are listed only if
+// the "all" argument is true.
 func (e explanation) print(w io.Writer, all bool) error {
 	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	if e.Route == "" {
@@ -205,7 +206,7 @@ func formatValue(v any) string {
 	return string(text)
 }
 
-// setOperation records the result of validating the request under its rule.
+// setOperation fills in the key, scope, fingerprint and result of a request that matches a rule.
 func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
 	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
 	e.Scope = scopeParts(rule, r)

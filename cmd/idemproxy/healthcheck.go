@@ -60,9 +60,9 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 	return cmd
 }
 
-// probeURL returns the URL of the liveness or readiness endpoint. It ignores
-// validation errors outside the admin section, because an instance that rejected
-// the file is still healthy with its previous configuration.
+// probeURL returns the URL of the liveness or readiness endpoint. It ignores validation errors
+// outside the admin section, because a running instance that fails to reload an invalid file keeps
+// serving with its previous configuration.
 func probeURL(file string, ready bool) (string, error) {
 	cfg, err := config.Load(config.Sources{File: file})
 	if configErr := (*config.Error)(nil); errors.As(err, &configErr) {
@@ -85,7 +85,8 @@ func probeURL(file string, ready bool) (string, error) {
 	return u.String(), nil
 }
 
-// probe returns the first line of the response, and fails unless the status is 200.
+// probe sends a GET request to target and returns the first line of the response body. It returns
+// an error unless the status is 200.
 func probe(ctx context.Context, target string) (string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {

@@ -33,10 +33,12 @@ const (
 )
 
 func main() {
-	// net/http writes unsolicited upstream responses, which may be sensitive, to the standard logger.
+	// Silence the standard logger. net/http uses it to log unsolicited upstream responses, which
+	// may contain sensitive data.
 	log.SetOutput(io.Discard)
-	// Derive GOMEMLIMIT from the container's memory limit, if any. The headroom covers
-	// kernel memory, and the runtime overshooting its limit when it is short of CPU.
+	// Set GOMEMLIMIT to 75% of the container's memory limit, if there is one. The rest is headroom
+	// for kernel memory and for the Go runtime, which can exceed GOMEMLIMIT when it is short of
+	// CPU.
 	_, _ = memlimit.Set(memlimit.WithRatio(0.75))
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -48,7 +50,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	command, err := root.ExecuteC()
-	stderr = command.ErrOrStderr() // serve replaces stderr with a queue that must be flushed
+	stderr = command.ErrOrStderr() // the serve command replaces stderr with a queue that must be flushed
 	code := report(stderr, command, err)
 	if queue, ok := stderr.(interface{ Flush() }); ok {
 		queue.Flush()
@@ -90,8 +92,8 @@ func (e runError) Unwrap() error { return e.error }
 // A reportedError is a configuration error that the command has already printed.
 type reportedError struct{ error }
 
-// wrapRunErrors makes every subcommand of parent wrap its errors, except usage
-// errors, in a runError.
+// wrapRunErrors makes every subcommand of parent wrap its errors in a runError. Usage errors are
+// left unwrapped.
 func wrapRunErrors(parent *cobra.Command) {
 	for _, sub := range parent.Commands() {
 		wrapRunErrors(sub)
@@ -122,7 +124,7 @@ func report(stderr io.Writer, command *cobra.Command, err error) int {
 		return exitUsage
 	case errors.As(err, new(runError)):
 		fmt.Fprintln(stderr, "idemproxy: "+oneLine(err))
-		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() { // pause propagates the exit code of its command
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() { // "idemproxy pause" exits with the code of the command it ran
 			return exit.ExitCode()
 		}
 		return exitFailure

@@ -33,8 +33,8 @@ func TestMain(m *testing.M) {
 
 func TestScripts(t *testing.T) { runScripts(t, "testdata", nil) }
 
-// TestKeysScripts runs the keys commands against every store: directly for Redis
-// and PostgreSQL, and through the control listener for memory and file.
+// TestKeysScripts runs the keys commands against every store type. The commands connect directly to
+// Redis and PostgreSQL, and reach the memory and file stores through the control listener.
 func TestKeysScripts(t *testing.T) {
 	control := func(variables map[string]string) map[string]string {
 		variables["IDEMPROXY_CONTROL_LISTEN"], variables["IDEMPROXY_CONTROL_TOKEN_FILE"] = "$CONTROL", "$WORK/control-token"
@@ -77,7 +77,7 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 			for name, value := range variables {
 				env.Setenv(name, os.Expand(value, env.Getenv))
 			}
-			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // for sh, cat and env
+			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // the scripts use sh, cat and env
 			env.Setenv("GORACE", "atexit_sleep_ms=0")               // skip the race detector's one-second delay at exit
 			return nil
 		},

@@ -71,7 +71,7 @@ func newPause() *cobra.Command {
 	return cmd
 }
 
-// pause pauses the proxy, runs command, and resumes the proxy.
+// pause pauses the proxy, runs the given command, and then resumes the proxy.
 func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string, command *exec.Cmd) error {
 	if command.Err != nil {
 		return cli.Usagef("%w", command.Err)

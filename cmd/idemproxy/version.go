@@ -19,8 +19,8 @@ func newVersion() *cobra.Command {
 	}
 }
 
-// addVersionFlag adds --version and -v with the same output as the version
-// command. Cobra's built-in flag uses a different format.
+// addVersionFlag adds a --version (-v) flag that prints the same output as the version command.
+// Cobra's built-in flag would use a different format.
 func addVersionFlag(root *cobra.Command) {
 	requested := root.Flags().BoolP("version", "v", false, "print version information")
 	root.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -11,7 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Magic prefixes of the envelope formats. Data without one is stored verbatim.
+// Magic prefixes that mark compressed or encrypted data. Data without such a prefix is stored
+// verbatim.
 const (
 	compressedMagic = "IDZ1" // followed by a zstd frame
 	sealedMagic     = "IDE1" // followed by the key ID's length, the key ID, a nonce and the AES-256-GCM ciphertext
@@ -20,7 +21,8 @@ const (
 // maxRatio is the highest compression ratio accepted for large entries.
 const maxRatio = 256
 
-// maxDecompressed limits the decompressed size of n bytes, as a defense against decompression bombs.
+// maxDecompressed returns the largest size to which n compressed bytes may expand. The limit
+// defends against decompression bombs.
 func maxDecompressed(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
 // encoded wraps a store to compress and encrypt Data as configured.
@@ -48,7 +50,8 @@ func newEncoding(c Config) (*encoding, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Single-segment frames always declare their content size, which 0.1.0 requires.
+	// Use single-segment frames, which always declare their content size. idemproxy 0.1.0 needs
+	// that size to read a frame.
 	deflater, err := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
 		zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
 	if err != nil {
@@ -79,8 +82,8 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version
 	return found, swapped, nil
 }
 
-// Get implements driver.Store. It omits Data that cannot be decoded instead of failing, so that
-// operators can still delete the entry.
+// Get implements driver.Store. If the Data cannot be decoded, Get returns the entry without it and
+// reports no error, so that operators can still delete the entry.
 func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
 	e.Data, _ = s.decode(id, e.Data)
@@ -99,8 +102,9 @@ func (s encoded) List(ctx context.Context, filter driver.State, cursor string, l
 // Check implements driver.Checker.
 func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
-// encode compresses data if that saves space, and then encrypts it. Data that starts with
-// an envelope marker is always wrapped, so that decode cannot mistake it for an envelope.
+// encode compresses data if that saves space, and then encrypts it, each as configured. Data that
+// happens to start with a magic prefix is always compressed, so that decode does not misinterpret
+// that prefix.
 func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	_, looksCompressed := cutMagic(data, compressedMagic)
 	_, looksSealed := cutMagic(data, sealedMagic)
@@ -113,7 +117,8 @@ func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	return c.ring.seal(id, data)
 }
 
-// compress wraps data in a compression envelope, padded if necessary to satisfy maxDecompressed.
+// compress returns compressedMagic followed by the compressed data. If the compression ratio is too
+// high for maxDecompressed, it appends padding so that the result can be read back.
 func (c *encoding) compress(data []byte) []byte {
 	b := c.compressor.EncodeAll(data, []byte(compressedMagic))
 	if uint64(len(data)) <= maxDecompressed(len(b)-len(compressedMagic)) {
@@ -149,7 +154,7 @@ func (c *encoding) decompress(b []byte) ([]byte, error) {
 		return nil, err
 	}
 	if !header.HasFCS {
-		header.FrameContentSize = 256 // 0.1.0 omitted the size of content smaller than this
+		header.FrameContentSize = 256 // idemproxy 0.1.0 omitted the size for content under 256 bytes
 	}
 	if header.FrameContentSize > maxDecompressed(len(b)) {
 		return nil, zstd.ErrDecoderSizeExceeded

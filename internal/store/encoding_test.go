@@ -25,8 +25,8 @@ func testKeys(ids ...string) (ring []store.EncryptionKey) {
 	return ring
 }
 
-// A record is readable as long as its key is in the ring, regardless of which key encrypts. An
-// unreadable record is never treated as a free ID.
+// A record is readable as long as its encryption key is anywhere in the key ring, not only in first
+// place. An unreadable record is never treated as a free ID.
 func TestEncryptionKeyRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	with := func(ring ...string) driver.Store {
@@ -66,8 +66,9 @@ func TestEncryptionKeyRotation(t *testing.T) {
 	}
 }
 
-// storedForm returns the encoded bytes of a record, and a function that writes raw bytes to a new
-// store and reads them back through the same encoding.
+// storedForm writes data as a record and returns the encoded bytes that were stored. It also
+// returns a function that writes raw bytes to a new store with the same configuration and reads
+// them back as a record.
 func storedForm(t *testing.T, change func(*store.Config), data string) (raw []byte, read func(id driver.ID, raw []byte) (string, error)) {
 	t.Helper()
 	s := open(t, change)

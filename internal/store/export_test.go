@@ -2,5 +2,5 @@ package store
 
 import "idemproxy/internal/store/driver"
 
-// Unwrap returns the underlying store of a store returned by Open.
+// Unwrap removes the compression and encryption layer from a store returned by Open.
 func Unwrap(s driver.Store) driver.Store { return s.(encoded).Store }

@@ -17,9 +17,9 @@ type instrumented struct {
 	metrics *metrics.Metrics
 }
 
-// Instrument wraps s so that each call's latency and result are reported to m. Every error counts
-// as a failure, including an exceeded deadline, except driver.ErrClosed and context.Canceled, which
-// do not reflect the store's health.
+// Instrument wraps s so that each call's latency and result are reported to m. An error counts as a
+// failure even if it is an exceeded deadline. The exceptions are driver.ErrClosed and
+// context.Canceled, which do not reflect the store's health.
 func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
 	if e, ok := s.(encoded); ok {
 		if pg, ok := e.Store.(*pgstore.Store); ok {
@@ -41,7 +41,7 @@ func (s instrumented) Swap(ctx context.Context, id driver.ID, expected driver.Ve
 	return found, swapped, err
 }
 
-// swapOperation classifies a Swap for the op metric label.
+// swapOperation returns the value of the "op" metric label for a Swap.
 func swapOperation(id driver.ID, next driver.Entry) string {
 	switch {
 	case strings.HasPrefix(string(id), ".probe."):

@@ -36,8 +36,8 @@ func (s slowStore) List(context.Context, driver.State, string, int) ([]driver.En
 	return nil, "", s.err
 }
 
-// Each call is timed under its op label. Errors that do not reflect the store's health are not
-// counted as failures.
+// Each call's latency is reported with the right "op" label. Errors that do not reflect the store's
+// health are not counted as failures.
 func TestInstrument(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, tc := range []struct {

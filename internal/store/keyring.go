@@ -24,7 +24,7 @@ type ringKey struct {
 	aead cipher.AEAD
 }
 
-// newRingKey returns an AES-256-GCM key for 32 bytes of key material.
+// newRingKey creates an AES-256-GCM key from 32 bytes of key material.
 func newRingKey(id string, key []byte) (ringKey, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
@@ -37,9 +37,10 @@ func newRingKey(id string, key []byte) (ringKey, error) {
 	return ringKey{id, aead}, nil
 }
 
-// seal encrypts plain with the first key, or returns it unchanged if the ring is empty. The entry
-// ID and key ID are authenticated, so the ciphertext cannot be moved to another entry. With random
-// 96-bit nonces, a key is safe for 2^32 encryptions (NIST SP 800-38D, section 8.3).
+// seal encrypts the plaintext with the ring's first key, or returns it unchanged if the ring is
+// empty. The entry ID and key ID are authenticated, so the ciphertext cannot be moved to another
+// entry. With random 96-bit nonces, a key is safe for 2^32 encryptions (NIST SP 800-38D, section
+// 8.3).
 func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	if len(r) == 0 {
 		return plain
@@ -94,15 +95,15 @@ type EncryptionConfig struct {
 	// empty, nothing is encrypted.
 	Keys []EncryptionKey `yaml:"keys"`
 	// AcceptPlain allows reading unencrypted entries that were written before encryption was
-	// enabled. Remove it once the longest ttl has passed: while it is set, anyone with write access
-	// to the store can forge responses.
+	// enabled. While it is set, anyone with write access to the store can forge responses, so
+	// remove the setting once the longest ttl has passed.
 	AcceptPlain bool `yaml:"accept_plain"`
 }
 
 // EncryptionKey is a 256-bit key, given inline or in a file.
 type EncryptionKey struct {
-	// ID identifies the key in the entries that it encrypts. Never change it or reuse it for
-	// another key.
+	// ID is a name for the key, and is stored in every entry that the key encrypts. Never change an
+	// ID or reuse it for another key.
 	ID string `yaml:"id"`
 	// Key is the 32-byte key, encoded as base64 or hex.
 	Key setting.Secret `yaml:"key"`

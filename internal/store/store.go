@@ -1,7 +1,7 @@
 // Package store opens the configured store and adds compression, encryption and metrics to it.
 //
-// Each implementation and its settings are in a subpackage. Package driver defines their interface,
-// and package storetest is their conformance suite.
+// Each store implementation is in its own subpackage, together with its settings. Package driver
+// defines the interface that they implement, and package storetest is the conformance suite.
 package store
 
 import (

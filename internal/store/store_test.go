@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/store/storetest"
 )
 
-// open opens a store with the default configuration, as modified by change.
+// open opens a store after applying the change function to the default configuration.
 func open(t *testing.T, change func(*store.Config)) driver.Store {
 	t.Helper()
 	c := store.DefaultConfig()

@@ -32,14 +32,15 @@ import (
 // All methods are safe for concurrent use and respect their context's deadline. Data slices are
 // shared between the caller and the store, so neither may modify one after passing or receiving it.
 type Store interface {
-	// Swap atomically applies next to the entry for id if that entry has the expected version,
-	// normally in one round trip. The zero Version expects that no entry exists. Zero fields in
-	// next keep their stored values, and the zero Entry deletes the entry.
+	// Swap is an atomic compare-and-swap, normally in one round trip. If the entry for id has the
+	// expected version, Swap updates it with the fields of the "next" argument. The zero Version
+	// matches only if no entry exists. Fields that are zero in "next" keep their stored values, and
+	// passing the zero Entry deletes the entry.
 	//
 	// If the version does not match, Swap changes nothing and returns the current entry, with
-	// swapped set to false. Swap is idempotent, so it can be retried after a lost reply: swapped
-	// is also true if the entry already has the token and state that next would give it, or if
-	// next is a deletion and no entry exists.
+	// swapped set to false. Swap is idempotent, so it can be retried after a lost reply. It reports
+	// success if the entry already has the requested token and state, or if the entry to be deleted
+	// does not exist.
 	//
 	// A full store rejects new IDs with ErrFull, but accepts changes to existing entries. An error
 	// that wraps ErrNotApplied guarantees that nothing changed. After any other error, the change
@@ -49,13 +50,14 @@ type Store interface {
 	// Get returns the entry for id. A missing or expired entry is not an error: its State is Free.
 	Get(ctx context.Context, id ID) (Entry, error)
 
-	// List returns one page of the entries whose state is filter, or of all entries if filter is
-	// Free. Pass an empty cursor for the first page, and the returned next for each later page,
-	// until next is empty. A malformed cursor results in ErrInvalidCursor.
+	// List returns one page of the entries in the state given by filter, or of all entries if
+	// filter is Free. Pass an empty cursor for the first page. Each call returns the cursor for the
+	// next page, which is empty after the last page. A malformed cursor results in
+	// ErrInvalidCursor.
 	//
-	// Each call examines about limit entries before filtering, so any page may be empty. An entry
-	// that exists throughout the iteration is returned at least once. List skips internal IDs and
-	// omits Data larger than MaxListedData; use Get to read those.
+	// The limit is the approximate number of entries examined before filtering, so any page may be
+	// empty. An entry that exists throughout the iteration is returned at least once. List skips
+	// internal IDs and omits Data larger than MaxListedData; use Get to read those.
 	List(ctx context.Context, filter State, cursor string, limit int) (entries []Entry, next string, err error)
 
 	// Close releases the store's resources in this process. It may be called more than once.
@@ -83,7 +85,8 @@ var (
 	ErrInvalidCursor = errors.New("invalid cursor")
 	// ErrUnsafe means that the server is configured in a way that can lose acknowledged writes.
 	ErrUnsafe = errors.New("store may lose claims")
-	// ErrNotApplied accompanies another error and guarantees that the call changed nothing.
+	// ErrNotApplied is wrapped together with another error, and guarantees that the failed call
+	// changed nothing.
 	ErrNotApplied = errors.New("not applied")
 )
 
@@ -96,15 +99,15 @@ type Entry struct {
 	// ID is set by the store, and ignored by Swap.
 	ID    ID
 	State State
-	// Token identifies the holder. A caller that modifies an entry other than its own claim must
-	// set a new token, unless it only renews the lease.
+	// Token is the fencing token of the entry's holder. A caller that modifies any entry other than
+	// its own claim must set a new token, unless the change only renews the lease.
 	Token Token
 	// Lease is the time until a claim becomes Unknown, and TTL is the time until the entry
 	// expires. Both are measured by the store's clock and rounded up to milliseconds. A claim's
 	// TTL is extended to cover its lease. Returned entries carry the remaining times, and Lease is
 	// zero unless State is Claimed.
 	Lease, TTL time.Duration
-	// Data is opaque to the store. It is an encoded dedup.Record, except under internal IDs.
+	// Data is opaque to the store. It holds an encoded dedup.Record, unless the ID is internal.
 	Data []byte
 	// Size is the stored length of Data in bytes, after compression and encryption. The store
 	// sets it even if List omits Data.
@@ -116,8 +119,8 @@ func (e Entry) Version() Version { return Version{e.Token, e.State} }
 
 // A Version is the part of an entry that Swap compares. The zero Version matches a free ID.
 //
-// A claim whose lease has expired is returned as Unknown, but matches both Claimed and Unknown.
-// Its holder can therefore still renew or complete it until another caller takes it over.
+// A claim whose lease has expired is returned as Unknown, but matches both Claimed and Unknown. The
+// holder can therefore still renew or complete the claim until another caller takes it over.
 type Version struct {
 	Token Token
 	State State
@@ -130,7 +133,7 @@ type State byte
 const (
 	Free     State = iota // no entry exists
 	Claimed               // a request is in progress
-	Unknown               // the request ended or its lease expired, and its outcome is unknown
+	Unknown               // the request's outcome is unknown, or its lease has expired
 	Recorded              // the request completed, and Data holds its response
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// ErrInDoubt is wrapped by an error from Update if the write may have been applied, or may still
-// be applied later.
+// ErrInDoubt means that a failed write may have been applied, or may still be applied later. Update
+// wraps it in the error that it returns.
 var ErrInDoubt = errors.New("write may have been applied")
 
 var errContention = errors.New("too many concurrent updates")
@@ -18,9 +18,9 @@ var errContention = errors.New("too many concurrent updates")
 // Update performs a read-modify-write on the Data of an entry that all instances share, creating
 // the entry if necessary. The entry's TTL is raised to ttl, but never shortened.
 //
-// Update retries after a conflict, so it may call change several times. If change returns nil data
-// or an error, Update writes nothing and returns that error. A failed write wraps either
-// ErrNotApplied or ErrInDoubt.
+// Update retries after a conflict, so it may call the change function several times. If that
+// function returns nil data or an error, Update writes nothing and returns the function's error, if
+// any. The error from a failed write wraps either ErrNotApplied or ErrInDoubt.
 func Update(ctx context.Context, store Store, id ID, ttl time.Duration, change func(old Entry) ([]byte, error)) error {
 	for range 100 {
 		old, err := store.Get(ctx, id)
@@ -45,7 +45,7 @@ func Update(ctx context.Context, store Store, id ID, ttl time.Duration, change f
 	return fmt.Errorf("write shared entry: %w: %w", ErrNotApplied, errContention)
 }
 
-// IsListed reports whether List may return id, which is the case unless id is internal.
+// IsListed reports whether List may return id. Only internal IDs are excluded.
 func IsListed(id ID) bool { return !strings.HasPrefix(string(id), ".") }
 
 // NotApplied returns an error that wraps both ErrNotApplied and err.
@@ -68,7 +68,8 @@ func CheckOpen(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// Sleep pauses for d. It returns false early if ctx is done.
+// Sleep waits for the duration d and returns true. If ctx is done first, it returns false
+// immediately.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():

@@ -11,7 +11,7 @@ import (
 type Stored struct {
 	State    State
 	Token    Token
-	LeaseEnd int64 // meaningful only for a claim
+	LeaseEnd int64 // time at which the lease expires; meaningful only for a claim
 	Expiry   int64 // the entry does not exist at or after this time
 	Data     []byte
 }
@@ -72,7 +72,7 @@ func (s *Stored) matches(now int64, expected Version) bool {
 // Alive reports whether s is non-nil and has not expired at time now.
 func (s *Stored) Alive(now int64) bool { return s != nil && now < s.Expiry }
 
-// state returns the state as seen by callers other than the holder.
+// state returns the state that Get reports: a claim whose lease has expired is Unknown.
 func (s *Stored) state(now int64) State {
 	if s.State == Claimed && now >= s.LeaseEnd {
 		return Unknown
@@ -94,7 +94,8 @@ func (s *Stored) Entry(id ID, now int64) Entry {
 
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// After returns now plus d in milliseconds, saturating instead of overflowing.
+// After returns the time that is d later than now. Both times are in milliseconds. The result is
+// capped at math.MaxInt64.
 func After(now int64, d time.Duration) int64 {
 	if ms := Millis(d); ms < math.MaxInt64-now {
 		return now + ms

@@ -8,7 +8,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// BenchmarkClaimAndRecord measures a durable claim followed by a durable 350-byte record.
+// BenchmarkClaimAndRecord measures claiming an ID and then storing a 350-byte record for it. Both
+// writes are synced to disk.
 func BenchmarkClaimAndRecord(b *testing.B) {
 	for _, clients := range []int{1, 64} {
 		b.Run(fmt.Sprintf("%d clients", clients), func(b *testing.B) {

@@ -74,8 +74,8 @@ func TestMaxSize(t *testing.T) {
 	}
 }
 
-// testFullDisk checks that a full disk fails only the writes that do not fit, and loses no data.
-// growDisk must add disk space.
+// testFullDisk checks that a full disk fails only the writes that do not fit, and that no data is
+// lost. The growDisk callback must add disk space.
 func testFullDisk(t *testing.T, path string, growDisk func()) {
 	s := open(t, path, 0)
 	id := put(t, s, []byte("response"))
@@ -108,8 +108,8 @@ func testFullDisk(t *testing.T, path string, growDisk func()) {
 	}
 }
 
-// The error from a Swap that times out is consistent with the stored state, and concurrent readers
-// always see complete entries.
+// Concurrent readers always see complete entries. Even with very short timeouts, a successful claim
+// is always stored, and a claim that fails with ErrNotApplied never is.
 func TestConcurrentAccess(t *testing.T) {
 	t.Parallel()
 	s := open(t, newPath(t), 0)

@@ -9,7 +9,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Plant appends an entry whose data does not match its checksum. The file must not be open.
+// Plant appends a corrupt entry, whose data does not match its checksum, to the file at path. No
+// store may have the file open.
 func Plant(path string, id driver.ID, raw []byte) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {

@@ -19,29 +19,31 @@ import (
 )
 
 const (
-	lockWait = 100 * time.Millisecond // lets a process that is shutting down release the file
+	lockWait = 100 * time.Millisecond // time to wait for an exiting process to unlock the file
 	growth   = 1 << 20                // bytes to preallocate when the file grows
 	pageSize = 4096                   // typical page size, used only for estimates
 )
 
-// A file is an open database file and its in-memory index.
+// A file is an open database file and its in-memory index. Once the file is open, only the writer
+// goroutine modifies its fields.
 type file struct {
 	index
 	db        *bbolt.DB
 	raw       *os.File  // the file underlying db
-	last      uint64    // highest entry number; only the writer modifies this and the following fields
+	last      uint64    // highest entry number in use
 	txID      int       // ID of the last durable transaction
 	allocated int64     // bytes for which disk space is allocated
-	isNew     bool      // the file was missing or empty
+	isNew     bool      // true if the file was missing or empty when it was opened
 	modTime   time.Time // modification time before the file was opened
 
-	// committing is a lock that is held from the first write of a commit until the index matches
-	// the file. During that time, a new transaction could see data that is not yet durable.
+	// committing is a lock that is held from the first write of a commit until the index has been
+	// updated. A transaction that began during that time could see data that is not yet durable.
 	committing chan struct{}
 }
 
-// openFile opens the database at path. If before is nil, a missing file is created. Otherwise the
-// file is being reopened, and must contain every transaction committed through before.
+// openFile opens the database at path. On the first open, the "before" argument is nil and a
+// missing file is created. When reopening, "before" is the previous handle, and the file must still
+// contain every transaction that was committed with that handle.
 func openFile(path string, before *file) (f *file, err error) {
 	f = &file{committing: make(chan struct{}, 1)}
 	err = recoverPanics(func() error {
@@ -69,8 +71,9 @@ func openFile(path string, before *file) (f *file, err error) {
 	return nil, err
 }
 
-// loadIndex builds the index from the file. It opens the file read-only, because in read-write mode
-// bbolt scans all pages in a separate goroutine, where a corrupt page would crash the process.
+// loadIndex builds the index from the file, which it opens read-only. In read-write mode, bbolt
+// would scan all pages in a separate goroutine, where a panic caused by a corrupt page could not be
+// recovered.
 func (f *file) loadIndex(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -136,7 +139,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	f.db.AllocSize = 0 // extend preallocates instead
+	f.db.AllocSize = 0 // disable bbolt's preallocation; file.extend does that job
 	info, err := f.raw.Stat()
 	if err != nil {
 		return err
@@ -212,8 +215,9 @@ func (f *file) isUnchanged() bool {
 	})
 }
 
-// extend allocates disk space up to the offset end, for a database that currently uses size bytes.
-// It preallocates extra space if possible, but not beyond maxSize.
+// extend allocates disk space so that the file is at least "end" bytes long. The size argument is
+// the number of bytes that the database currently uses. If possible, extend preallocates extra
+// space, up to maxSize.
 func (f *file) extend(size, end, maxSize int64) error {
 	if end <= f.allocated {
 		return nil
@@ -243,7 +247,7 @@ func (f *file) writeZeros(from, to int64) error {
 	return nil
 }
 
-// wantFull reports whether err is caused by a full disk, a disk quota or a file size limit.
+// isFull reports whether err is caused by a full disk, a disk quota or a file size limit.
 func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }

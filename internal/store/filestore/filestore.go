@@ -27,14 +27,14 @@ import (
 // Concurrent changes share one commit and one sync. Expired entries are deleted in the background
 // and their space is reused, but the file never shrinks.
 //
-// Changes to the wall clock have no effect while the process runs. Changes between runs shift all
-// leases and expiration times.
+// Adjusting the wall clock has no effect while the process runs. Adjusting it between runs
+// lengthens or shortens all remaining leases and TTLs.
 type Store struct {
 	config      Config
 	timeout     time.Duration
 	start       time.Time
 	clockBehind time.Duration // how far the clock was behind the file's modification time at Open
-	isNew       atomic.Bool   // Open created the file, and Check has not reported it yet
+	isNew       atomic.Bool   // true if Open created the file and Check has not yet warned about it
 	current     atomic.Pointer[fileState]
 	swaps       chan *pendingSwap
 	expired     chan []expiredEntry
@@ -50,7 +50,7 @@ type fileState struct {
 }
 
 // Open opens the store, creating the file and its parent directory if necessary. It fails
-// immediately if another process has the file open. timeout limits each operation.
+// immediately if another process has the file open. The timeout applies to each store operation.
 func Open(c Config, timeout time.Duration) (*Store, error) {
 	if err := makeDir(filepath.Dir(c.Path)); err != nil {
 		return nil, err
@@ -70,8 +70,8 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// makeDir creates a missing directory, but not its parents. Otherwise a mistyped path or an
-// unmounted volume would silently result in an empty store.
+// makeDir creates the directory if it is missing. It deliberately does not create missing parents,
+// so that a mistyped path or an unmounted volume causes an error instead of an empty store.
 func makeDir(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return nil // openFile reports any other problem
@@ -85,8 +85,8 @@ func makeDir(path string) error {
 	return nil
 }
 
-// Swap implements driver.Store. An attempt to claim an existing ID is handled as a read, without
-// waiting for the writer.
+// Swap implements driver.Store. An attempt to claim an ID that already has an entry only reads the
+// file, so it does not wait for the writer goroutine.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if expected == (driver.Version{}) {
 		stored, err := s.read(ctx, id)
@@ -223,8 +223,8 @@ func listedEntry(number uint64, value []byte, now int64) driver.Entry {
 	return e
 }
 
-// Check implements driver.Checker. It warns once if the file was just created, and always if the
-// clock was set back since the previous run.
+// Check implements driver.Checker. The first call warns if the file was just created. Every call
+// warns if the system clock was set back since the previous run.
 func (s *Store) Check(context.Context) (warnings []string, err error) {
 	if s.isNew.Swap(false) {
 		warnings = append(warnings, fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore it; otherwise completed requests may be executed again", s.config.Path))
@@ -251,7 +251,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// now returns the Unix time in milliseconds. It advances with the monotonic clock.
+// now returns the Unix time in milliseconds. It is derived from the monotonic clock, so adjustments
+// to the wall clock do not affect it.
 func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).Milliseconds() }
 
 // errMoved means that the index points to a missing entry, normally because a concurrent commit has

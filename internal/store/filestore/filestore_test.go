@@ -57,8 +57,8 @@ func TestOpenFailsWhileFileIsInUse(t *testing.T) {
 	}
 }
 
-// Check warns once if the file was missing or empty. Open fails if more than the last directory of
-// the path is missing.
+// Check warns once if the file was missing or empty. Open creates the file's directory, but fails
+// if that directory's parent is missing too.
 func TestMissingFile(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)

@@ -74,7 +74,7 @@ func decode(number uint64, b []byte) (decoded, error) {
 	return decoded{}, fmt.Errorf("entry %d has a corrupt header: %w", number, driver.ErrUnreadable)
 }
 
-// check verifies the checksum of d.Data.
+// check verifies d.Data against its stored checksum.
 func (d decoded) check(number uint64) error {
 	if crc32.Checksum(d.Data, castagnoli()) != d.sum {
 		return fmt.Errorf("entry %d has corrupt data: %w", number, driver.ErrUnreadable)

@@ -9,15 +9,15 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A digest represents an ID in the index. Unlike a string, it contains no pointer, so the garbage
-// collector does not have to scan millions of them.
+// A digest is the hash of an ID, used as a key in the index. Unlike a string, it contains no
+// pointer, so the garbage collector does not have to scan millions of keys.
 type digest [sha256.Size]byte
 
 func digestOf(id driver.ID) digest { return sha256.Sum256([]byte(id)) }
 
 // A location identifies an ID's current entry in the file.
 type location struct {
-	number uint64 // 0 if the ID has no entry
+	number uint64 // entry number in the file, or 0 if the ID has no entry
 	expiry int64
 }
 

@@ -10,8 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// reservedSpace is the number of bytes that must remain free after an entry grows. A new ID must
-// leave twice as much.
+// reservedSpace is the number of bytes that must remain free after an existing entry grows. Twice
+// as many must remain free after a new ID is added.
 const reservedSpace = 256 << 10
 
 // A transaction is a write transaction and its pending index updates.
@@ -21,13 +21,13 @@ type transaction struct {
 	entries *bbolt.Bucket
 	now     int64
 	maxSize int64
-	grown   int64               // estimated bytes needed so far
-	changed map[digest]location // applied to the index after the commit
+	grown   int64               // estimated space, in bytes, that this transaction's writes need so far
+	changed map[digest]location // index updates to apply after the commit
 	err     error               // accumulated write errors
 }
 
-// commit applies as many swaps from batch as fit in one transaction, and deletes the expired
-// entries in old. It returns the number of swaps processed.
+// commit applies as many swaps from batch as fit in one transaction, and deletes the given expired
+// entries. It returns the number of swaps processed.
 func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int, err error) {
 	err = recoverPanics(func() error {
 		tx, err := f.db.Begin(true)
@@ -99,15 +99,16 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 	return true
 }
 
-// grow ensures that there is space for an entry of size bytes, or returns driver.ErrFull. It checks
-// in advance because bbolt rescans the whole file after a failed commit.
+// grow ensures that there is space for an entry of the given size in bytes, or returns
+// driver.ErrFull. Space is checked before the commit because a failed commit is expensive: it makes
+// bbolt rescan the whole file.
 //
 // A new ID must not grow the file beyond max_size. New and growing entries must also leave
 // reservedSpace free, so that renewals and deletions still succeed on a full disk.
 func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) error {
 	need := t.grown + int64(size) + 2*pageSize
 	if t.grown == 0 {
-		need += 8 * pageSize // for the B+tree's branch pages
+		need += 8 * pageSize // allow for rewriting the B+tree's branch pages
 	}
 	end, spare := t.Size()+need, int64(0)
 	switch {
@@ -140,8 +141,8 @@ func (t *transaction) find(d digest) location {
 	return t.file.find(d)
 }
 
-// replace deletes the entry at old and writes value at next. Either location may be zero. Errors
-// accumulate in t.err.
+// replace deletes the entry at the old location and writes value at the new one. A zero location
+// skips the corresponding step. Errors accumulate in t.err.
 func (t *transaction) replace(d digest, old, next location, value []byte) {
 	var err error
 	n := t.entries.Sequence()

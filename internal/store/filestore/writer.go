@@ -13,7 +13,7 @@ import (
 
 const (
 	batchSize      = 512             // maximum swaps per transaction
-	expireBatch    = 32              // expired entries deleted per transaction, plus one per swap
+	expireBatch    = 32              // expired entries to delete per transaction; each swap in it allows one more
 	expireInterval = 2 * time.Second // time between scans for expired entries
 	reopenInterval = 3 * time.Second // time between attempts to reopen a failed file
 )
@@ -24,10 +24,10 @@ type pendingSwap struct {
 	digest   digest
 	expected driver.Version
 	next     driver.Entry
-	taken    atomic.Bool // set by the writer or by the caller giving up, whichever comes first
+	taken    atomic.Bool // set when the writer picks up the swap or the caller abandons it
 	done     chan struct{}
 
-	// The result is valid once done is closed.
+	// The following fields hold the result. They are valid after the done channel is closed.
 	found   driver.Entry
 	swapped bool
 	err     error
@@ -101,7 +101,8 @@ func (s *Store) writeLoop() {
 	}
 }
 
-// gather returns first and the swaps already queued, skipping those whose callers gave up.
+// gather builds a batch from the given swap and those that are already queued. It skips swaps that
+// their callers have abandoned.
 func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 	runtime.Gosched() // let the callers from the previous batch queue their next swaps
 	var batch []*pendingSwap
@@ -115,8 +116,8 @@ func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 	}
 }
 
-// reopen tries to reopen the file after a failure. It returns the new file, or before if that
-// fails.
+// reopen tries to reopen the file after a failure. It returns the new handle on success, and the
+// previous handle otherwise.
 func (s *Store) reopen(before *file) *file {
 	f, err := openFile(s.config.Path, before)
 	if err != nil {
@@ -131,8 +132,8 @@ func (s *Store) failed(err error) error {
 	return fmt.Errorf("%s failed and will be reopened every %v; if the error persists, check the disk: %w", s.config.Path, reopenInterval, err)
 }
 
-// commitAll applies batch, in one transaction if possible, and deletes the expired entries in old.
-// An error means that the file must be reopened before further use.
+// commitAll applies the batch, in one transaction if possible, and deletes the given expired
+// entries. An error means that the file must be reopened before further use.
 func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expiredEntry) error {
 	if err := s.current.Load().err; err != nil {
 		finish(batch, err)
@@ -161,7 +162,8 @@ func (s *Store) commitAll(f *file, batch []*pendingSwap, old []expiredEntry) err
 	return nil
 }
 
-// finish wakes the callers waiting on batch. A non-nil err overrides every result.
+// finish wakes the callers that are waiting for the swaps in batch. If err is not nil, every swap
+// fails with it.
 func finish(batch []*pendingSwap, err error) {
 	for _, sw := range batch {
 		if err != nil {

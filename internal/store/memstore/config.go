@@ -14,8 +14,8 @@ type Config struct {
 	// MaxBytes is the memory usage at which new claims are rejected. Each entry counts as its key
 	// and data plus 256 bytes. 0 means a quarter of the container's memory, up to 256 MiB.
 	MaxBytes setting.Size `yaml:"max_bytes"`
-	// CleanupInterval is how often expired entries are deleted. A full store deletes them
-	// immediately when it needs the space.
+	// CleanupInterval is how often expired entries are deleted. A full store also deletes expired
+	// entries as soon as it needs their space.
 	CleanupInterval time.Duration `yaml:"cleanup_interval"`
 }
 

@@ -17,7 +17,8 @@ import (
 const shards = 64
 
 // Store is an in-memory driver.Store. When it is full, it rejects new IDs instead of evicting
-// unexpired entries. Updates to existing entries always succeed, so it can exceed Config.MaxBytes.
+// unexpired entries. Updates to existing entries always succeed, so memory usage can exceed
+// Config.MaxBytes.
 type Store struct {
 	shards  [shards]shard
 	usage   usage

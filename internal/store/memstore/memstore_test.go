@@ -57,7 +57,7 @@ func TestFull(t *testing.T) {
 		if err := swap("b", claim.Version(), driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		wantFull("c") // now over MaxBytes rather than MaxEntries
+		wantFull("c") // an entry slot is free, but the large record exceeds MaxBytes
 		time.Sleep(time.Hour)
 		for _, id := range []driver.ID{"c", "d"} {
 			if err := swap(id, driver.Version{}, claim); err != nil {
@@ -99,7 +99,8 @@ func TestMemoryUsage(t *testing.T) {
 	}
 }
 
-// A claim may be released between a renewal's read-locked check and its write.
+// Swap first checks an entry under a read lock and then writes it under a write lock. A renewal
+// must cope with the claim being released between those two steps.
 func TestConcurrentRenewAndRelease(t *testing.T) {
 	s := open(t, memstore.DefaultConfig())
 	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}

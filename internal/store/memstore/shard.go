@@ -47,7 +47,8 @@ func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next drive
 	return driver.Entry{}, change
 }
 
-// swap applies a Swap. fits is false if the store has no capacity for a new entry.
+// swap applies a Swap to the shard. The "fits" result is false if the store has no capacity for a
+// new entry.
 func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,8 +91,9 @@ func (s *shard) remove(slot int32) {
 	s.updateEarliest()
 }
 
-// list examines up to limit of the first left items, or of all items if left is -1, and appends the
-// matches to page. It also returns the number of items examined and the number remaining.
+// list appends the entries that match filter to page, examining no more items than the limit. The
+// "left" argument is the number of items that earlier pages have not examined, or -1 for the first
+// page. list returns the page, the number of items examined, and the number still left.
 //
 // It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
 // only moves the last item to a lower slot.

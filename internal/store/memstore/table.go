@@ -12,8 +12,8 @@ import (
 // its map and heap slots, their spare capacity, and allocator rounding.
 const entryOverhead = 256
 
-// An item is the compact form of an entry. It contains a single pointer, because the garbage
-// collector's work, and with it request latency, grows with the number of pointers.
+// An item is the compact form of an entry. It contains only one pointer, because more pointers mean
+// more work for the garbage collector and therefore higher request latency.
 type item struct {
 	bytes            []byte // ID, token and data; immutable because readers share it
 	leaseEnd, expiry int64
@@ -44,7 +44,7 @@ type digest [sha256.Size]byte
 
 func digestOf(id []byte) digest { return sha256.Sum256(id) }
 
-// A table holds a shard's entries. A slot is an index into items.
+// A table holds a shard's entries. An entry's position in the items slice is called its slot.
 type table struct {
 	items    []item
 	slots    map[digest]int32

@@ -14,8 +14,8 @@ type Config struct {
 	// URL is the connection URL, postgres://[user[:password]@]host[:port]/database[?sslmode=…],
 	// with libpq parameters. If it lists several hosts, the writable one is used.
 	URL setting.Secret `yaml:"url"`
-	// URLFile is a file that contains the URL. It is read when the store is opened, and its user
-	// and password are reread for every new connection.
+	// URLFile is a file that contains the URL. The file is read when the store is opened. The user
+	// and password in it are also reread for every new connection.
 	URLFile string `yaml:"url_file"`
 	// Username is the database user, if the URL does not include one.
 	Username string `yaml:"username"`
@@ -25,9 +25,10 @@ type Config struct {
 	// PasswordFile is a file that contains the password. It is reread for every new connection, so
 	// it can hold a token that a sidecar renews.
 	PasswordFile string `yaml:"password_file"`
-	// ConnectTimeout limits the time to establish a connection. An operation may time out sooner,
-	// in which case the connection attempt continues in the background. A connect_timeout parameter
-	// in the URL takes precedence. With several hosts, each gets at most 2s.
+	// ConnectTimeout limits the time to establish a connection. If a store operation times out
+	// sooner, the connection attempt continues in the background. If the URL lists several hosts,
+	// the timeout applies to each host and is capped at 2s. A connect_timeout parameter in the URL
+	// overrides this setting.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
 	// Table is the schema-qualified table name, in the form schema.table.
 	Table string `yaml:"table"`
@@ -44,13 +45,13 @@ func DefaultConfig() Config {
 	return Config{ConnectTimeout: 5 * time.Second, Table: "idemproxy.idempotency_keys", AutoMigrate: true, PurgeInterval: time.Minute, MaxConns: 10}
 }
 
-// tableName requires a schema, because connections with different search paths could otherwise
-// resolve the name to different tables. The length limit leaves space for the index name's suffix
-// within PostgreSQL's 63-byte limit on identifiers.
+// tableName matches a valid table name. The schema is required, because connections with different
+// search paths could otherwise resolve the name to different tables. The length limit keeps the
+// derived index name within PostgreSQL's 63-byte limit on identifiers.
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,47}\.[a-z_][a-z0-9_]{0,47}$`)
 
-// Validate returns all validation errors, with paths relative to the section. A URL is required
-// only if used is true.
+// Validate returns all validation errors, with paths relative to the section. The "used" argument
+// reports whether PostgreSQL is the selected store; only then is a URL required.
 func (c Config) Validate(used bool) setting.Errors {
 	var errs setting.Errors
 	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url: set only one of them")

@@ -19,11 +19,11 @@ import (
 // testPoisonedPool checks that the store is unaffected by a search_path that another client left on
 // PgBouncer's server connections.
 func testPoisonedPool(t *testing.T, server *testenv.PostgresServer, url string) {
-	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // as in a hosting provider's URL
+	s := open(t, url+"&pgbouncer=true&search_path=public", "", nil) // hosting providers add such parameters to their URLs
 	mustSwap(t, s, "id", free, newClaim())
 	server.Exec("CREATE SCHEMA tenant; CREATE TABLE tenant.idempotency_keys (LIKE idemproxy.idempotency_keys INCLUDING ALL)")
 	var all []pgx.Tx
-	for range 3 { // PgBouncer's pool size
+	for range 3 { // occupy every server connection in PgBouncer's pool
 		tx, err := connect(t, url).Begin(t.Context())
 		if err == nil {
 			_, err = tx.Exec(t.Context(), "SET search_path = tenant")
@@ -95,8 +95,9 @@ func testWarnings(t *testing.T, server *testenv.PostgresServer) {
 	}), "not being deleted")
 }
 
-// testPurgeResumes checks that purges do not repeatedly scan the dead index entries that a
-// long-running transaction retains.
+// testPurgeResumes checks that each purge resumes where the previous one stopped. Otherwise, it
+// would rescan the index entries of deleted rows, which a long-running transaction keeps from being
+// vacuumed.
 func testPurgeResumes(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
 	wantState(t, s, "id", driver.Free)
@@ -153,7 +154,8 @@ func testPoolWait(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// The store skips a first host that is a standby, as a former primary is after a failover.
+// If the first host in the URL is a read-only standby, the store connects to the next host. This is
+// the situation after a failover.
 func TestSeveralHosts(t *testing.T) {
 	t.Parallel()
 	standby, primary := testenv.StartPostgres(t, "default_transaction_read_only=on"), testenv.StartPostgres(t)

@@ -15,10 +15,10 @@ import (
 const (
 	purgeBatch   = 500
 	purgeTimeout = 10 * time.Second
-	// fullPurgeEvery is how often a purge restarts from the oldest entry, to pick up rows that were
-	// locked earlier. The other purges resume where the previous one stopped, because a
-	// long-running transaction anywhere in the database keeps deleted rows in the index, and every
-	// purge would have to scan them again.
+	// Every fullPurgeEvery-th purge starts from the oldest row, to pick up rows that were skipped
+	// because they were locked. The other purges resume where the previous one stopped. This avoids
+	// rescanning deleted rows, which stay in the index while any long-running transaction is open
+	// in the database.
 	fullPurgeEvery = 10
 )
 
@@ -27,7 +27,7 @@ type health struct {
 	server atomic.Pointer[[]string] // warnings about the server's settings, cached once the table exists
 
 	mu       sync.Mutex
-	purgeErr error // first error of the current run of failed purges, or nil
+	purgeErr error // first error since the last successful purge, or nil
 	since    time.Time
 	report   func(took time.Duration, err error)
 }
@@ -39,8 +39,8 @@ func (s *Store) OnPurge(report func(took time.Duration, err error)) {
 	s.health.report = report
 }
 
-// Check implements driver.Checker. It returns only warnings, never an error: even a server with
-// bidirectional replication is safe as long as all instances use the same one.
+// Check implements driver.Checker. It returns only warnings, never an error, because even
+// bidirectional replication is safe as long as all instances connect to the same server.
 func (s *Store) Check(ctx context.Context) ([]string, error) {
 	h := &s.health
 	warnings := h.server.Load()
@@ -52,7 +52,8 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	if h.purgeErr == nil {
 		return *warnings, nil
 	}
-	// Each distinct warning is logged once, so including the hours repeats this one hourly.
+	// The caller suppresses repeats of an identical warning. Including the elapsed hours changes
+	// the text, so that this warning is logged once an hour.
 	hours := time.Since(h.since).Truncate(time.Hour)
 	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)), nil
 }

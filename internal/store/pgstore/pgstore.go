@@ -26,14 +26,14 @@ type Store struct {
 	timeout     time.Duration
 	autoMigrate bool
 	migration   singleflight.Group
-	tableSeen   atomic.Bool     // once set, a missing table is not recreated, because its claims would be lost
+	tableSeen   atomic.Bool     // once set, a dropped table is not recreated, which would hide the loss of its claims
 	ctx         context.Context // canceled by Close
 	cancel      context.CancelFunc
 	purging     sync.WaitGroup
 	health      health
 }
 
-// Open returns a Store that prepends keyPrefix to every ID and limits each call to timeout. It
+// Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each call. It
 // succeeds even if the server is down, but fails if the URL or a file that c refers to is invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	pool, err := c.newPool()
@@ -48,7 +48,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 
 // A row is a statement's result. Its fields must be in column order.
 type row struct {
-	Changed               bool // the statement wrote or deleted the row
+	Changed               bool // true if the statement wrote or deleted the row
 	Now                   time.Time
 	ID                    string
 	State                 int16
@@ -141,7 +141,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 	return e, nil
 }
 
-// idLength is the length of an operation's ID. A longer ID belongs to a store with a longer prefix.
+// idLength is the length of an operation's ID. List skips longer IDs, which belong to another store
+// whose key prefix starts with this store's prefix.
 const idLength = 43
 
 // List implements driver.Store. The cursor is the last ID of the previous page.

@@ -99,7 +99,7 @@ func testConformance(t *testing.T, server *testenv.PostgresServer) {
 	})
 }
 
-// Tests with PgBouncer in their name run in make test-integration instead of make test.
+// Tests with "PgBouncer" in their name are run by "make test-integration", not by "make test".
 func TestPgBouncer(t *testing.T) {
 	t.Parallel()
 	testConformanceBehindPgBouncer(t, testenv.StartPostgres(t))

@@ -19,36 +19,39 @@ import (
 const (
 	urlForm = "postgres://[user[:password]@]host[:port]/database[?sslmode=verify-full]"
 
-	// hostTimeout limits the connection attempt to each of several hosts, which are tried in
-	// sequence.
+	// hostTimeout is the connection timeout per host if the URL lists several hosts. The hosts are
+	// tried one after another.
 	hostTimeout = 2 * time.Second
 )
 
 // Known URL parameters.
 var (
-	// driverParams are interpreted by pgx, whose errors mention them by name.
+	// driverParams are the URL parameters that pgx interprets. If a pgx error mentions one of them,
+	// parseURL names that parameter in its own error.
 	driverParams = strings.Fields(`sslmode sslnegotiation sslrootcert sslcertmode sslcert sslkey channel_binding connect_timeout
 		target_session_attrs min_protocol_version max_protocol_version require_auth pool_`)
-	// serverParams are sent to the server, which rejects connections with unknown settings.
+	// serverParams are the URL parameters that may be sent to the server. Other names are not
+	// allowed, because an unknown setting makes the server reject the connection.
 	serverParams = strings.Fields(`application_name client_encoding datestyle idle_in_transaction_session_timeout lock_timeout
 		options role statement_timeout timezone`)
 	// ignoredParams are meant for other clients, but appear in the URLs that hosting providers
-	// generate. search_path is ignored because poolers reject it and all statements name their
-	// schema.
+	// generate. search_path is ignored because connection poolers reject it, and because every
+	// statement uses a schema-qualified table name.
 	ignoredParams = strings.Fields(`binary_parameters connection_limit fallback_application_name gssencmode keepalives keepalives_count
 		keepalives_idle keepalives_interval load_balance_hosts pgbouncer pool_timeout prepare_threshold prepared_statements
 		schema search_path statement_cache_size supa tcp_user_timeout uselibpqcompat workaround`)
 )
 
-// newPool creates the connection pool. Connections are established on demand in the background, so
-// if one caller times out, the next caller can use the connection.
+// newPool creates the connection pool. Connections are established on demand in the background. If
+// a caller times out while connecting, the attempt continues and a later caller can use the
+// connection.
 func (c Config) newPool() (*pgxpool.Pool, error) {
 	pool, err := c.parse()
 	if err != nil {
 		return nil, err
 	}
 	pool.MaxConns = int32(c.MaxConns)
-	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // failed statements are retried instead
+	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // skip pings; a statement on a broken connection is retried
 	// PgBouncer in transaction mode may run each transaction on a different server connection, so
 	// prepared statements cannot be reused.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
@@ -113,7 +116,7 @@ func parseURL(address string) (*pgxpool.Config, error) {
 			return nil, fmt.Errorf("read a file named in the PostgreSQL URL: %w", file)
 		}
 		message := err.Error()
-		message = message[strings.LastIndexByte(message, '`')+1:] // strip the quoted URL
+		message = message[strings.LastIndexByte(message, '`')+1:] // drop the part that quotes the URL
 		for _, name := range driverParams {
 			if strings.Contains(message, name) {
 				return nil, fmt.Errorf("unsupported value for %s in the PostgreSQL URL", name)
@@ -132,9 +135,9 @@ func parseURL(address string) (*pgxpool.Config, error) {
 	return parsed, nil
 }
 
-// splitURL returns the user and password in a URL, and whether the URL looks valid. It rejects a
-// later @, which probably ends an unescaped password: part of that password would be parsed as the
-// host and then logged.
+// splitURL returns the user and password in a URL, and whether the URL looks valid. An "@" after
+// the start of the host makes the URL invalid. It usually indicates an unescaped password, part of
+// which would be parsed as the host and end up in logs.
 func splitURL(address string) (user, password string, ok bool) {
 	scheme, rest, _ := strings.Cut(address, "://")
 	if at := strings.IndexAny(rest, "@/"); at >= 0 && rest[at] == '@' {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	maxRetries       = 2 // after a transient failure
+	maxRetries       = 2 // number of retries after a transient failure
 	firstBackoff     = 5 * time.Millisecond
 	migrationTimeout = time.Minute
 )
@@ -24,9 +24,9 @@ const (
 // retried.
 var errChanged = errors.New("entry changed concurrently")
 
-// run executes a statement and passes its rows to read, within the store's timeout. It retries
-// after transient failures and when read returns errChanged. The error wraps driver.ErrNotApplied
-// only if no attempt can have been applied.
+// run executes a statement within the store's timeout, and passes the resulting rows to the read
+// callback. It retries after transient failures and when the callback returns errChanged. The error
+// wraps driver.ErrNotApplied only if it is certain that no attempt was applied.
 func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row) error) error {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return err
@@ -35,7 +35,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	defer cancel()
 	maybeApplied := false
 	for failures := 0; ; {
-		existed := s.tableSeen.Load() // read first: a concurrent call may create the table during the query
+		existed := s.tableSeen.Load() // load before the query, during which another call may create the table
 		var rows []row
 		sent, err := s.query(ctx, sql, args, func(result pgx.Rows) (err error) {
 			rows, err = pgx.CollectRows(result, pgx.RowToStructByPos[row])
@@ -67,11 +67,12 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	}
 }
 
-// query runs a statement once and passes its rows to scan. The result sent reports whether a
-// connection was available, in which case the statement may have reached the server.
+// query runs a statement once and passes its rows to the scan callback. The "sent" result is true
+// if a connection was acquired, which means that the statement may have reached the server.
 func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx.Rows) error) (sent bool, err error) {
-	// Leave half of the timeout for the statement. Otherwise an overloaded server never recovers:
-	// each statement would be canceled just after it starts, and its connection closed.
+	// Wait at most half of the timeout for a connection, to leave time for the statement. Otherwise
+	// an overloaded server would never recover: each statement would be canceled just after
+	// starting, which also closes its connection.
 	wait, cancel := context.WithTimeout(ctx, s.timeout/2)
 	conn, err := s.pool.Acquire(wait)
 	cancel()
@@ -79,7 +80,7 @@ func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx
 		return false, err
 	}
 	defer func() {
-		if conn.Conn().IsClosed() { // free the pool slot now; pgx waits up to 15 s for the server to close
+		if conn.Conn().IsClosed() { // free the pool slot now; Release could hold it for up to 15s
 			conn.Hijack()
 			return
 		}
@@ -88,7 +89,8 @@ func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx
 	return true, transact(ctx, conn.Conn(), sql, args, scan)
 }
 
-// migrate creates the table. The migration continues after ctx ends, because it may outlast a request.
+// migrate creates the table. If ctx is done first, migrate returns but the migration continues in
+// the background, because it may take longer than a request can wait.
 func (s *Store) migrate(ctx context.Context) error {
 	done := s.migration.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(s.ctx, migrationTimeout)
@@ -139,9 +141,9 @@ func sqlState(err error) string {
 // isMissing reports whether the table or one of its columns is missing.
 func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err) == "42703" }
 
-// isDisconnect reports whether err is a server error that closes the connection, such as a
-// shutdown, an idle timeout, or a pooler losing its server connection. The statement may have been
-// applied.
+// isDisconnect reports whether err is a server error that closes the connection. Causes include a
+// shutdown, an idle timeout, and a pooler losing its server connection. After such an error, the
+// statement may have been applied.
 func isDisconnect(err error) bool {
 	var reply *pgconn.PgError
 	return errors.As(err, &reply) && (cmp.Or(reply.SeverityUnlocalized, reply.Severity) != "ERROR" || strings.HasPrefix(reply.Code, "08"))

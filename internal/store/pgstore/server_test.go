@@ -19,7 +19,7 @@ func testOneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", func(c *pgstore.Config) { c.MaxConns = 1 })
 	c := newClaim()
-	wantState(t, s, "id", driver.Free) // connects
+	wantState(t, s, "id", driver.Free) // connect before counting round trips
 	for name, call := range map[string]func(){
 		"life": func() {
 			mustSwap(t, s, "id", free, c)
@@ -269,8 +269,8 @@ func testOtherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// The store opens while the server is down, fails fast, rejects claims on a standby, and recovers
-// whenever a primary is available.
+// Open succeeds while the server is down. Claims fail quickly if the server is down or is a
+// standby, and succeed again as soon as a primary is available.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
@@ -291,7 +291,7 @@ func TestRestart(t *testing.T) {
 	c := newClaim()
 	mustSwap(t, s, "id", free, c)
 	var wg sync.WaitGroup
-	for range 4 { // open several connections for the restart to break
+	for range 4 { // open several connections, which the restart will break
 		wg.Go(func() { _, _ = s.Get(t.Context(), "id") })
 	}
 	wg.Wait()

@@ -6,8 +6,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// createTable is idempotent. Later versions must only add to it, so that old and new instances can
-// run side by side.
+// createTable is the idempotent SQL that creates the table and its index. Later versions of
+// idemproxy may only add to this schema, so that old and new instances can run side by side.
 //
 // IDs use the C collation, because an index with a locale's collation can be corrupted by a system
 // library upgrade. Autovacuum is more aggressive than the default, because every row is updated and
@@ -27,25 +27,26 @@ CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
 `
 
 // sqlMigrate creates the schema and table in one transaction, serialized by an advisory lock. It
-// avoids CREATE SCHEMA IF NOT EXISTS, which needs a privilege even if the schema exists. If the
-// user can assume the schema owner's role, that role owns the table, so that its other members can
-// use the table too.
+// avoids CREATE SCHEMA IF NOT EXISTS, which needs the CREATE privilege even if the schema exists.
+// If the user can assume the schema owner's role, the table is created as that role. The role's
+// other members can then use the table too.
 const sqlMigrate = `SELECT pg_advisory_xact_lock(7163384682);
 DO $$ BEGIN IF to_regnamespace('{schema}') IS NULL THEN CREATE SCHEMA {schema}; END IF; END $$;
 SELECT set_config('role', pg_get_userbyid(nspowner), true) FROM pg_namespace
 WHERE oid = to_regnamespace('{schema}') AND pg_has_role(nspowner, 'USAGE');
 ` + createTable
 
-// The statements of a Store. Each runs in its own transaction.
+// The SQL statements that a Store uses. Each runs in its own transaction.
 //
 // The Swap statements return true in the first column if they changed the row. Otherwise they
 // return the row as of the statement's snapshot. PostgreSQL first evaluates the conditions on that
-// snapshot without locking. If another transaction is modifying the row, it waits and reevaluates
-// them on the new version. Unlike now(), clock_timestamp() accounts for that wait.
+// snapshot without locking. If another transaction is modifying the row, PostgreSQL waits for it
+// and reevaluates the conditions on the updated row. The statements use clock_timestamp() because
+// now() does not advance during that wait.
 const (
 	columns = `clock_timestamp(), id, state, token, lease_until, expires_at, octet_length(data)`
 
-	// sqlGet takes the ID as its parameter.
+	// sqlGet selects the row whose ID is $1.
 	sqlGet = `SELECT false, ` + columns + `, data FROM {table} WHERE id = $1::text`
 
 	orFound = ` RETURNING true, ` + columns + `, ''::bytea)
@@ -55,7 +56,8 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
 	// regardless of the role's setting. A session-level SET would leak through connection poolers.
 	durable = ` AND set_config('synchronous_commit', 'on', true) IS NOT NULL`
 
-	// sqlInsert takes the ID, state, token, lease (ms), TTL (ms) and data.
+	// sqlInsert creates an entry or replaces an expired one. Its parameters are the ID, state,
+	// token, lease (ms), TTL (ms) and data.
 	sqlInsert = `WITH changed AS (
   INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
   SELECT $1::text, $2::smallint, $3::text, clock_timestamp() + $4::bigint * interval '1 ms',
@@ -65,7 +67,8 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
     lease_until = excluded.lease_until, expires_at = excluded.expires_at, data = excluded.data
   WHERE e.expires_at <= clock_timestamp()` + orFound
 
-	// whereExpected takes the ID and the expected state and token.
+	// whereExpected matches an unexpired row with the expected version. Its parameters are the ID,
+	// the expected state and the expected token.
 	whereExpected = `
   WHERE id = $1::text AND token = $3::text AND expires_at > clock_timestamp()
     AND (state = $2::smallint OR $2::smallint = 2 AND state = 1 AND lease_until <= clock_timestamp())` + durable
@@ -79,7 +82,7 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
       CASE $4::smallint WHEN 1 THEN coalesce(clock_timestamp() + $6::bigint * interval '1 ms', lease_until) END),
     data = coalesce($8::bytea, data)` + whereExpected + orFound
 
-	// sqlDelete takes the parameters of whereExpected.
+	// sqlDelete deletes the row that whereExpected matches, and has the same parameters.
 	sqlDelete = `WITH changed AS (DELETE FROM {table}` + whereExpected + orFound
 
 	// sqlList takes the exclusive lower and upper bounds of the ID range, the maximum size of data
@@ -113,15 +116,15 @@ func newStatements(table string) statements {
 	}
 }
 
-// Schema returns the SQL that creates the table name, given as schema.table. It is the manual
-// equivalent of Config.AutoMigrate.
+// Schema returns the SQL that creates the named table. The name has the form schema.table. Running
+// this SQL is the manual equivalent of Config.AutoMigrate.
 func Schema(name string) string {
 	return nameReplacer(name).Replace("CREATE SCHEMA IF NOT EXISTS {schema};\n" + createTable)
 }
 
-// nameReplacer substitutes the quoted schema, table and index names into SQL. Statements always
-// qualify the table, because search_path depends on the user and, behind a pooler, on the
-// connection's previous client.
+// nameReplacer returns a replacer that substitutes the quoted schema, table and index names into
+// SQL. The table name always includes its schema, because search_path is unreliable: it depends on
+// the user, and behind a pooler another client may have changed it.
 func nameReplacer(table string) *strings.Replacer {
 	schema, name, _ := strings.Cut(table, ".")
 	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(),

@@ -13,17 +13,20 @@ import (
 // once per connection would not work behind a transaction pooler. Timeouts and
 // default_transaction_read_only are deliberate restrictions, so they stay in effect.
 const (
-	// Swap relies on PostgreSQL rechecking a concurrently updated row. Stricter levels fail instead.
+	// Swap relies on PostgreSQL rechecking a concurrently updated row. At stricter isolation
+	// levels, the statement would fail with a serialization error instead.
 	sqlBegin = "BEGIN ISOLATION LEVEL READ COMMITTED"
-	// Other schemas could shadow built-in functions such as clock_timestamp.
+	// Restrict the search path so that other schemas cannot shadow built-in functions such as
+	// clock_timestamp.
 	sqlSearchPath = "SET LOCAL search_path = pg_catalog, pg_temp"
 )
 
 // transact runs one statement in its own transaction, in a single round trip. The rows passed to
-// scan are valid only if transact returns nil.
+// the scan callback are valid only if transact returns nil.
 //
 // Results use the binary format, which does not depend on DateStyle, TimeZone or bytea_output.
-// Conn.Query cannot request that format without preparing the statement first.
+// transact uses the low-level pgconn API because Conn.Query cannot request that format without
+// preparing the statement first.
 func transact(ctx context.Context, conn *pgx.Conn, sql string, args []any, scan func(pgx.Rows) error) error {
 	var params pgx.ExtendedQueryBuilder
 	if err := params.Build(conn.TypeMap(), nil, args); err != nil {

@@ -12,16 +12,18 @@ import (
 )
 
 const (
-	// maxInFlight is the number of concurrent round trips at which new commands start to queue for
-	// a batch. Below it, a command is sent immediately on its own.
+	// maxInFlight limits the number of concurrent round trips. Below the limit, a command is sent
+	// immediately on its own. At the limit, new commands are queued and later sent as a batch.
 	maxInFlight = 2
-	// maxInFlightSlow replaces maxInFlight while round trips take more than a quarter of the
-	// timeout, because a queued command would have too little time left for its own round trip.
+	// maxInFlightSlow is the higher limit that applies while round trips take more than a quarter
+	// of the timeout. On such a slow connection, a queued command would have too little time left
+	// for its own round trip.
 	maxInFlightSlow = 32
 	// maxBatch is the maximum number of commands in one pipeline.
 	maxBatch = 128
-	// largeArgument is the size in bytes at which a command bypasses batching, so that it does not
-	// delay small commands. Large commands may use up to half of the connections.
+	// largeArgument is the argument size in bytes at which a command counts as large. Large
+	// commands bypass batching so that they do not delay small ones, and may use up to half of the
+	// connections.
 	largeArgument = 16 << 10
 )
 
@@ -38,7 +40,7 @@ type batcher struct {
 
 	mu       sync.Mutex
 	inFlight int
-	limit    int // maxInFlight or maxInFlightSlow
+	limit    int // current limit on inFlight: maxInFlight or maxInFlightSlow
 	waiting  []*queuedCmd
 }
 
@@ -98,7 +100,7 @@ func (b *batcher) next(start time.Time, cmd redis.Cmder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.limit = maxInFlight
-	if cmd.Err() == nil && time.Since(start) > b.timeout/4 { // an unresponsive server does not raise the limit
+	if cmd.Err() == nil && time.Since(start) > b.timeout/4 { // only slow successes raise the limit; timeouts do not
 		b.limit = maxInFlightSlow
 	}
 	if len(b.waiting) == 0 {
@@ -121,7 +123,7 @@ func (b *batcher) send(batch []*queuedCmd) {
 	}
 	_, err := pipe.Exec(ctx) // each command has its own error
 	for _, w := range batch {
-		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil { // a failed login leaves neither a reply nor an error
+		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil { // if login fails, go-redis sets neither a reply nor an error
 			c.SetErr(err)
 		}
 		close(w.done)

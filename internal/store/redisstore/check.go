@@ -34,7 +34,7 @@ type masterInfo struct {
 	runID     string // changes when the server restarts
 	checkedAt time.Time
 	evicted   int64
-	noSave    bool // RDB snapshots are disabled
+	noSave    bool // true if RDB snapshots are disabled
 }
 
 // observations holds the state that Check keeps between calls.
@@ -63,7 +63,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	}
 	failure := s.probeMasters(ctx, len(masters))
 	var warnings []string
-	for address, client := range masters { // continue after a failure, to refresh every verdict
+	for address, client := range masters { // check every master even after a failure, so that no result goes stale
 		found, err := s.checkMaster(ctx, address, client)
 		if failure == nil || errors.Is(err, driver.ErrUnsafe) {
 			failure = err
@@ -77,13 +77,13 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	return slices.Compact(warnings), nil
 }
 
-// checkMaster checks a master's configuration and records the verdict for new claims. It uses
-// INFO, which more managed services allow than CONFIG.
+// checkMaster checks a master's configuration and stores the result, which determines whether new
+// claims are allowed on that master. It uses INFO because managed services often disable CONFIG.
 func (s *Store) checkMaster(ctx context.Context, address string, client *redis.Client) (warnings []string, err error) {
 	checkedAt, opened := time.Now(), s.safety.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)
-	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // inconclusive: the previous verdict stands
+	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // the check was inconclusive, so keep the previous result
 		if s.requireNoeviction {
 			return nil, fmt.Errorf("query redis for its maxmemory-policy: %w", err)
 		}
@@ -95,7 +95,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		name, value, _ := strings.Cut(line, ":")
 		info[name] = value
 	}
-	if strings.HasPrefix(info["role"], "active") { // KeyDB
+	if strings.HasPrefix(info["role"], "active") { // KeyDB's active replication has several masters
 		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])
 	}
 	if info["role"] == "slave" && info["slave_read_only"] == "0" {
@@ -119,7 +119,7 @@ func (s *Store) observe(ctx context.Context, address string, client *redis.Clien
 	s.observed.mu.Unlock()
 	now := masterInfo{runID: info["run_id"], checkedAt: checkedAt, noSave: last.noSave}
 	now.evicted, _ = strconv.ParseInt(info["evicted_keys"], 10, 64)
-	if !known || now.runID != last.runID { // run CONFIG once per server start, because denials fill the ACL log
+	if !known || now.runID != last.runID { // run CONFIG only once per server start: each denied call adds to the ACL log
 		save, err := client.ConfigGet(ctx, "save").Result()
 		value, ok := save["save"]
 		now.noSave = err == nil && ok && value == ""
@@ -138,8 +138,9 @@ func (s *Store) observe(ctx context.Context, address string, client *redis.Clien
 	return now
 }
 
-// checkEviction evaluates a master's maxmemory-policy. policy is empty if the master did not report
-// one, in which case err is the error from INFO, if any.
+// checkEviction returns a warning or an error if a master's maxmemory-policy is unsafe or unknown.
+// The policy argument is empty if the master did not report a policy. The err argument is the error
+// from the INFO command, if any.
 func (s *Store) checkEviction(policy string, err error) (warning string, _ error) {
 	reason := "missing from INFO"
 	if err != nil {

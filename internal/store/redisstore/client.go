@@ -16,9 +16,12 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// newClient returns a Sentinel, Cluster or single-server client, which counts its connections in
-// opened. If a single server turns out to be a Cluster node, the client calls onCluster, and
-// newCluster creates its replacement. newCluster is nil if the configuration fixes the topology.
+// newClient returns a Sentinel, Cluster or single-server client. The client increments the "opened"
+// counter for each new connection.
+//
+// If a single server turns out to be a Cluster node, the client calls onCluster. The caller can
+// then use the returned newCluster function to create a replacement client. That function is nil if
+// the configuration already determines the topology.
 func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster func()) (client redis.UniversalClient, newCluster func() *redis.ClusterClient, err error) {
 	opts, server, err := options(c, timeout)
 	if err != nil {
@@ -41,7 +44,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 		cluster := opts.Cluster()
 		cluster.Dialer = node.dial
 		cluster.MaxRetries = 0                // disables per-node retries; -1 would also stop following MOVED
-		cluster.DisableRoutingPolicies = true // they send COMMAND before each operation
+		cluster.DisableRoutingPolicies = true // routing policies would send COMMAND before each operation
 		return redis.NewClusterClient(cluster)
 	}
 	if c.Cluster == "true" || len(c.Addresses) > 1 {
@@ -65,9 +68,9 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	return redis.NewClient(single), newCluster, nil
 }
 
-// options returns the client options, without a Dialer, and the dialer for Redis servers. It
-// configures go-redis to respect deadlines, never retry, and keep its timeouts unchanged when a
-// server announces maintenance.
+// options returns the go-redis client options and the dialer for Redis servers. The caller must set
+// the Dialer option. The options make go-redis respect deadlines, never retry, and keep its
+// timeouts unchanged when a server announces maintenance.
 func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, error) {
 	opts := &redis.UniversalOptions{
 		Protocol:                 2, // with RESP3, Kvrocks changes the format of replies inside scripts
@@ -75,7 +78,7 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 		MaxRetries:               -1,
 		DialerRetries:            1,
 		DialTimeout:              cmp.Or(c.ConnectTimeout, defaultConnectTimeout),
-		MaxConcurrentDials:       4, // more would further slow down a struggling server
+		MaxConcurrentDials:       4, // more concurrent dials would slow an overloaded server further
 		ReadTimeout:              timeout,
 		WriteTimeout:             timeout,
 		PoolTimeout:              max(timeout/2, time.Millisecond),
@@ -131,8 +134,8 @@ func (c Config) sentinelDialer(redis dialer) (dialer, error) {
 	return d, err
 }
 
-// setEndpoint sets the addresses and database in opts, and any credentials and TLS mode from the
-// URL.
+// setEndpoint sets the addresses and database in opts. If they come from a URL, it also copies the
+// URL's credentials and TLS mode.
 func setEndpoint(opts *redis.UniversalOptions, c Config) error {
 	if len(c.Addresses) > 0 {
 		opts.Addrs, opts.MasterName, opts.DB = c.Addresses, c.MasterName, c.DB

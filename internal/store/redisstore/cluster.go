@@ -35,10 +35,12 @@ func (s *Store) switchToCluster() {
 	time.AfterFunc(2*s.timeout, func() { _ = single.Close() })
 }
 
-// soleMaster stands for the master's address outside a Cluster, where Sentinel may change it.
+// soleMaster is a placeholder for the master's address when the store does not use a Cluster. The
+// real address is unsuitable as a map key because a Sentinel failover changes it.
 const soleMaster = "-"
 
-// masterOf returns the master that holds id, and its address as reported by masters.
+// masterOf returns the address of the master that holds id, and a client for that master. The
+// address matches a key in the map that Store.masters returns.
 func (s *Store) masterOf(ctx context.Context, id driver.ID) (string, *redis.Client, error) {
 	client := s.client()
 	cluster, ok := client.(*redis.ClusterClient)
@@ -85,7 +87,7 @@ func (s *Store) probeMasters(ctx context.Context, masters int) error {
 	}
 	var claims errgroup.Group
 	tried := map[string]bool{}
-	for range 100 * masters { // bounded, because a prefix with a {hash tag} maps every key to one master
+	for range 100 * masters { // limit the attempts: a {hash tag} in the prefix maps all keys to one master
 		id := driver.ID(".probe." + driver.NewToken())
 		master, err := cluster.MasterForKey(ctx, s.key(id))
 		if err != nil {

@@ -132,8 +132,8 @@ func testSlotMigration(t *testing.T, nodes []*testenv.RedisServer, c redisstore.
 	}
 }
 
-// The Cluster client's own retries must not hide that an attempt with a lost reply may have been
-// applied.
+// An attempt whose reply was lost may have been applied. The error must not wrap ErrNotApplied,
+// even if the Cluster client retries internally and the retry fails before it is sent.
 func TestClusterLostReply(t *testing.T) {
 	t.Parallel()
 	shim := testenv.StartShim(t, "127.0.0.1:1")

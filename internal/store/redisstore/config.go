@@ -25,12 +25,12 @@ type Config struct {
 	MasterName string `yaml:"master_name"`
 	// DB is the database number to use with addresses. With url, put the number in the URL instead.
 	DB int `yaml:"db"`
-	// Cluster specifies whether a single address is a Cluster endpoint, as is common with managed
-	// services: auto, true or false. auto detects it from the server. Several addresses without
-	// master_name always mean a Cluster.
+	// Cluster specifies whether a single address is the endpoint of a Redis Cluster, as is common
+	// with managed services. The values are auto, true and false. With auto, the proxy asks the
+	// server. Several addresses without master_name always mean a Cluster.
 	Cluster string `yaml:"cluster"`
-	// Sentinel overrides the credentials and TLS mode for Sentinels, which default to those for
-	// Redis.
+	// Sentinel overrides the credentials and TLS mode for connections to Sentinels. By default,
+	// these connections use the same settings as connections to Redis.
 	Sentinel SentinelConfig `yaml:"sentinel"`
 	// Username is the ACL user. It cannot be combined with a user in url.
 	Username string `yaml:"username"`
@@ -42,25 +42,27 @@ type Config struct {
 	// TLS configures TLS, which is enabled by a rediss:// URL or by any setting in this section.
 	TLS TLSConfig `yaml:"tls"`
 	// ConnectTimeout limits the time to establish a connection, including the TLS handshake and
-	// authentication. An operation may time out sooner, in which case the next operation uses the
-	// connection.
+	// authentication. If a store operation times out sooner, the connection attempt continues in
+	// the background for use by a later operation.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
 	// PoolSize is the maximum number of connections per server. 0 means 64.
 	PoolSize int `yaml:"pool_size"`
-	// WaitReplicas is the number of Redis replicas that must acknowledge each claim and record. It
-	// makes losing one in a failover less likely, but not impossible.
+	// WaitReplicas is the number of Redis replicas that must acknowledge each claim and record.
+	// Waiting makes it less likely, but not impossible, that a failover loses a claim or record.
 	WaitReplicas int `yaml:"wait_replicas"`
-	// RequireNoeviction guards against evicted claims, which cause duplicate executions. The proxy
-	// does not start if Redis may evict keys. While running, it rejects new keys with 503 unless
-	// their master reports the noeviction policy or eviction_policy declares it.
+	// RequireNoeviction guards against evicted claims, which cause duplicate executions. If it is
+	// set, the proxy refuses to start when Redis may evict keys. A running proxy rejects new keys
+	// with 503 unless the Redis master reports the noeviction policy or the eviction_policy setting
+	// declares that policy.
 	RequireNoeviction bool `yaml:"require_noeviction"`
-	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report it.
-	// Set it to noeviction after confirming that in the provider's console. A policy that Redis
-	// reports takes precedence.
+	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report its
+	// policy. Set it to noeviction after confirming the policy in the provider's console. If Redis
+	// does report a policy, this setting is ignored.
 	EvictionPolicy string `yaml:"eviction_policy"`
 }
 
-// SentinelConfig holds the settings in which Sentinels differ from Redis.
+// SentinelConfig holds the settings for connections to Sentinels, where they differ from those for
+// connections to Redis.
 type SentinelConfig struct {
 	// Username is the ACL user for the Sentinels.
 	Username string `yaml:"username"`
@@ -76,8 +78,8 @@ type SentinelConfig struct {
 // TLSConfig configures TLS for connections to Redis. TLS is enabled by a rediss:// URL or by
 // setting any field.
 type TLSConfig struct {
-	// Enabled turns TLS on without any other setting. Set it to false to use these settings only
-	// for Sentinels.
+	// Enabled turns TLS on even if no other TLS setting is present. Set it to false to apply the
+	// other TLS settings only to Sentinels.
 	Enabled *bool `yaml:"enabled"`
 	// CAFile is a PEM file with the CA certificates to trust instead of the system's.
 	CAFile string `yaml:"ca_file"`

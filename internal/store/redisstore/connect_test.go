@@ -36,7 +36,7 @@ func TestPasswordFile(t *testing.T) {
 	shim := testenv.StartShim(t, server.Addr())
 	c := configFor(shim.Addr())
 	c.PoolSize, c.PasswordFile = 1, writeFile(t, filepath.Join(t.TempDir(), "password"), "first\n")
-	admin := server.Client().Conn() // connects before there is a password
+	admin := server.Client().Conn() // connect before the server requires a password
 	defer admin.Close()
 	must(t, admin.ConfigSet(t.Context(), "requirepass", "first").Err())
 	s := open(t, c, prefix, longTimeout)
@@ -60,7 +60,8 @@ func TestPasswordFile(t *testing.T) {
 	})
 }
 
-// Batched claims report a failed login as such, rather than as an unreadable entry.
+// If authentication fails, batched claims report the authentication error and not an unreadable
+// entry.
 func TestAuthenticationFailure(t *testing.T) {
 	server := testenv.StartRedis(t)
 	must(t, server.Client().ConfigSet(t.Context(), "requirepass", "new").Err())

@@ -22,20 +22,23 @@ import (
 type dialer struct {
 	credentials func(context.Context) (username, password string, err error)
 	tls         *tls.Config // nil disables TLS
-	// certHost is the name to verify in the certificates of nodes that a Cluster identifies by IP
-	// address.
+	// certHost is the host name to verify in a Cluster node's certificate if the Cluster advertises
+	// that node by IP address.
 	certHost string
-	// sentinel is set when dialing Sentinels. optionalAuth is also set if they are given the Redis
-	// credentials, which they may not recognize.
+	// sentinel is true if the dialer connects to Sentinels. optionalAuth is true if it logs in to
+	// them with the Redis credentials. A Sentinel may not recognize those, in which case the dialer
+	// retries without credentials.
 	sentinel, optionalAuth bool
-	// onHello, if set, receives the mode from the HELLO reply, which is "cluster" for a Cluster
-	// node.
+	// onHello, if set, is called with the "mode" field of the HELLO reply. A Cluster node reports
+	// the mode "cluster".
 	onHello func(mode string) error
-	// opened, if set, counts connections to Redis before their first use.
+	// opened, if set, is incremented for each new connection to Redis, before that connection is
+	// used.
 	opened *atomic.Int64
 }
 
-// dial is the Dialer for go-redis, which sets the dial timeout on ctx.
+// dial implements the Dialer option of go-redis. The deadline of ctx already reflects the dial
+// timeout.
 func (d dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	raw, err := connect(ctx, network, addr)
 	if err != nil {
@@ -50,8 +53,8 @@ func connect(ctx context.Context, network, addr string) (net.Conn, error) {
 		return nil, dialError{err}
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
-		// Discard unsent data on close. Otherwise the kernel could deliver a command after it timed
-		// out.
+		// Discard unsent data on close. Otherwise the kernel could still deliver a command that the
+		// caller has already treated as timed out.
 		if err := tcp.SetLinger(0); err != nil {
 			_ = conn.Close()
 			return nil, dialError{err}
@@ -96,8 +99,9 @@ func (d dialer) tlsFor(addr string) *tls.Config {
 	return c
 }
 
-// hello authenticates and returns the server's raw reply. Most error replies are passed on to
-// go-redis, which falls back to AUTH if the server does not support HELLO.
+// hello authenticates with the HELLO command and returns the server's raw reply. Most error replies
+// are returned like any other reply, so that go-redis can fall back to AUTH if the server does not
+// support HELLO.
 func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	username, password, err := d.credentials(ctx)
 	if err != nil {
@@ -172,8 +176,8 @@ func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 }
 
 // A helloConn is a connection on which HELLO has already been sent. go-redis sends its own HELLO on
-// first use, which would count against that operation's timeout, so helloConn intercepts it and
-// replays the saved reply.
+// first use, and that round trip would count against the first operation's timeout. To avoid it,
+// helloConn discards the command and answers with the saved reply.
 type helloConn struct {
 	net.Conn
 	reply   []byte

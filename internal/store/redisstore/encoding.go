@@ -13,7 +13,8 @@ import (
 // stateLetters holds the stored letter for each driver.State, indexed by state.
 const stateLetters = " cur"
 
-// encodeVersion returns the prefix of an entry with version v, or "" for a free ID.
+// encodeVersion returns the bytes with which a stored entry of version v begins. It returns "" for
+// the zero Version.
 func encodeVersion(v driver.Version) string {
 	if v == (driver.Version{}) {
 		return ""

@@ -65,9 +65,9 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 	return page, next, err
 }
 
-// getAll fetches the entries for those keys that belong to operations. It retries individually any
-// key that fails in the pipeline, because its slot may be migrating or the script may not be cached
-// yet.
+// getAll fetches the entries for the given Redis keys, skipping keys that do not hold an operation.
+// If a key fails in the pipeline, getAll fetches it again on its own: its slot may be migrating, or
+// the script may not be cached yet.
 func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]driver.Entry, error) {
 	const size = headerLength + driver.MaxListedData
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
@@ -79,7 +79,7 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	for i, key := range keys {
 		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
 	}
-	_, _ = pipe.Exec(ctx) // failures are detected by a nil reply, because the error is not always set
+	_, _ = pipe.Exec(ctx) // errors are not always set, so the loop below checks for nil replies
 	page := make([]driver.Entry, 0, len(keys))
 	for i, key := range keys {
 		id := driver.ID(key[len(s.keyPrefix):])
@@ -96,7 +96,7 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 }
 
 // isListed reports whether id is an operation's ID. The length check excludes the keys of other
-// applications whose prefix starts with this store's.
+// applications whose key prefix starts with this store's prefix.
 func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
 
 // globEscape escapes prefix so that it matches literally in a SCAN pattern.

@@ -158,7 +158,7 @@ func TestUnresponsiveServer(t *testing.T) {
 	server.Pause()
 	for _, s := range []*redisstore.Store{warm, open(t, configFor(server.Addr()), prefix, timeout)} {
 		var wg sync.WaitGroup
-		for range 100 { // more than the pool holds
+		for range 100 { // more calls than the pool has connections
 			wg.Go(func() {
 				if err := tryClaim(t.Context(), s); err == nil {
 					t.Error("Swap succeeded while the server was paused")

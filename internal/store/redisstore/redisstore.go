@@ -21,7 +21,7 @@ import (
 // the entry. A failover can lose acknowledged writes that were not yet replicated; see
 // Config.WaitReplicas.
 //
-// Context deadlines interrupt a round trip, but cancellation may not be noticed until it completes.
+// A context deadline interrupts a round trip, but cancellation may take effect only after the reply.
 type Store struct {
 	connection         atomic.Pointer[connection]
 	swap, get          *script
@@ -30,18 +30,18 @@ type Store struct {
 	waitReplicas       int
 	waitSlots          sync.Map // master address -> semaphore; see acquireWaitSlot
 	requireNoeviction  bool
-	declaredNoeviction bool // set by Config.EvictionPolicy
+	declaredNoeviction bool // true if Config.EvictionPolicy is "noeviction"
 	observed           observations
 	safety             safety
 
 	mu         sync.Mutex
 	closed     bool
-	newCluster func() *redis.ClusterClient // nil once the topology is known
+	newCluster func() *redis.ClusterClient // creates a Cluster client; nil once the topology is known
 }
 
-// Open returns a Store that prepends keyPrefix to every ID and limits each operation to timeout. It
-// succeeds even if the server is down, but fails if a file that c refers to is unreadable or
-// invalid.
+// Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each
+// operation. It succeeds even if the server is down, but fails if a file that c refers to is
+// unreadable or invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
@@ -64,9 +64,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
-// Swap implements driver.Store. Waiting for replicas to acknowledge a claim or record takes a
-// second round trip. A master that failed its configuration check accepts every change except a new
-// claim.
+// Swap implements driver.Store. If Config.WaitReplicas is set, writing a claim or record takes a
+// second round trip. Swap rejects new claims on a master that failed its configuration check, but
+// still allows all other changes.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -85,7 +85,7 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.V
 	if isNewClaim(expected, next) {
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
 			if found, err = s.Get(ctx, id); err == nil && found.Version() != expected {
-				return found, false, nil // a duplicate needs no new claim
+				return found, false, nil // the ID is taken, so report a conflict even on an unsafe master
 			}
 			return driver.Entry{}, false, driver.NotApplied(cmp.Or(err, unsafe))
 		}
@@ -104,7 +104,7 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.V
 		}
 		return found, false, err
 	}
-	err = s.confirm(ctx, id, expected, next) // needed even if an earlier attempt made the change
+	err = s.confirm(ctx, id, expected, next) // confirm even if an earlier attempt made the change
 	return found, err == nil, err
 }
 
@@ -120,8 +120,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return e, nil
 }
 
-// withData returns e, or fetches the current entry in full if e's Data was omitted because of its
-// size.
+// withData returns e unchanged if it includes its Data. If the Data was omitted for being too
+// large, withData fetches the entry again in full.
 func (s *Store) withData(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil
@@ -132,7 +132,7 @@ func (s *Store) withData(ctx context.Context, id driver.ID, e driver.Entry) (dri
 // noSizeLimit makes getUpTo return Data of any size.
 const noSizeLimit = math.MaxInt
 
-// getUpTo fetches an entry, omitting its Data if the stored value is larger than size bytes.
+// getUpTo fetches an entry, omitting its Data if the stored value exceeds the given size in bytes.
 func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()

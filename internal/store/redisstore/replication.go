@@ -11,16 +11,17 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// confirm checks that Redis will keep a new claim, the record that completes a claim, or a record's
-// new TTL. Other changes need no confirmation, because losing them cannot cause a duplicate execution.
+// confirm checks that Redis will not lose a change that was just written. Three kinds of change
+// need this: a new claim, the record that completes a claim, and a new TTL for a record. Losing any
+// other change cannot cause a duplicate execution.
 func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
 	byHolder := expected.State == driver.Claimed && next.Token == ""
 	switch {
 	case isNewClaim(expected, next):
 		return s.confirmClaim(ctx, id, expected, next.Version())
 	case next.State == driver.Recorded && byHolder && s.waitReplicas > 0:
-		// On error the record is not rolled back. The holder retries, on the new master after a
-		// failover.
+		// If replication fails, the record is not rolled back. The claim's holder retries the
+		// write, which reaches the new master if there was a failover.
 		return s.awaitReplicas(ctx, id, driver.Version{Token: expected.Token, State: driver.Recorded})
 	case expected.State == driver.Recorded && next.State == driver.Free && next.TTL > 0 && s.waitReplicas > 0:
 		return s.awaitReplicas(ctx, id, expected)
@@ -28,8 +29,9 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 	return nil
 }
 
-// confirmClaim checks that a new claim is on a safe master and on enough replicas. Otherwise it
-// rolls the claim back and returns an error, which wraps driver.ErrNotApplied if the rollback succeeded.
+// confirmClaim checks that a new claim is on a safely configured master and on enough replicas. If
+// it is not, confirmClaim rolls the claim back and returns an error. The error wraps
+// driver.ErrNotApplied if the rollback succeeded.
 func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim driver.Version) error {
 	err := s.verifyMaster(ctx, id)
 	if err == nil && s.waitReplicas > 0 {
@@ -45,14 +47,16 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		rollback.State = driver.Unknown // restore the previous state, but keep this claim's token
 	}
 	if _, _, rollbackErr := s.Swap(ctx, id, claim, rollback); rollbackErr != nil {
-		// Use %v, because an ErrNotApplied from the rollback must not be attributed to the claim.
+		// Format rollbackErr with %v instead of %w. If it wrapped ErrNotApplied, callers would
+		// wrongly conclude that the claim was never written.
 		return fmt.Errorf("%w; rolling back the claim failed: %v", err, rollbackErr)
 	}
 	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))
 }
 
 // awaitReplicas waits up to half of the timeout for enough replicas to acknowledge an entry. WAIT
-// covers only the writes of its own connection, so the entry is first touched in the same pipeline.
+// covers only the writes made on its own connection, so the pipeline first performs a no-op write
+// to the entry.
 func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.Version) error {
 	_, master, err := s.masterOf(ctx, id)
 	if err != nil {
@@ -82,8 +86,9 @@ func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.
 	return nil
 }
 
-// acquireWaitSlot limits WAIT commands to half of a master's connections, so that replays and
-// renewals still work while its replicas are unreachable.
+// acquireWaitSlot waits for permission to send a WAIT command. At most half of the connections to a
+// master may be blocked in WAIT, so that replays and renewals still work while the replicas are
+// unreachable.
 func (s *Store) acquireWaitSlot(ctx context.Context, master *redis.Options) (done func(), err error) {
 	found, _ := s.waitSlots.LoadOrStore(master.Addr, make(chan struct{}, (master.PoolSize+1)/2))
 	waiting := found.(chan struct{})

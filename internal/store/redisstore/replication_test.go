@@ -123,8 +123,8 @@ func TestSentinelFailover(t *testing.T) {
 	})
 }
 
-// A demoted master rejects writes on existing connections. The store must drop those connections,
-// so that the address leads to the new master.
+// A demoted master rejects writes on existing connections. The store must drop those connections
+// and reconnect, because the same address now points to the new master.
 func TestFailoverBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	old, replica := startPair(t)
@@ -136,7 +136,7 @@ func TestFailoverBehindOneAddress(t *testing.T) {
 	mustSwap(t, s, id, driver.Version{}, claimed)
 	mustSwap(t, s, id, claimed.Version(), newRecord("kept"))
 	var wg sync.WaitGroup
-	for range 8 { // several connections to the old master
+	for range 8 { // open several connections to the old master
 		wg.Go(func() { _ = tryClaim(t.Context(), s) })
 	}
 	wg.Wait()

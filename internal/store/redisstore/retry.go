@@ -57,8 +57,8 @@ func (s *Store) send(ctx context.Context, command any, script *string, key strin
 // run executes a script, retrying transient failures up to maxRetries times or until ctx is done.
 // Retries are safe because Swap is idempotent.
 //
-// The error wraps driver.ErrNotApplied only if no attempt can have been applied: a rejected retry
-// proves nothing about an earlier attempt whose reply was lost.
+// The error wraps driver.ErrNotApplied only if it is certain that no attempt was applied. A
+// rejected retry proves nothing about an earlier attempt whose reply was lost.
 func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) (any, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) 
 			return reply, nil
 		}
 		maybeApplied = maybeApplied || !isNotApplied(err)
-		if strings.HasPrefix(serverReply(err), "MOVED") { // a Cluster node that did not identify itself in HELLO
+		if strings.HasPrefix(serverReply(err), "MOVED") { // the server is a Cluster node, although HELLO did not reveal that
 			s.switchToCluster()
 		}
 		if attempt == maxRetries || !isTransient(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
@@ -105,8 +105,8 @@ func serverReply(err error) string {
 	return ""
 }
 
-// notAppliedCodes lists the errors that Redis returns before it changes anything. Other errors
-// prove nothing, because a proxy in front of Redis may reply "upstream failure" or "ERR Connection
+// notAppliedCodes lists the error replies that guarantee that Redis changed nothing. Other replies
+// give no such guarantee: a proxy in front of Redis may reply "upstream failure" or "ERR Connection
 // timed out" after it has forwarded the command.
 var notAppliedCodes = []string{
 	"OOM", "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "NOREPLICAS", "MISCONF", "NOPERM", "NOAUTH", "WRONGPASS",
@@ -123,7 +123,7 @@ func isNotApplied(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, notAppliedCodes...)
 	}
-	var file *fs.PathError // the password file could not be read
+	var file *fs.PathError // a PathError means that the password file could not be read
 	return dialFailed(err) || gotNoConnection(err) || errors.Is(err, errNotSent) ||
 		errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, redis.ErrClosed) ||
 		errors.As(err, &file)

@@ -12,10 +12,10 @@ import (
 
 // safety tracks which masters are configured safely enough to accept new claims.
 //
-// Any new connection may lead to a restarted or different server, so a verdict covers only the
-// connections that were opened before its check began.
+// A new connection may reach a restarted or different server. The result of a check is therefore
+// valid only for the connections that were opened before the check began.
 type safety struct {
-	connections atomic.Int64 // number opened so far
+	connections atomic.Int64 // number of connections opened so far
 	masters     sync.Map     // address -> *masterSafety
 }
 
@@ -26,7 +26,7 @@ type masterSafety struct {
 
 // A verdict is the result of checking one master's configuration.
 type verdict struct {
-	connections int64 // safety.connections when the check began
+	connections int64 // value of safety.connections when the check began
 	err         error // nil if the master is safe
 }
 
@@ -45,11 +45,12 @@ func isNewClaim(expected driver.Version, next driver.Entry) bool {
 	return next.State == driver.Claimed && expected.State != driver.Claimed
 }
 
-// isProbe reports whether id belongs to a health probe. Probes may claim on an unsafe master,
-// because they are how a corrected configuration is noticed.
+// isProbe reports whether id belongs to a health probe. Probes are allowed to create claims on an
+// unsafe master, so that the proxy can detect when the master's configuration has been fixed.
 func isProbe(id driver.ID) bool { return strings.HasPrefix(string(id), ".probe.") }
 
-// knownUnsafe returns the error from the latest check of id's master. It does not run a check.
+// knownUnsafe returns the error, if any, from the latest configuration check of the master that
+// holds id. It does not run a new check.
 func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 	if isProbe(id) {
 		return nil
@@ -61,9 +62,9 @@ func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 	return s.safety.of(address).verdict.Load().err
 }
 
-// verifyMaster enforces require_noeviction for a claim that was just written. It runs after the
-// write because the write itself may open a connection. It needs a round trip only if a
-// connection was opened since the latest check.
+// verifyMaster enforces require_noeviction for a claim that was just written. It must run after the
+// write, because the write may have opened a connection to a server that has not been checked. It
+// queries the server only if a connection was opened since the latest check.
 func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	if !s.requireNoeviction || isProbe(id) {
 		return nil

@@ -6,8 +6,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An entry is stored as one Redis string that expires with the entry. Its header has these fields,
-// with sizes in bytes, and is followed by Data:
+// Each entry is stored as one Redis string with the entry's TTL. The string consists of a header
+// followed by Data. The header has these fields, with sizes in bytes:
 //
 //	3   the format version, "id2"
 //	1   the state: c (claimed), u (unknown) or r (recorded)
@@ -16,7 +16,7 @@ import (
 //
 // The remaining lease is PTTL minus the margin, so only the Redis server's clock matters.
 const (
-	versionLength = len("id2c") + driver.TokenLength // the prefix that encodes a driver.Version
+	versionLength = len("id2c") + driver.TokenLength // length of the header prefix that encodes a driver.Version
 	headerLength  = versionLength + 14
 )
 
@@ -31,9 +31,9 @@ func newScript(source string) *script {
 	return &script{source, redis.NewScript(source).Hash()}
 }
 
-// luaFail is prepended to every script. Its fail function returns an error from redis.pcall to the
-// client. It strips the script position that Redis 6 puts before the error code ("@user_script: 5:
-// -OOM …").
+// luaFail is prepended to every script. It defines the Lua function "fail", which converts an error
+// from redis.pcall into a reply for the client. The function strips the script position that Redis
+// 6 puts before the error code, as in "@user_script: 5: -OOM …".
 const luaFail = `
 local key = KEYS[1]
 local function fail(e)
@@ -102,17 +102,17 @@ end
 return r.err and fail(r) or 1
 `
 
-// luaTouch performs a no-op write if the entry has the version given as its argument, and returns 1
-// if it did. It is always sent with EVAL, because the WAIT pipelined after it rules out a retry on
-// NOSCRIPT.
+// luaTouch performs a no-op write on an entry whose version equals the script's argument. It
+// returns 1 if the version matched, and 0 otherwise. The script is always sent with EVAL: it shares
+// a pipeline with WAIT, so it cannot be resent after a NOSCRIPT error.
 const luaTouch = `
 local left = redis.call('PTTL', KEYS[1])
 if left < 1 or redis.call('GETRANGE', KEYS[1], 0, 25) ~= ARGV[1] then return 0 end
 return redis.call('PEXPIRE', KEYS[1], left)
 `
 
-// luaGet returns an entry's remaining TTL in ms, its value and its size, or 0 if it does not exist.
-// If the size exceeds the script's argument, the value is truncated to the header.
+// luaGet returns an entry's remaining TTL in ms, its value and its size. It returns 0 if the entry
+// does not exist. If the size exceeds the script's argument, the value is truncated to the header.
 const luaGet = `
 local size, v = redis.pcall('STRLEN', key), nil
 if type(size) == 'table' then return fail(size) end

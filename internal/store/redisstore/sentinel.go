@@ -11,9 +11,9 @@ import (
 // newFailoverClient returns a client that discovers the master through Sentinels.
 func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *redis.Client {
 	failover := opts.Failover()
-	// go-redis uses the same Dialer for Sentinels and the master. Connections to the master pass
-	// through masterHook, which authenticates them; the others authenticate with the Sentinel
-	// credentials on first use.
+	// go-redis uses the same Dialer for Sentinels and the master, so the Dialer cannot tell which
+	// credentials to use. Connections to the master are authenticated by masterHook. All other
+	// connections authenticate with the Sentinel credentials on first use.
 	failover.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout) // Pub/Sub connections are dialed without a deadline
 		defer cancel()

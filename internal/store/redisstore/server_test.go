@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// withUser creates the ACL user documented in docs/stores.md, applies the additional ACL rules in
-// changes, and returns a configuration for that user.
+// withUser creates the ACL user documented in docs/stores.md, applies the given additional ACL
+// rules, and returns a configuration for that user.
 func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisstore.Config {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "stores.md"))
@@ -34,8 +34,8 @@ func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisst
 	return c
 }
 
-// At maxmemory, new IDs are rejected but existing entries can still change, using only the
-// permissions documented in docs/stores.md.
+// At maxmemory, new IDs are rejected but existing entries can still change. The test also verifies
+// that the ACL permissions documented in docs/stores.md are sufficient.
 func TestFull(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, longTimeout)
@@ -73,8 +73,8 @@ func TestFull(t *testing.T) {
 	}
 }
 
-// Keys of another type, with an empty value or without a TTL are unreadable and left intact. The
-// conformance suite cannot create these.
+// A Redis key that is not a string, has an empty value, or has no TTL is reported as unreadable and
+// left intact. The conformance suite cannot create such keys.
 func TestForeignKeys(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s, client, ctx := open(t, configFor(server.Addr()), prefix, longTimeout), server.Client(), t.Context()

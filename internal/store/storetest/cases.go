@@ -176,7 +176,8 @@ func testBinaryData(s *tester) {
 	}
 }
 
-// concurrently calls run in n goroutines, alternating between Store and Peer, and waits for them.
+// concurrently calls the given function in n goroutines and waits for them to finish. Half of the
+// goroutines use Store, and the other half use Peer.
 func (s *tester) concurrently(n int, run func(i int, store driver.Store)) {
 	var wg sync.WaitGroup
 	for i := range n {
@@ -273,7 +274,7 @@ func testForeignEntries(s *tester) {
 	for _, raw := range []string{"x", `{"status":200}`, "\x00\xff", "id1", strings.Repeat("a value written by another program, ", 5)} {
 		id := newID()
 		s.Plant(s.T, id, []byte(raw))
-		for range 2 { // the first round must not repair or delete the entry
+		for range 2 { // check twice, to verify that the calls do not repair or delete the entry
 			for name, err := range callAll(s.Context(), s.Store, id) {
 				if name != "List" && !errors.Is(err, driver.ErrUnreadable) {
 					s.Errorf("%s of %.20q: got %v, want ErrUnreadable", name, raw, err)

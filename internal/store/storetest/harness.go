@@ -11,8 +11,8 @@ import (
 
 // A Harness provides an empty store for one test.
 type Harness struct {
-	// Store is the store under test. Its creator must close it when the test ends, even though some
-	// tests close it earlier.
+	// Store is the store under test. The function that creates the Harness must arrange to close it
+	// when the test ends, and must tolerate that some tests close it earlier.
 	Store driver.Store
 	// Peer is a second handle to the same store, as another instance would open it. If nil, Store
 	// is used.
@@ -22,7 +22,8 @@ type Harness struct {
 	Plant func(t *testing.T, id driver.ID, raw []byte)
 }
 
-// Run runs the conformance suite as parallel subtests, calling open once for each.
+// Run runs the conformance suite as parallel subtests. Each subtest calls the open function to get
+// its own Harness.
 func Run(t *testing.T, open func(t *testing.T) Harness) {
 	t.Helper()
 	for _, c := range cases() {
@@ -50,8 +51,9 @@ type testCase struct {
 	run  func(s *tester)
 }
 
-// A long duration never elapses during a test. A short one may elapse at any moment on a busy
-// machine, so tests wait for it but never rely on it still running.
+// Durations for leases and TTLs. The long duration never elapses during a test. The short one may
+// elapse at any moment on a busy machine, so tests may wait for it to elapse but must not assume
+// that time remains.
 const (
 	long  = time.Hour
 	short = 20 * time.Millisecond

@@ -7,7 +7,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// list returns the entries of all pages, and fails the test if one is repeated.
+// list calls List until the last page and returns all entries. It fails the test if an entry is
+// listed twice.
 func (s *tester) list(filter driver.State, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
 	all := map[driver.ID]driver.Entry{}

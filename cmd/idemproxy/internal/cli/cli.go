@@ -19,8 +19,8 @@ import (
 
 type usageError struct{ error }
 
-// Usagef returns an error that reports an invalid command line. The program
-// prints it with a pointer to --help and exits with status 2.
+// Usagef returns an error that reports an invalid command line. The program prints the error,
+// suggests --help, and exits with status 2.
 func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
 // IsUsage reports whether err, or an error that it wraps, came from [Usagef].
@@ -49,8 +49,8 @@ func ParseHeaders(flag string, lines []string) (http.Header, error) {
 	return header, nil
 }
 
-// ReadBody reads an HTTP body from the named file, or from standard input if
-// file is "-". It returns nil if file is empty.
+// ReadBody reads an HTTP body from the named file, or from standard input if the name is "-". It
+// returns nil if the name is empty.
 func ReadBody(file string) (content []byte, err error) {
 	switch file {
 	case "":

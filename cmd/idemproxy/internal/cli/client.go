@@ -27,9 +27,8 @@ type Client struct {
 	http  *http.Client
 }
 
-// NewClient returns a client for the control listener at address, a URL or
-// host:port. If tokenFile is not empty, the client authenticates with the
-// token in that file.
+// NewClient returns a client for the control listener at the given address, which is either a URL
+// or host:port. If tokenFile is not empty, the client authenticates with the token in that file.
 func NewClient(address, tokenFile string) (*Client, error) {
 	if !strings.Contains(address, "://") {
 		address = "http://" + address
@@ -51,8 +50,8 @@ func NewClient(address, tokenFile string) (*Client, error) {
 	return c, nil
 }
 
-// NewLocalClient returns a client for the local instance whose server.listen
-// address is listen. See [control.LocalClient].
+// NewLocalClient returns a client for an instance on this host. If several instances are running,
+// the listen argument selects one by its server.listen address. See [control.LocalClient].
 func NewLocalClient(listen string) (*Client, error) {
 	client, err := control.LocalClient(listen)
 	if err != nil {
@@ -62,8 +61,8 @@ func NewLocalClient(listen string) (*Client, error) {
 	return &Client{name: "local instance (requires root or the proxy's user)", base: &url.URL{Scheme: "http", Host: "localhost"}, http: client}, nil
 }
 
-// DialAddr returns the address at which a local client can reach a valid
-// listen address. It replaces a wildcard host with 127.0.0.1.
+// DialAddr converts a listen address, which must be valid, to an address that a local client can
+// dial. It replaces a wildcard host with 127.0.0.1.
 func DialAddr(listen string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
@@ -90,9 +89,9 @@ func (c *Client) Call(ctx context.Context, method, path string, query url.Values
 	return nil
 }
 
-// Pause pauses the instance for at most limit. The pause ends early if the
-// returned Closer is closed or this process exits. Because limit bounds the
-// wait, Pause disables the client's timeout, including for later calls.
+// Pause pauses the instance for at most the given limit. The pause ends early if the returned
+// Closer is closed or this process exits. A pause can outlast the HTTP client's timeout, so Pause
+// disables that timeout for this call and all later ones.
 func (c *Client) Pause(ctx context.Context, limit time.Duration) (io.Closer, error) {
 	c.http.Timeout = 0
 	res, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil)
@@ -138,7 +137,7 @@ func responseError(res *http.Response, result any) error {
 		Code, Detail string
 		Result       any
 	}{Result: result}
-	_ = json.Unmarshal(body, &problem) // a response from another server leaves Code empty
+	_ = json.Unmarshal(body, &problem) // Code stays empty if the body is not an idemproxy error
 	if err := control.ErrorOf(problem.Code); err != nil {
 		return err
 	}

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// Responses from a server that is not a control listener produce useful errors.
+// The client returns a helpful error for an unexpected response, for example when the address
+// belongs to a server other than the control listener.
 func TestClientReportsUnexpectedResponses(t *testing.T) {
 	for response, want := range map[string]string{
 		"200 <html>": "is 127.0.0.1", "404 not here": "returned status 404", "403 no": "control.token_file", "302 moved": "returned status 302",

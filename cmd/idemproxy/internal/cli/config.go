@@ -18,7 +18,7 @@ const builtinConfig = `routes: [{name: default, path: "/", missing_header: pass-
 // zero value is ready to use.
 type ConfigFlags struct {
 	File      string                 // value of --config
-	overrides map[string]*pflag.Flag // keyed by setting path
+	overrides map[string]*pflag.Flag // override flags, keyed by the setting's path, such as "log.level"
 }
 
 // Register adds the --config flag to cmd.
@@ -26,7 +26,7 @@ func (c *ConfigFlags) Register(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&c.File, "config", "c", "", "configuration `file` (default $"+config.FileVariable+")")
 }
 
-// RegisterOverrides adds the flags that override individual settings to cmd.
+// RegisterOverrides registers cmd's flags for overriding individual settings, such as --upstream.
 func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 	c.overrides = map[string]*pflag.Flag{}
 	add := func(path, flag, usage string) {

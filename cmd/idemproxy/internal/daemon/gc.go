@@ -10,9 +10,9 @@ import (
 // heapGrowth is the number of bytes by which a small heap may grow before the garbage collector runs.
 const heapGrowth = 16 << 20
 
-// tuneGC makes the garbage collector run less often while the heap is small. By
-// default it runs each time the heap doubles, which is many times per second
-// under load. GOMEMLIMIT still applies, and setting GOGC disables the tuning.
+// tuneGC makes the garbage collector run less often while the heap is small. By default, the
+// collector runs each time the heap doubles, which happens many times per second under load.
+// GOMEMLIMIT still applies, and setting GOGC disables the tuning.
 func tuneGC() {
 	if os.Getenv("GOGC") != "" {
 		return

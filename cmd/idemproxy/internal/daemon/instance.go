@@ -16,9 +16,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Run serves a fixed configuration until ctx is canceled, without reloading or
-// a control listener. It calls ready with the addresses of the proxy and admin
-// listeners once they are bound.
+// Run runs the proxy with a fixed configuration until ctx is canceled. It does not reload the
+// configuration or start a control listener. Once the proxy and admin listeners are bound, Run
+// passes their addresses to the ready callback.
 func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.Writer, ready func(addr, adminAddr net.Addr)) error {
 	log, _ := newLogger(cfg.Log, logOutput)
 	inst, err := newInstance(ctx, cfg, version, log, metrics.New(version))
@@ -47,8 +47,9 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		return nil, err
 	}
 	inst := &instance{store: store.Instrument(opened, m)}
-	// Check the store before any other step can fail: only the process that
-	// creates a store file can warn that the file is new.
+	// Check the store before any other step can fail. If this process has just created the store
+	// file and exits without warning about it, the next process will find an existing file and will
+	// not warn either.
 	if inst.check, err = checkStore(ctx, inst.store, m, log); err != nil {
 		inst.close(log)
 		return nil, err
@@ -104,6 +105,6 @@ func instanceName() string {
 	if name := os.Getenv("POD_NAME"); name != "" {
 		return name
 	}
-	name, _ := os.Hostname() // the name is informational, so it may be empty
+	name, _ := os.Hostname() // ignore errors: the name is only informational
 	return name
 }

@@ -47,7 +47,7 @@ type logQueue struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	lines   []byte
-	dropped int // lines dropped since the last call to take
+	dropped int // number of lines dropped since the take method last ran
 	closed  bool
 }
 
@@ -73,8 +73,8 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Flush stops the queue and waits for pending lines to be written. It gives up
-// after one second, because the log reader may be stuck.
+// Flush stops the queue and waits for pending lines to be written. It waits at most one second, in
+// case the process that reads the log is stuck.
 func (q *logQueue) Flush() {
 	q.mu.Lock()
 	q.closed = true
@@ -102,8 +102,9 @@ func (q *logQueue) run() {
 	}
 }
 
-// take waits for queued lines and swaps them for the empty buffer. It returns no
-// lines once the queue is closed and drained.
+// take waits until lines are queued and returns them, along with the number of dropped lines. The
+// given empty slice becomes the queue's new buffer. Once the queue is closed and drained, take
+// returns no lines.
 func (q *logQueue) take(empty []byte) (lines []byte, dropped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -31,16 +31,16 @@ type reloader struct {
 	*proxy.Proxy
 
 	hangups chan os.Signal
-	changes <-chan struct{} // signals a change to the configuration file
+	changes <-chan struct{} // receives a value when the configuration file changes
 
 	mu       sync.Mutex
-	initial  *config.Config    // loaded at startup; still active for settings that require a restart
+	initial  *config.Config    // configuration at startup; its non-reloadable settings stay active
 	current  *config.Config    // most recently accepted configuration
 	rejected *health.Condition // non-nil if the last reload failed
 }
 
-// newReloader starts watching for SIGHUP and file changes immediately, so that
-// none are missed during startup.
+// newReloader returns a reloader that is already watching for SIGHUP and file changes, so that none
+// are missed during startup.
 func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
 	r := &reloader{flags: flags, hangups: make(chan os.Signal, 1)}
 	signal.Notify(r.hangups, syscall.SIGHUP)
@@ -50,8 +50,8 @@ func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
 	return r
 }
 
-// isPipe reports whether file can be read only once, as with a terminal or the
-// shell's process substitution.
+// isPipe reports whether the named file can be read only once, like a pipe, a terminal or a shell's
+// process substitution.
 func isPipe(file string) bool {
 	info, err := os.Stat(file)
 	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
@@ -107,7 +107,8 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 		return "", err
 	}
 	changed := r.current.Changes(next)
-	// A truncated file can still be valid YAML, so removing all routes must be explicit.
+	// A truncated file can still be valid YAML, so accept the removal of all routes only if the
+	// file explicitly says "routes: []".
 	if len(next.Routes) == 0 && len(r.current.Routes) > 0 && next.Origin("routes") == "default" {
 		return "", errors.New("the new configuration has no routes, so no request would be guarded; if this is intended, set routes: []")
 	}
@@ -116,7 +117,7 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 			return "", err
 		}
 	}
-	if slices.Contains(changed, "log.level") { // otherwise keep a level set through the control API
+	if slices.Contains(changed, "log.level") { // unrelated reloads must not undo a level set through the control API
 		r.level.SetLevel(logLevel(next.Log))
 	}
 	r.current = next

@@ -23,9 +23,9 @@ import (
 
 // NewServeCommand returns the serve command.
 //
-// The command replaces its error writer with an asynchronous one, so that a
-// final error is printed after the log. The caller must call that writer's
-// Flush method before exiting.
+// The command replaces its error writer with the asynchronous log queue, so that a fatal error is
+// printed after all queued log lines. The caller must call that writer's Flush method before
+// exiting.
 func NewServeCommand(version string) *cobra.Command {
 	var flags cli.ConfigFlags
 	cmd := &cobra.Command{

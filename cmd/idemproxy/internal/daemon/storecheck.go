@@ -16,7 +16,7 @@ import (
 const (
 	// checkInterval is how often the store's configuration is checked.
 	checkInterval = 5 * time.Second
-	// repeatInterval is how often a persistent warning is logged.
+	// repeatInterval is how often a warning is logged again while its cause persists.
 	repeatInterval = 24 * time.Hour
 )
 
@@ -29,8 +29,8 @@ type storeCheck struct {
 	evicted int64                // evictions reported so far
 }
 
-// checkStore runs the initial check. It fails only if the store is known to lose
-// acknowledged writes and the configuration does not allow that.
+// checkStore checks the store's configuration at startup. It fails only if the store is known to be
+// able to lose acknowledged writes and the proxy's configuration does not accept that risk.
 func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
 	check := &storeCheck{store: s, metrics: m, log: log}
 	checker, ok := s.(driver.Checker)

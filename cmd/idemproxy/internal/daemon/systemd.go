@@ -18,8 +18,8 @@ const (
 	stateStopping     = "STOPPING=1\nSTATUS=draining in-flight requests"
 )
 
-// stateReloading returns the notification that a reload has begun. systemd uses
-// the timestamp to distinguish it from earlier reloads.
+// stateReloading returns the notification that a reload has begun. It includes a timestamp, which
+// systemd uses to distinguish this reload from earlier ones.
 func stateReloading() string {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // CLOCK_MONOTONIC is always available
@@ -37,7 +37,7 @@ func notifySystemd(log *zap.Logger, state string) {
 	}
 	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"}) // package net treats a leading "@" as an abstract socket, as systemd does
 	if err == nil {
-		_ = conn.SetWriteDeadline(time.Now().Add(systemdTimeout)) // Write reports a broken connection
+		_ = conn.SetWriteDeadline(time.Now().Add(systemdTimeout)) // if this fails, Write fails too
 		_, err = conn.Write([]byte(state))
 		err = errors.Join(err, conn.Close())
 	}

@@ -23,8 +23,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// keysAPI inspects and modifies keys. It is implemented by keyadmin.Admin, which
-// accesses the store directly, and by remoteAPI.
+// keysAPI inspects and modifies keys. keyadmin.Admin implements it by accessing the store directly,
+// and remoteAPI implements it by calling the control API.
 type keysAPI interface {
 	Show(ctx context.Context, id driver.ID, response bool) (keyadmin.KeyDetails, error)
 	List(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.KeyPage, error)
@@ -162,7 +162,7 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 	if k.key == "" {
 		return "", cli.Usagef("no key specified: pass --hash, or --key with --route and the client's identity headers")
 	}
-	if k.control != "" && k.Path() == "" { // the built-in route would yield a different hash, so the key would appear free
+	if k.control != "" && k.Path() == "" { // without a file, the built-in route would give the wrong hash
 		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash: add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)
@@ -180,7 +180,8 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 	return id, nil
 }
 
-// rule returns the rule selected by --route, which is optional if there is only one route.
+// rule returns the rule of the route named by --route. The flag may be omitted if there is only one
+// route.
 func (k *keyFlags) rule(cfg *config.Config) (*policy.Rule, error) {
 	var names []string
 	for i := range cfg.Routes {
@@ -217,8 +218,8 @@ func (f *filterFlags) add(cmd *cobra.Command) {
 	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed within this `duration`, such as 10m")
 }
 
-// filter validates the flags and converts them to a Filter. states lists the
-// values that --state may have.
+// filter validates the flags and converts them to a Filter. The states argument lists the permitted
+// values of --state.
 func (f *filterFlags) filter(cmd *cobra.Command, route string, states ...dedup.KeyState) (keyadmin.Filter, error) {
 	if cmd.Flags().Changed("older-than") && f.olderThan <= 0 || cmd.Flags().Changed("since") && f.since <= 0 {
 		return keyadmin.Filter{}, cli.Usagef("--older-than and --since must be positive durations, such as 1h")

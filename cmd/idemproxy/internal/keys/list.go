@@ -53,7 +53,7 @@ instance that claimed the key or recorded its response.`,
 				return err
 			}
 			if k.route != "" && k.control == "" {
-				if _, err := k.rule(cfg); err != nil { // only a warning: keys can outlive their route
+				if _, err := k.rule(cfg); err != nil { // only warn, because the keys of a deleted route may still exist
 					fmt.Fprintln(cmd.ErrOrStderr(), "idemproxy: warning:", err)
 				}
 			}
@@ -152,7 +152,7 @@ func (c keyCounts) total() (n int) {
 	return n
 }
 
-// String summarizes the largest groups.
+// String returns the total number of keys and the counts of the largest groups.
 func (c keyCounts) String() string {
 	kinds := slices.SortedFunc(maps.Keys(c), func(a, b string) int { return cmp.Or(c[b]-c[a], strings.Compare(a, b)) })
 	const maxGroups = 8
@@ -166,7 +166,7 @@ func (c keyCounts) String() string {
 	return fmt.Sprintf("%d keys: %s", c.total(), strings.Join(parts, ", "))
 }
 
-// printRow prints k as a table row, preceded by the column headers if first is true.
+// printRow prints k as a table row. For the first row, it also prints the column headers.
 func printRow(w io.Writer, k keyadmin.KeyDetails, first bool) error {
 	const line = "%-43s  %-11s  %-10s  %10s  %10s  %10s  %6s  %9s  %-20s  %s\n"
 	if first {
@@ -174,7 +174,7 @@ func printRow(w io.Writer, k keyadmin.KeyDetails, first bool) error {
 	}
 	orDash := func(s string) string { return cmp.Or(s, "-") }
 	if k.NotStored {
-		k.Cause = "" // this cause contains spaces, which would break the columns
+		k.Cause = "" // the cause text for an unstored response has spaces, which would break the columns
 	}
 	_, err := fmt.Fprintf(w, line, k.ID, k.State, orDash(cli.Sanitize(k.Cause)), orDash(age(k)), orDash(remaining(k.LeaseLeft)), orDash(remaining(k.TTLLeft)), orDash(status(k)),
 		fmt.Sprint(k.Size), orDash(cli.Sanitize(k.Route)), orDash(cli.Sanitize(k.Instance)))

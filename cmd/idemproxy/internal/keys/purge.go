@@ -92,8 +92,8 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 	return err
 }
 
-// formatCount formats the number of changed keys. After an error, n is only a lower
-// bound, because a reply may have been lost.
+// formatCount formats n, the number of changed keys. If err is not nil, the result is "at least n",
+// because the failed call may have changed more keys.
 func formatCount(n int, err error) string {
 	if err != nil {
 		return fmt.Sprint("at least ", n)
@@ -101,7 +101,7 @@ func formatCount(n int, err error) string {
 	return fmt.Sprint(n)
 }
 
-// describeFilter puts f into words for the confirmation prompt.
+// describeFilter returns a human-readable description of f for the confirmation prompt.
 func describeFilter(f keyadmin.Filter) string {
 	words := []string{"all recorded responses and unknown outcomes"}
 	switch f.State {

@@ -117,13 +117,14 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 	return filter, nil
 }
 
-// response builds the response to record from the flags.
+// response uses the --as, --response-header and --body-file flags to build the response that will
+// be recorded.
 func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
 	body, err := cli.ReadBody(f.body)
 	if err != nil {
 		return nil, err
 	}
-	if f.body != "" && len(body) == 0 { // the command that produced the file probably failed
+	if f.body != "" && len(body) == 0 { // an empty file usually means that the command that wrote it failed
 		return nil, cli.Usagef("--body-file names an empty file; omit the flag if the response has no body")
 	}
 	header, err := cli.ParseHeaders("--response-header", f.responseHeaders)
@@ -143,7 +144,7 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	if err != nil {
 		return err
 	}
-	if key.State == dedup.KeyFree { // stop here, or a request arriving now could be resolved without the operator's review
+	if key.State == dedup.KeyFree { // continuing could resolve a new request that the operator has not reviewed
 		return keyadmin.ErrKeyFree
 	}
 	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}

@@ -113,7 +113,7 @@ func fieldLines(fields dedup.Fields) string {
 	return lines.String()
 }
 
-// age formats the time since k was claimed or completed, or returns "" if unknown.
+// age formats the time since k was claimed or completed. It returns "" if that time is not known.
 func age(k keyadmin.KeyDetails) string {
 	if k.Since.IsZero() {
 		return ""
@@ -139,7 +139,8 @@ func status(k keyadmin.KeyDetails) string {
 	return fmt.Sprint(k.Status)
 }
 
-// summary describes a key's state before a change, in one line.
+// summary returns a one-line description of k in the form "ID (was STATE, ...)", for prompts and
+// messages about changing the key.
 func summary(k keyadmin.KeyDetails) string {
 	var details []string
 	add := func(name, text string) {
