@@ -109,7 +109,7 @@ func TestShutdownGraceExceeded(t *testing.T) {
 		_, g := harness.StartInFlight(t, p, up, req)
 		p.Terminate()
 		p.AwaitExit() // expects exit status 0
-		p.AwaitLog(t, `"outcome":"failed"`, `server.shutdown_grace is too short`)
+		p.AwaitLog(t, `"outcome":"failed"`, `increase server.shutdown_grace`)
 		g.Open()
 		other.Send(t, req).WantRejected(t, 409, "outcome_unknown")
 		up.WantKeyExecutions(t, req.Key, 1)

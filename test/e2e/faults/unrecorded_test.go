@@ -31,7 +31,7 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 		}
 		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 10, `unrecorded{route="release"}`: 10})
 		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // unrecorded responses count toward limits.max_buffered_bytes
-		p.AwaitLog(t, "the store confirms no responses")
+		p.AwaitLog(t, "store is not acknowledging responses")
 		harness.Eventually(t, "the leases have expired", func() bool { return time.Since(killed) > 2*harness.ShortLease })
 		srv.Restart()
 		for i, req := range reqs {
@@ -57,6 +57,6 @@ func TestShutdownLogsUnrecordedResponses(t *testing.T) {
 		g.Open()
 		d.Wait(t).WantFresh(t, 201)
 		p.Stop()
-		p.AwaitLog(t, "the store never confirmed the end of this request", `"route":"payments"`, `"key_hash":"`)
+		p.AwaitLog(t, "result was never stored", `"route":"payments"`, `"key_hash":"`)
 	})
 }

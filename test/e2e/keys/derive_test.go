@@ -191,11 +191,11 @@ func TestDerivedKeyDiagnostics(t *testing.T) {
 		p.Send(t, harness.Request{Target: "/shop", Header: []string{"Cookie: PHPSESSID=1"}, Body: "item=tea"}).WantFresh(t, 201)
 	}
 	up.WantExecutions(t, 2)
-	p.AwaitLog(t, `"route":"shop"`, `"unguarded":"nothing tells its client from others: it has no cookie SHOPID"`)
+	p.AwaitLog(t, `"route":"shop"`, `"unguarded":"the client cannot be identified (no cookie SHOPID)"`)
 
 	p.SendAndReplay(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":5}`}, 201)
 	problem := p.Send(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":6}`}).WantRejected(t, 422, "key_reuse")
-	if !strings.Contains(problem.Detail, "takes its key from /order_no of a JSON body") {
+	if !strings.Contains(problem.Detail, "has no idempotency key in /order_no of a JSON body") {
 		t.Errorf("got detail %q, want it to name the key source", problem.Detail)
 	}
 	up.WantExecutions(t, 3)

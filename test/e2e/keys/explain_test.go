@@ -45,7 +45,7 @@ func TestExplainAgreesWithTheProxy(t *testing.T) {
 		if got := harness.ParseProblem(p.Send(t, tc.req)).Code; got != tc.code {
 			t.Errorf("%s: proxy returned code %q, want %q", name, got, tc.code)
 		}
-		if strings.HasPrefix(result, "is refused: "+tc.code) != (tc.code != "") {
+		if strings.HasPrefix(result, "is rejected: "+tc.code) != (tc.code != "") {
 			t.Errorf("%s: explain printed %q, want code %q", name, result, tc.code)
 		}
 	}

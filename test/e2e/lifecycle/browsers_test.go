@@ -148,7 +148,7 @@ func TestBrowsersGetHTMLErrors(t *testing.T) {
 			continue
 		}
 		text := string(res.Body)
-		if res.Get("Content-Type") != "text/html; charset=utf-8" || res.Get("Vary") != "Accept, Sec-Fetch-Mode" || !strings.Contains(text, "<h1>What you sent is being processed</h1>\n<p>Please wait a moment and reload this page.</p>") {
+		if res.Get("Content-Type") != "text/html; charset=utf-8" || res.Get("Vary") != "Accept, Sec-Fetch-Mode" || !strings.Contains(text, "<h1>Your request is being processed</h1>\n<p>Please wait a moment and reload this page.</p>") {
 			t.Errorf("got\n%s\nwant the HTML page for in_progress", res)
 		}
 		res.Body = problem.Body
@@ -160,7 +160,7 @@ func TestBrowsersGetHTMLErrors(t *testing.T) {
 	up.WantExecutions(t, 1)
 
 	up.SetHandler(harness.DropConnection())
-	for method, wantText := range map[string]string{"GET": "Please wait a moment and reload this page.", "POST": "before you submit it again."} {
+	for method, wantText := range map[string]string{"GET": "Please wait a moment and reload this page.", "POST": "before submitting it again."} {
 		if res := p.Send(t, harness.Request{Method: method, Target: "/free", Header: []string{"Sec-Fetch-Mode: navigate"}}); res.Status != 502 || !strings.Contains(string(res.Body), wantText) {
 			t.Errorf("%s: got\n%s\nwant a 502 page containing %q", method, res, wantText)
 		}

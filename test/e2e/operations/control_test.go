@@ -55,7 +55,7 @@ func TestControlResolvesUnknownOutcome(t *testing.T) {
 
 		for _, p := range instances {
 			p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 1, `operator_actions_total{action="purge"}`: 2})
-			p.AwaitLog(t, "an operator changed keys", `"action":"resolve"`, `"by":"control@`, "from 127.0.0.1", keys[0].Hash)
+			p.AwaitLog(t, "operator changed keys", `"action":"resolve"`, `"by":"control@`, "from 127.0.0.1", keys[0].Hash)
 		}
 	})
 }
@@ -154,8 +154,8 @@ func TestControlStatus(t *testing.T) {
 		t.Errorf("got ttl %q, want 48h from the configuration file", ttl)
 	}
 	g.Open()
-	running.Wait(t).WantFresh(t, 201)
-	p.Send(t, req).Get(harness.ReplayHeader)
+	first := running.Wait(t).WantFresh(t, 201)
+	p.Send(t, req).WantReplayOf(t, first)
 	p.Send(t, harness.Request{Target: "/elsewhere"}).WantFresh(t, 201)
 	harness.Eventually(t, "counted", func() bool {
 		s := read()
@@ -182,7 +182,7 @@ func TestControlDrain(t *testing.T) {
 	if s := harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/status", ""), 200, ""); s["ready"] != false || !strings.Contains(fmt.Sprint(s["conditions"]), "draining") {
 		t.Errorf("got status %v, want not ready with a draining condition", s)
 	}
-	p.AwaitLog(t, "draining was asked for", `"by":"control@`)
+	p.AwaitLog(t, "drain requested", `"by":"control@`)
 	p.Stop()
 }
 
@@ -204,12 +204,12 @@ func TestReadyWhileRequestsFail(t *testing.T) {
 	}
 	wantHealth("[]", "ready")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/pause?for=1m", ""), 200, "")
-	wantHealth("paused", "ready, but a pause keeps new requests from the service, for 1m0s at most")
+	wantHealth("paused", "ready, but new requests are paused for up to 1m0s")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
 	wantHealth("[]", "ready")
 	up.Server.Close()
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 502, "upstream_unreachable")
-	wantHealth("upstream", "ready, but the service can't be reached: connection refused")
+	wantHealth("upstream", "ready, but the upstream is unreachable: connection refused")
 }
 
 func TestControlReload(t *testing.T) {
@@ -241,7 +241,7 @@ func TestControlReload(t *testing.T) {
 		t.Errorf("got %+v, want a rejection with one error that suggests ttl", rejected)
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
-	p.AwaitLog(t, "the new configuration was refused", `"trigger":"control@`)
+	p.AwaitLog(t, "configuration rejected", `"trigger":"control@`)
 }
 
 func TestControlSetsLogLevel(t *testing.T) {

@@ -40,12 +40,12 @@ func TestStalledLogReaderDoesNotBlock(t *testing.T) {
 			}
 			if readerResumes {
 				lines, line := bufio.NewReader(log), ""
-				for !strings.Contains(line, "lines were dropped") {
+				for !strings.Contains(line, "log lines dropped") {
 					if line, err = lines.ReadString('\n'); err != nil {
 						t.Fatalf("the log does not report the dropped lines: %v", err)
 					}
 				}
-				if dropped = p.Metric(t, "idemproxy_log_dropped_lines_total"); !strings.Contains(line, fmt.Sprintf(`"%v lines`, dropped)) {
+				if dropped = p.Metric(t, "idemproxy_log_dropped_lines_total"); !strings.Contains(line, fmt.Sprintf(`"lines":%v,`, dropped)) {
 					t.Errorf("got log line %q, want it to report %v dropped lines", line, dropped)
 				}
 				log.Close()

@@ -180,7 +180,7 @@ func TestPauseExitCodes(t *testing.T) {
 	g.AwaitArrival(t)
 	conn.Close() // a request is not executed if its client disconnects before the claim
 	exit, stderr := pause("--for", "1s", "touch", ran)
-	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(stderr, "1 of the running requests did not end within 500ms") {
+	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(stderr, "1 in-flight requests did not finish within 500ms") {
 		t.Errorf("got exit code %d, stat error %v; want a timeout without running the command: %s", exit, err, stderr)
 	}
 	exits := make(chan int, 1)

@@ -33,7 +33,7 @@ func TestReload(t *testing.T) {
 	changed.Defaults = "mismatch_status: 409"
 	p.Reconfigure(t, changed)
 	p.AwaitReloads(t, "ok", 1)
-	p.AwaitLog(t, "configuration loaded again", "file change", "routes[0].mismatch_status")
+	p.AwaitLog(t, "configuration reloaded", "file change", "routes[0].mismatch_status")
 	p.Send(t, other).WantRejected(t, 409, "key_reuse")
 	p.Send(t, req).WantReplayOf(t, first) // records survive the reload
 
@@ -41,7 +41,7 @@ func TestReload(t *testing.T) {
 	p.Reconfigure(t, changed)
 	p.Reload() // skips the debounce delay, although the file watcher may still win
 	p.AwaitReloads(t, "ok", 2)
-	p.AwaitLog(t, "configuration loaded again", "SIGHUP")
+	p.AwaitLog(t, "configuration reloaded", "SIGHUP")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 
 	p.Reconfigure(t, old)
@@ -136,7 +136,7 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 		t.Helper()
 		rejected++
 		p.AwaitReloads(t, "rejected", rejected)
-		p.AwaitLog(t, append([]string{"the new configuration was refused"}, words...)...)
+		p.AwaitLog(t, append([]string{"configuration rejected"}, words...)...)
 		p.Send(t, harness.Request{}).WantRejected(t, 400, "missing_key")
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 	}
@@ -151,10 +151,10 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	check(p.ConfigFile+":1:", "invalid YAML")
 
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // looks like a truncated file
-	check("no routes any more")
+	check("the new configuration has no routes")
 
 	harness.WriteFile(t, p.ConfigFile, "")
-	check("no routes any more")
+	check("the new configuration has no routes")
 
 	if err := os.Remove(p.ConfigFile); err != nil {
 		t.Fatal(err)
@@ -185,7 +185,7 @@ func TestReloadRejectsKeyScopeChange(t *testing.T) {
 	changed.Defaults = "identity_header: X-Account, mismatch_status: 409"
 	p.Reconfigure(t, changed)
 	p.AwaitReloads(t, "rejected", 1)
-	p.AwaitLog(t, "the new configuration was refused", "routes[0].identity_header: gives requests of route", "a restart applies it")
+	p.AwaitLog(t, "configuration rejected", "routes[0].identity_header: changes how keys are built for route", "to apply the change anyway, restart the proxy")
 	p.Send(t, req).WantReplayOf(t, first)
 	other := req
 	other.Body = "y"
@@ -214,18 +214,18 @@ func TestReloadReportsSettingsThatNeedRestart(t *testing.T) {
 	p.AddSecrets("hidden-in-the-file")
 	p.Reconfigure(t, s)
 	p.AwaitReloads(t, "ok", 1)
-	p.AwaitLog(t, `"level":"warn"`, "changed settings that need a restart: server.body_timeout, upstream.url, store.type, store.redis.password")
+	p.AwaitLog(t, `"level":"warn"`, "changed settings require a restart", `"settings":["server.body_timeout","upstream.url","store.type","store.redis.password"]`)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantFresh(t, 201)
 	req.Body = "y"
 	if res := p.Send(t, req); res.Status != 409 || !strings.Contains(res.Get("Link"), "https://docs.example/keys") {
 		t.Errorf("got\n%s\nwant 409 (from the environment) with a Link header (from the new file)", res)
 	}
-	before := strings.Count(p.Log.String(), "need a restart")
+	before := strings.Count(p.Log.String(), "require a restart")
 	s.Routes = harness.PaymentsRoute
 	p.Reconfigure(t, s)
 	p.AwaitReloads(t, "ok", 2)
-	harness.Eventually(t, "warned again", func() bool { return strings.Count(p.Log.String(), "need a restart") == before+1 })
+	harness.Eventually(t, "warned again", func() bool { return strings.Count(p.Log.String(), "require a restart") == before+1 })
 }
 
 func TestReloadChangesLogLevel(t *testing.T) {

@@ -40,7 +40,7 @@ func TestResolveCommand(t *testing.T) {
 		harness.WriteFile(t, file, body)
 		out := runResolve(t, p.Proxy, "--route", "payments", "--key", executed.Key, "-H", executed.Header[0],
 			"--as", "201", "--body-file", file, "--response-header", "Content-Type: application/json", "--response-header", "Location: /pay/1")
-		if !strings.HasPrefix(out, "resolved ") || !strings.Contains(out, "(it was unknown, route payments") {
+		if !strings.HasPrefix(out, "resolved ") || !strings.Contains(out, "(was unknown, route payments") {
 			t.Errorf("unexpected output from keys resolve: %q", out)
 		}
 		first := p.Send(t, executed)
@@ -61,7 +61,7 @@ func TestResolveCommand(t *testing.T) {
 		p.Send(t, notExecuted).WantReplayOf(t, second)
 		up.WantBodyExecutions(t, "did not", 2)
 		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 2})
-		p.AwaitLog(t, "an operator changed keys", `"action":"resolve"`, `"status":201`)
+		p.AwaitLog(t, "operator changed keys", `"action":"resolve"`, `"status":201`)
 	})
 }
 

@@ -62,7 +62,7 @@ func TestFullSystemdSocketDoesNotBlock(t *testing.T) {
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 	up.WantExecutions(t, 1)
 	p.Stop()
-	if !strings.Contains(p.Log.String(), "systemd can't be told") {
+	if !strings.Contains(p.Log.String(), "failed to notify systemd") {
 		t.Error("the failed notification was not logged")
 	}
 }

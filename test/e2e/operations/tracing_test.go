@@ -245,11 +245,11 @@ func TestUnreachableCollectorDoesNotBlock(t *testing.T) {
 			for i := range 20 {
 				p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
 				if i == 10 {
-					p.AwaitLog(t, "spans could not be exported")
+					p.AwaitLog(t, "span export failed")
 				}
 			}
 			p.Stop()
-			if n := strings.Count(p.Log.String(), "spans could not be exported"); n != 1 {
+			if n := strings.Count(p.Log.String(), "span export failed"); n != 1 {
 				t.Errorf("got %d export warnings, want 1", n)
 			}
 		})

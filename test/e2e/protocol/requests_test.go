@@ -51,8 +51,9 @@ func TestUnixSocketUpstream(t *testing.T) {
 	if got := up.Last(t); got.Target != "/pay?a=1" || got.Host != "service.example" {
 		t.Errorf("upstream got target %s and host %s, want /pay?a=1 and service.example", got.Target, got.Host)
 	}
-	l.Close()
-	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"})
+	up.Server.Close() // also closes the keep-alive connection
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantRejected(t, 502, "upstream_unreachable")
+	up.WantExecutions(t, 1)
 }
 
 func TestExpectContinue(t *testing.T) {

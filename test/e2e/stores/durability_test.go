@@ -110,7 +110,7 @@ func TestEvictionPolicyLogsWarning(t *testing.T) {
 
 	server.Do("config", "set", "maxmemory-policy", "noeviction")
 	p.Restart()
-	if log := p.Log.String(); strings.Contains(log, "EVICT") {
+	if log := p.Log.String(); strings.Contains(log, "EVICT") || strings.Contains(log, "Redis evicted keys") {
 		t.Errorf("got an eviction warning although the policy is noeviction:\n%s", log)
 	}
 }

@@ -113,12 +113,12 @@ func TestEvictionWithHiddenPolicy(t *testing.T) {
 	server.Do("config", "set", "maxmemory", "0")
 	p.Send(t, req).WantFresh(t, 201)
 	up.WantKeyExecutions(t, req.Key, 2)
-	p.AwaitLog(t, `"level":"error"`, "EVICTED")
+	p.AwaitLog(t, `"level":"error"`, "Redis evicted keys")
 	p.AwaitMetricAtLeast(t, "store_evicted_keys_total", 1)
 	p.AwaitStore()
 	strict.AwaitStoreOutage()
 	strict.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
-	strict.AwaitLog(t, `"level":"warn"`, "the store can't be used", "has evicted keys")
+	strict.AwaitLog(t, `"level":"warn"`, "store unavailable", "has evicted keys")
 }
 
 // TestActiveReplicaFailsStartup verifies that the proxy won't use a KeyDB active replica, because
@@ -144,7 +144,7 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 	if ready := p.Probe("/readyz"); ready != 503 {
 		t.Errorf("/readyz = %d, want 503 because no claim can succeed", ready)
 	}
-	p.AwaitLog(t, `"level":"warn"`, "the store can't be used", "rejected the WAIT command", "remove wait_replicas")
+	p.AwaitLog(t, `"level":"warn"`, "store unavailable", "rejected the WAIT command", "remove wait_replicas")
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	up.WantKeyExecutions(t, req.Key, 0)

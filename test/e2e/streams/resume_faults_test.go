@@ -182,7 +182,7 @@ func TestStoreFailsMidResponse(t *testing.T) {
 			}
 			p.AwaitMetrics(t, map[string]float64{`unrecorded{route="payments"}`: 0})
 			if retry := p.SendUntilFinal(t, req); !fault.replays {
-				wantRejectedFor(t, retry, "the store did not take it in time")
+				wantRejectedFor(t, retry, "store write timed out")
 			} else if !bytes.Equal(retry.Body, got) {
 				t.Errorf("store %s: retry's body (%d bytes) differs from the original", fault.name, len(retry.Body))
 			}
@@ -222,7 +222,7 @@ func TestResponseExceedsStoreCapacity(t *testing.T) {
 			if got := readFullResponse(t, p, harness.HTTPClients(t)["h2c"], req); !bytes.Equal(got, harness.RandomBody(1, size)) {
 				t.Errorf("body (%d bytes) differs from the upstream's", len(got))
 			}
-			wantRejectedFor(t, p.SendUntilFinal(t, req), "no room in the store")
+			wantRejectedFor(t, p.SendUntilFinal(t, req), "store full")
 			up.WantExecutions(t, 1)
 			up.SetHandler(harness.Created)
 			harness.Eventually(t, "the store accepts new keys", func() bool { return p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).Status == 201 })
@@ -306,7 +306,7 @@ func TestLargeResponsesWithFlakyStoreConnection(t *testing.T) {
 			}
 			all.Wait()
 			if retry := direct.SendUntilFinal(t, req); retry.Status != 200 {
-				wantRejectedFor(t, retry, "the store did not take it in time")
+				wantRejectedFor(t, retry, "store write timed out")
 			} else if !bytes.Equal(retry.Body, harness.RandomBody(n, size)) {
 				t.Errorf("retry: body (%d bytes) differs from the upstream's", len(retry.Body))
 			}

@@ -61,8 +61,8 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 		limit, cause string
 	}{
 		"too large":                    {size, "8MiB", "too large"},
-		"store full":                   {8 * harness.MiB, "64MiB", "no room in the store"},
-		"store full at the final part": {size - 100_000, "64MiB", "no room in the store"},
+		"store full":                   {8 * harness.MiB, "64MiB", "store full"},
+		"store full at the final part": {size - 100_000, "64MiB", "store full"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -112,7 +112,7 @@ func testSlowClientInOutage(t *testing.T) {
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="get"}`, 1)
 		srv.Resume()
 		<-done
-		wantRejectedFor(t, p.SendUntilFinal(t, req), "the store did not take it in time")
+		wantRejectedFor(t, p.SendUntilFinal(t, req), "store write timed out")
 		up.WantExecutions(t, 1)
 	})
 }

@@ -88,7 +88,7 @@ func TestUnrecordableStreams(t *testing.T) {
 		})
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: `  - {name: payments, path: /pay, max_response_body: 900KiB}`})
 		for body, want := range map[string]struct{ code, detail string }{
-			"silent":  {"response_not_stored", "stood still for 5s"},
+			"silent":  {"response_not_stored", "idle for 5s"},
 			"large":   {"response_not_stored", "too large"},
 			"endless": {"outcome_unknown", ""},
 			"quiet":   {"outcome_unknown", ""},
