@@ -62,7 +62,7 @@ func testList(s *tester) {
 		}
 	}
 	if _, _, err := s.Store.List(s.Context(), driver.Free, "\x00 no cursor", 10); !errors.Is(err, driver.ErrInvalidCursor) {
-		s.Errorf("List with an invalid cursor: got %v, want ErrCursor", err)
+		s.Errorf("List with an invalid cursor: got %v, want ErrInvalidCursor", err)
 	}
 }
 
