@@ -45,7 +45,7 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 			disconnect(c.Conn, reset)
 		}
 	}
-	for i := range 3 { // HTTP/2: reset the stream, close the connection, or reset the connection
+	for i := range 3 { // an HTTP/2 client resets the stream, closes the connection, or resets the connection
 		key := harness.NewKey()
 		keys = append(keys, key)
 		c := harness.NewFrameClient(t, p)
@@ -61,7 +61,7 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 			disconnect(c.Conn.(*harness.Conn).Conn, true)
 		}
 	}
-	harness.Eventually(t, "all requests have finished", func() bool { // a request whose connection was reset may never be counted
+	harness.Eventually(t, "all requests have finished", func() bool { // requests on reset connections may never be counted in the metrics
 		m := p.Metrics(t)
 		ended := m[`idemproxy_requests_total{outcome="rejected",route="payments"}`] + m[`idemproxy_requests_total{outcome="failed",route="payments"}`]
 		return ended >= 6 && m[`idemproxy_in_flight{route="payments"}`] == 0
@@ -162,8 +162,8 @@ func TestResponseTimeoutAppliesAfterClientDisconnect(t *testing.T) {
 	})
 }
 
-// TestClientDisconnectsDuringLargeResponse covers both a response that exceeds max_response_body
-// and one that is recorded.
+// TestClientDisconnectsDuringLargeResponse disconnects the client in the middle of two responses:
+// one that exceeds max_response_body, and one that is small enough to be recorded.
 func TestClientDisconnectsDuringLargeResponse(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // larger than the socket buffers, but cheap to store
@@ -203,8 +203,8 @@ func TestClientDisconnectsDuringLargeResponse(t *testing.T) {
 	})
 }
 
-// TestClientDisconnectCancelsUnguardedRequest verifies that unguarded requests behave as they do
-// behind any other reverse proxy.
+// TestClientDisconnectCancelsUnguardedRequest verifies that the proxy cancels an unguarded upstream
+// request when its client disconnects, as any other reverse proxy does.
 func TestClientDisconnectCancelsUnguardedRequest(t *testing.T) {
 	t.Parallel()
 	ended := make(chan string, 10)

@@ -9,9 +9,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestLeaseIsRenewedWhileRequestRuns verifies that a request that outlasts both its lease and the
-// TTL keeps its key, on every instance and with either on_unknown_outcome policy. The record's TTL
-// starts when the request completes.
+// TestLeaseIsRenewedWhileRequestRuns verifies that a request keeps its key even if it runs for
+// longer than both the lease and the TTL. This must be true on every instance and with either
+// on_unknown_outcome policy. The record's TTL starts when the request completes.
 func TestLeaseIsRenewedWhileRequestRuns(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -79,8 +79,8 @@ func TestKilledOwnerLeavesUnknownOutcome(t *testing.T) {
 }
 
 // TestSuspendedOwnerIsTakenOver suspends an instance until its lease expires and another instance
-// takes over the key. After it resumes, its client still gets the original response, but retries
-// get the successor's.
+// takes over the key. After the first instance resumes, its client still gets the original
+// response, but retries get the response that the second instance recorded.
 func TestSuspendedOwnerIsTakenOver(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
@@ -114,8 +114,9 @@ func TestSuspendedOwnerIsTakenOver(t *testing.T) {
 	})
 }
 
-// TestStaleOwnerCannotEndSuccessorsClaim resumes a suspended instance while its successor's request
-// is still running. The successor's claim must survive however the stale request ends.
+// TestStaleOwnerCannotEndSuccessorsClaim resumes a suspended instance after another instance has
+// taken over its key and is still running the request. The new claim must survive, no matter how
+// the resumed instance's request ends.
 func TestStaleOwnerCannotEndSuccessorsClaim(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g, g2 := harness.NewGate(t), harness.NewGate(t)
@@ -218,7 +219,7 @@ func TestLeaseSurvivesLostRenewalReplies(t *testing.T) {
 		for range 3 {
 			harness.Receive(t, "dropped renewal reply", harness.LoseSwapReply(shim, false))
 			const renewals = `store_duration_seconds_count{op="renew"}`
-			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // avoids dropping two consecutive replies
+			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // wait for a renewal, so that no two consecutive replies are dropped
 			direct.Send(t, req).WantRejected(t, 409, "in_progress")
 		}
 		g.Open()

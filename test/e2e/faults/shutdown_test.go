@@ -60,8 +60,9 @@ func TestShutdownWaitsForUnrecordedResponses(t *testing.T) {
 	})
 }
 
-// TestShutdownRollsBackUnforwardedClaims covers a store that hangs and, when it resumes, applies
-// the claims of requests that were already rejected.
+// TestShutdownRollsBackUnforwardedClaims makes the store hang, so that the proxy rejects requests.
+// When the store resumes, it still applies their claims, and the proxy must roll those back before
+// it exits.
 func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)

@@ -60,7 +60,8 @@ func TestStoreIsDownAtStartup(t *testing.T) {
 }
 
 // TestReadyWithoutStore verifies that with ready_requires_store disabled, an instance becomes ready
-// without its store, so that it can serve unguarded traffic. Start waits for readiness.
+// without its store, so that it can serve unguarded traffic. The readiness check is implicit:
+// harness.Start waits for it.
 func TestReadyWithoutStore(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

@@ -9,8 +9,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestLostClaimReply drops the reply to a claim that the store has applied. When the proxy repeats
-// the claim, it must recognize it as its own instead of reporting a conflict.
+// TestLostClaimReply drops the reply to a claim that the store has applied. When the proxy tries
+// again, it must recognize the stored claim as its own instead of reporting a conflict.
 func TestLostClaimReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -30,8 +30,9 @@ func TestLostClaimReply(t *testing.T) {
 	})
 }
 
-// TestClaimReplyTimesOut verifies that the request is rejected without being forwarded, and that
-// the claim is rolled back instead of blocking the key until its lease expires.
+// TestClaimReplyTimesOut verifies that if the store's reply to a claim times out, the request is
+// rejected without being forwarded. The claim must be rolled back, so that it doesn't block the key
+// until the lease expires.
 func TestClaimReplyTimesOut(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -49,8 +50,9 @@ func TestClaimReplyTimesOut(t *testing.T) {
 	})
 }
 
-// TestLostCompletionReply drops the reply to a completion, by closing the connection or by stalling
-// it. The record must remain valid, and repeating the completion must not count as a lost lease.
+// TestLostCompletionReply drops the store's reply to the write that records a response, by closing
+// or stalling the connection. The record must remain valid, and repeating the write must not count
+// as a lost lease.
 func TestLostCompletionReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -118,8 +120,8 @@ func TestLostUnknownOrReleaseReply(t *testing.T) {
 
 // TestUnresponsiveStore covers a store that accepts connections but doesn't reply for longer than a
 // lease. Requests must be rejected without being forwarded. When the store resumes, it applies the
-// claims that it received, which must not leave any key stuck. With a pool size of 1, most requests
-// time out waiting for the connection.
+// claims that it received, and no key may stay blocked as a result. With a pool size of 1, most
+// requests time out waiting for the connection.
 func TestUnresponsiveStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, pool := range []string{"many connections", map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]} {
@@ -216,8 +218,8 @@ func TestRepeatedStoreDisconnects(t *testing.T) {
 	})
 }
 
-// TestFullStoreCompletesExistingClaim verifies that a store records the response of an existing
-// claim even if that exceeds its capacity, and then rejects new claims.
+// TestFullStoreCompletesExistingClaim verifies that a store records the response for an existing
+// claim even if the response exceeds the store's capacity. New claims are then rejected.
 func TestFullStoreCompletesExistingClaim(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("0123456789abcdef", 8<<10)

@@ -8,7 +8,7 @@ import (
 )
 
 // TestUnrecordedResponsesOutliveLease keeps the store down for longer than the lease. All responses
-// must be recorded once it recovers. Until then, a retry may get in_progress, but never
+// must be recorded once the store recovers. Until they are, a retry may get in_progress, but never
 // outcome_unknown.
 func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {

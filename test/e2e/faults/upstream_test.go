@@ -19,8 +19,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// keyedRequest returns a request with a new key in the given header, and that key. net/http's
-// Transport considers a request retryable if it has an Idempotency-Key or X-Idempotency-Key header.
+// keyedRequest returns a request that has a new key in the given header. It also returns the key.
+// The header's name matters because net/http's Transport considers a request retryable if it has an
+// Idempotency-Key or X-Idempotency-Key header.
 func keyedRequest(method, target, header, body string) (harness.Request, string) {
 	key := harness.NewKey()
 	r := harness.Request{Method: method, Target: target, Body: body, Header: []string{header + ": " + key}}
@@ -28,8 +29,9 @@ func keyedRequest(method, target, header, body string) (harness.Request, string)
 	return r, key
 }
 
-// failOnReusedConn makes the upstream execute a request on a reused keep-alive connection and then
-// fail by calling handler. It returns the request, the response and the single execution.
+// failOnReusedConn sends a request that reaches the upstream on a reused keep-alive connection. The
+// upstream executes the request and then calls handler to simulate a failure. failOnReusedConn
+// returns the request, the response and the single execution.
 func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, handler harness.RawHandler, method, target, header, body string) (harness.Request, *harness.Response, harness.Execution) {
 	t.Helper()
 	for tries := 0; ; tries++ {
@@ -98,14 +100,14 @@ func TestReusedConnFailureDoesNotResendGuardedRequest(t *testing.T) {
 		}
 	}
 	for _, cause := range []string{"connection", "reset"} {
-		for _, route := range []string{"hold", "legacy"} { // the counts are higher if new connections failed too
+		for _, route := range []string{"hold", "legacy"} { // these are lower bounds: failures on new connections are counted too
 			p.AwaitMetricAtLeast(t, fmt.Sprintf(`unknown_outcomes_total{cause=%q,route=%q}`, cause, route), failures)
 		}
 	}
 }
 
 // TestReusedConnFailureDoesNotResendUnguardedRequest verifies that a key header doesn't cause the
-// transport to resend a request, even if no rule guards it.
+// transport to resend a request, even if no rule guards the request.
 func TestReusedConnFailureDoesNotResendUnguardedRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -194,9 +196,9 @@ func TestHTTP2StreamFailureDoesNotResendRequest(t *testing.T) {
 	})
 }
 
-// TestUnprocessedHTTP2StreamIsResent covers streams that the upstream refuses or excludes in a
-// GOAWAY frame, and so has not processed (RFC 9113, sections 6.8 and 8.7). The proxy resends the
-// request, and releases the key if that is refused too.
+// TestUnprocessedHTTP2StreamIsResent covers streams that the upstream has provably not processed:
+// it refused them, or excluded them in a GOAWAY frame (RFC 9113, sections 6.8 and 8.7). The proxy
+// resends the request, and releases the key if the upstream keeps refusing it.
 func TestUnprocessedHTTP2StreamIsResent(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
@@ -258,8 +260,8 @@ func TestUnsentRequestReleasesKey(t *testing.T) {
 	})
 }
 
-// A failureMode is a way for the upstream to execute a request without sending a complete response,
-// along with the cause label that the proxy should report.
+// A failureMode is a way for the upstream to fail after it has executed a request. The cause field
+// is the metric label that the proxy should report for that failure.
 type failureMode struct {
 	handler harness.RawHandler
 	cause   string
@@ -347,7 +349,7 @@ func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]fai
 			want[`unknown_outcomes_total{cause="`+w.cause+`",route="`+req.Target[1:]+`"}`]++
 		}
 		for _, instance := range []*harness.Proxy{other, p, other} {
-			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // not due to lease expiry, which takes an hour
+			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // the lease lasts an hour, so its expiry can't be the cause
 		}
 		up.WantKeyExecutions(t, hold.Key, 1)
 
@@ -359,8 +361,8 @@ func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]fai
 	other.AwaitMetricAtLeast(t, `conflicts_total{reason="outcome_unknown",route="hold"}`, float64(2*len(modes)))
 }
 
-// TestUpstreamReadsRequestLate covers an upstream that is busy for a long time before it reads a
-// request that is larger than its socket buffer.
+// TestUpstreamReadsRequestLate covers an upstream that waits a long time before it reads a request.
+// The request is too large for the socket buffers, so the proxy's write blocks.
 func TestUpstreamReadsRequestLate(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
@@ -412,7 +414,7 @@ func TestIncompleteHTTP2ResponseIsUnknownOutcome(t *testing.T) {
 		partial(harness.ResetStream(http2.ErrCodeInternal)), partial(harness.ResetStream(http2.ErrCodeRefusedStream)), partial(harness.GoAway(0, http2.ErrCodeNo)),
 		partial(func(c *harness.FrameConn, stream uint32, _ harness.Execution) bool {
 			return c.WriteData(stream, true, nil) == nil
-		}), // shorter than Content-Length
+		}), // ends the body before Content-Length is reached
 		func(*harness.FrameConn, uint32, harness.Execution) bool { return true }, // never responds
 	} {
 		up.SetHandler(handler)
@@ -465,8 +467,9 @@ func TestEarlyResponseIsRecorded(t *testing.T) {
 	}
 }
 
-// TestUpstreamResetDuringUpload verifies that the outcome is unknown, because the upstream may have
-// acted on the part of the request that it received.
+// TestUpstreamResetDuringUpload verifies that the outcome is unknown if the upstream resets the
+// connection during an upload. The upstream may have acted on the part of the request that it
+// received.
 func TestUpstreamResetDuringUpload(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t)
@@ -487,7 +490,7 @@ func TestUpstreamResetDuringUpload(t *testing.T) {
 }
 
 // TestUpstreamClosesIdleConnections verifies that when the upstream closes a keep-alive connection,
-// a request moves to another connection only if none of it has been sent.
+// the proxy switches to another connection only if no byte of the request has been sent.
 func TestUpstreamClosesIdleConnections(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
@@ -520,8 +523,8 @@ func TestUpstreamClosesIdleConnections(t *testing.T) {
 }
 
 // TestCloseDelimitedResponse covers an HTTP/1.0-style response that has no length and ends when the
-// connection closes. After a clean close it counts as complete, because truncation is undetectable.
-// After a reset the outcome is unknown.
+// connection closes. After a clean close, the response counts as complete because truncation is
+// undetectable. After a reset, the outcome is unknown.
 func TestCloseDelimitedResponse(t *testing.T) {
 	t.Parallel()
 	const unframed = "HTTP/1.1 201 Created\r\nContent-Type: text/plain\r\n\r\nthe response, or its first half"

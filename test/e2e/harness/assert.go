@@ -102,7 +102,8 @@ func (r *Response) WantFresh(t *testing.T, status int) *Response {
 	return r
 }
 
-// WantReplayOf checks that r is marked as a replay and otherwise equals first. It returns r.
+// WantReplayOf checks that r is marked as a replay and is otherwise identical to the response
+// "first". It returns r.
 func (r *Response) WantReplayOf(t *testing.T, first *Response) *Response {
 	t.Helper()
 	if got := r.Values(ReplayHeader); len(got) != 1 || got[0] != "true" {
@@ -112,8 +113,8 @@ func (r *Response) WantReplayOf(t *testing.T, first *Response) *Response {
 	return r
 }
 
-// WantEqual checks that r and first have the same status line, header fields (in order), body and
-// trailers. It ignores connection-level fields and the fields named in except.
+// WantEqual checks that the two responses have the same status line, header fields (in order), body
+// and trailers. It ignores connection-level fields and the fields listed in the "except" argument.
 func (r *Response) WantEqual(t *testing.T, first *Response, except ...string) {
 	t.Helper()
 	if r.Line != first.Line {

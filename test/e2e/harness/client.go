@@ -153,8 +153,8 @@ func (p *Proxy) PostKey(ctx context.Context, t *testing.T, c *http.Client, key, 
 	return p.Post(ctx, t, c, Request{Target: "/pay", Key: key, Body: body})
 }
 
-// Post sends the target, key and body of r with c, and leaves the response body for the caller to
-// read.
+// Post uses c to send a POST request with r's target, key and body. The caller must read the
+// response body.
 func (p *Proxy) Post(ctx context.Context, t *testing.T, c *http.Client, r Request) *http.Response {
 	t.Helper()
 	p.AddSecrets(r.Key)
@@ -203,8 +203,8 @@ func (p *Proxy) SendUntilFinal(t *testing.T, r Request) (res *Response) {
 	return res
 }
 
-// AwaitExpiry executes r and waits for its record to expire. By then, any earlier record of the
-// same route has expired too, unless it was extended.
+// AwaitExpiry executes r and waits for its record to expire. Tests use it as a clock: when it
+// returns, all earlier records on the same route have expired too, unless their TTL was extended.
 func (p *Proxy) AwaitExpiry(t *testing.T, r Request) {
 	t.Helper()
 	p.Send(t, r).WantFresh(t, 201)

@@ -48,7 +48,7 @@ func (s Config) YAML(addr, admin string) string {
 		fmt.Fprintf(&b, "limits: {%s}\n", s.Limits)
 	}
 	if s.Log == "" {
-		s.Log = "level: debug" // so that checkLog covers every message
+		s.Log = "level: debug" // lets checkLog check debug messages too
 	}
 	fmt.Fprintf(&b, "log: {%s}\n", s.Log)
 	if s.Tracing != "" {
@@ -98,17 +98,17 @@ func OutcomeRoutes(lease time.Duration) string {
   - {name: release, path: /release, lease: %v, on_unknown_outcome: release}`, lease, lease)
 }
 
-// Lease durations. ShortLease is for tests that wait for a lease to expire, and still leaves time
-// for a slow claim. RenewedLease survives a renewal that is 5 s late. Other tests use the default
-// of 30 s.
+// Lease durations. ShortLease is for tests that wait for a lease to expire; it is still long enough
+// for a slow claim. RenewedLease is long enough that a renewal can be 5 s late. Other tests use the
+// default of 30 s.
 const (
 	ShortLease   = 6 * time.Second
 	RenewedLease = 9 * time.Second
 )
 
-// StoreTimeout is the store.timeout for tests in which the store fails. These tests wait for it to
-// elapse, but also need a healthy store to reply within it, and on a busy machine connecting alone
-// can take a second.
+// StoreTimeout is the store.timeout for tests in which the store fails. It is short because these
+// tests wait for it to elapse. It can't be much shorter, because connecting to a healthy store can
+// take a second on a busy machine.
 const StoreTimeout = 5 * time.Second
 
 // PaymentsRoute guards /pay with the default settings.

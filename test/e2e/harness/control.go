@@ -94,7 +94,8 @@ func (c *ControlledProxy) ListKeys(t *testing.T, query string) (keys []KeyInfo) 
 	}
 }
 
-// PurgeKeys deletes the keys that match query, on all pages, and returns their number.
+// PurgeKeys deletes all keys that match query, following pagination, and returns how many it
+// deleted.
 func (c *ControlledProxy) PurgeKeys(t *testing.T, query string) (removed int) {
 	t.Helper()
 	for cursor := ""; ; {
@@ -110,8 +111,8 @@ func (c *ControlledProxy) PurgeKeys(t *testing.T, query string) (removed int) {
 	}
 }
 
-// ResolveNotExecuted resolves k as not executed. The text in more is appended to the members of the
-// JSON request.
+// ResolveNotExecuted resolves k as not executed. The "more" argument is empty, or holds additional
+// members of the JSON request and starts with a comma.
 func (c *ControlledProxy) ResolveNotExecuted(t *testing.T, k KeyInfo, more string) *Response {
 	t.Helper()
 	return c.Call(t, "POST", "/api/keys/resolve", fmt.Sprintf(`{"keys": [{"key_hash": %q}], "not_executed": true%s}`, k.Hash, more))

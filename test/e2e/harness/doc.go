@@ -12,7 +12,7 @@
 //	p.Send(t, req).WantReplayOf(t, first)
 //	up.WantExecutions(t, 1)
 //
-// Methods named Want check a condition immediately. Methods named Await wait
+// The Want methods check a condition immediately. The Await methods wait
 // for one, and fail the test after [Timeout].
 //
 // [ForEachStore] runs a test on every store. The tests of a package share one

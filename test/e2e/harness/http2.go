@@ -136,11 +136,12 @@ func ResetStream(code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool { return c.WriteRSTStream(stream, code) == nil }
 }
 
-// GoAway returns a handler that sends GOAWAY and closes the connection. The frame's last stream ID
-// is the current stream's ID minus before.
+// GoAway returns a handler that sends GOAWAY and closes the connection. The "before" argument is
+// subtracted from the current stream's ID to get the frame's last stream ID. A nonzero value
+// therefore marks the current stream as unprocessed.
 func GoAway(before uint32, code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool {
-		_ = c.WriteGoAway(stream-before, code, []byte(APIKey)) // debug data must not be logged
+		_ = c.WriteGoAway(stream-before, code, []byte(APIKey)) // APIKey as debug data verifies that the proxy doesn't log it
 		return false
 	}
 }
@@ -163,7 +164,8 @@ func NewFrameClient(t *testing.T, p *Proxy) *FrameClient {
 	return c
 }
 
-// Post sends a POST request on stream. Unless end is set, the stream stays open for more data.
+// Post sends a POST request on the given stream. If "end" is false, the stream stays open for more
+// data.
 func (c *FrameClient) Post(t *testing.T, stream uint32, target, key, body string, end bool) {
 	t.Helper()
 	err := errors.Join(

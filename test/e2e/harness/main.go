@@ -30,8 +30,8 @@ func Main(m *testing.M) {
 		return
 	}
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		// Most tests wait rather than compute. CPU-bound tests don't call t.Parallel,
-		// because they would make the others miss their timeouts.
+		// Raise the parallelism, because most tests spend their time waiting. CPU-bound tests don't
+		// call t.Parallel, since they would make the others time out.
 		_ = f.Value.Set("16")
 	}
 	os.Exit(run(m))
@@ -72,7 +72,8 @@ var (
 	sharedPostgres = &sharedServer{launch: func() (server, error) { return testenv.LaunchPostgres("max_connections=500") }}
 )
 
-// sharedURL returns the URL in the environment variable or, if that is unset, the URL of s.
+// sharedURL returns the URL in the named environment variable. If the variable is unset, it starts
+// s if necessary and returns the URL of s.
 func sharedURL(t *testing.T, variable, program string, s *sharedServer) string {
 	t.Helper()
 	if url := os.Getenv(variable); url != "" {
@@ -110,7 +111,8 @@ func buildRace() (string, error) {
 	return build("idemproxy", "CGO_ENABLED=1", "-race")
 }
 
-// build builds idemproxy as name, with an additional environment variable and build flags.
+// build compiles idemproxy to the named file in Suite.Dir and returns its path. It passes the given
+// environment variable and flags to "go build".
 func build(name, variable string, flags ...string) (string, error) {
 	binary := filepath.Join(Suite.Dir, name)
 	cmd := exec.Command("go", append(append([]string{"build", "-o", binary}, flags...), "idemproxy/cmd/idemproxy")...)
@@ -121,8 +123,8 @@ func build(name, variable string, flags ...string) (string, error) {
 	return binary, nil
 }
 
-// ReleaseBinary builds idemproxy without the race detector, which multiplies memory use,
-// and returns its path.
+// ReleaseBinary builds idemproxy without the race detector and returns the binary's path. The race
+// detector would multiply memory use.
 var ReleaseBinary = sync.OnceValues(func() (string, error) {
 	return build("plain", "CGO_ENABLED=0", "-trimpath", "-tags", "grpcnotrace,noman")
 })

@@ -72,7 +72,8 @@ func (p *Proxy) AwaitMetrics(t *testing.T, want map[string]float64) {
 	}
 }
 
-// AwaitMetricAtLeast waits until a series reaches least. The name omits the "idemproxy_" prefix.
+// AwaitMetricAtLeast waits until a series reaches the given minimum. The series name omits the
+// "idemproxy_" prefix.
 func (p *Proxy) AwaitMetricAtLeast(t *testing.T, series string, least float64) {
 	t.Helper()
 	Eventually(t, series+" grown", func() bool { return p.Metric(t, "idemproxy_"+series) >= least })

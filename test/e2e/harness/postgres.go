@@ -19,7 +19,7 @@ func SharedPostgres(t *testing.T) Postgres {
 	return Postgres{sharedURL(t, "TEST_POSTGRES", "initdb", sharedPostgres)}
 }
 
-// Exec runs SQL statements, and fails the test on an error.
+// Exec runs SQL statements and fails the test if they return an error.
 func (s Postgres) Exec(t *testing.T, sql string, args ...any) {
 	t.Helper()
 	err := testenv.WithConn(s.URL, func(ctx context.Context, conn *pgx.Conn) error {

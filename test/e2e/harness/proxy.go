@@ -26,7 +26,7 @@ type Proxy struct {
 	Addr, AdminAddr string
 	Cmd             *exec.Cmd
 	Log             *SyncBuffer
-	Stderr          *os.File // if set, receives standard error instead of Log
+	Stderr          *os.File // if set, standard error is written to this file rather than to Log
 	Exited          chan struct{}
 	ExitExpected    bool // the test has already handled the process's exit
 	Env             []string
@@ -53,7 +53,7 @@ func (p *Proxy) Launch(args ...string) *Proxy {
 	return p
 }
 
-// Start writes the configuration file and launches a proxy with it. See [Proxy.Launch].
+// Start writes the configuration file and launches a proxy that uses it. See [Proxy.Launch].
 func Start(t *testing.T, s Config) *Proxy {
 	t.Helper()
 	p := NewProxy(t)
@@ -84,7 +84,8 @@ func StartWithRawUpstream(t *testing.T, s Store, do RawHandler, routes string) (
 	return up, Start(t, Config{Store: s, UpstreamURL: up.URL, Routes: routes})
 }
 
-// Spawn starts the process with args. Unlike Launch, it neither waits nor registers a cleanup.
+// Spawn starts the process with args. Unlike Launch, it doesn't wait for readiness or register a
+// cleanup.
 func (p *Proxy) Spawn(args ...string) {
 	p.T.Helper()
 	p.Cmd, p.Log, p.Exited, p.ExitExpected = Command(args...), &SyncBuffer{}, make(chan struct{}), false
@@ -205,7 +206,7 @@ func (p *Proxy) AddSecrets(s ...string) {
 	p.Secrets = append(p.Secrets, s...)
 }
 
-// checkLog checks that the log of an exited process is JSON and contains no crash or secret.
+// checkLog checks that the log of an exited process is JSON and contains no crash report or secret.
 func (p *Proxy) checkLog() {
 	p.T.Helper()
 	text := p.Log.String()
@@ -309,7 +310,8 @@ func (p *Proxy) Reconfigure(t *testing.T, s Config) {
 // Reload sends SIGHUP.
 func (p *Proxy) Reload() { _ = p.Cmd.Process.Signal(syscall.SIGHUP) }
 
-// AwaitReloads waits until the proxy has counted the given number of reloads with result.
+// AwaitReloads waits until the proxy has counted the given number of reloads with the given result
+// label.
 func (p *Proxy) AwaitReloads(t *testing.T, result string, times float64) {
 	t.Helper()
 	p.AwaitMetricAtLeast(t, fmt.Sprintf("config_reloads_total{result=%q}", result), times)

@@ -12,12 +12,13 @@ import (
 	"testing"
 )
 
-// Execution is a request that an upstream has received completely, and so may have acted on.
+// Execution is a request that an upstream has received in full. Tests count every such request as
+// executed.
 type Execution struct {
 	Key     string // from Idempotency-Key or X-Idempotency-Key
 	Body    string
 	Head    string // raw request line and header; HTTP/1.1 only
-	ConnSeq int    // position on its connection, starting at 1
+	ConnSeq int    // position among the requests on the same connection, starting at 1
 	Seq     int    // position among the upstream's executions, starting at 1
 }
 
@@ -139,7 +140,8 @@ func RawReset(response string) RawHandler {
 	}
 }
 
-// RawStall returns a handler that writes response, waits at g and closes the connection.
+// RawStall returns a handler that writes the response, waits for g to open and closes the
+// connection.
 func RawStall(g *Gate, response string) RawHandler {
 	return func(c net.Conn, _ Execution) bool {
 		_, _ = io.WriteString(c, response)
@@ -148,7 +150,7 @@ func RawStall(g *Gate, response string) RawHandler {
 	}
 }
 
-// RawGated returns a handler that waits at g before calling then.
+// RawGated returns a handler that waits for g to open and then calls the given handler.
 func RawGated(g *Gate, then RawHandler) RawHandler {
 	return func(c net.Conn, x Execution) bool {
 		g.Wait()
@@ -162,8 +164,8 @@ func RawCreatedLarge() RawHandler {
 	return RawResponse(fmt.Sprintf("HTTP/1.1 201 Created\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large))
 }
 
-// StartInFlight sends req and returns once it is blocked in the upstream. Opening the returned gate
-// lets it complete.
+// StartInFlight sends req and returns once the request is blocked in the upstream. Opening the
+// returned gate lets the request complete.
 func StartInFlight(t *testing.T, p *Proxy, up *RawUpstream, req Request) (Pending, *Gate) {
 	t.Helper()
 	g := NewGate(t)

@@ -12,9 +12,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// DurableRedisArgs configure a Redis server that loses no data when it is killed. With
-// "appendfsync everysec" it would occasionally lose some, because it acknowledges
-// unwritten commands while the disk is busy.
+// DurableRedisArgs configure a Redis server that loses no data when it is killed. "appendfsync
+// everysec" is not enough: while the disk is busy, Redis then acknowledges commands before it has
+// written them.
 var DurableRedisArgs = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
 // Redis is the Redis server that a package's tests share.

@@ -20,7 +20,7 @@ type Request struct {
 	Body   string
 	Proto  string // HTTP/1.1 if empty
 
-	Unframed   bool   // omit Content-Length, leaving any framing to Header
+	Unframed   bool   // omit the automatic Content-Length; Header may supply the framing
 	Raw        string // the entire request; overrides the fields above
 	CloseWrite bool   // half-close the connection after the last byte
 }
@@ -57,7 +57,7 @@ func (r Request) Secrets() []string {
 		_, value, _ := strings.Cut(line, ":")
 		_, credential, _ := strings.Cut(strings.TrimSpace(value), " ")
 		parts = append(parts, strings.TrimSpace(value), credential)
-		parts = append(parts, pairs(value)...) // such as cookies
+		parts = append(parts, pairs(value)...) // catches individual cookie values, for example
 	}
 	if _, query, ok := strings.Cut(r.Target, "?"); ok {
 		for _, parameter := range strings.FieldsFunc(query, func(c rune) bool { return c == '&' || c == ';' }) {
@@ -91,7 +91,8 @@ func pairs(header string) []string {
 	return values
 }
 
-// filterByLength drops values that are short enough to match by accident, and those over 4 KiB.
+// filterByLength drops values that are longer than 4 KiB, or so short that they could appear in a
+// log by coincidence.
 func filterByLength(parts []string) []string {
 	var secrets []string
 	for _, s := range parts {

@@ -17,7 +17,7 @@ type Field struct{ Name, Value string }
 // only the chunked transfer coding is decoded.
 type Response struct {
 	request  Request
-	Interim  []int // preceding 1xx statuses
+	Interim  []int // status codes of the 1xx responses that preceded this one
 	Line     string
 	Status   int
 	Fields   []Field
@@ -73,7 +73,7 @@ func (w *ResponseReader) ReadResponse(req Request) (*Response, error) {
 	return res, w.ReadBody(res)
 }
 
-// ReadHead reads any interim responses, and the status line and header of the final one.
+// ReadHead reads any 1xx responses, followed by the final response's status line and header.
 func (w *ResponseReader) ReadHead(req Request) (*Response, error) {
 	res := &Response{request: req}
 	for {

@@ -7,7 +7,7 @@ import (
 )
 
 // StartWithShim starts two proxies on the same store. The first connects through the returned shim
-// and uses any additional backend settings. The second connects directly.
+// and uses the backend settings in "more". The second connects directly.
 func StartWithShim(t *testing.T, s Store, conf Config, more ...string) (k *testenv.Shim, p, direct *Proxy) {
 	t.Helper()
 	k = testenv.StartShim(t, s.Addr)

@@ -23,8 +23,8 @@ type Store struct {
 // MemoryStore returns an in-memory store.
 func MemoryStore() Store { return Store{Kind: "memory", YAML: "type: memory"} }
 
-// StorePathPlaceholder is replaced by [WriteFile] with a separate path for each proxy, because only
-// one process at a time can open a store file.
+// StorePathPlaceholder stands for the path of a store file. [WriteFile] replaces it with a separate
+// path for each proxy, because only one process at a time can open the file.
 const StorePathPlaceholder = "%OWN FILE%"
 
 // FileStore returns a file store with a separate file for each proxy.
@@ -67,7 +67,8 @@ func newStore(kind, server string, timeout time.Duration, more ...string) Store 
 	return s.Via(u.Host, timeout, more...)
 }
 
-// Via returns the same store reached through addr, with additional backend settings.
+// Via returns a copy of s that connects through addr and has the given timeout and additional
+// backend settings.
 func (s Store) Via(addr string, timeout time.Duration, more ...string) Store {
 	u, _ := url.Parse(s.url)
 	u.Host = addr

@@ -77,8 +77,8 @@ func (a *CA) write(name, kind string, der []byte) string {
 	return file
 }
 
-// Issue writes a certificate with the given common name to file.pem and its key to file.key,
-// replacing existing files.
+// Issue writes a certificate with the given common name to <file>.pem and its key to <file>.key. It
+// replaces existing files.
 func (a *CA) Issue(file, name string) (certFile, keyFile string) {
 	a.T.Helper()
 	key := newPrivateKey(a.T)
@@ -91,14 +91,14 @@ func (a *CA) Issue(file, name string) (certFile, keyFile string) {
 }
 
 // StartProxy is like [Start], but the main listener uses TLS with a certificate from the CA. The
-// text in more is appended to the tls section.
+// "more" argument is appended to the tls section of the configuration.
 func (a *CA) StartProxy(s Config, more string) *Proxy {
 	certFile, keyFile := a.Issue("server", "first")
 	s.Server = fmt.Sprintf("tls: {cert_file: %q, key_file: %q%s}", certFile, keyFile, more)
 	return Start(a.T, s)
 }
 
-// Handshake connects to p and returns the common name of its certificate.
+// Handshake connects to p and returns the common name in p's certificate.
 func (a *CA) Handshake(p *Proxy, config *tls.Config) (string, error) {
 	config.RootCAs = a.Pool
 	c, err := tls.DialWithDialer(&net.Dialer{Timeout: Timeout}, "tcp", p.Addr, config)

@@ -27,7 +27,7 @@ type UpstreamRequest struct {
 // A Handler responds to a request.
 type Handler func(w http.ResponseWriter, r *UpstreamRequest)
 
-// Upstream is an HTTP server behind the proxy that records the requests it receives.
+// Upstream is the HTTP server behind the proxy. It records the requests that it receives.
 type Upstream struct {
 	Addr, URL string
 	Server    *http.Server
@@ -37,7 +37,7 @@ type Upstream struct {
 	Handler  Handler
 }
 
-// Created responds with 201 and the number of the execution.
+// Created responds with 201 and a JSON body that contains the request's sequence number.
 func Created(w http.ResponseWriter, r *UpstreamRequest) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusCreated)
@@ -125,7 +125,8 @@ func (u *Upstream) WantBodyExecutions(t *testing.T, body string, want int) {
 	}
 }
 
-// Hijack returns a handler that writes raw to the connection and closes it.
+// Hijack returns a handler that writes the raw response directly to the connection and then closes
+// the connection.
 func Hijack(raw string) Handler {
 	return func(w http.ResponseWriter, _ *UpstreamRequest) {
 		conn, _, err := http.NewResponseController(w).Hijack()
@@ -141,7 +142,7 @@ func Hijack(raw string) Handler {
 // DropConnection returns a handler that closes the connection without responding.
 func DropConnection() Handler { return Hijack("") }
 
-// Gated returns a handler that waits at g before calling then.
+// Gated returns a handler that waits for g to open and then calls the given handler.
 func Gated(g *Gate, then Handler) Handler {
 	return func(w http.ResponseWriter, r *UpstreamRequest) {
 		g.Wait()
@@ -167,8 +168,8 @@ func ServeUpstream(t *testing.T, l net.Listener, protocols *http.Protocols, resp
 	return u
 }
 
-// TwoEvents returns a handler that flushes one event, waits at g, and sends a second event and a
-// trailer. The response's Content-Type is kind.
+// TwoEvents returns a handler that flushes one event, waits for g to open, and sends a second event
+// and a trailer. The "kind" argument is the response's Content-Type.
 func TwoEvents(kind string, g *Gate) Handler {
 	return func(w http.ResponseWriter, _ *UpstreamRequest) {
 		w.Header().Set("Content-Type", kind)

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// Timeout limits every wait. It is generous so that tests pass on a busy machine.
+// Timeout is the longest that a test waits for anything. It is generous so that tests pass on a
+// busy machine.
 const Timeout = time.Minute
 
-// Poll calls condition until it returns true or [Timeout] elapses, and reports whether it returned
-// true.
+// Poll calls condition repeatedly until it returns true or [Timeout] elapses. Poll reports whether
+// the condition was met.
 func Poll(condition func() bool) bool {
 	pause := 5 * time.Millisecond
 	for end := time.Now().Add(Timeout); !condition(); time.Sleep(pause) {
@@ -22,7 +23,7 @@ func Poll(condition func() bool) bool {
 	return true
 }
 
-// Eventually polls condition and fails the test if it doesn't become true. The what argument
+// Eventually polls condition and fails the test if it doesn't become true. The "what" argument
 // describes the condition in the failure message.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
@@ -31,7 +32,8 @@ func Eventually(t *testing.T, what string, condition func() bool) {
 	}
 }
 
-// Receive returns the next value from a channel, and fails the test after [Timeout].
+// Receive returns the next value from a channel. It fails the test if no value arrives within
+// [Timeout].
 func Receive[T any](t *testing.T, what string, from <-chan T) T {
 	t.Helper()
 	select {
@@ -58,13 +60,14 @@ func NewGate(t *testing.T) *Gate {
 	return g
 }
 
-// Wait signals an arrival and blocks until the gate is open.
+// Wait notifies AwaitArrival that a handler has reached the gate, and blocks until the gate is
+// open.
 func (g *Gate) Wait() {
 	g.Arrivals <- struct{}{}
 	<-g.opened
 }
 
-// AwaitArrival waits for one call to Wait.
+// AwaitArrival blocks until a handler has called Wait. Each call consumes one arrival.
 func (g *Gate) AwaitArrival(t *testing.T) {
 	t.Helper()
 	Receive(t, "arrival at the gate", g.Arrivals)

@@ -102,8 +102,8 @@ func formPairs(t *testing.T) []requestPair {
 }
 
 // TestBoundedMemoryOfJSON verifies that peak memory stays bounded while 40 JSON bodies are
-// fingerprinted concurrently. Parsing needs several times the size of a body, and many short
-// members are the worst case.
+// fingerprinted concurrently. Parsing a body takes several times its size in memory, and an object
+// with many short members is the worst case.
 func TestBoundedMemoryOfJSON(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: bodyRoutes})

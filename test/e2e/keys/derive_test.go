@@ -100,7 +100,7 @@ func TestDerivedKeySources(t *testing.T) {
 			up.WantExecutions(t, executions)
 		})
 	}
-	// A different form with the same token reuses the key.
+	// A different form with the same token derives the same key, so it is rejected as key reuse.
 	p.Send(t, multi("a=c", "token=3")).WantRejected(t, 422, "key_reuse")
 
 	long := strings.Repeat("secret-", 3)
@@ -144,8 +144,9 @@ func TestDerivedKeySources(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="invalid_key",route="several"}`: 9})
 }
 
-// TestDerivedKeysForSpecialClients covers Adyen events, which have no single ID, JSON-RPC
-// notifications, which have no ID at all, and pages that generate a new key for every click.
+// TestDerivedKeysForSpecialClients covers three kinds of requests: Adyen events (which have no
+// single ID), JSON-RPC notifications (which have no ID at all), and requests from pages that
+// generate a new key for every click.
 func TestDerivedKeysForSpecialClients(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
@@ -180,8 +181,8 @@ func TestDerivedKeysForSpecialClients(t *testing.T) {
 	up.WantExecutions(t, 6)
 }
 
-// TestDerivedKeyDiagnostics verifies that the log names a configured cookie that requests don't
-// have, and that a key_reuse rejection names the source of the derived key.
+// TestDerivedKeyDiagnostics verifies two diagnostics. If requests lack a configured cookie, the log
+// names that cookie. A key_reuse rejection names the source of the derived key.
 func TestDerivedKeyDiagnostics(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
@@ -228,7 +229,8 @@ func TestDoubleClickExecutesOnce(t *testing.T) {
 		p.Send(t, other).WantFresh(t, 201)
 		up.WantExecutions(t, 3)
 
-		// Replays don't extend the window.
+		// Replays don't extend the deduplication window, so an identical request is eventually
+		// executed again.
 		var second *harness.Response
 		harness.Eventually(t, "a second order", func() bool {
 			second = p.Send(t, click("chair"))
@@ -243,12 +245,13 @@ func TestDoubleClickExecutesOnce(t *testing.T) {
 }
 
 // TestFingerprintKeyOutlivesWindowWhileInProgress verifies that duplicates are rejected for as long
-// as the request runs, even after the window and the initial lease have elapsed.
+// as the original request runs, even after the deduplication window and the initial lease have
+// elapsed.
 func TestFingerprintKeyOutlivesWindowWhileInProgress(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clickRoutes)
-		clicks := []harness.Request{{Target: "/quick", Header: harness.AccountHeader()}, {Target: "/unsure", Header: harness.AccountHeader()}} // leases of 30s and 9s
+		clicks := []harness.Request{{Target: "/quick", Header: harness.AccountHeader()}, {Target: "/unsure", Header: harness.AccountHeader()}} // these routes have leases of 30s and 9s, respectively
 		var running []harness.Pending
 		for _, r := range clicks {
 			running = append(running, p.SendAsync(r))

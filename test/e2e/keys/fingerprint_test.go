@@ -111,8 +111,8 @@ func bodyPairs() []requestPair {
 	}
 }
 
-// TestEquivalentPathsAreGuarded verifies that every spelling of a guarded path is guarded, and is
-// forwarded unchanged.
+// TestEquivalentPathsAreGuarded verifies that a request is guarded no matter how its path is
+// spelled, and that the upstream receives the original spelling.
 func TestEquivalentPathsAreGuarded(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `

@@ -60,8 +60,8 @@ func (i *issuer) jwks(t *testing.T) string {
 	return fmt.Sprintf(`{"keys":[{"kty":"EC","crv":"P-256","use":"sig","alg":"ES256","kid":%q,"x":%q,"y":%q}]}`, i.kid, b64(point[1:33]), b64(point[33:]))
 }
 
-// token returns a signed token for subject that is valid for an hour. The claims in more extend or
-// override the defaults.
+// token returns a signed token for the subject, valid for an hour. The claims in "more" extend or
+// override the default claims.
 func (i *issuer) token(t *testing.T, subject string, more ...jwt.MapClaims) string {
 	t.Helper()
 	claims := jwt.MapClaims{"iss": i.name, "sub": subject, "jti": harness.Unique("jti"), "exp": time.Now().Add(time.Hour).Unix()}
@@ -155,8 +155,8 @@ func TestJWTIdentifiesClient(t *testing.T) {
 	p.Send(t, harness.Request{Key: k, Body: "amount=1", Header: []string{"Authorization: Basic YWxpY2U6YWxpY2U="}}).WantRejected(t, 400, "missing_identity")
 	up.WantExecutions(t, 3)
 
-	// An identity can combine headers and a token. A header value never collides with an equal
-	// claim.
+	// An identity can combine headers and a token. A header and a JWT claim with the same value
+	// still identify different clients.
 	both := func(account string) harness.Request {
 		r := bearerRequest(iss.token(t, "alice"), k, "X-Account: "+account)
 		r.Target = "/both"
@@ -183,8 +183,8 @@ func TestInvalidTokenTreatedAsMissing(t *testing.T) {
 	k := harness.NewKey()
 	alice := p.Send(t, bearerRequest(iss.token(t, "alice"), k)).WantFresh(t, 201)
 	anonymous := p.Send(t, harness.Request{Key: k, Body: "amount=1"}).WantFresh(t, 201)
-	// An expired token gets neither alice's response nor the anonymous client's, whose credentials
-	// differ.
+	// A request with an expired token doesn't get alice's response. It doesn't get the anonymous
+	// client's response either, because its credentials differ.
 	p.Send(t, bearerRequest(iss.token(t, "alice", jwt.MapClaims{"exp": 1}), k)).WantRejected(t, 409, "replay_scope")
 	p.Send(t, bearerRequest(iss.token(t, "alice"), k)).WantReplayOf(t, alice)
 	p.Send(t, harness.Request{Key: k, Body: "amount=1"}).WantReplayOf(t, anonymous)
@@ -209,10 +209,11 @@ func TestJWKSRotation(t *testing.T) {
 	for range 30 {
 		wantUnauthorized(t, p.Send(t, bearerRequest(impostor.token(t, "alice"), k)))
 	}
-	if n := len(iss.Requests()); n > max(10, 4+int(time.Since(start)/(5*time.Second))) { // a small burst, then one every 5 s
+	if n := len(iss.Requests()); n > max(10, 4+int(time.Since(start)/(5*time.Second))) { // the rate limit allows a small burst, then one fetch every 5 s
 		t.Errorf("got %d JWKS fetches, want them to be rate limited", n)
 	}
-	// While the issuer is down, cached keys keep working, and tokens with unknown keys get a 503.
+	// While the issuer is down, cached signing keys keep working, and tokens signed with unknown
+	// keys get a 503.
 	iss.SetHandler(harness.Text(500, "no"))
 	last := iss.token(t, "alice")
 	harness.Eventually(t, "a 503 for an unknown signing key", func() bool { return p.Send(t, bearerRequest(impostor.token(t, "alice"), k)).Status == 503 })
@@ -225,8 +226,8 @@ func TestJWKSRotation(t *testing.T) {
 	p.AwaitMetricAtLeast(t, `jwks_fetches_total{result="failure"}`, 1)
 }
 
-// TestJWKSUnavailableAtStartup verifies that until the keys have been fetched, a token is treated
-// as neither invalid nor anonymous.
+// TestJWKSUnavailableAtStartup verifies that until the signing keys have been fetched, the proxy
+// treats a token as unverifiable rather than as invalid or missing.
 func TestJWKSUnavailableAtStartup(t *testing.T) {
 	t.Parallel()
 	up, iss := harness.NewUpstream(t, harness.Created), newIssuer(t)
@@ -243,7 +244,7 @@ func TestJWKSUnavailableAtStartup(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/other", Key: k}).WantFresh(t, 201)
 	up.WantExecutions(t, 1)
 
-	// A slow fetch blocks only the requests that need the keys.
+	// A slow JWKS fetch blocks only the requests that need the signing keys.
 	iss.SetHandler(harness.Gated(g, harness.Text(200, set)))
 	var waiting harness.Pending
 	harness.Eventually(t, "another JWKS fetch", func() bool {

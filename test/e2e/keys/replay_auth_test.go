@@ -13,8 +13,8 @@ import (
 
 // This file tests replay_auth, which withholds replays from clients that are no longer authorized.
 
-// startWithReplayAuth starts a proxy whose payments route authorizes each replay with auth. The
-// text in more is appended to the replay_auth settings.
+// startWithReplayAuth starts a proxy whose payments route calls the auth server to authorize each
+// replay. The "more" argument is appended to the replay_auth settings.
 func startWithReplayAuth(t *testing.T, up, auth *harness.Upstream, more string) *harness.Proxy {
 	t.Helper()
 	return harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: fmt.Sprintf(`
@@ -32,7 +32,7 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 	p := startWithReplayAuth(t, up, auth, "")
 	k := harness.NewKey()
 	first := p.Send(t, paymentRequest(k)).WantFresh(t, 201)
-	auth.WantExecutions(t, 0) // only replays are authorized
+	auth.WantExecutions(t, 0) // the auth server is called only for replays
 	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
 	auth.WantExecutions(t, 1)
 
@@ -81,8 +81,8 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 	p.AwaitLog(t, `"replay_auth":"denied"`)
 }
 
-// TestReplayAuthRequest verifies that the authorization request describes the original request in
-// forward-auth headers, and that the client can't spoof them.
+// TestReplayAuthRequest verifies that the request to the auth server describes the client's request
+// in forward-auth headers, and that the client can't spoof those headers.
 func TestReplayAuthRequest(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(200, ""))
@@ -138,7 +138,7 @@ func TestReplayAuthUnavailable(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{`replay_auths_total{result="unavailable",route="payments"}`: 8})
 }
 
-// upgradeAndStall returns a handler that sends a 101 response and then waits at g.
+// upgradeAndStall returns a handler that sends a 101 response and then waits for g to open.
 func upgradeAndStall(g *harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		conn, _, err := http.NewResponseController(w).Hijack()
@@ -151,8 +151,9 @@ func upgradeAndStall(g *harness.Gate) harness.Handler {
 	}
 }
 
-// TestReplayAuthCoverage verifies that response_not_stored requires authorization, because it
-// reveals something about the recorded response, while key_reuse and replay_scope don't.
+// TestReplayAuthCoverage verifies which rejections require authorization. A response_not_stored
+// rejection does, because it reveals information about the original response. The key_reuse and
+// replay_scope rejections don't.
 func TestReplayAuthCoverage(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Text(200, strings.Repeat("x", 2000))), harness.NewUpstream(t, harness.Text(403, "no"))

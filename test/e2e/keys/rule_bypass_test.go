@@ -10,7 +10,8 @@ import (
 
 const frontController = `  - {name: pay, path: /index.php, query: {route: pay}}`
 
-// uploadForm returns a multipart request whose route field follows a file of the given size.
+// uploadForm returns a multipart request with a file of the given size, followed by a field named
+// "route".
 func uploadForm(size int, route string) harness.Request {
 	return harness.Request{
 		Target: "/index.php", Key: harness.NewKey(), Header: []string{"Content-Type: multipart/form-data; boundary=b"},

@@ -59,8 +59,8 @@ func TestClientsDoNotShareKeys(t *testing.T) {
 	}
 }
 
-// TestRouteIdentityOverridesDefaults verifies that a route's identity setting replaces the default
-// one, even if the two use different syntax.
+// TestRouteIdentityOverridesDefaults verifies that a route's identity setting replaces the one in
+// the defaults section, even if the two use different syntax.
 func TestRouteIdentityOverridesDefaults(t *testing.T) {
 	t.Parallel()
 	for defaults, route := range map[string]string{

@@ -51,8 +51,8 @@ func TestInnerRejectionReleasesOuterKeys(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 1)
 }
 
-// TestRelayedRejectionDoesNotReleaseKey puts an upstream between two proxies. The upstream acts,
-// sends its own request to the inner proxy with the headers it received, and relays the rejection.
+// TestRelayedRejectionDoesNotReleaseKey puts an upstream between two proxies. The upstream executes
+// the request, calls the inner proxy with the same headers, and relays the inner proxy's rejection.
 // The outer proxy must not treat that rejection as proof that nothing was executed.
 func TestRelayedRejectionDoesNotReleaseKey(t *testing.T) {
 	t.Parallel()

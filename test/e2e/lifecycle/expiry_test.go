@@ -29,8 +29,8 @@ func headerDate(t *testing.T, r *harness.Response, name string) time.Time {
 	return at
 }
 
-// wantTimeBetween checks that at is between from and to, allowing for the one-second resolution of
-// HTTP dates.
+// wantTimeBetween checks that a time is in the range [from, to], allowing for the one-second
+// resolution of HTTP dates.
 func wantTimeBetween(t *testing.T, what string, at, from, to time.Time) {
 	t.Helper()
 	if at.Before(from.Add(-2*time.Second)) || at.After(to.Add(time.Second)) {
@@ -72,7 +72,7 @@ func TestExposeExpiry(t *testing.T) {
 		harness.Eventually(t, "the clock to reach the next second", func() bool { return time.Now().Unix() > after.Unix() })
 		replayStart := time.Now()
 		replay := p.Send(t, req)
-		slack := after.Sub(before) + time.Since(replayStart) // upper bound on the error of the store's clock readings
+		slack := after.Sub(before) + time.Since(replayStart) // store clock readings can be off by up to the requests' duration
 		replay.WantEqual(t, first, harness.ReplayHeader, expiresHeader, originalDateHeader)
 		wantTimeBetween(t, "expiry of the replay", headerDate(t, replay, expiresHeader), expiry.Add(-slack), expiry.Add(slack))
 		wantTimeBetween(t, "original date", headerDate(t, replay, originalDateHeader), before, after)

@@ -155,7 +155,7 @@ func TestCQRSDDDPreset(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/commands/create-invoice", Body: "1"}).WantFresh(t, 201)
 	up.WantExecutions(t, 6)
 
-	// As with releaseOnError, a failed command can be retried.
+	// A failed command can be retried, as with the library's releaseOnError option.
 	k = harness.NewKey()
 	for _, status := range []int{409, 422, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
@@ -165,8 +165,8 @@ func TestCQRSDDDPreset(t *testing.T) {
 	p.SendAndReplay(t, charge(k, "100", alice), 201)
 	up.WantExecutions(t, 11)
 
-	// Unlike the original, idemproxy holds the key if the response is lost, because the charge may
-	// have gone through.
+	// Unlike the library that it imitates, idemproxy keeps the key blocked if the response is lost,
+	// because the charge may have gone through.
 	up.SetHandler(harness.DropConnection())
 	k = harness.NewKey()
 	p.Send(t, charge(k, "100", alice)).WantRejected(t, 502, "upstream_failed")
@@ -229,8 +229,8 @@ func TestCaptainDNSPreset(t *testing.T) {
 	up.WantExecutions(t, 13)
 }
 
-// The remaining tests run the configurations that docs/coming-from.md gives for users who migrate
-// from a library or plugin.
+// The remaining tests run the configurations that docs/coming-from.md recommends to users who are
+// migrating from a library or plugin.
 
 // startDocumented starts a proxy with the first YAML block under the given heading in
 // docs/coming-from.md.
@@ -252,8 +252,8 @@ func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harnes
 	return launchWithEnv(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
 }
 
-// wantReplay sends r and checks that the response is a replay of first, marked by the given header.
-// Headers listed in ignore are not compared.
+// wantReplay sends r and checks that the response is a replay of the response "first" and is marked
+// with replayHeader. Headers listed in "ignore" are not compared.
 func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
 	t.Helper()
 	res := p.Send(t, r)

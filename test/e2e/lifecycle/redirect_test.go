@@ -8,8 +8,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// redirecting returns a handler that responds to the targets in locations with a 307, and passes
-// all other requests to final.
+// redirecting returns a handler that responds with a 307 if the request's target is in the
+// locations map. It passes all other requests to the "final" handler.
 func redirecting(locations map[string]string, final harness.Handler) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		location, ok := locations[r.Target]
@@ -51,7 +51,7 @@ func TestRedirectContinuesOperation(t *testing.T) {
 		last := withTarget(req, "/v2/a%20b?y=1&x=~")
 
 		root := p.SendAndReplay(t, req, 307)
-		p.Send(t, last).WantRejected(t, 422, "key_reuse") // skips a hop
+		p.Send(t, last).WantRejected(t, 422, "key_reuse") // the client may not skip a hop of the redirect chain
 		p.Send(t, withToken(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
 		middle := p.SendAndReplay(t, withTarget(req, "/pay/"), 307)
 		p.SendAndReplay(t, last, 201)
@@ -71,8 +71,8 @@ func TestConcurrentHopExecutesOnce(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up := harness.NewUpstream(t, addingSlash(harness.Gated(g, harness.Created)))
-		// With fingerprints disabled, only the target distinguishes the hops. Hops don't count
-		// toward the key quota.
+		// With fingerprints disabled, only the target distinguishes the hops of a redirect chain.
+		// The additional hops don't count toward the key quota.
 		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Defaults: "in_flight: wait, wait_timeout: 1m, fingerprint: {enabled: false}, max_live_keys_per_scope: 1"}
 		a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Key: harness.NewKey()}
@@ -130,8 +130,9 @@ func TestRedirectToAnotherOriginReleasesKey(t *testing.T) {
 	}
 }
 
-// TestRootOutlivesItsHop verifies that a redirect's record outlives the next hop's record,
-// because a client that has cached the redirect retries only the last hop.
+// TestRootOutlivesItsHop verifies that the record of the first redirect is kept for as long as the
+// next hop's record. A client that has cached the redirect retries only the last hop, and must
+// still get a replay.
 func TestRootOutlivesItsHop(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up, p := harness.StartWithUpstream(t, s, redirecting(map[string]string{"/old": "/new"}, harness.Created), `
@@ -207,8 +208,9 @@ func TestRedirectThatSortsQuery(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-// TestUnauthorizedDoesNotExposeLaterHops verifies that a 401 lifts the credential check only for
-// the redirects that were recorded with the rejected credentials.
+// TestUnauthorizedDoesNotExposeLaterHops verifies that after a 401, a client with different
+// credentials can replay only the redirects that were recorded with the rejected credentials. Later
+// hops remain protected by replay_scope.
 func TestUnauthorizedDoesNotExposeLaterHops(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Text(401, "")), catchAllRoute)
@@ -237,9 +239,10 @@ func TestRedirectToCanonicalSpelling(t *testing.T) {
 	}
 }
 
-// TestHopAfterUnrecordedHop covers a redirect that reaches the client before it is recorded, which
-// happens if it is streamed or the store fails. The next hop must be rejected with the state of the
-// unrecorded hop, because key_reuse would prompt the client to use a new key.
+// TestHopAfterUnrecordedHop covers a client that follows a redirect that the proxy has not
+// recorded. This can happen if the redirect is streamed or the store fails. The client's next
+// request must get in_progress or outcome_unknown, depending on the state of the unrecorded hop. A
+// key_reuse rejection would prompt the client to retry with a new key.
 func TestHopAfterUnrecordedHop(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)

@@ -140,8 +140,8 @@ func precedenceRejections() []rejectionTest {
 	}
 }
 
-// TestControlBytesInKey verifies that key headers that net/http itself rejects don't reach the
-// upstream either.
+// TestControlBytesInKey verifies that a request with control bytes in its key header doesn't reach
+// the upstream. net/http rejects such a request before the proxy's handler runs.
 func TestControlBytesInKey(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `  - {name: payments, path: /pay, missing_header: pass-through}`)
@@ -243,9 +243,9 @@ func TestRejectionsDoNotWaitForBody(t *testing.T) {
 	up.WantExecutions(t, 0)
 }
 
-// TestSlowRequestBodies verifies that a body that arrives at the minimum rate may take any amount
-// of time. A body that stalls or trickles in is rejected after body_timeout, without claiming the
-// key.
+// TestSlowRequestBodies verifies that an upload may take any amount of time if it sustains the
+// minimum rate. An upload that stalls or is slower than that is rejected after body_timeout, and
+// its key is not claimed.
 func TestSlowRequestBodies(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

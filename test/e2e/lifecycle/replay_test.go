@@ -43,7 +43,7 @@ func TestRetryIsRejectedWhileInProgress(t *testing.T) {
 		p.Send(t, req).WantRejected(t, 409, "in_progress")
 		other := req
 		other.Body, other.Header = `{"amount":999}`, []string{"Authorization: Bearer somebody-else-entirely"}
-		p.Send(t, other).WantRejected(t, 409, "in_progress") // even with a different body and credentials
+		p.Send(t, other).WantRejected(t, 409, "in_progress") // in_progress takes precedence over a different body or credentials
 
 		g.Open()
 		first := running.Wait(t).WantFresh(t, 201)
@@ -52,8 +52,8 @@ func TestRetryIsRejectedWhileInProgress(t *testing.T) {
 	})
 }
 
-// TestKeyReuseIsRejected covers a different body and a different method. TestFingerprintEquivalence
-// in package keys covers the other parts of the fingerprint.
+// TestKeyReuseIsRejected reuses a key with a different body and with a different method.
+// TestFingerprintEquivalence in package keys covers the other parts of the fingerprint.
 func TestKeyReuseIsRejected(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
@@ -136,7 +136,7 @@ func TestResponseTooLargeToRecord(t *testing.T) {
 		}
 		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
 		req.Body = "large, and another"
-		p.Send(t, req).WantRejected(t, 422, "key_reuse") // takes precedence over response_not_stored
+		p.Send(t, req).WantRejected(t, 422, "key_reuse") // key_reuse takes precedence over response_not_stored
 		up.WantExecutions(t, 3)
 	})
 }

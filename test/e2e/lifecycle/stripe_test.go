@@ -18,9 +18,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// The tests in this file run stripe-go, Stripe's official Go client, through the proxy with its own
-// retries and idempotency keys. They check that the upstream's ledger records each payment once and
-// that the client gets the response.
+// The tests in this file send requests through the proxy with stripe-go, Stripe's official Go
+// client, which handles retries and generates idempotency keys itself. They check that the
+// upstream's ledger records each payment once and that the client gets the response.
 
 // A ledger is a fake payments API that records the payments it executes.
 type ledger struct {

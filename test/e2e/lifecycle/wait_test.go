@@ -13,8 +13,8 @@ import (
 
 // This file tests rules with "in_flight: wait".
 
-// wantWaitResults checks the number of waits with each result, and that no request is still waiting
-// or holding buffer memory.
+// wantWaitResults checks how many waits ended with each result. It also checks that no request is
+// still waiting or holding buffer memory.
 func wantWaitResults(t *testing.T, p *harness.Proxy, results map[string]float64) {
 	t.Helper()
 	want := map[string]float64{`waiting{route="payments"}`: 0, "buffered_bytes": 0}
@@ -159,8 +159,8 @@ func TestOneWaiterTakesOverReleasedKey(t *testing.T) {
 	})
 }
 
-// TestWaitersAfterOwnerCrash verifies that waiters stop waiting for a crashed instance when its
-// lease expires.
+// TestWaitersAfterOwnerCrash verifies that if the instance that owns a key crashes, duplicates stop
+// waiting when its lease expires.
 func TestWaitersAfterOwnerCrash(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, policy := range []string{"hold", "release"} {
@@ -409,7 +409,7 @@ func TestWaitersOverHTTP2(t *testing.T) {
 }
 
 // TestWaitersOnFingerprintKey verifies that a double click executes once even with a short
-// fingerprint window, and that the key stops counting toward the client's quota when the window
+// deduplication window, and that the key stops counting toward the client's quota when the window
 // ends.
 func TestWaitersOnFingerprintKey(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {

@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// startInCgroup is like harness.StartReleaseBuild, but runs the proxy in a cgroup that is limited
-// to memory bytes, as a container would be.
+// startInCgroup is like harness.StartReleaseBuild, but runs the proxy in a cgroup with the given
+// memory limit in bytes, like a container.
 func startInCgroup(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	t.Helper()
 	cgroup, err := newCgroup(t, memory)
@@ -36,7 +36,7 @@ func startInCgroup(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	return harness.Start(t, s)
 }
 
-// newCgroup creates a cgroup (v2 or v1) that is limited to memory bytes, and returns its path.
+// newCgroup creates a cgroup (v2 or v1) with the given memory limit in bytes, and returns its path.
 func newCgroup(t *testing.T, memory int) (string, error) {
 	parent, limit := "/sys/fs/cgroup", "memory.max"
 	if _, err := os.Stat(parent + "/memory"); err == nil {

@@ -75,7 +75,7 @@ func TestSendTimeout(t *testing.T) {
 	}
 	for _, req := range []harness.Request{{Method: "GET", Target: "/large"}, {Key: harness.NewKey(), Body: "x"}} {
 		c, guarded := p.Open(t, req), req.Key != ""
-		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // a guarded response is read to the end
+		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // the proxy reads a guarded response to its end even without a client
 			t.Errorf("guarded=%v: upstream write returned %v, want an error only if unguarded", guarded, err)
 		}
 		if n, err := io.Copy(io.Discard, c); n >= 60<<20 {
@@ -94,7 +94,8 @@ func TestSendTimeout(t *testing.T) {
 }
 
 // TestSendTimeoutWithZeroHTTP2Window covers an HTTP/2 client that keeps its flow-control window at
-// zero. After send_timeout, its responses must release their memory and remain replayable.
+// zero. After send_timeout, the proxy must free the memory of the blocked responses, and they must
+// remain replayable.
 func TestSendTimeoutWithZeroHTTP2Window(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 50<<10)

@@ -25,8 +25,8 @@ func wantMemoryBelow(t *testing.T, p *harness.Proxy, limitKiB int, scenario stri
 	}
 }
 
-// TestBoundedMemoryOfLargeResponses records 24 concurrent responses of 30 MB with a known length,
-// and then replays them concurrently.
+// TestBoundedMemoryOfLargeResponses records 24 concurrent 30 MB responses that have a
+// Content-Length, and then replays them concurrently.
 func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 	const responses, size = 24, 30_000_000
 	g, body := harness.NewGate(t), harness.RandomBody(1, size)
@@ -97,8 +97,9 @@ func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 	wantMemoryBelow(t, p, 100*harness.MiB/1024, "200 slow uploads")
 }
 
-// TestBoundedMemoryOfConnections opens 1,000 connections of each kind: with incomplete headers,
-// idle HTTP/1.1 and idle HTTP/2. They must use little memory and not affect other clients.
+// TestBoundedMemoryOfConnections opens 1,000 connections of each of three kinds: stalled in the
+// request headers, idle HTTP/1.1, and idle HTTP/2. The connections must use little memory and not
+// affect other clients.
 func TestBoundedMemoryOfConnections(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute})

@@ -98,8 +98,8 @@ func TestMaxBufferedBytesSkipsRecording(t *testing.T) {
 	}
 }
 
-// TestMaxBufferedBytesCountsReplays verifies that a replay holds memory until its client has read
-// it. A large replay holds four parts of 240 KiB.
+// TestMaxBufferedBytesCountsReplays verifies that a replay counts toward max_buffered_bytes until
+// the client has read it. A replay of a large response buffers four 240 KiB parts at a time.
 func TestMaxBufferedBytesCountsReplays(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("0123456789abcdef", harness.MiB)
@@ -119,8 +119,8 @@ func TestMaxBufferedBytesCountsReplays(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// TestUpstreamStallsMidResponse verifies that the proxy waits for an upstream that stalls in the
-// middle of a large response while the client is connected, and gives up after the client
+// TestUpstreamStallsMidResponse covers an upstream that stalls in the middle of a large response.
+// The proxy must keep waiting while the client is connected, and give up after the client
 // disconnects.
 func TestUpstreamStallsMidResponse(t *testing.T) {
 	t.Parallel()

@@ -23,8 +23,9 @@ func TestVersionVariableDoesNotAffectKeys(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// Environment variables can add list elements that the file lacks. The added route must guard
-// requests, and the added encryption key must keep responses from being stored in plaintext.
+// Environment variables can add list elements that are not in the configuration file. The added
+// route must guard requests, and the added encryption key must keep responses from being stored in
+// plaintext.
 func TestEnvironmentAddsListElements(t *testing.T) {
 	t.Parallel()
 	route := []string{"IDEMPROXY_ROUTES_0_NAME=payments", "IDEMPROXY_ROUTES_0_PATH=/pay"}

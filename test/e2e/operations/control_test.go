@@ -187,7 +187,7 @@ func TestControlDrain(t *testing.T) {
 }
 
 // Readiness describes only the instance itself. A pause or an unreachable upstream is reported as a
-// health condition while the instance stays ready.
+// health condition, but the instance stays ready.
 func TestReadyWhileRequestsFail(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -222,7 +222,8 @@ func TestControlReload(t *testing.T) {
 	more := p.Config
 	more.Routes += "\n  - {name: orders, path: /orders}"
 	p.Reconfigure(t, more)
-	// The file watcher may reload first, so don't check the result.
+	// The file watcher may have reloaded the file already, so don't check whether this call reports
+	// a change.
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/reload", ""), 200, "")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 	if s := harness.DecodeControl[struct{ Routes []harness.Object }](t, p.Call(t, "GET", "/api/status", ""), 200, ""); len(s.Routes) != 2 {

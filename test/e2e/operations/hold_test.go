@@ -9,7 +9,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// checkout derives keys from fingerprints, like the recipe in docs/legacy.md.
+// checkout is a route that derives keys from fingerprints, like the recipe in docs/legacy.md.
 const checkout = `
   - name: payments
     path: /pay
@@ -88,7 +88,8 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 				}
 				up.WantBodyExecutions(t, req.Body, 1)
 
-				// The window starts with that delivery, and later replays do not extend it.
+				// The deduplication window starts when the response is first delivered, which was
+				// the replay above. Later replays do not extend it.
 				harness.Eventually(t, "a deliberate repeat", func() bool { return p.Send(t, req).Get(harness.ReplayHeader) == "" })
 				up.WantBodyExecutions(t, req.Body, 2)
 			})
@@ -160,7 +161,7 @@ func TestWaiterDoesNotExecuteDuringPause(t *testing.T) {
 	up.SetHandler(harness.Created)
 	g.Open()
 	first.Wait(t).WantFresh(t, 429)
-	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2) // the waiter has released its claim
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2) // the waiter claimed the key and then released it because of the pause
 	up.WantBodyExecutions(t, req.Body, 1)
 
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
@@ -234,7 +235,7 @@ func TestHungUpstreamHitsDefaultConcurrencyLimit(t *testing.T) {
 		}
 		harness.Created(w, r)
 	})
-	// An unfinished upload does not count.
+	// An unfinished upload does not count toward the concurrency limit.
 	p.Open(t, harness.Request{Key: harness.NewKey(), Unframed: true, Header: []string{"Content-Length: 2"}, Body: "x"})
 	for range limit {
 		p.Open(t, harness.Request{Key: harness.NewKey()})
@@ -248,8 +249,8 @@ func TestHungUpstreamHitsDefaultConcurrencyLimit(t *testing.T) {
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
-// Each renewal restarts the hold time, so a request that ran for longer than
-// lease + ttl is still held after a crash.
+// Each lease renewal also extends the entry's lifetime in the store. The key therefore stays
+// blocked after a crash, even if the request had been running for longer than lease + ttl.
 func TestRenewalExtendsHold(t *testing.T) {
 	harness.ForEachPersistentStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)

@@ -57,8 +57,8 @@ func TestStalledLogReaderDoesNotBlock(t *testing.T) {
 	}
 }
 
-// Errors from net/http quote the malformed input, which may contain secrets, so only the start of
-// the message is logged.
+// Errors from net/http quote the malformed input, which may contain secrets. The proxy must
+// therefore log only the start of such an error message.
 func TestMalformedResponseIsNotLeaked(t *testing.T) {
 	t.Parallel()
 	const secret = "secret-0123456789"

@@ -56,7 +56,8 @@ func TestMetricsCountEveryOutcome(t *testing.T) {
 	})
 }
 
-// triggerAllOutcomes sends requests that produce each counted outcome, most of them once.
+// triggerAllOutcomes sends requests that produce every outcome that the metrics count. Most
+// outcomes occur exactly once.
 func triggerAllOutcomes(t *testing.T, p *harness.Proxy, up *harness.Upstream, g *harness.Gate) {
 	t.Helper()
 	account := []string{"X-Account: alice"}
@@ -225,7 +226,7 @@ func TestOverheadExcludesSlowClients(t *testing.T) {
 	for _, outcome := range []string{"executed", "replayed"} {
 		c := p.Dial(t)
 		c.Send(t, strings.TrimSuffix(string(req.Bytes()), req.Body))
-		time.Sleep(delay) // slow upload
+		time.Sleep(delay) // simulate a slow upload
 		uploaded := time.Now()
 		c.Send(t, req.Body)
 		res, err := c.Reader.ReadHead(req)
@@ -233,7 +234,7 @@ func TestOverheadExcludesSlowClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		latency := time.Since(uploaded)
-		time.Sleep(delay) // slow download
+		time.Sleep(delay) // simulate a slow download
 		if err := c.Reader.ReadBody(res); err != nil {
 			t.Fatal(err)
 		}

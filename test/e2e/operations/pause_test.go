@@ -39,8 +39,8 @@ func upstreamMain(addr string) {
 	})))
 }
 
-// parallelOnLinux marks a test as parallel, and skips it on other systems, because "idemproxy
-// pause" finds the proxy through a Linux abstract socket.
+// parallelOnLinux marks a test as parallel on Linux and skips it on other systems. "idemproxy
+// pause" finds the proxy through an abstract socket, which only Linux supports.
 func parallelOnLinux(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
@@ -114,8 +114,8 @@ func TestPauseDuringUpstreamRestart(t *testing.T) {
 	}
 }
 
-// A pause ends when the pause command dies. Until then, records are replayed and new requests wait.
-// Upgraded connections and SSE streams don't delay the start of a pause.
+// A pause ends when the "idemproxy pause" process dies. During the pause, records are replayed and
+// new requests wait. Upgraded connections and SSE streams don't delay the start of a pause.
 func TestPauseEndsWithItsCommand(t *testing.T) {
 	parallelOnLinux(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -160,8 +160,8 @@ func TestPauseEndsWithItsCommand(t *testing.T) {
 	}
 }
 
-// "idemproxy pause" exits with its command's exit code. It doesn't run the command while a request
-// is still in flight, even one whose client has disconnected.
+// "idemproxy pause" returns the exit code of the command that it runs. It doesn't run the command
+// while a request is still in flight, even if that request's client has disconnected.
 func TestPauseExitCodes(t *testing.T) {
 	parallelOnLinux(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -178,7 +178,7 @@ func TestPauseExitCodes(t *testing.T) {
 	up.SetHandler(harness.RawGated(g, harness.RawCreated))
 	conn := c.Open(t, req)
 	g.AwaitArrival(t)
-	conn.Close() // a request is not executed if its client disconnects before the claim
+	conn.Close() // disconnect only now: any earlier, and the request might not be executed
 	exit, stderr := pause("--for", "1s", "touch", ran)
 	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(stderr, "1 in-flight requests did not finish within 500ms") {
 		t.Errorf("got exit code %d, stat error %v; want a timeout without running the command: %s", exit, err, stderr)

@@ -39,7 +39,7 @@ func TestReload(t *testing.T) {
 
 	changed.Routes += "\n  - {name: orders, path: /orders}"
 	p.Reconfigure(t, changed)
-	p.Reload() // skips the debounce delay, although the file watcher may still win
+	p.Reload() // SIGHUP skips the debounce delay, but the file watcher may still reload first
 	p.AwaitReloads(t, "ok", 2)
 	p.AwaitLog(t, "configuration reloaded", "SIGHUP")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
@@ -52,8 +52,9 @@ func TestReload(t *testing.T) {
 	up.WantBodyExecutions(t, "x", 1)
 }
 
-// In a Kubernetes ConfigMap volume, the file is a symlink through ..data, and an update atomically
-// replaces the ..data symlink.
+// In a Kubernetes ConfigMap volume, the configuration file is a symlink into the "..data"
+// directory. That directory is itself a symlink, which Kubernetes replaces atomically on each
+// update.
 func TestReloadFromConfigMap(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -150,7 +151,7 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
 	check(p.ConfigFile+":1:", "invalid YAML")
 
-	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // looks like a truncated file
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // a file without routes may have been truncated
 	check("the new configuration has no routes")
 
 	harness.WriteFile(t, p.ConfigFile, "")
@@ -333,7 +334,7 @@ func TestRemovedControlTokenIsRevoked(t *testing.T) {
 		harness.Eventually(t, "status "+strconv.Itoa(status), func() bool { return c.Call(t, "GET", "/api/status", "").Status == status })
 	}
 	expect(401, os.Rename(file, file+".old"))
-	expect(200, os.Rename(file+".old", file)) // restores the original modification time
+	expect(200, os.Rename(file+".old", file)) // the file returns with its original modification time
 	expect(401, os.Truncate(file, 0))
 	c.AwaitLog(t, `"level":"error"`, "file reload failed", file)
 	c.AwaitMetrics(t, map[string]float64{"file_reload_failures_total": 2})

@@ -19,9 +19,9 @@ func runResolve(t *testing.T, p *harness.Proxy, flags ...string) string {
 	return string(out)
 }
 
-// The upstream drops the connection, and an operator looks up whether it acted. After "keys
-// resolve", a retry gets the response that the operator supplied, or is executed again if the key
-// was resolved as not executed.
+// The upstream drops the connection, so an operator has to decide whether the request was executed.
+// After "keys resolve", a retry gets the response that the operator supplied. If the operator
+// resolved the key as not executed, the retry is executed instead.
 func TestResolveCommand(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())

@@ -14,7 +14,7 @@ import (
 // requires. test/deploy/systemd runs the unit under a real systemd.
 func TestSystemdNotifications(t *testing.T) {
 	t.Parallel()
-	name := "@idemproxy-" + harness.NewKey() // an abstract socket, as some systemd versions use
+	name := "@idemproxy-" + harness.NewKey() // some systemd versions use an abstract socket like this one
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestSystemdNotifications(t *testing.T) {
 func TestFullSystemdSocketDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	name := &net.UnixAddr{Name: "@idemproxy-" + harness.NewKey(), Net: "unixgram"}
-	socket, err := net.ListenUnixgram("unixgram", name) // never read
+	socket, err := net.ListenUnixgram("unixgram", name) // the test never reads from this socket
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -155,8 +155,8 @@ func TestSpans(t *testing.T) {
 	})
 }
 
-// The client's sampling decision overrides sample_ratio, which applies only without a single valid
-// traceparent header.
+// The client's sampling decision overrides sample_ratio. The ratio applies only if the traceparent
+// header is missing, invalid or repeated.
 func TestTraceSampling(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -200,7 +200,7 @@ func TestTracingDisabled(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
-		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint}, // does not enable tracing
+		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint}, // this variable alone does not enable tracing
 	})
 	for _, headers := range [][]string{
 		nil,

@@ -78,8 +78,9 @@ func TestResponsesArePreservedByteForByte(t *testing.T) {
 	})
 }
 
-// checkFields checks that got has the header fields of the raw upstream response, with each field's
-// values in order. It ignores connection and framing fields, and a Date that the proxy added.
+// checkFields checks that the client's response has the header fields of the raw upstream response,
+// with each field's values in order. It ignores connection and framing fields, and a Date header
+// that the proxy added.
 func checkFields(t *testing.T, got *harness.Response, raw string) {
 	t.Helper()
 	sent, err := harness.NewResponseReader(strings.NewReader(raw)).ReadHead(harness.Request{})

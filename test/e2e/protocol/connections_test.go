@@ -31,12 +31,12 @@ func TestStrayUpstreamBytesAreDiscarded(t *testing.T) {
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	var clients sync.WaitGroup
-	for range 16 { // without the proxy's check, one request in a few hundred gets a stray response
+	for range 16 { // the race is rare: an unprotected proxy fails one request in a few hundred
 		c := p.Dial(t)
 		clients.Go(func() {
 			for i := range 250 {
 				req := harness.Request{Method: []string{"HEAD", "GET", "DELETE", "POST"}[i%4], Target: "/free"}
-				_ = c.SetDeadline(time.Now().Add(harness.Timeout)) // per request
+				_ = c.SetDeadline(time.Now().Add(harness.Timeout)) // give each request its own deadline
 				_, err := c.Write(req.Bytes())
 				if err != nil {
 					t.Errorf("%s: %v", req.Method, err)
@@ -113,7 +113,7 @@ func TestRequestsWaitForRestartingUpstream(t *testing.T) {
 }
 
 // If the upstream announces a keep-alive timeout, the proxy doesn't reuse a connection that is
-// about to reach it.
+// about to time out.
 func TestUpstreamKeepAliveTimeoutIsHonored(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
@@ -207,7 +207,7 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 func TestTruncationIsDetectedWithoutKeepAlive(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		if r.Header.Get("Connection") == "close" { // Jetty then stops chunking
+		if r.Header.Get("Connection") == "close" { // like Jetty, don't use chunked encoding if the connection will be closed
 			harness.Hijack("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhalf")(w, r)
 			return
 		}

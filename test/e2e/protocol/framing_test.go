@@ -129,7 +129,7 @@ func TestHopByHopHeadersAreStripped(t *testing.T) {
 		got := up.Last(t).Header
 		for _, name := range hops {
 			if name == "Te" && strings.Join(got[name], "") == "trailers" {
-				continue // added by the proxy
+				continue // the proxy adds "TE: trailers" itself
 			}
 			if len(got[name]) > 0 {
 				t.Errorf("%s %s: upstream got %s %q, want none", req.Method, req.Target, name, got[name])

@@ -72,7 +72,8 @@ func TestGRPCRetryPolicyRetriesInProgress(t *testing.T) {
 	t.Parallel()
 	service, addr := newShopServer(t)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + addr, Routes: grpcRoutes})
-	// Without pushback, this backoff would use up all attempts immediately.
+	// This backoff is so short that the client would use up all of its attempts immediately if the
+	// proxy sent no retry pushback.
 	conn, err := grpc.NewClient("passthrough:///"+p.Addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultServiceConfig(`{"methodConfig": [{"name": [{}], "retryPolicy": {"maxAttempts": 5, "initialBackoff": "0.0001s",
 			"maxBackoff": "0.0001s", "backoffMultiplier": 1, "retryableStatusCodes": ["UNAVAILABLE"]}}]}`))

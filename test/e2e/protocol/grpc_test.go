@@ -28,7 +28,7 @@ import (
 // bidirectional stream.
 type shopServer struct {
 	paid, counted    atomic.Int32
-	started, release chan struct{} // synchronize with a call whose argument is "slow"
+	started, release chan struct{} // a call with the argument "slow" signals started, then waits for release
 }
 
 //nolint:revive // grpc.MethodHandler dictates the parameter order
@@ -136,9 +136,9 @@ func TestGRPCUnaryCallIsReplayed(t *testing.T) {
 	}
 }
 
-// Canceling a call only stops the client from waiting, so a retry gets the response. A deadline is
-// propagated to the upstream and aborts the call there too. That call is not executed again: a
-// retry gets DeadlineExceeded or outcome_unknown. See docs/cookbook.md.
+// Canceling a call only stops the client from waiting, so a retry gets the response. In contrast, a
+// deadline is propagated to the upstream and aborts the call there too. An aborted call is not
+// executed again: a retry gets DeadlineExceeded or outcome_unknown. See docs/cookbook.md.
 func TestGRPCCancellationAndDeadline(t *testing.T) {
 	t.Parallel()
 	shop, addr := newShopServer(t)
@@ -255,7 +255,7 @@ func TestGRPCSurvivesConnectionRecycling(t *testing.T) {
 		}
 		return s.serve(again, grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 100 * time.Millisecond, MaxConnectionAgeGrace: harness.Timeout}))
 	}
-	const calls = 300 // per client
+	const calls = 300 // number of calls per client
 	var clients sync.WaitGroup
 	for range 8 {
 		conn := dialGRPC(t, p)

@@ -134,9 +134,11 @@ func TestUpgradedConnectionSurvivesDrain(t *testing.T) {
 	p.AwaitExit()
 }
 
-// The body and response timeouts don't apply to unguarded requests, which outlast guarded requests
-// that started later. Many clients run concurrently to expose a race in net/http, which may close
-// the upstream connection if the response starts just as the end of the request body is forwarded.
+// The body and response timeouts don't apply to unguarded requests: they keep running after guarded
+// requests that started later have timed out.
+//
+// Many clients run concurrently to expose a race in net/http. It may close the upstream connection
+// if the response starts just as the end of the request body is forwarded.
 func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -170,8 +172,8 @@ func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	up.WantExecutions(t, clients+1)
 }
 
-// The body timeout also doesn't apply to the rest of an unguarded form after the proxy has searched
-// its beginning for route parameters.
+// The proxy reads the beginning of a form to look for route parameters. If the request turns out to
+// be unguarded, the body timeout doesn't apply to the rest of the form.
 func TestUnguardedFormsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

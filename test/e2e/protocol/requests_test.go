@@ -82,7 +82,8 @@ func TestExpectContinue(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// A request target in absolute form is guarded like its origin form (RFC 9112, section 3.2).
+// A request whose target is an absolute URL is guarded like a request with only the path (RFC 9112,
+// section 3.2).
 func TestAbsoluteFormTarget(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)

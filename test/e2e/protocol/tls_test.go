@@ -129,7 +129,8 @@ func TestTLSCertificateRenewal(t *testing.T) {
 	harness.Eventually(t, "serving the renewed certificate", func() bool { return serves(partial, p, "second") })
 }
 
-// newMTLSUpstream starts an HTTPS upstream that requires a client certificate issued by a.
+// newMTLSUpstream starts an HTTPS upstream that requires a client certificate issued by the given
+// CA.
 func newMTLSUpstream(t *testing.T, a *harness.CA, name string) *harness.Upstream {
 	t.Helper()
 	l := harness.Listen(t)

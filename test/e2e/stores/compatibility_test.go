@@ -76,16 +76,16 @@ func postgresSnapshot(t *testing.T) snapshot {
 	}
 }
 
-// releasedResponses maps keys to response bodies: one is stored as is, one compressed, and one in
-// multiple parts.
+// releasedResponses maps keys to response bodies. The sizes are chosen so that one body is stored
+// as is, one is compressed, and one is split into parts.
 var releasedResponses = map[string]string{"small": "paid", "middle": strings.Repeat("paid", 1000), "large": strings.Repeat("paid", 300_000)}
 
 func releasedRequest(key string) harness.Request {
 	return harness.Request{Target: "/pay?b=2&a=1", Key: key, Body: key, Header: []string{"X-Account: acme", "Authorization: Bearer 1"}}
 }
 
-// withEachEncoding calls use with a proxy that doesn't encrypt, and then with one that does. The
-// two use different scopes, so their keys don't collide.
+// withEachEncoding runs the callback twice: first with a proxy that doesn't encrypt records, and
+// then with one that does. The proxies use different scopes, so their keys don't collide.
 func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(*harness.Proxy)) {
 	t.Helper()
 	for _, more := range []string{"", ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"} {

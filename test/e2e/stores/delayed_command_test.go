@@ -11,8 +11,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// These tests deliver a command to Redis long after the proxy has timed out on it, as a network or
-// a Redis proxy can.
+// These tests deliver a command to Redis long after idemproxy has stopped waiting for the reply. A
+// network or a Redis proxy can cause such a delay.
 
 // Regular expressions that match the proxy's commands on the wire.
 const (

@@ -54,8 +54,8 @@ func TestClaimWaitsForRedisReplica(t *testing.T) {
 }
 
 // TestReplicatedClaimSurvivesFailover verifies that a claim acknowledged by a replica survives that
-// replica's promotion. The record can be lost if the proxy dies too. The outcome is then unknown,
-// and the request is still not executed again.
+// replica's promotion. The recorded response can be lost if the proxy dies along with the master.
+// The outcome is then unknown, so the request is still not executed again.
 func TestReplicatedClaimSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)

@@ -138,8 +138,8 @@ func TestStoreServerIsPaused(t *testing.T) {
 	})
 }
 
-// TestPostgresFailover fails over to a synchronous standby, which rejects writes until it is
-// promoted and then has every claim and record.
+// TestPostgresFailover fails over to a synchronous standby. The standby rejects writes until it is
+// promoted. After the promotion, it must have every claim and record.
 func TestPostgresFailover(t *testing.T) {
 	t.Parallel()
 	primary := testenv.StartPostgres(t)

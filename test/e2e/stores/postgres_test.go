@@ -15,11 +15,11 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// A laggyRelay is a TCP relay that delays each new connection. It can also blackhole the existing
-// connections, which then stay open but carry no data, while new ones work.
+// A laggyRelay is a TCP relay that delays each new connection. It can also blackhole its existing
+// connections, so that they stay open but carry no data. New connections still work.
 type laggyRelay struct {
 	addr        string
-	count, lost atomic.Int64 // connections are numbered from 1; those up to lost are blackholed
+	count, lost atomic.Int64 // connections are numbered from 1; a connection is blackholed if its number is <= lost
 }
 
 func newLaggyRelay(t *testing.T, target string, delay time.Duration) *laggyRelay {

@@ -39,7 +39,7 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
-// corruptRecord applies damage to the only record in s.
+// corruptRecord rewrites the only record in s with the "damage" function.
 func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]byte) []byte) {
 	t.Helper()
 	switch s.Kind {
@@ -80,7 +80,8 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 	}
 }
 
-// A response is replayed regardless of its size, its first bytes and the store's encoding.
+// A response is replayed unchanged with every store encoding and body size. This includes bodies
+// that start with "IDZ1" or "IDE1", the markers of compressed and encrypted records.
 func TestEnvelopeRoundTrip(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string]string{
@@ -105,8 +106,9 @@ func TestEnvelopeRoundTrip(t *testing.T) {
 }
 
 // TestForgedResponsesAreNotReplayed simulates an attacker who can write to the store but has no
-// encryption key. A record that is unencrypted or copied from another key is neither replayed nor
-// treated as a free key. accept_plain permits unencrypted records during a migration.
+// encryption key. A record that is unencrypted, or copied from another idempotency key, must be
+// neither replayed nor treated as a free key. The accept_plain setting permits unencrypted records
+// during a migration.
 func TestForgedResponsesAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)

@@ -68,9 +68,9 @@ func TestRedisSlowToConnect(t *testing.T) {
 	}
 }
 
-// TestRedisClusterBehindOneAddress configures only one address of a Redis Cluster, as managed
-// services provide. Keys in every slot must work, and the proxy must report an outage if any master
-// is down.
+// TestRedisClusterBehindOneAddress configures a single address for a Redis Cluster, which is all
+// that managed services provide. Keys in every slot must work, and the proxy must report an outage
+// if any master is down.
 func TestRedisClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	const slots = 16384

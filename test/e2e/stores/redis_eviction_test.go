@@ -9,8 +9,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// TestEvictingRedisAppearsAfterStartup verifies that not even the first request relies on a server
-// whose eviction policy has not been checked.
+// TestEvictingRedisAppearsAfterStartup covers a Redis server that starts or restarts with eviction
+// enabled while the proxy is running. The proxy must check the eviction policy before it uses the
+// server for any request.
 func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 	t.Parallel()
 	for name, downAtStartup := range map[string]bool{"started late": true, "restarted": false} {
@@ -80,7 +81,7 @@ func TestNoevictionAddsNoRoundTrip(t *testing.T) {
 	server := testenv.StartRedis(t)
 	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
 	client := server.Client()
-	harness.Eventually(t, "claims run without an INFO command", func() bool { // repeats if a periodic check interferes
+	harness.Eventually(t, "claims run without an INFO command", func() bool { // retry, because the periodic health check also runs INFO
 		server.Do("config", "resetstat")
 		for range 5 {
 			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)

@@ -15,8 +15,8 @@ import (
 // These tests simulate Redis-compatible servers and proxies whose replies differ from those of
 // Redis.
 
-// startRewritingRelay starts a TCP relay to Redis and returns its address. It passes each reply,
-// along with the preceding request, through change.
+// startRewritingRelay starts a TCP relay to Redis and returns its address. The relay rewrites each
+// reply with the "change" function, which also receives the preceding request.
 func startRewritingRelay(t *testing.T, redis string, change func(request, reply []byte) []byte) string {
 	t.Helper()
 	l := harness.Listen(t)
@@ -43,8 +43,8 @@ func startRewritingRelay(t *testing.T, redis string, change func(request, reply 
 	return l.Addr().String()
 }
 
-// relayChunks calls to with each chunk read from the connection, until a read or the callback
-// fails.
+// relayChunks passes each chunk that it reads from the connection to the callback, until a read or
+// the callback fails.
 func relayChunks(from net.Conn, to func([]byte) error) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -79,8 +79,9 @@ func TestErrorFromRedisProxyRollsBackClaim(t *testing.T) {
 	}
 }
 
-// replaceInReplies returns a function that replaces old with replacement in replies, such as the
-// output of INFO. The strings must have the same length to preserve the RESP framing.
+// replaceInReplies returns a function that replaces one string with another in Redis replies (for
+// example, in the output of INFO). The strings must have the same length to preserve the RESP
+// framing.
 func replaceInReplies(t *testing.T, old, replacement string) func(request, reply []byte) []byte {
 	t.Helper()
 	if len(old) != len(replacement) {
@@ -90,8 +91,8 @@ func replaceInReplies(t *testing.T, old, replacement string) func(request, reply
 }
 
 // TestEvictionWithHiddenPolicy simulates Redis Cloud, which evicts by default but doesn't report
-// its policy. An evicted key is executed again, but the proxy reports the eviction and, with
-// require_noeviction, rejects new keys.
+// its policy. A request whose key was evicted is executed again, but the proxy reports the
+// eviction. With require_noeviction, it also rejects new keys.
 func TestEvictionWithHiddenPolicy(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-lru")
@@ -122,7 +123,7 @@ func TestEvictionWithHiddenPolicy(t *testing.T) {
 }
 
 // TestActiveReplicaFailsStartup verifies that the proxy won't use a KeyDB active replica, because
-// two of them can accept the same key concurrently.
+// two active replicas can each accept a claim for the same key.
 func TestActiveReplicaFailsStartup(t *testing.T) {
 	t.Parallel()
 	addr := startRewritingRelay(t, testenv.StartRedis(t).Addr(), replaceInReplies(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))

@@ -31,10 +31,12 @@ const (
   - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
 )
 
-// twoHalves returns a handler that sends half of a large response, waits at the gate for that
-// execution, if any, and sends the rest. The request body is the Content-Type, with optional
-// prefixes: "broken " aborts the response after the gate, and "nearly " holds back only lastBytes
-// bytes.
+// twoHalves returns a handler that sends a large response in two halves. In between, the nth
+// execution waits for the nth gate, if there is one.
+//
+// The request body specifies the response's Content-Type and may have prefixes. With "broken ", the
+// handler aborts the response after the gate. With "nearly ", it holds back only lastBytes bytes
+// instead of half.
 func twoHalves(size int, gates ...*harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		contentType, breaks := strings.CutPrefix(string(r.Body), "broken ")
@@ -59,8 +61,8 @@ func twoHalves(size int, gates ...*harness.Gate) harness.Handler {
 	}
 }
 
-// beginResponse sends req and waits for the first bytes of the response. The returned body still
-// includes those bytes.
+// beginResponse sends req and waits until the response body starts to arrive. The caller can still
+// read the body from its beginning.
 func beginResponse(t *testing.T, p *harness.Proxy, client *http.Client, req harness.Request) *http.Response {
 	t.Helper()
 	res := p.Post(t.Context(), t, client, req)
@@ -75,7 +77,8 @@ func beginResponse(t *testing.T, p *harness.Proxy, client *http.Client, req harn
 	return res
 }
 
-// wantTruncated checks that res delivers a prefix of whole and then fails.
+// wantTruncated checks that reading the body of res yields only the beginning of the expected
+// bytes, followed by an error.
 func wantTruncated(t *testing.T, res *http.Response, whole []byte) {
 	t.Helper()
 	if got, err := io.ReadAll(res.Body); err == nil || !bytes.HasPrefix(whole, got) {
@@ -136,9 +139,9 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 	})
 }
 
-// TestStoreFailsMidResponse verifies that the client receives the whole response, after at most one
-// pause, if the store fails during recording. A retry gets a replay if the store recovers in time,
-// and otherwise a rejection that explains why.
+// TestStoreFailsMidResponse makes the store fail while a response is being recorded. The client
+// must receive the whole response, with at most one pause. A retry gets a replay if the store
+// recovers in time. Otherwise, it gets a rejection that explains why the response was not stored.
 func TestStoreFailsMidResponse(t *testing.T) {
 	const size, shortTimeout = 2_500_000, 5 * time.Second
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
@@ -146,7 +149,7 @@ func TestStoreFailsMidResponse(t *testing.T) {
 			name, body        string
 			timeout           time.Duration // store.timeout
 			stop, restore     func()
-			stopAt, restoreAt int  // number of bytes that the client has read
+			stopAt, restoreAt int  // call stop and restore after the client has read this many bytes
 			replays           bool // whether a retry gets a replay rather than a rejection
 		}{
 			{"recovers in time", download, harness.Timeout, srv.Pause, srv.Resume, size / 2, size/2 + 100_000, true},

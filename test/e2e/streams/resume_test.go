@@ -97,8 +97,9 @@ func TestLastByteIsSentAfterRecording(t *testing.T) {
 	})
 }
 
-// TestFollowersJoinStream verifies that retries that reach another instance in the middle of a
-// stream get the earlier events immediately, and the rest along with the first client.
+// TestFollowersJoinStream sends retries to another instance in the middle of a stream. They must
+// get the earlier events immediately, and the remaining events at the same time as the first
+// client.
 func TestFollowersJoinStream(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)

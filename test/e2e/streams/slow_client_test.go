@@ -27,7 +27,7 @@ func wantBody(t *testing.T, res *http.Response, want []byte) {
 }
 
 func TestStalledClientDoesNotStallRecording(t *testing.T) {
-	t.Run("alone", testStalledClient) // CPU-heavy, so only its subtests run in parallel
+	t.Run("alone", testStalledClient) // this test is CPU-heavy, so it must not run in parallel with other tests
 }
 
 func testStalledClient(t *testing.T) {
@@ -55,7 +55,7 @@ func testStalledClient(t *testing.T) {
 }
 
 func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
-	const size = 40*240<<10 + 200_000 // 40 full parts and a final one
+	const size = 40*240<<10 + 200_000 // the store splits this into 40 full parts of 240 KiB and a shorter one
 	for name, c := range map[string]struct {
 		storeBytes   int
 		limit, cause string
@@ -90,7 +90,7 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 }
 
 func TestSlowClientSurvivesStoreOutage(t *testing.T) {
-	t.Run("alone", testSlowClientInOutage) // CPU-heavy, so only its subtests run in parallel
+	t.Run("alone", testSlowClientInOutage) // this test is CPU-heavy, so it must not run in parallel with other tests
 }
 
 func testSlowClientInOutage(t *testing.T) {
@@ -135,7 +135,7 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	const reads = `idemproxy_store_duration_seconds_count{op="get"}`
 	client, event := harness.HTTPClients(t)["HTTP/1.1"], make([]byte, size)
 	var req harness.Request
-	harness.Eventually(t, "a delivery without store reads", func() bool { // polling the audit log counts as a read too
+	harness.Eventually(t, "a delivery without store reads", func() bool { // retry, because polling the audit log also counts as a store read
 		before := p.Metric(t, reads)
 		req = harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
 		res := p.PostKey(t.Context(), t, client, req.Key, req.Body)

@@ -9,9 +9,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestAbortedStreamIsUnknownOutcome verifies that the proxy aborts an idle stream after its client
-// has disconnected and marks the outcome unknown, whether or not the stream is still being
-// recorded.
+// TestAbortedStreamIsUnknownOutcome verifies that once the client has disconnected, the proxy
+// aborts an idle stream and marks the outcome unknown. This must happen whether or not the stream
+// is still being recorded.
 func TestAbortedStreamIsUnknownOutcome(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.TwoEvents(stream, harness.NewGate(t)))
@@ -51,7 +51,7 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 	t.Parallel()
 	for protocol, client := range harness.HTTPClients(t) {
 		for _, respond := range []func(*harness.Gate) harness.Handler{
-			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) }, // also has an announced trailer
+			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) }, // this response also declares a trailer
 			func(g *harness.Gate) harness.Handler { return twoHalves(size, g) },
 		} {
 			g, key := harness.NewGate(t), harness.NewKey()
@@ -74,8 +74,9 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 	}
 }
 
-// TestUnstoredResponseHoldsKeyUntilItEnds covers a response larger than max_response_body, whose
-// claim is completed early. The key must not expire while the upstream is still sending.
+// TestUnstoredResponseHoldsKeyUntilItEnds covers a response larger than max_response_body. The
+// proxy marks it as not stored as soon as it exceeds the limit, but the key must not expire while
+// the upstream is still sending.
 func TestUnstoredResponseHoldsKeyUntilItEnds(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
