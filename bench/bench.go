@@ -40,10 +40,10 @@ type bench struct {
 
 // prepare starts the upstream and the subjects, and fills the stores.
 func (b *bench) prepare(ctx context.Context) (err error) {
-	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil { // on disk; /tmp may be a tmpfs
+	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
 		return fmt.Errorf("create temporary directory: %w", err)
 	}
-	if err := os.Chmod(b.dir, 0o711); err != nil { // PostgreSQL runs as another user
+	if err := os.Chmod(b.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
 		return err
 	}
 	if b.self, err = os.Executable(); err != nil {
@@ -119,7 +119,7 @@ func (b *bench) allocate(name string) (dir, addr string, err error) {
 	return dir, testenv.FreeAddr(), nil
 }
 
-// track registers a successfully started process for cleanup, and returns err.
+// track registers p for cleanup if err is nil. It returns err unchanged.
 func (b *bench) track(p *process, err error) error {
 	if err == nil {
 		b.processes = append(b.processes, p)
@@ -146,10 +146,10 @@ func build(ctx context.Context, dir string) (string, error) {
 	return program, nil
 }
 
-// busy samples the machine's CPU utilization for one second, from 0 to 1. Call it while the
-// subjects are idle, so that it measures only background load.
+// busy measures the machine's CPU utilization for one second and returns it as a fraction from 0 to
+// 1. Call it while the subjects are idle, so that it measures only background load.
 func busy() float64 {
-	const second = 100 // USER_HZ
+	const second = 100 // clock ticks per second (USER_HZ)
 	before := idle()
 	time.Sleep(time.Second)
 	return max(0, 1-(idle()-before)/float64(second*runtime.NumCPU()))

@@ -78,9 +78,9 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	const warmUp, n = 1000, 8000 // the counter is inexact: with n = 2,000, it was off by three per request
+	const warmUp, n = 1000, 8000 // n is large because the counter is inexact: 2,000 requests gave an error of three per request
 	before := 0.0
-	for i := range warmUp + n { // the warm-up fills the pools
+	for i := range warmUp + n { // the warm-up requests fill the proxy's pools and are not counted
 		if i == warmUp {
 			before = mallocs(t, s)
 		}
@@ -111,7 +111,7 @@ func mallocs(t *testing.T, s *subject) float64 {
 	return n
 }
 
-// TestReadme checks that the README's rows also appear in docs/performance.md.
+// TestReadme checks that every benchmark result in the README also appears in docs/performance.md.
 func TestReadme(t *testing.T) {
 	short, long := generated(t, readme), generated(t, page)
 	if strings.Count(short, "\n| idemproxy") != 5 {

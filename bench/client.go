@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// keyLength is the length of every idempotency key. It matches a UUID.
+// keyLength is the length of every idempotency key, which is the same as the length of a UUID.
 const keyLength = 36
 
 // A client sends sequential requests over one connection. It writes prebuilt bytes and parses only
@@ -21,7 +21,7 @@ type client struct {
 	reader *bufio.Reader
 
 	request []byte
-	key     []byte // the slice of request that holds the key
+	key     []byte // subslice of the request field that holds the idempotency key
 	prefix  string // key prefix, unique across clients and runs
 	next    int    // sequence number of the next key
 
@@ -56,7 +56,7 @@ func (c *client) connect(addr string, deadline time.Time) error {
 
 func (c *client) close() {
 	if c.conn != nil {
-		_ = c.conn.Close() // all responses were read
+		_ = c.conn.Close() // no responses are pending, so the error doesn't matter
 	}
 }
 

@@ -68,8 +68,8 @@ func formatDuration(seconds float64) string {
 	return fmt.Sprintf("%.1f ms", seconds*1e3)
 }
 
-// p99 returns the 99th percentile latency in seconds. It pools all rounds, so that GC pauses count
-// even if they occur in only a few.
+// p99 returns the 99th percentile latency in seconds. It combines the latencies of all rounds, so
+// that GC pauses count even if they occur in only a few rounds.
 func (f *samples) p99() float64 {
 	slices.Sort(f.latencies)
 	return f.latencies[len(f.latencies)*99/100].Seconds()

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// rampTime is the unmeasured warm-up at the start of each round. It reopens upstream connections
-// that were closed while the subject was idle.
+// rampTime is the duration of the unmeasured warm-up at the start of each round. The warm-up
+// reopens upstream connections that were closed while the subject was idle.
 const rampTime = 300 * time.Millisecond
 
 // samples holds a subject's throughput and CPU time for each round, and the latency of every
@@ -24,7 +24,8 @@ type samples struct {
 	latencies []time.Duration
 }
 
-// runRound measures new requests for d and then, if retries is set, retries for d.
+// runRound measures requests with new keys for the duration d. If the retries argument is true, it
+// then measures retries for the same duration.
 func (s *subject) runRound(ctx context.Context, upstream string, d time.Duration, retries bool) error {
 	defer func() {
 		for _, c := range s.clients {
@@ -98,7 +99,7 @@ func (s *subject) measure(ctx context.Context, d time.Duration, send func(*clien
 	return n, nil
 }
 
-// each calls do concurrently for every client.
+// each calls the function do for every client concurrently, and returns the first error.
 func (s *subject) each(do func(*client) error) error {
 	errs := make([]error, len(s.clients))
 	var group sync.WaitGroup

@@ -1,10 +1,11 @@
 // Command bench compares idemproxy with other reverse proxies in front of the same upstream. With
-// -write, it updates docs/performance.md, its chart and the table in README.md. docs/performance.md
-// describes the method.
+// -write, it updates docs/performance.md, that page's chart and the table in README.md. See
+// docs/performance.md for the methodology.
 //
-// It builds the real binary and treats it as a black box. Each round also verifies status codes,
-// replay headers, bodies and the number of upstream executions, and any mismatch aborts the run. It
-// requires Linux, because it reads CPU time and memory usage from /proc.
+// The benchmark builds the real binary and treats it as a black box. Each round also verifies
+// status codes, replay headers, bodies and the number of upstream executions, and any mismatch
+// aborts the run. The benchmark requires Linux, because it reads CPU time and memory usage from
+// /proc.
 package main
 
 import (
@@ -41,7 +42,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if b.write { // check the markers now, rather than after a six-minute run
+	if b.write { // fail now if the documents lack their markers, not after a six-minute run
 		_, _, err1 := around(page)
 		_, _, err2 := around(readme)
 		if err := errors.Join(err1, err2); err != nil {

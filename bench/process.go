@@ -25,10 +25,11 @@ type process struct {
 	done chan struct{}
 
 	ready time.Duration // startup time, until the first successful readiness check
-	pids  []int         // the process and its children
+	pids  []int         // PIDs of the process and its children
 }
 
-// start starts a command and waits until serves returns nil. The output goes to a log file in dir.
+// start starts a command and waits until the readiness check "serves" returns nil. The command's
+// output goes to a log file in dir.
 func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serves func() error, command ...string) (*process, error) {
 	p := &process{name: filepath.Base(dir), addr: addr, log: filepath.Join(dir, "log"), done: make(chan struct{})}
 	log, err := os.Create(p.log)
@@ -73,14 +74,14 @@ func listens(addr string) func() error {
 
 // withLog wraps err with the process's name and its last log lines.
 func (p *process) withLog(err error) error {
-	text, _ := os.ReadFile(p.log) // the log is optional
+	text, _ := os.ReadFile(p.log) // an unreadable log only makes the error less detailed
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	return fmt.Errorf("%s: %w; last log lines:\n%s", p.name, err, strings.Join(lines[max(0, len(lines)-10):], "\n"))
 }
 
 // stop interrupts the process and waits for it to exit, killing it after 10 seconds.
 func (p *process) stop() {
-	_ = p.cmd.Process.Signal(syscall.SIGINT) // PostgreSQL waits for its clients after SIGTERM
+	_ = p.cmd.Process.Signal(syscall.SIGINT) // not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
 	select {
 	case <-p.done:
 	case <-time.After(10 * time.Second):

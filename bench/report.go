@@ -20,7 +20,8 @@ const (
 	readme = "README.md"
 )
 
-// In page and readme, -write replaces only the text between these markers.
+// The -write flag replaces only the text between these markers in docs/performance.md and
+// README.md.
 const (
 	begin = "<!-- make bench writes what follows -->\n"
 	end   = "<!-- until here -->\n"
@@ -62,8 +63,8 @@ func (f *samples) cells(bare *samples) string {
 		formatDuration(f.p99()), p99Ratio(f, bare), formatDuration(median(f.cpu)), cpuRatio(f, bare))
 }
 
-// losses lists the results in which idemproxy is worse than another proxy by more than 5%, the
-// margin for noise.
+// losses lists the results in which idemproxy is more than 5% worse than another proxy. Smaller
+// differences are treated as noise.
 func (b *bench) losses() string {
 	type entry struct {
 		title string

@@ -14,20 +14,21 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Request paths, of equal length. idemproxy has a rule only for guarded.
+// The request paths have the same length, so that the results are comparable. idemproxy has a route
+// only for the guarded path.
 const (
 	guarded = "/api/payments"
 	plain   = "/api/invoices"
 )
 
-// A subject is a proxy configuration under test, and one row of the results. Each runs in its own
-// process, so that none benefits from another's heap.
+// A subject is a proxy configuration under test, and corresponds to one row of the results. Each
+// subject runs in its own process, so that no subject benefits from another's heap.
 type subject struct {
 	name    string // name for the -only flag
 	title   string // label in the results
 	command string // command line; empty for idemproxy
-	file    string // configuration file in proxies; defaults to idemproxy.yaml
-	path    string // request path; defaults to plain
+	file    string // configuration file in the proxies directory; defaults to idemproxy.yaml
+	path    string // request path; defaults to the unguarded path
 	store   string // idemproxy's store settings; defaults to memory
 	server  func(ctx context.Context, dir, addr string) (*process, error)
 	preload int // number of records to preload
@@ -36,7 +37,7 @@ type subject struct {
 	admin   string  // idemproxy's admin address, which serves metrics
 	idle    float64 // resident memory before the first round, in MiB
 	clients []*client
-	first   samples // requests that the upstream executes
+	first   samples // measurements of first requests, which the upstream executes
 	retry   samples
 }
 
@@ -85,7 +86,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 		return err
 	}
 	s.admin = testenv.FreeAddr()
-	ttl := "60s" // short, because no real upstream sustains this rate of new keys for a day
+	ttl := "60s" // keeps the store small; no real upstream would sustain this rate of new keys for a day
 	if s.preload > 0 {
 		ttl = "1h"
 	}

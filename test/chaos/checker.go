@@ -12,12 +12,13 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// An execution is a line of the upstream's log.
+// An execution is one line of the upstream's log. It describes a request that the upstream
+// received.
 type execution struct {
 	key, attempt int
 	hop          int
 	at           int64
-	delay        time.Duration // from at until the response begins
+	delay        time.Duration // time from the request's arrival until the response begins
 	digest       uint64
 	stage        string
 }
@@ -59,7 +60,7 @@ type result struct {
 	saved                          int // number of histories saved
 }
 
-// check checks the history of every key, and saves a sample of those that fail the run.
+// check verifies the history of every key, and saves a sample of the histories that fail the run.
 func (r *run) check(c *clients, events []event) (*result, error) {
 	log, err := readLog(r.executionLog())
 	if err != nil {
@@ -128,7 +129,7 @@ func (v *result) add(key int, h *history) error {
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	err := os.WriteFile(name+".txt", text, 0o600)
 	if h.fingerprint {
-		return err // the model has no expiry
+		return err // skip the visualization, because the model doesn't support keys that expire
 	}
 	for i, hop := range h.hops() {
 		_, info := porcupine.CheckOperationsVerbose(model(), hop.operations(), time.Minute)
@@ -164,12 +165,12 @@ func (v *result) String() string {
 		v.name, v.keyCount, v.rejected, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
 }
 
-// err returns the reason why the run failed, or nil.
+// err returns the reason why the run failed, or nil if it passed.
 func (v *result) err() (err error) {
 	if v.rejected == v.keyCount || v.faultCount == 0 {
 		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
 	}
-	const enoughKeys = 1000 // with fewer, the faults may have hit every key of one kind
+	const enoughKeys = 1000 // in a smaller run, faults may have hit every redirect chain or fingerprint key
 	if v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
 		err = errors.New("no redirect chain completed, or no fingerprint key expired")
 	}

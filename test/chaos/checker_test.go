@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// `make chaos-selftest` takes minutes. This test quickly detects source changes that break a
-// mutant.
+// TestMutantsApplyToSource detects source changes that break a mutant. It is much faster than `make
+// chaos-selftest`, which takes minutes.
 func TestMutantsApplyToSource(t *testing.T) {
 	t.Chdir("../..")
 	var found [anomalyCount]bool
@@ -23,7 +23,8 @@ func TestMutantsApplyToSource(t *testing.T) {
 	}
 }
 
-// A missing table row should fail here, and not after an hour of `make soak`.
+// If a table in the documentation has no row for a store, this test fails immediately. Otherwise
+// the problem would appear only at the end of an hour-long `make soak`.
 func TestDocsHaveRowsForEachStore(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {
@@ -48,7 +49,7 @@ func TestAnomalies(t *testing.T) {
 		timeout     = attempt{status: 504, code: "upstream_timeout"}
 	)
 	for name, c := range map[string]struct {
-		attempts []attempt // sequential
+		attempts []attempt // the attempts run one after another
 		executed []int     // indexes of the executed attempts
 		faults   []effect  // faults that span all attempts
 		want     []anomaly

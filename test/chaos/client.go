@@ -25,7 +25,7 @@ type attempt struct {
 	hop        int // position in the redirect chain; 0 for the original request
 	number     int
 	instance   int
-	otherBody  bool // the body differs from the key's first request
+	otherBody  bool // the body differs from that of the key's first request
 	slow       bool // the upstream responds only after the client has disconnected
 	begin, end int64
 	unsent     bool   // the connection was refused
@@ -102,7 +102,7 @@ func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 			c.retry(ctx, key, rng)
 			continue
 		}
-		var both sync.WaitGroup // a double click
+		var both sync.WaitGroup // simulate a double click with two concurrent requests
 		for range 2 {
 			rng := rand.New(rand.NewPCG(rng.Uint64(), 0))
 			both.Go(func() { c.retry(ctx, key, rng) })
@@ -111,8 +111,9 @@ func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// retry behaves like an SDK: it follows redirects and gives up after a few tries. Some clients retry
-// although they have a response, and some then reuse the key for a different request.
+// retry sends the operation for a key as an SDK would: it follows redirects and gives up after a
+// few tries. Occasionally it retries even after getting a response, and some of those retries reuse
+// the key for a different request.
 func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
 	send := func(a attempt) attempt {
@@ -130,7 +131,7 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 		a := send(first)
 		for a.redirected() && a.hop < op.redirects {
 			if a.status == http.StatusPermanentRedirect && a.hop == first.hop {
-				first.hop++ // the client caches a 308
+				first.hop++ // clients cache a 308, so retries start at the next hop
 			}
 			a = send(attempt{key: key, hop: a.hop + 1})
 		}
@@ -160,7 +161,8 @@ func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	return a
 }
 
-// request builds the HTTP request of an attempt. Two accounts send the same requests with the same Idempotency-Key.
+// request builds the HTTP request for an attempt. To test that keys are scoped, two accounts send
+// identical requests with the same Idempotency-Key.
 func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 	shared, account := a.key/2, a.key%2
 	op := c.operation(a.key)

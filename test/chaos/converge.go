@@ -12,8 +12,8 @@ const (
 	// ended. It must exceed the response timeout, the lease, and the interval between attempts to
 	// roll back a claim.
 	convergeTimeout = time.Minute
-	// convergeAttempts is the number of attempts allowed after the timeout, when a key may only
-	// just be executing for the first time.
+	// convergeAttempts is the number of attempts allowed after convergeTimeout has elapsed. They
+	// are needed because a key's first execution may have only just started.
 	convergeAttempts = 20
 	convergeClients  = 64
 )
@@ -36,8 +36,9 @@ func (c *clients) convergeAll(ctx context.Context, events []event) {
 	_ = all.Wait()
 }
 
-// converge retries a hop until it gets a replay or a permanent rejection, and returns the last
-// attempt. It can't see the executions, so the checker may still find an anomaly.
+// converge retries one hop until the response is a replay or a permanent rejection, and returns the
+// last attempt. It has no access to the upstream's log, so the checker may still find an anomaly
+// later.
 func (c *clients) converge(ctx context.Context, key, hop int, events []event, deadline time.Time) (a attempt) {
 	expires := c.operation(key).fingerprint
 	for overdue := 0; ctx.Err() == nil && overdue < convergeAttempts; {

@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// A fault breaks a component, waits, and repairs it. It may ignore the instance that it is given.
+// A fault breaks a component, waits, and then repairs the component. Its "do" function receives a
+// random instance, which some faults ignore.
 type fault struct {
 	name   string
 	effect effect
 	do     func(ctx context.Context, p *instance, rng *rand.Rand) error
 }
 
-// An effect describes how a fault can prevent a response from being recorded. The checker tolerates
-// the consequences.
+// An effect describes how a fault can prevent a response from being recorded. The checker uses it
+// to decide which missing records are acceptable.
 type effect int
 
 const (
@@ -109,7 +110,8 @@ func (r *run) upstreamFaults() []fault {
 		}})
 }
 
-// restartUpstream stops the upstream with end and restarts it. Connections are refused in between.
+// restartUpstream stops the upstream by calling the "end" function, and then starts it again.
+// Connections to the upstream are refused in the meantime.
 func (r *run) restartUpstream(end func() error) error {
 	for _, p := range r.instances {
 		p.upstream.Refuse()
@@ -146,7 +148,7 @@ func (n network) faults() []fault {
 	}
 }
 
-// fault returns a fault that impairs the network for d on average.
+// fault returns a fault that impairs the network for a random duration that averages d.
 func (n network) fault(name string, d time.Duration, choose func(*rand.Rand) impairment) fault {
 	return fault{n.to + ": " + name, n.effect, func(ctx context.Context, p *instance, rng *rand.Rand) error {
 		s, bad := n.shim(p, rng), choose(rng)

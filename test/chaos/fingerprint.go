@@ -15,8 +15,9 @@ const (
 	clockMargin = 50 * time.Millisecond
 )
 
-// checkFingerprint is check for a key derived from a fingerprint. Such a key expires during the run,
-// so it may execute again, but only after the protection of the previous execution has ended.
+// checkFingerprint is the variant of history.check for a key that is derived from a fingerprint.
+// Such a key expires during the run and may then be executed again, but only after the previous
+// execution's protection has ended.
 func (h *history) checkFingerprint() (found [anomalyCount]bool) {
 	for i := 1; i < len(h.executions); i++ {
 		if h.executions[i].at+int64(clockMargin) < h.protectedUntil(h.executions[i-1]) {
@@ -35,15 +36,17 @@ func (h *history) checkFingerprint() (found [anomalyCount]bool) {
 	return found
 }
 
-// protectedUntil returns the earliest time at which the key may be free again after e.
+// protectedUntil returns the earliest time at which the key may become free again after the
+// execution e.
 func (h *history) protectedUntil(e execution) int64 {
 	owner := h.attempts[slices.IndexFunc(h.attempts, func(a attempt) bool { return a.number == e.attempt })]
 	until := owner.begin + int64(fingerprintHold)
 	if owner.unknown() || e.stage == stageAfter || e.stage == stageHalf || e.stage == stage503 {
 		return until
 	}
-	// The window starts with the first delivery. The proxy may believe that it delivered a response
-	// which its client never received.
+	// The fingerprint window starts when the response is first delivered. Attempts without a
+	// response also count, because the proxy may believe that it delivered a response that the
+	// client never received.
 	for _, a := range h.attempts {
 		if a.digest == e.digest || a.status == 0 && !a.unsent && !h.seenToDisconnect(a, e) {
 			until = min(until, max(a.begin, e.respondedAt())+int64(fingerprintWindow))
@@ -52,8 +55,9 @@ func (h *history) protectedUntil(e execution) int64 {
 	return until
 }
 
-// seenToDisconnect reports whether the proxy must have known that a's connection was closed by the
-// time the upstream responded to e. That includes a proxy that crashed before then.
+// seenToDisconnect reports whether the proxy must have noticed that the attempt's client had
+// disconnected before the upstream responded to the execution e. A proxy that crashed before then
+// counts as having noticed.
 func (h *history) seenToDisconnect(a attempt, e execution) bool {
 	paused := slices.ContainsFunc(h.events, func(ev event) bool {
 		return strings.HasPrefix(ev.name, "instance paused") && ev.instance == a.instance && ev.from <= e.respondedAt() && a.end <= ev.to

@@ -14,7 +14,7 @@ type history struct {
 	attempts    []attempt // in order of completion
 	executions  []execution
 	events      []event // all faults of the run
-	releases    bool    // on_unknown_outcome is release
+	releases    bool    // on_unknown_outcome is set to "release"
 	fingerprint bool    // the key is derived from a fingerprint
 }
 
@@ -38,7 +38,8 @@ func (a anomaly) String() string {
 // anomalies returns the sorted anomalies of all hops of a key.
 func (h *history) anomalies() (all []anomaly) {
 	for i, hop := range h.hops() {
-		// If an earlier hop ends up rejected, clients cannot reach this one to learn its final state.
+		// If an earlier hop is permanently rejected, clients can't reach this hop to learn its
+		// final state.
 		unreachable := i > h.last().hop
 		for a, found := range hop.check() {
 			if a := anomaly(a); found && (!unreachable || a == executedTwice || a == changed) {
@@ -79,24 +80,27 @@ func (h *history) changed() bool {
 	})
 }
 
-// mayBeUnknown reports whether an unknown outcome is legitimate: a client's own request had an
-// unknown outcome or got no response, or an instance that may have held the claim has exited.
+// mayBeUnknown reports whether the key may legitimately have an unknown outcome. That is the case
+// if an attempt had an unknown outcome or got no response, or if an instance that may have held the
+// claim has exited.
 func (h *history) mayBeUnknown() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
 		return !a.unsent && (a.unknown() || a.status == 0 || exitedAfter(h.events, a))
 	})
 }
 
-// mustBeRecorded reports whether the key must end up with a record: a client got the response, and
-// either it was already recorded or its instance kept running.
+// mustBeRecorded reports whether the key must end up with a record. That is the case if a client
+// got the response, and either the response was already recorded or the instance that served it
+// kept running.
 func (h *history) mustBeRecorded() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
 		return a.delivered() && (a.replay || h.recordedBeforeDelivery(a) || !exitedAfter(h.events, a))
 	})
 }
 
-// forgotten reports whether the key is rejected although its response should have been recorded. An
-// instance's exit doesn't excuse response_not_stored, which only a running instance can decide.
+// forgotten reports whether the key is rejected even though its response should have been recorded.
+// An instance's exit doesn't excuse response_not_stored, because only a running instance can decide
+// not to store a response.
 func (h *history) forgotten() bool {
 	if h.last().code == "response_not_stored" {
 		return !slices.ContainsFunc(h.attempts, h.mayHaveStalled)
@@ -104,9 +108,9 @@ func (h *history) forgotten() bool {
 	return h.last().rejected() && h.mustBeRecorded()
 }
 
-// mayHaveStalled reports whether an attempt's response was a stream that its client didn't receive
-// completely in time. Such a stream need not be recorded. To a paused instance, every stream
-// appears stalled.
+// mayHaveStalled reports whether an attempt's response was a stream that the client didn't receive
+// in full within responseTimeout. The proxy need not record such a stream. This includes streams
+// that appeared stalled only because the instance was paused.
 func (h *history) mayHaveStalled(a attempt) bool {
 	stream := slices.ContainsFunc(h.executions, func(e execution) bool { return e.attempt == a.number && e.stage == stageStream })
 	return stream && (a.status == 0 || time.Duration(a.end-a.begin) >= responseTimeout)

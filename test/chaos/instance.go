@@ -13,7 +13,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// Proxy settings. They are much shorter than the defaults, so that timeouts and expiry happen
+// These proxy settings are much shorter than the defaults, so that timeouts and expirations happen
 // often.
 const (
 	lease             = 1500 * time.Millisecond
@@ -75,12 +75,13 @@ func (r *run) startInstance() (err error) {
 		return err
 	}
 	p.command = []string{r.program, "serve", "--config", p.file}
-	p.ready = func() error { return p.probe("/healthz") } // not /readyz: the store may be unreachable
+	p.ready = func() error { return p.probe("/healthz") } // /readyz would fail while the store is unreachable
 	r.instances = append(r.instances, p)
 	return p.start()
 }
 
-// reload changes a rule and waits until the instance has reloaded it.
+// reload changes the TTL in the instance's configuration file and waits until the instance has
+// reloaded the file.
 func (p *instance) reload() error {
 	text, err := os.ReadFile(p.file)
 	if err != nil {

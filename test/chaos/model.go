@@ -7,9 +7,9 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// A state is a key's state in the model that clients and the upstream can observe. A key starts
-// free, is permanently taken by one request, and may then be recorded. A released claim leaves it
-// free.
+// A state is the state of a key in the linearizability model, which covers only what clients and
+// the upstream can observe. A key starts as "free", is permanently "taken" by one request, and may
+// then become "recorded". A claim that is released leaves the key "free".
 type state string
 
 const (
@@ -31,13 +31,14 @@ const (
 	stepUnexpected   step = "unexpected response"
 )
 
-// transitions maps each step to the states that allow it, and each of those to the next state.
+// transitions defines the model: transitions[step][state] is the state that follows the step. A
+// missing entry means that the step is not allowed in that state.
 var transitions = map[step]map[state]state{
 	stepSent:         {free: taken},
 	stepRecorded:     {taken: recorded},
 	stepFoundRecord:  {recorded: recorded},
 	stepNotProcessed: {free: free},
-	stepRejected:     {free: free, taken: taken}, // a claim that is later released can cause rejections while free
+	stepRejected:     {free: free, taken: taken}, // a key counts as free while a claim that is later released causes rejections
 }
 
 func model() porcupine.Model {
@@ -67,14 +68,14 @@ func (h *history) operations() (all []porcupine.Operation) {
 			if h.recordedBeforeDelivery(a) {
 				add(stepRecorded, e.at, a.end)
 			} else if !a.unknown() {
-				add(stepRecorded, e.at, h.last().end+1) // at any later time, even after the last observation
+				add(stepRecorded, e.at, h.last().end+1) // the response may be recorded at any later time, even after the last attempt
 			}
 		}
 		switch {
 		case a.status == 0, executed && (a.unknown() || a.delivered() && !a.replay):
 		case executed:
 			add(stepUnexpected, a.begin, a.end)
-		case a.code == "store_unavailable": // reveals nothing about the key's state
+		case a.code == "store_unavailable": // this response reveals nothing about the key's state
 		default:
 			add(a.step(), a.begin, a.end)
 		}

@@ -15,7 +15,8 @@ func postgres(settings ...string) setup {
 		if err != nil {
 			return err
 		}
-		// Each request that is delivered late holds a connection.
+		// Raise the connection limit, because each request that a shim delays occupies a
+		// connection.
 		s.command = pg.Command(append([]string{"max_connections=300"}, settings...)...)
 		s.cred, s.ready = pg.Owner(), pg.Ping
 		s.fill = func(ctx context.Context, d time.Duration) error {

@@ -69,8 +69,8 @@ func (p *process) run() error {
 	defer log.Close()
 	cmd := exec.Command(p.command[0], p.command[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = p.dir, log, log
-	// Use a separate process group, so that Ctrl-C reaches only this process, which stops the
-	// others.
+	// Use a separate process group, so that Ctrl-C reaches only the chaos command, which then stops
+	// its children.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.cred, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", p.name, err)
@@ -118,7 +118,8 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// failWrites simulates a full disk by making all file writes fail for d. It doesn't require root.
+// failWrites simulates a full disk by making all of the process's file writes fail for the duration
+// d. It doesn't require root.
 func (p *process) failWrites(ctx context.Context, d time.Duration) error {
 	limit := func(size string) (first error) {
 		for i, pid := range p.pids() {
@@ -134,7 +135,7 @@ func (p *process) failWrites(ctx context.Context, d time.Duration) error {
 		return fmt.Errorf("run prlimit (from util-linux): %w", err)
 	}
 	wait(ctx, d)
-	_ = limit("unlimited") // the failed writes may have crashed the process
+	_ = limit("unlimited") // this fails if the write errors have crashed the process
 	return nil
 }
 
@@ -144,7 +145,7 @@ func (p *process) kill() {
 		return
 	}
 	p.exitExpected.Store(true)
-	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // prevent it from forking new children
+	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // stop the process first, so that it can't fork new children
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }

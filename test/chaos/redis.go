@@ -26,7 +26,7 @@ func redis(settings, maxmemory string) setup {
 			wait(ctx, d)
 			return errors.Join(err, s.await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
 		}
-		return s.configureRedis(settings, "--maxmemory", maxmemory) // a failover may have saved fill's limit to the config file
+		return s.configureRedis(settings, "--maxmemory", maxmemory) // override the file, where a failover may have saved the limit that s.fill sets
 	}
 }
 
@@ -81,8 +81,8 @@ func sentinel(s, master *server) error {
 		"sentinel down-after-milliseconds chaos 1000\nsentinel failover-timeout chaos 3000\n", "--sentinel")
 }
 
-// replicationHealthy returns nil if the Sentinel agrees on the current master and the replica is in
-// sync with it.
+// replicationHealthy returns nil if the Sentinel reports the actual master, and the replica is in
+// sync with that master.
 func replicationHealthy(servers []*server) error {
 	master, other, sentinel := servers[0], servers[1], servers[2]
 	if master.expect("INFO replication", "role:master") != nil {
@@ -98,7 +98,7 @@ func (s *server) failovers() int { return strings.Count(s.log(), "+switch-master
 
 // expect sends a Redis command and checks that the reply contains text.
 func (s *server) expect(command, text string) error {
-	if err := listens(s.addr)(); err != nil { // check first, because go-redis logs dial errors
+	if err := listens(s.addr)(); err != nil { // dial first, because go-redis would log its dial errors
 		return err
 	}
 	client := goredis.NewClient(&goredis.Options{Addr: s.addr, Protocol: 2, MaxRetries: -1})

@@ -16,7 +16,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// options configures a run, which lasts until time, keys and faults have all been reached.
+// options configures a run. The run continues until it has reached the minimum duration, number of
+// keys and number of faults.
 type options struct {
 	storage
 	time         time.Duration
@@ -37,7 +38,7 @@ type run struct {
 	servers   []*server // the store's servers
 	upstream  process
 	instances []*instance
-	processes []*process // all of the above
+	processes []*process // the servers, the upstream and the instances
 	shims     []*shim
 }
 
@@ -63,7 +64,8 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	// Where claims can be lost, clients send only plain requests: a different body or a later hop could take the key.
+	// If the store can lose claims, clients send only simple requests. Otherwise, a request with a
+	// different body or for a later redirect hop could take over a lost key.
 	c, n := newClients(r.instances, r.atMostOnce()), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
@@ -86,10 +88,10 @@ func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") 
 
 // start starts the upstream, the store's servers and the instances.
 func (r *run) start() (err error) {
-	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // on disk; /tmp may be a tmpfs
+	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
 		return err
 	}
-	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user
+	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
 		return err
 	}
 	if err := errors.Join(r.startUpstream(), r.startStore()); err != nil {
@@ -142,7 +144,8 @@ func (r *run) startStore() (err error) {
 	return r.awaitStore()
 }
 
-// register assigns a process its name, directory and address, and has it stopped with the run.
+// register assigns a name, a directory and an address to p, and arranges for p to be stopped when
+// the run ends.
 func (r *run) register(p *process, name string) error {
 	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), testenv.FreeAddr(), r.fail
 	r.processes = append(r.processes, p)

@@ -14,12 +14,12 @@ import (
 type mutant struct {
 	name, store    string
 	want           anomaly
-	file, old, new string // the mutation replaces old with new in file
+	file, old, new string // the mutation replaces the text "old" with "new" in the source file
 }
 
 func mutants() []mutant { return append(lifecycleMutants(), workloadMutants()...) }
 
-// lifecycleMutants have bugs that affect every kind of key.
+// lifecycleMutants returns the mutants whose bugs affect every kind of key.
 func lifecycleMutants() []mutant {
 	return []mutant{
 		{
@@ -52,7 +52,7 @@ func lifecycleMutants() []mutant {
 		{
 			name: "renews a claim forever after a timeout", store: "memory", want: stuck,
 			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == policy.UnknownRelease {\n\t\treturn c.Release(ctx)",
-			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // only 1 in 20, because stuck keys slow down the run
+			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // affects only 1 in 20 timeouts, because stuck keys slow down the run
 		},
 		{
 			name: "does not record Date", store: "memory", want: changed,
@@ -61,7 +61,7 @@ func lifecycleMutants() []mutant {
 	}
 }
 
-// workloadMutants have bugs that affect only redirect chains or fingerprint keys.
+// workloadMutants returns the mutants whose bugs affect only redirect chains or fingerprint keys.
 func workloadMutants() []mutant {
 	return []mutant{
 		{
@@ -111,7 +111,7 @@ func (m mutant) try(ctx context.Context, o options, dir string) error {
 	if v.found[m.want] == 0 {
 		return fmt.Errorf("the checker missed the anomaly %q", m.want)
 	}
-	return os.RemoveAll(v.artifactDir()) // these anomalies were expected
+	return os.RemoveAll(v.artifactDir()) // the anomalies were expected, so discard their histories
 }
 
 // source returns the mutated contents of m.file.

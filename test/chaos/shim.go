@@ -55,6 +55,7 @@ func (s *shim) onReply([]byte) bool {
 	return !w.losesReplies
 }
 
-// isRoleChange reports whether request is a Sentinel's command to change roles. Delivered
-// late, it would make Redis discard its data, which no guarantee covers.
+// isRoleChange reports whether the request is a Sentinel's command to switch between master and
+// replica. Such a command is never delayed, because a late one would make Redis discard its data,
+// and no guarantee covers that.
 func isRoleChange(request []byte) bool { return bytes.Contains(request, []byte("SLAVEOF")) }

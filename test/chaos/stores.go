@@ -10,11 +10,11 @@ import (
 type storage struct {
 	name, description string
 	noRestarts        bool                  // no instance is killed or drained
-	section           string                // the store section of the configuration; SERVER is the last server, DIR the instance's directory
-	releases          bool                  // on_unknown_outcome is release
+	section           string                // store settings; SERVER stands for the last server's address and DIR for the instance's directory
+	releases          bool                  // on_unknown_outcome is set to "release"
 	setups            []setup               // one for each server
 	healthy           func([]*server) error // health check for a multi-server store
-	allows            []anomaly             // anomalies that a setting or failover permits; they are counted but don't fail the run
+	allows            []anomaly             // anomalies that are expected with this store; they are counted but don't fail the run
 }
 
 // fails reports whether a run fails if a key has this anomaly.
@@ -26,12 +26,12 @@ func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 // A server is one of a store's processes.
 type server struct {
 	process
-	shim *shim                                      // nil if the store has one server; otherwise each announces its shim's address
-	fill func(context.Context, time.Duration) error // makes the server reject writes as full for a duration; nil if it stores no entries
+	shim *shim                                      // nil for a single-server store; otherwise the server advertises this shim's address to its peers
+	fill func(context.Context, time.Duration) error // simulates full storage for the given duration; nil for a Sentinel
 }
 
-// A setup prepares the files and command of s. Unless s is the store's first server, first is
-// already running.
+// A setup prepares the files and command line of the server s. The "first" argument is the store's
+// first server, which is already running unless it is s itself.
 type setup func(s, first *server) error
 
 const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`
@@ -46,7 +46,7 @@ func storages() []storage {
 	)
 	one := func(s setup) []setup { return []setup{s} }
 	group := []setup{replicatedRedis, replicatedRedis, sentinel}
-	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory} // a failover may lose releases, and records whose instance also dies
+	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory} // a failover may lose a release, or a record whose instance also exits
 	losesClaims := append([]anomaly{executedTwice, changed}, losesOutcomes...)
 	return []storage{
 		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},

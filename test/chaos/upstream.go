@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// An upstream executes every request that it receives. It first appends a line to a log, which
-// survives restarts:
+// An upstream is a service without deduplication: it executes every request that it receives.
+// Before responding, it appends a line in this format to a log that survives restarts:
 //
 //	key attempt hop time delay digest stage
 //
@@ -33,11 +33,11 @@ type upstream struct {
 const (
 	stageDone   = "done"
 	stageBefore = "disconnected-before-executing"
-	stageBusy   = "busy" // 429: not processed
+	stageBusy   = "busy" // responds with 429 without processing the request
 	stageAfter  = "disconnected-after-executing"
 	stageHalf   = "disconnected-while-responding"
 	stageHang   = "responded-too-late"
-	stage503    = "returned-503-after-executing" // as a gateway does: the outcome is unknown
+	stage503    = "returned-503-after-executing" // like a gateway's 503, this leaves the outcome unknown
 	stageSlow   = "slow"
 	stageStream = "streams" // a streamed response, not a failure
 )
@@ -158,7 +158,7 @@ func respond(w http.ResponseWriter, status int, stage, id, body string) {
 		_, _ = io.WriteString(w, body[:len(body)/2])
 		_ = http.NewResponseController(w).Flush()
 		body = body[len(body)/2:]
-		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // split the body, so that duplicates can follow the stream
+		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // pause mid-body, so that duplicates can join the stream in progress
 	}
 	if stage == stageHalf {
 		panic(http.ErrAbortHandler)

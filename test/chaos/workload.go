@@ -12,7 +12,8 @@ type operation struct {
 	wait        bool // the route has in_flight: wait
 }
 
-// operation returns the operation for a key. Both accounts that share an Idempotency-Key get the same one.
+// operation returns the operation for a key. The two accounts that share an Idempotency-Key get the
+// same operation.
 func (c *clients) operation(key int) operation {
 	shared := key / 2
 	op := operation{wait: shared%4 == 0}

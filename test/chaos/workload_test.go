@@ -19,7 +19,7 @@ func TestRedirectAnomalies(t *testing.T) {
 		crash       = []event{{fault: fault{effect: cutsOffAll}, to: 100}, {fault: fault{effect: stopsInstance}, to: 100}}
 	)
 	for name, c := range map[string]struct {
-		attempts []attempt // sequential; each response that is not a replay was executed
+		attempts []attempt // in order; each response that is not a replay counts as an execution
 		events   []event
 		want     []anomaly
 	}{

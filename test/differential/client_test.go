@@ -36,7 +36,7 @@ type response struct {
 	body   string
 }
 
-// String formats everything that must be equal for direct and proxied requests.
+// String formats the parts of the response that must be equal for direct and proxied requests.
 func (r response) String() string {
 	header := r.header.Clone()
 	for _, name := range []string{"Connection", "Keep-Alive", "Transfer-Encoding", "Content-Length", "Date", "X-Idempotent-Replay"} {
@@ -134,7 +134,8 @@ func post(target string, fields ...string) step { return send("POST", target, pa
 
 func get(target string, fields ...string) step { return send("GET", target, "", fields...) }
 
-// send uses net/http. Each field is "Name:value"; an empty value removes a default header.
+// send returns a step that sends a request with net/http. Each field is a header in the form
+// "Name:value"; an empty value removes a default header.
 func send(method, target, body string, fields ...string) step {
 	return func(c *client) response {
 		req, err := http.NewRequest(method, origin+target, strings.NewReader(body))
@@ -152,7 +153,8 @@ func send(method, target, body string, fields ...string) step {
 	}
 }
 
-// curl runs curl, which follows redirects and answers authentication challenges itself.
+// curl returns a step that runs curl, which follows redirects and answers authentication challenges
+// itself.
 func curl(target string, args ...string) step {
 	return func(c *client) response {
 		cmd := exec.Command(testenv.RequireProgram(c.t, "curl"), "--disable", "--silent", "--location", "--noproxy", "*", "--max-time", fmt.Sprint(timeout.Seconds()),
@@ -177,7 +179,8 @@ func curl(target string, args ...string) step {
 	}
 }
 
-// raw writes a request that client libraries would normalize. rest follows the default headers.
+// raw returns a step that writes a request verbatim, for requests that client libraries would
+// normalize. The "rest" argument is written after the default headers.
 func raw(requestLine, rest string) step {
 	return func(c *client) response {
 		conn, err := net.Dial("tcp", c.addr)

@@ -8,13 +8,15 @@ import (
 	"testing"
 )
 
-// An outcome is the summary of a scenario's final response, and its number of executions.
+// An outcome holds the summary of a scenario's final response and the number of requests that the
+// server executed.
 type outcome struct {
 	response   string
 	executions int
 }
 
-// A difference is a scenario that the proxy changes on purpose. List each one in docs/guarantees.md.
+// A difference is a scenario whose result the proxy changes on purpose. Each one must be listed in
+// docs/guarantees.md.
 type difference struct {
 	name            string
 	direct, proxied outcome
@@ -35,8 +37,8 @@ func TestIntendedDifferences(t *testing.T) {
 				check("proxied", d.proxyAddr, s.proxied)
 			})
 		}
-		// net/http also adds this header in the Go upstream, so the direct result depends on the
-		// server.
+		// This case checks only the proxied run. The direct result depends on the server, because
+		// the Go server's net/http also adds Cache-Control.
 		t.Run("Cache-Control added to Pragma", func(t *testing.T) {
 			request := get(require("Cache-Control:no-cache", 400), "Pragma:no-cache")
 			if got := request(d.newClient(t, d.proxyAddr)); got.status != 201 {

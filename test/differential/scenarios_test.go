@@ -19,11 +19,12 @@ const (
 	receipt  = "/static/receipt.txt"
 	noKey    = "Idempotency-Key:"
 
-	clientError = -1 // any 4xx status, where the frameworks disagree
+	clientError = -1 // matches any 4xx status; used where the frameworks return different ones
 )
 
-// A scenario must have the same result with and without the proxy. The direct run must match status
-// and executions, so that a broken scenario cannot pass by failing both times.
+// A scenario is an operation that must have the same result with and without the proxy. The direct
+// run must also produce the expected status and number of executions, so that a broken scenario
+// can't pass by failing both times.
 type scenario struct {
 	name       string
 	status     int
@@ -31,8 +32,8 @@ type scenario struct {
 	run        step
 }
 
-// TestRecordedOperations compares the direct and proxied runs of each scenario, and then repeats it
-// with the same key. The retry must return the same response and execute nothing.
+// TestRecordedOperations compares the direct and proxied runs of each scenario, and then repeats
+// the proxied run with the same key. The retry must return the same response and execute nothing.
 func TestRecordedOperations(t *testing.T) {
 	scenarios := slices.Concat(redirects(), redirectTargets(), authentication(), retries(), uploads(), requests(), responses())
 	forEachServer(t, func(t *testing.T, d deployment) {
@@ -75,18 +76,20 @@ func (s scenario) compare(t *testing.T, d deployment) (*client, response) {
 	return proxied, got
 }
 
-// respond returns a target that executes and then responds with status and header fields.
+// respond returns a request target for which the server executes the request and responds with the
+// given status and header fields.
 func respond(status int, fields ...string) string {
 	return "/respond?" + url.Values{"status": {strconv.Itoa(status)}, "header": fields}.Encode()
 }
 
-// require returns a target that executes requests with the required header field, and responds to
-// all others with status and header fields.
+// require returns a request target for which the server executes only requests that have the
+// required header field. Other requests get the given status and header fields.
 func require(required string, status int, fields ...string) string {
 	return "/require?" + url.Values{"field": {required}, "status": {strconv.Itoa(status)}, "header": fields}.Encode()
 }
 
-// chain returns a target that reaches location through one redirect per status. Every hop executes.
+// chain returns a request target that leads to location through a chain of redirects, one for each
+// status. The server counts every hop as an execution.
 func chain(location string, statuses ...int) string {
 	for _, status := range slices.Backward(statuses) {
 		location = respond(status, "Location:"+location)
@@ -94,7 +97,7 @@ func chain(location string, statuses ...int) string {
 	return location
 }
 
-// moved returns a target that redirects to location without executing.
+// moved returns a request target that redirects to location without counting as an execution.
 func moved(location string) string { return require("X-Never:1", 307, "Location:"+location) }
 
 // redirectUnless returns a target that redirects to itself at another origin unless the request has
@@ -103,7 +106,8 @@ func redirectUnless(required string, status int, to string) string {
 	return require(required, status) + "&origin=" + url.QueryEscape(to)
 }
 
-// retryAfter sends a request that fails with status before it executes, and then a retry that can succeed.
+// retryAfter returns a step that sends two requests. The first fails with the given status without
+// being executed, and the second is a retry that the server would accept.
 func retryAfter(status int) step {
 	target := require("X-Attempt:2", status, "Retry-After:0")
 	return sequence(post(target), post(target, "X-Attempt:2"))

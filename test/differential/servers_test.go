@@ -20,17 +20,19 @@ import (
 // timeout limits every wait. It is generous so that the tests pass on a busy machine.
 const timeout = time.Minute
 
-// Debian's paths. Another python3 on PATH would not find Debian's packages.
+// These are Debian's paths. The interpreter's path is absolute because another python3 on PATH
+// would not find Debian's packages.
 const (
 	python        = "/usr/bin/python3"
 	pythonModules = "/usr/lib/python3/dist-packages"
 	nodeModules   = "/usr/share/nodejs"
 )
 
-// A server runs the test API in testdata, on the listener that it inherits as file descriptor 3.
+// A server runs one implementation of the test API from testdata. It inherits its listener as file
+// descriptor 3.
 type server struct {
 	name    string
-	probe   []string // succeeds if the server is installed
+	probe   []string // command that succeeds if the server is installed
 	command []string // nil for the Go server, which runs in the test process
 }
 

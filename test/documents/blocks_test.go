@@ -14,7 +14,7 @@ import (
 // A block is a fenced code block in a Markdown document.
 type block struct {
 	pos  string // FILE:LINE
-	info string // the complete info string
+	info string // the text after the opening fence (the Markdown info string)
 	lang string // first word of info
 	mark string // rest of info: "", "fragment", "untested: REASON" or "elsewhere: make TARGET"
 	text string // contents, with any list indentation removed

@@ -33,8 +33,8 @@ func TestMain(m *testing.M) {
 	os.Exit(run(m))
 }
 
-// run builds idemproxy with `make build` and runs the tests. They use a copy of the binary, because
-// the commands in README.md rebuild the original.
+// run builds idemproxy with `make build` and runs the tests. The tests use a copy of the binary,
+// because the commands in README.md rebuild the original.
 func run(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "idemproxy-documents-")
 	if err != nil {
@@ -82,10 +82,12 @@ var untested = []string{
 	"docs/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }
 
-// setupScripts creates the state that each document assumes but doesn't show. If a script writes
-// the file key_hash, its contents replace the example key hash in the document.
+// setupScripts maps a document to a script that creates the state that the document assumes but
+// doesn't show. If a script writes the file key_hash, that file's contents replace the example key
+// hash in the document.
 var setupScripts = map[string]string{
-	// A slow payment that is still in progress, and a control API to inspect it with.
+	// This script starts a slow payment that stays in progress, and enables the control API to
+	// inspect it.
 	"docs/control-api.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-control
 cat >idemproxy.yaml <<END
@@ -98,8 +100,8 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' >slow 2>&1 &
 until idemproxy keys list -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
 `,
-	// Two payments with an unknown outcome. The document refers to the first by its key hash and to
-	// the second by its key.
+	// This script creates two payments with an unknown outcome. The document refers to the first by
+	// its key hash and to the second by its key.
 	"docs/operations.md": `
 cat >idemproxy.yaml <<END
 upstream: {url: "http://127.0.0.1:3000", response_timeout: 100ms}
@@ -275,7 +277,8 @@ func checkElsewhere(b block) error {
 	return nil
 }
 
-// externalTools lists the commands that need infrastructure that these tests don't have.
+// externalTools lists the commands that these tests can't run, because they need a container
+// engine, a cluster or systemd.
 var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
 
 var (

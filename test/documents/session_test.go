@@ -67,7 +67,8 @@ func newSession(t *testing.T) *session {
 
 var addressRE = regexp.MustCompile(`((?:127\.0\.0\.1|localhost|["' ]):)(\d{4,5})\b`)
 
-// substitute replaces the ports and paths in text with the session's own.
+// substitute replaces the documented ports and paths in text with those that the session actually
+// uses.
 func (s *session) substitute(text string) string {
 	for from, to := range s.replacements {
 		text = strings.ReplaceAll(text, from, to)
@@ -116,7 +117,7 @@ func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 	cmd.Env = append(cmd.Env, "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "NO_COLOR=1", "CURL_HOME="+s.dir,
 		"IDEMPROXY_SERVER_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("8080")),
 		"IDEMPROXY_ADMIN_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("9090")),
-		"IDEMPROXY_STORE_TIMEOUT=5s") // the machine may be busy
+		"IDEMPROXY_STORE_TIMEOUT=5s") // avoids timeouts on a busy machine
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second
@@ -130,7 +131,8 @@ var (
 )
 
 // run runs a block of shell commands, starting servers in the background. It sets s.output to the
-// output of the foreground commands or, if that is empty, to the last server's output so far.
+// output of the foreground commands. If they print nothing, it uses the output of the last server
+// that the block started.
 func (s *session) run(b block) {
 	var output, pending strings.Builder
 	var started *process

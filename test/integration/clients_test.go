@@ -87,8 +87,8 @@ func newClientFixture(t *testing.T, command, limits string) *clientFixture {
 	return &clientFixture{p, up, testenv.StartShim(t, p.Addr), command}
 }
 
-// send runs the client in the background and delivers its output on the returned channel. The
-// requests are alternating keys and items.
+// send runs the client in the background and delivers its output on the returned channel. Each
+// request is a pair of arguments: an idempotency key and the item to order.
 func (c *clientFixture) send(t *testing.T, requests ...string) <-chan []string {
 	got := make(chan []string, 1)
 	args := append([]string{"http://" + c.shim.Addr() + "/pay"}, requests...)
@@ -177,8 +177,8 @@ func onOverloaded(t *testing.T, command string) string {
 	return c.outcome(t, second, 0)
 }
 
-// onConnectionCut reports how the client handles a reused connection that is cut after its second
-// request was executed.
+// onConnectionCut reports how the client reacts when a keep-alive connection is cut after the
+// upstream has executed the second request on it.
 func onConnectionCut(t *testing.T, command string) string {
 	c := newClientFixture(t, command, "")
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
@@ -194,9 +194,10 @@ func onConnectionCut(t *testing.T, command string) string {
 	return c.outcome(t, got, 2)
 }
 
-// outcome waits for the client and returns its table cell: "retries" if its last request succeeded,
-// or else the status or error that it printed. If executed is positive, outcome also checks the
-// number of executions.
+// outcome waits for the client to exit and returns its cell in the results table. The cell is
+// "retries" if the last request succeeded, and otherwise the status or error that the client
+// printed. If the "executed" argument is positive, outcome also checks that it equals the number of
+// executions.
 func (c *clientFixture) outcome(t *testing.T, results <-chan []string, executed int) string {
 	t.Helper()
 	got := harness.Receive(t, "client output", results)

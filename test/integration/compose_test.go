@@ -44,8 +44,8 @@ type composeStack struct {
 // startCompose starts all services in dependency order.
 func startCompose(t *testing.T) *composeStack { return startComposeWithUpstream(t, "") }
 
-// startComposeWithUpstream is like startCompose, but uses the upstream at the address legacy. If
-// legacy is empty, it starts the demo upstream.
+// startComposeWithUpstream is like startCompose, but uses an existing upstream whose address is the
+// "legacy" argument. If that argument is empty, it starts the demo upstream.
 func startComposeWithUpstream(t *testing.T, legacy string) *composeStack {
 	t.Helper()
 	c := &composeStack{t: t, legacy: legacy}

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A faultyDisk is a file system on a loop device that can be made to fail. Writes then still reach
-// the page cache, and the error appears only on fsync.
+// A faultyDisk is a file system on a loop device that can be made to fail. During a failure, writes
+// still reach the page cache, and only fsync returns an error.
 type faultyDisk struct {
 	t      *testing.T
 	dir    string

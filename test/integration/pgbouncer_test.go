@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// startPgBouncer starts a PgBouncer and sets search_path to path on three of its pooled
-// connections, as another application might have done.
+// startPgBouncer starts a PgBouncer and returns its URL. It sets search_path to the given value on
+// all three pooled connections, as another application might have done.
 func startPgBouncer(t *testing.T, server *testenv.PostgresServer, path string) (url string) {
 	t.Helper()
 	url = testenv.StartPgBouncer(t, server)
@@ -36,8 +36,9 @@ func startPgBouncer(t *testing.T, server *testenv.PostgresServer, path string) (
 	return url
 }
 
-// All instances must use the same table, regardless of search_path. Here two users have their own
-// schemas first in the path, and PgBouncer's connections have another application's.
+// All instances must use the same table, regardless of search_path. In this test, two users each
+// have their own schema first in search_path, and PgBouncer's connections have another
+// application's schema.
 func TestPostgresIgnoresSearchPath(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)

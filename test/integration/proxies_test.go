@@ -19,7 +19,7 @@ import (
 // its working directory, listen address and backend address.
 type otherProxy struct {
 	name, program string
-	args, config  string // config is written to DIR/config
+	args, config  string // command-line arguments, and the contents of the file DIR/config
 	noHints       bool   // the proxy loses the final response after a 103
 	noWebSockets  bool
 }
@@ -236,7 +236,7 @@ func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *har
 }
 
 // If the upstream accepted an h2c upgrade, the client would have a tunnel that bypasses every rule.
-// nghttpx accepts one when it gets the three headers below.
+// This test uses nghttpx as the upstream, because it accepts such upgrades.
 func TestH2CUpgradeIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	up, port := harness.NewUpstream(t, harness.Created), testenv.FreePort()

@@ -67,7 +67,8 @@ func (l *load) runClient(keepAlive bool) {
 	}
 }
 
-// sendTwice sends req twice, and returns an error unless it is first executed and then replayed.
+// sendTwice sends req twice. It returns an error unless the first request is executed and the
+// second is replayed.
 func sendTwice(send func(string, harness.Request) (*harness.Response, error), addr string, req harness.Request) error {
 	first, err := send(addr, req)
 	if err != nil {
@@ -141,8 +142,9 @@ func (l *load) finish() int {
 }
 
 // Instances are restarted one at a time under load. No request may fail, and each key must be
-// executed once. As docs/deploying.md explains, this requires a load balancer that polls /readyz,
-// and a drain_delay longer than it takes to mark an instance as down.
+// executed once. As docs/deploying.md explains, this requires a load balancer that polls /readyz.
+// In addition, drain_delay must exceed the time that the load balancer needs to mark an instance as
+// down.
 func TestComposeRollingRestart(t *testing.T) {
 	t.Parallel()
 	c := startCompose(t)
@@ -150,7 +152,7 @@ func TestComposeRollingRestart(t *testing.T) {
 	l.awaitKeys(200)
 	for i, p := range c.proxies {
 		p.Stop()
-		l.awaitKeys(50) // served by the other proxy alone
+		l.awaitKeys(50) // the other proxy serves these keys alone
 		c.relaunch(i)
 		harness.Eventually(t, "back in rotation", func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
 		l.awaitKeys(50)

@@ -43,8 +43,8 @@ func (g *loadGenerator) pay(concurrency, n int) result {
 	return g.payWhile(concurrency, func() bool { return remaining.Add(-1) >= 0 })
 }
 
-// payDuring makes payments while do runs. The wait function blocks until 200 more payments have
-// started.
+// payDuring makes payments while the function do runs. That function receives a "wait" function,
+// which blocks until 200 more payments have started.
 func (g *loadGenerator) payDuring(do func(wait func())) result {
 	var done atomic.Bool
 	wait := func() {

@@ -11,10 +11,10 @@ type server struct {
 	name      string
 	always    bool              // tested even without -all
 	requires  string            // program that must be installed
-	files     map[string]string // {dir}, {port} and {root} are expanded here and in commands
+	files     map[string]string // contents by file name; {dir}, {port} and {root} are expanded here and in commands
 	processes []process         // the last one accepts the connections
 	path      string            // URL path of the application
-	graceful  bool              // whether graceful restarts fail no requests when keep-alive is off
+	graceful  bool              // with keep-alive off, no request fails during a graceful restart
 }
 
 // A process describes a server command that runs in the foreground.

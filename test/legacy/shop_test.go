@@ -35,7 +35,8 @@ http {
   include {dir}/shop.conf;
 }
 `
-	// A paymentPHP blocks for as long as the file "bank" exists.
+	// paymentPHP defines the shop's pay function, which blocks for as long as the file "bank"
+	// exists.
 	paymentPHP = `<?php
 function pay($customer)
 {
@@ -76,7 +77,7 @@ func startShop(t *testing.T) *shop {
 		"index.php":      readExample("shop/index.php"),
 		"payment.php":    paymentPHP,
 		".htaccess":      readExample("shop/.htaccess") + "php_value session.save_path {dir}\n",
-		"idemproxy.yaml": readExample("idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"), // must outlast the test
+		"idemproxy.yaml": readExample("idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"), // the fingerprint window must outlast the test
 		"nginx.conf":     shopNginxConf,
 		"shop.conf":      readExample("nginx.conf", "listen 443", "listen "+front, "idemproxy:8080", proxy, "/tmp/", "{dir}/"),
 	}
@@ -140,7 +141,8 @@ func (s *shop) newCustomerWithSession() *customer {
 	return c
 }
 
-// buy submits the checkout form with an image button, so the click coordinates differ each time.
+// buy submits the checkout form as an image button would, with different click coordinates each
+// time.
 func (c *customer) buy() (page chan string) {
 	return c.request("POST", "index.php?route=checkout/confirm", fmt.Sprintf("x=%d&y=12", c.clicks))
 }
@@ -192,8 +194,8 @@ func (c *customer) wantPaidOnce(page string) {
 	}
 }
 
-// buyWhile makes a purchase, and calls do with the PHP process's ID while the payment is in
-// progress.
+// buyWhile makes a purchase. While the payment is in progress, it calls the function do with the
+// PID of the PHP process.
 func (c *customer) buyWhile(do func(php int)) (page string) {
 	c.t.Helper()
 	_ = os.Remove(c.dir + "/paying")

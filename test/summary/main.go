@@ -24,7 +24,7 @@ type event struct{ Action, Package, Test, Output string }
 func main() { summarize(os.Stdout, os.Stdin) }
 
 func summarize(w io.Writer, r io.Reader) {
-	output := map[string]map[string][]string{} // by package and test; "" is the package itself
+	output := map[string]map[string][]string{} // output lines by package and test; the test "" holds the package's own output
 	skipped, total := map[string]int{}, 0
 	for in := bufio.NewReader(r); ; {
 		line, err := in.ReadBytes('\n')

@@ -18,9 +18,9 @@ var ports = struct {
 	reservations []net.PacketConn // oldest first
 }{used: map[int]bool{}}
 
-// FreePort returns an unused TCP port on 127.0.0.1, and never the same one twice. The
-// port is below the ephemeral range, so no outgoing connection takes it while its server
-// starts or restarts. FreePort is safe for concurrent use, and panics if it finds no port.
+// FreePort returns an unused TCP port on 127.0.0.1, and never returns the same port twice. The port
+// is below the ephemeral range, so no outgoing connection can take it while a server is starting or
+// restarting. FreePort is safe for concurrent use, and panics if it finds no port.
 func FreePort() int {
 	ports.Lock()
 	defer ports.Unlock()
@@ -34,7 +34,7 @@ func FreePort() int {
 	panic("testenv: no free port")
 }
 
-// FreeAddr returns a FreePort as host:port.
+// FreeAddr returns a loopback address, as host:port, with a port from FreePort.
 func FreeAddr() string { return loopback(FreePort()) }
 
 // Port returns the port of an IP:port address. It panics if addr is malformed.

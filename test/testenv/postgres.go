@@ -24,8 +24,8 @@ type Postgres struct {
 	bin string // directory of initdb and postgres
 }
 
-// NewPostgres creates a database cluster in dir, without starting its server. PostgreSQL doesn't
-// run as root, so when root calls NewPostgres, an unprivileged user becomes the owner of dir; see
+// NewPostgres creates a database cluster in dir, without starting its server. PostgreSQL can't run
+// as root, so if the caller is root, NewPostgres makes an unprivileged user the owner of dir. See
 // Owner.
 func NewPostgres(dir string, port int) (*Postgres, error) {
 	s := &Postgres{process: process{dir: dir, port: port}}
@@ -77,7 +77,8 @@ func (s *Postgres) initdb() error {
 	return s.run(filepath.Join(s.bin, "initdb"), "-D", s.DataDir(), "-U", "postgres", "-A", "trust", "-N", "-E", "UTF8", "--locale=C")
 }
 
-// unprivilegedUser returns nil unless the current user is root.
+// unprivilegedUser returns a user to run PostgreSQL as if the current user is root, and nil
+// otherwise.
 func unprivilegedUser() (*syscall.Credential, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // nil means the current user
@@ -115,8 +116,8 @@ func (s *Postgres) Command(settings ...string) []string {
 	return argv
 }
 
-// Start starts a stopped server and waits until it accepts connections. The settings
-// apply to this run only. For speed fsync is off, so data survives Kill but not a power loss.
+// Start starts a stopped server and waits until it accepts connections. The settings apply to this
+// run only. Start disables fsync for speed, so data survives Kill but not a power loss.
 func (s *Postgres) Start(settings ...string) error {
 	defaults := []string{"unix_socket_directories=" + s.dir, "fsync=off", "full_page_writes=off", "shared_buffers=16MB", "max_connections=100"}
 	return s.start(s.Command(slices.Concat(defaults, settings)...), s.Ping)
@@ -138,7 +139,7 @@ func (s *Postgres) Close() {
 // URL returns the server's postgres:// URL for TCP.
 func (s *Postgres) URL() string { return s.URLAt(s.Addr()) }
 
-// URLAt returns URL with another host:port, such as that of a Shim or a pooler.
+// URLAt is like URL, but uses the given host:port, such as that of a Shim or a connection pooler.
 func (s *Postgres) URLAt(addr string) string {
 	return "postgres://postgres@" + addr + "/postgres?sslmode=disable"
 }
@@ -165,8 +166,8 @@ func WithConn(url string, f func(context.Context, *pgx.Conn) error) error {
 	return f(ctx, conn)
 }
 
-// PostgresServer is a Postgres that belongs to one test. Its own methods fail the test
-// on errors.
+// PostgresServer is a Postgres that belongs to one test. The methods that it adds to Postgres fail
+// the test instead of returning errors.
 type PostgresServer struct {
 	*Postgres
 	t testing.TB
@@ -183,8 +184,8 @@ func StartPostgres(t testing.TB, settings ...string) *PostgresServer {
 	return &PostgresServer{s, t}
 }
 
-// StartStandby starts an asynchronous streaming replica of primary. It stops primary to
-// copy its files, and restarts it with default settings.
+// StartStandby starts an asynchronous streaming replica of primary. It stops the primary to copy
+// its files, and then restarts the primary with default settings.
 func StartStandby(t testing.TB, primary *PostgresServer) *PostgresServer {
 	t.Helper()
 	primary.Stop()

@@ -27,7 +27,7 @@ type process struct {
 // Addr returns the server's host:port, which is stable across restarts.
 func (p *process) Addr() string { return loopback(p.port) }
 
-// Port returns the port of Addr.
+// Port returns the server's TCP port.
 func (p *process) Port() int { return p.port }
 
 // Dir returns the directory that holds the server's files.
@@ -60,7 +60,7 @@ func (p *process) run(argv ...string) error {
 	return nil
 }
 
-// start starts the server and polls ready until it succeeds.
+// start starts the server and polls the "ready" function until it returns nil.
 func (p *process) start(argv []string, ready func() error) error {
 	log, err := os.OpenFile(filepath.Join(p.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -130,7 +130,7 @@ func Children(parent int) (pids []int) {
 	for _, file := range files {
 		text, _ := os.ReadFile(file)
 		id, rest, _ := strings.Cut(string(text), " (")
-		fields := strings.Fields(rest[strings.LastIndexByte(rest, ')')+1:]) // state, parent ID, ...
+		fields := strings.Fields(rest[strings.LastIndexByte(rest, ')')+1:]) // the fields start with the process state and the parent's PID
 		if len(fields) > 1 && fields[1] == strconv.Itoa(parent) {
 			pid, _ := strconv.Atoi(id)
 			pids = append(pids, pid)

@@ -29,7 +29,7 @@ func NewRedis(dir string, port int, args ...string) (*Redis, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Sentinel and replicas rewrite their configuration, so it has to be a file.
+	// Use a configuration file, because Sentinels and replicas need to rewrite their configuration.
 	conf := filepath.Join(dir, "redis.conf")
 	text := fmt.Sprintf("bind 127.0.0.1\nport %d\ndir %q\n", port, dir)
 	if !slices.Contains(args, "--sentinel") {
@@ -89,8 +89,8 @@ func (s *Redis) Close() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// ping accepts any reply, including LOADING. It avoids go-redis, which stops dialing for
-// a second after repeated failures.
+// ping returns nil if the server sends any reply, including a LOADING error. It doesn't use
+// go-redis, which stops dialing for a second after repeated failures.
 func (s *Redis) ping() error {
 	conn, err := net.DialTimeout("tcp", s.Addr(), time.Second)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 const (
 	chunkSize   = 32 << 10 // maximum number of bytes that a Shim relays at a time
-	maxCaptured = 64 << 10 // Sent stops growing beyond this many bytes
+	maxCaptured = 64 << 10 // a Shim stops capturing data for Sent once it has this many bytes
 )
 
 // Shim is a TCP proxy that injects network faults. It doesn't parse any protocol: a
@@ -47,7 +47,8 @@ type loss struct {
 	notify    func() // called for each dropped reply
 }
 
-// NewShim returns a shim from addr to target, both host:port. Call Listen to start it.
+// NewShim returns a shim that relays connections from addr to target. Both addresses have the form
+// host:port. Call Listen to start the shim.
 func NewShim(addr, target string) *Shim {
 	s := &Shim{addr: addr, target: target, conns: map[net.Conn]bool{}}
 	s.resumed = sync.NewCond(&s.mu)
@@ -134,9 +135,10 @@ func (s *Shim) LoseReplies(text string, n int) {
 	s.locked(func() { s.loss = &loss{matches: matches, remaining: n, notify: func() {}} })
 }
 
-// LoseNextReply drops the reply to the next request that contains any of the lowercase
-// texts, ignoring case. It then closes the connection or, if stall is set, leaves it open
-// and silent. The returned channel is closed once the reply has been dropped.
+// LoseNextReply drops the reply to the next request that contains any of the given texts. The texts
+// must be lowercase, and match regardless of the request's case. The shim then closes the
+// connection or, if stall is true, leaves it open without sending anything. The returned channel is
+// closed once the reply has been dropped.
 func (s *Shim) LoseNextReply(stall bool, texts ...string) <-chan struct{} {
 	done := make(chan struct{})
 	matches := func(request []byte) bool {
@@ -150,7 +152,7 @@ func (s *Shim) LoseNextReply(stall bool, texts ...string) <-chan struct{} {
 // DelayScripts delays each Redis EVALSHA request by d.
 func (s *Shim) DelayScripts(d time.Duration) { s.scriptDelay.Store(int64(d)) }
 
-// HoldLarge stalls replies of 32 KiB or more until release is called, which also closes
+// HoldLarge stalls replies of 32 KiB or more. The returned function stops the stalling and closes
 // all connections.
 func (s *Shim) HoldLarge() (release func()) {
 	s.holdLarge.Store(true)

@@ -16,8 +16,8 @@ import (
 	"testing"
 )
 
-// InCI reports whether the environment has CI=true, which turns a missing dependency
-// from a skipped test into a failure.
+// InCI reports whether the environment has CI=true. In CI, a test with a missing dependency fails
+// instead of being skipped.
 func InCI() bool { return os.Getenv("CI") == "true" }
 
 // FindProgram returns the path of a program. It searches PATH and then the directories

@@ -165,8 +165,8 @@ func TestPlainManifests(t *testing.T) {
 	}
 }
 
-// TestInvalidValuesAreRejected covers values that would execute an operation twice, kill pods too
-// early, or are misspelled.
+// TestInvalidValuesAreRejected covers values that are misspelled, that would let an operation
+// execute twice, or that would kill pods too early.
 func TestInvalidValuesAreRejected(t *testing.T) {
 	for values, want := range map[string]string{
 		`config: {store: {type: memory}}`: `replicaCount: the "memory" store is local to one replica`,

@@ -38,8 +38,8 @@ func checkGolden(t *testing.T, name string, want []byte) {
 	}
 }
 
-// TestCopies checks the files that are copied into the chart, which can't read outside its
-// directory.
+// TestCopies checks that the files copied into the chart are up to date. The chart needs copies
+// because Helm can't read files outside the chart's directory.
 func TestCopies(t *testing.T) {
 	checkGolden(t, chartDir+"/files/rules.yaml", read(t, root+"/deploy/prometheus/rules.yaml"))
 	checkGolden(t, chartDir+"/files/dashboard.json", read(t, root+"/deploy/grafana/idemproxy.json"))

@@ -13,7 +13,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// kubernetes is the release whose OpenAPI schema the manifests are validated against.
+// kubernetes is the Kubernetes release whose OpenAPI schema is used to validate the manifests.
 const kubernetes = "k8s.io/kubernetes@v1.37.2"
 
 // schemas holds the schema of each Kubernetes kind.

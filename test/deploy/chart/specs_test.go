@@ -10,8 +10,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// merged lists, by object, the fields expected after merging testdata/other-charts.yaml over the
-// chart's defaults.
+// merged maps each object's name to the fields that it must have after testdata/other-charts.yaml
+// is merged over the chart's defaults.
 var merged = map[string]string{
 	"Deployment release-idemproxy": `
 spec:
@@ -65,7 +65,8 @@ spec:
 	"ConfigMap release-text":           `{}`,
 }
 
-// TestSpecs checks that the objects have both the user's fields and the chart's.
+// TestSpecs checks that the rendered objects contain both the fields that the user set and the
+// chart's defaults.
 func TestSpecs(t *testing.T) {
 	found := render(t, "testdata/other-charts.yaml")
 	for name, text := range merged {
@@ -184,8 +185,8 @@ func prefixes(t *testing.T, found []object) []string {
 	return all
 }
 
-// TestKeyPrefix checks that each release gets its own key prefix by default, and that the notes
-// explain it.
+// TestKeyPrefix checks that each release gets its own key prefix by default, and that the
+// installation notes explain the prefix.
 func TestKeyPrefix(t *testing.T) {
 	for values, want := range map[string]string{
 		`{}`:                                     "idem:somewhere:blue:",
@@ -211,7 +212,8 @@ func TestKeyPrefix(t *testing.T) {
 	}
 }
 
-// The example request in the notes must include the configured identity header.
+// The example request in the chart's installation notes must include the configured identity
+// header.
 func TestNotesIncludeIdentityHeader(t *testing.T) {
 	for values, want := range map[string]string{
 		`config: {routes: [{name: a, path: /a, identity_header: X-Account}]}`: "-H 'X-Account: me' -d",

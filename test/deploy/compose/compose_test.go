@@ -216,7 +216,8 @@ func TestPersistentVolumes(t *testing.T) {
 	})
 }
 
-// If the source of a bind mount is missing, Docker creates a directory in its place.
+// Every mounted file must exist, because Docker would silently create a directory in place of a
+// missing one.
 func TestMountedFilesExist(t *testing.T) {
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		for _, v := range s.Volumes {

@@ -11,8 +11,9 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-// TestLegacyShop checks the legacy shop's mounts and timeouts; test/legacy covers its behavior. Its
-// containers deliberately run with their images' default privileges.
+// TestLegacyShop checks the mounts and timeouts of the example in deploy/docker/legacy; test/legacy
+// covers its behavior. Privileges aren't checked, because the example deliberately keeps its
+// images' defaults.
 func TestLegacyShop(t *testing.T) {
 	p := load(t, []string{"legacy/compose.yaml"})
 	for _, s := range p.Services {

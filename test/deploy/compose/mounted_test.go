@@ -144,8 +144,8 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 	if len(checks) != 4 || checks[3] != "2" {
 		t.Fatalf("got health check settings %q, want inter, fastinter and fall 2", checks)
 	}
-	// In the worst case, the first check fails after inter and the second after fastinter, and each
-	// takes the full check timeout.
+	// In the worst case, HAProxy's first health check starts after the "inter" interval and the
+	// second after the "fastinter" interval, and both checks time out.
 	noticed := duration(t, checks[1]) + duration(t, checks[2]) + 2*entry("timeout check")
 	if drain <= noticed {
 		t.Errorf("drain_delay is %v, but HAProxy may need %v to notice", drain, noticed)
@@ -231,8 +231,8 @@ func TestPrometheusConfigIsValid(t *testing.T) {
 	}
 }
 
-// Grafana silently ignores unknown fields, so the files are decoded strictly into documented
-// fields.
+// Grafana silently ignores unknown fields, so this test decodes the provisioning files strictly,
+// into structs that have only documented fields.
 func TestGrafanaIsProvisioned(t *testing.T) {
 	p := load(t, projects["redis observed"])
 	s := p.Services["grafana"]

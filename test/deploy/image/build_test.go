@@ -39,7 +39,7 @@ func buildContext(t testing.TB) (files []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wanted := func(dir string) bool { // reports whether a "!" pattern may match under dir
+	wanted := func(dir string) bool { // reports whether a negated ("!") pattern may include files under dir
 		return slices.ContainsFunc(patterns, func(p string) bool { return strings.HasPrefix(p, "!"+dir+"/") })
 	}
 	err = filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
@@ -126,8 +126,8 @@ func goroot(t testing.TB, stage instructions.Stage) string {
 	return strings.TrimSpace(string(out))
 }
 
-// argument sets each ARG to its value from buildArgs, from BuildKit's predefined arguments, or to
-// its default.
+// argument executes an ARG instruction. Each variable gets its value from BuildKit's predefined
+// arguments, from buildArgs or from its default, in that order of precedence.
 func (b *builder) argument(c *instructions.ArgCommand) {
 	for _, arg := range c.Args {
 		value, given := buildArgs[arg.Key]
@@ -155,7 +155,8 @@ func (b *builder) run(line string) {
 	}
 }
 
-// copy executes a COPY into the directory to, which stands in for the container path base.
+// copy executes a COPY instruction. The "to" argument is the host directory that stands in for the
+// container directory "base".
 func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
 	b.t.Helper()
 	if c.Parents || len(c.ExcludePatterns) > 0 || len(c.SourceContents) > 0 {
@@ -177,8 +178,8 @@ func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
 	}
 }
 
-// sources returns the host paths of the files that a COPY reads, keyed by their paths relative to
-// source. If source is a file, its key is ".".
+// sources returns the host paths of the files that a COPY instruction reads. The map's keys are
+// paths relative to the source argument, or "." if that argument names a single file.
 func (b *builder) sources(from, source string) map[string]string {
 	b.t.Helper()
 	found := map[string]string{}
@@ -205,7 +206,8 @@ func (b *builder) sources(from, source string) map[string]string {
 	return found
 }
 
-// collect adds source to found if it is a file, or else all files and empty directories under it.
+// collect adds all files and empty directories under source to the "found" map. If source is a
+// file, it adds just that file.
 func (b *builder) collect(source string, found map[string]string) {
 	b.t.Helper()
 	err := filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {

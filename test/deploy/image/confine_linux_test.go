@@ -15,8 +15,8 @@ import (
 // confineVariable passes a JSON-encoded confinement to the re-executed test binary.
 const confineVariable = "TEST_CONFINE"
 
-// A confinement describes a container. The process that applies it starts as root in new
-// namespaces, and finally executes the image's program.
+// A confinement describes a container. A helper process starts as root in new namespaces, applies
+// the confinement, and then executes the image's program.
 type confinement struct {
 	// Root is the image's file system, which is mounted read-only.
 	Root string
@@ -24,11 +24,12 @@ type confinement struct {
 	State string
 	// Config, if set, is mounted over the image's configuration file.
 	Config string
-	// Network is the PID whose network namespace to join, or 0 to keep the current one.
+	// Network is the PID of a process whose network namespace the container joins. If it is 0, the
+	// container keeps its current namespace.
 	Network int
 	// Loopback creates a network namespace and brings up its loopback device.
 	Loopback bool
-	// User is the UID and GID.
+	// User is the numeric ID that the container's process uses as both its UID and its GID.
 	User int
 	Args []string
 	Env  []string
@@ -92,7 +93,8 @@ func (c confinement) join() error {
 	return unix.IoctlIfreq(socket, unix.SIOCSIFFLAGS, request)
 }
 
-// mount sets up the root like docker run --read-only: only the state volume is writable.
+// mount sets up the root file system as `docker run --read-only` does: only the state volume is
+// writable.
 func (c confinement) mount() error {
 	const confined = unix.MS_NOSUID | unix.MS_NODEV
 	bind := func(from, to string, flags uintptr) error {
@@ -125,11 +127,12 @@ func (c confinement) mount() error {
 	return nil
 }
 
-// dropPrivileges switches to the user, drops all capabilities and prevents regaining them.
+// dropPrivileges switches to c.User, drops all capabilities and prevents the process from regaining
+// them.
 func (c confinement) dropPrivileges() error {
 	for capability := uintptr(0); ; capability++ {
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); errors.Is(err, unix.EINVAL) {
-			break // past the kernel's last capability
+			break // EINVAL means that the kernel has no more capabilities
 		} else if err != nil {
 			return err
 		}
@@ -137,7 +140,8 @@ func (c confinement) dropPrivileges() error {
 	return errors.Join(
 		syscall.Setgroups(nil), syscall.Setgid(c.User), syscall.Setuid(c.User),
 		unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0),
-		// Die with the test process. Changing the user cleared the parent's Pdeathsig setting.
+		// Have the kernel kill the container when the test process exits. This must be set again,
+		// because changing the user cleared the original Pdeathsig setting.
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0),
 	)
 }

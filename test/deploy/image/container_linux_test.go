@@ -20,7 +20,8 @@ import (
 // waitTimeout limits every wait. It is generous, to tolerate a busy machine.
 const waitTimeout = time.Minute
 
-// requireRoot skips the test, or fails it in CI, unless it runs as root.
+// requireRoot stops the test unless it runs as root. The test then fails in CI and is skipped
+// elsewhere.
 func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -36,9 +37,9 @@ type container struct {
 	exited chan struct{}
 }
 
-// start runs the image as a container runtime would, with its entry point, user and environment. If
-// args is empty, it uses the image's command. The container uses the host network unless c
-// specifies another.
+// start runs the image as a container runtime would, with the image's entry point, user and
+// environment. If args is empty, the image's default command is used. The container uses the host's
+// network unless c specifies another.
 func start(t *testing.T, c confinement, args ...string) *container {
 	t.Helper()
 	requireRoot(t)

@@ -79,8 +79,8 @@ func only[C instructions.Command](t testing.TB, stage instructions.Stage) C {
 	return found[0]
 }
 
-// anyImage is a fake registry that resolves every reference to an empty image. The final image
-// inherits nothing from it.
+// anyImage is a fake registry that resolves every reference to an empty image. That is sufficient
+// because the final stage inherits nothing from a base image.
 type anyImage struct{}
 
 func (anyImage) ResolveImageConfig(_ context.Context, ref string, _ sourceresolver.Opt) (string, digest.Digest, []byte, error) {
@@ -143,7 +143,8 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// TestStages checks hadolint's rules and this image's own requirements.
+// TestStages checks the Dockerfile's stages against hadolint's rules and this project's own
+// requirements.
 func TestStages(t *testing.T) {
 	text := read(t, "Dockerfile")
 	if regexp.MustCompile(`(?m)^#\s*syntax=`).MatchString(text) {
@@ -218,7 +219,8 @@ func TestConfiguration(t *testing.T) {
 	}
 }
 
-// TestBuildMatchesMakefile checks that both builds use the same toolchain and flags.
+// TestBuildMatchesMakefile checks that the Dockerfile and the Makefile use the same toolchain and
+// flags.
 func TestBuildMatchesMakefile(t *testing.T) {
 	build, _ := parse(t)
 	makefile := read(t, "Makefile")

@@ -15,7 +15,7 @@ import (
 
 // A cluster tracks the pods behind each Service, as kube-proxy and CoreDNS do.
 type cluster struct {
-	services atomic.Pointer[map[string][]string] // NAMESPACE/NAME to host:port
+	services atomic.Pointer[map[string][]string] // maps NAMESPACE/NAME to the host:port of each ready pod
 }
 
 // pods returns the addresses of a Service's ready pods.
@@ -86,7 +86,7 @@ func (c *cluster) serveDNS(ctx context.Context, address string) error {
 				return
 			}
 			if answer, err := c.answer(question[:n]); err == nil {
-				_, _ = conn.WriteTo(answer, from) // the client retries
+				_, _ = conn.WriteTo(answer, from) // if the reply is lost, the DNS client retries
 			}
 		}
 	}()

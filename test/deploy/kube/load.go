@@ -21,18 +21,18 @@ import (
 
 const clients = 30
 
-// A load sends keyed requests to a Service, each key twice. Like kube-proxy, it routes each new
-// connection to one of the Service's current pods. Half of the clients use keep-alive connections,
-// even to terminating pods, and the others connect for each request. The HTTP client never retries
-// on its own.
+// A load sends requests with idempotency keys to a Service, and sends each key twice. Like
+// kube-proxy, it routes each new connection to one of the Service's current pods. Half of the
+// clients keep their connections alive, even to terminating pods, and the others connect for each
+// request. Automatic retries in net/http are disabled.
 type load struct {
 	service   string
 	selector  string // selects the pods that log each execution
 	container string // the container that writes that log
-	kills     bool   // whether pods are killed, so that requests may fail and are retried
+	kills     bool   // the step kills pods, so failed requests are expected and retried
 
 	before   int64    // key numbers up to this one belong to earlier loads
-	executed sync.Map // maps a key number, sent as the payment amount, to an *atomic.Int64
+	executed sync.Map // execution count (*atomic.Int64) by key number, which is sent as the payment amount
 	next     atomic.Int64
 	recorded atomic.Int64 // keys that got two identical 201 responses
 	unknown  atomic.Int64 // keys with an unknown outcome
@@ -44,7 +44,8 @@ type load struct {
 // number generates key numbers that are unique across loads.
 var number atomic.Int64
 
-// underLoad calls do while l is running, and then verifies the results.
+// underLoad calls the function do while the load l is running, and then verifies the load's
+// results.
 func (in *installation) underLoad(ctx context.Context, l *load, do func() error) error {
 	follow, stopFollowing := context.WithCancel(ctx)
 	defer stopFollowing()
@@ -193,7 +194,8 @@ func postWithoutKey(ctx context.Context, pod string) int {
 
 var charge = regexp.MustCompile(`charge no\. \d+, \w+, amount (\d+)`)
 
-// count follows the logs of all upstream pods, including pods that start later.
+// count counts executions by following the logs of all upstream pods, including pods that start
+// later.
 func (l *load) count(ctx context.Context, in *installation) {
 	followed := map[string]bool{}
 	for ctx.Err() == nil {

@@ -69,7 +69,8 @@ config:
 podDisruptionBudget: {enabled: true}
 `
 
-// The job runs a health check against its sidecar, which proves that the sidecar started first.
+// sidecarValues configures the example chart. Its Job runs a health check against the sidecar,
+// which proves that the sidecar started first.
 const sidecarValues = `
 image: {repository: localhost/idemproxy, tag: e2e, pullPolicy: Never}
 job: {args: [healthcheck, "--url=http://127.0.0.1:9090/healthz"]}

@@ -79,8 +79,8 @@ func environment(dir string) string {
 	return string(content) + "\x00"
 }
 
-// reload checks that the proxy reloads an edited ConfigMap, which the kubelet syncs within about a
-// minute.
+// reload checks that the proxy reloads an edited ConfigMap. The kubelet takes up to about a minute
+// to update the mounted file.
 func (in *installation) reload(ctx context.Context) error {
 	values := standaloneValues + "onConfigChange: reload\n"
 	if err := in.install(ctx, "idem", in.chart(), values); err != nil {

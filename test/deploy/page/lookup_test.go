@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// waitState waits until the lookup result shows state.
+// waitState waits until the lookup result shows the given key state.
 func (b *tab) waitState(state string) {
 	b.t.Helper()
 	b.waitText("#found .pill", state)
@@ -114,7 +114,7 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 	p := start(t, setup{upstream: u.URL, routes: routes})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
-	for i := range 1100 { // more than one page of the API
+	for i := range 1100 { // enough keys to fill more than one page of API results
 		p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
 	}
 	p.sendHanging(t, u, "/api/payments", "hang-9")
@@ -178,7 +178,7 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 <form target=into method=get action="%[1]s/api/keys/%[2]s"></form>`, p.control, hash)
 		}))
 		t.Cleanup(evil.Close)
-		from := evil.URL // same-site but cross-origin; cross-site if there is a token
+		from := evil.URL // same site, different origin; the case with a token uses a different site
 		if withToken {
 			from = strings.Replace(from, "127.0.0.1", "localhost", 1)
 		}
@@ -212,7 +212,7 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 		}
 		b.screenshot(fmt.Sprintf("another-origin-%v", withToken))
 
-		p.mustSend(t, 409, "/api/orders/7", key, "{}") // still unknown
+		p.mustSend(t, 409, "/api/orders/7", key, "{}") // the key's outcome is still unknown
 		if n := u.executed(key); n != 1 {
 			t.Errorf("got %d executions, want 1", n)
 		}

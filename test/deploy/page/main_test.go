@@ -30,7 +30,7 @@ var suite struct {
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		_ = f.Value.Set("4") // these tests mostly wait, so they can exceed the CPU count
+		_ = f.Value.Set("4") // these tests mostly wait, so parallelism can exceed the CPU count
 	}
 	os.Exit(run(m))
 }

@@ -9,14 +9,15 @@ import (
 // unauthorized is the message that Chromium logs to the console for a 401 response.
 const unauthorized = `network: Failed to load resource: the server responded with a status of 401 \(Unauthorized\)`
 
-// sendAllOutcomes sends requests with every outcome, and leaves keys in flight and unknown.
+// sendAllOutcomes sends requests that produce every kind of outcome. It leaves one key in flight
+// and two with an unknown outcome.
 func sendAllOutcomes(t *testing.T, p *proxy, u *upstream) {
 	t.Helper()
 	sendTraffic(t, p, "a")
 	p.mustSend(t, 400, "/api/payments", "", "{}")         // rejected: no key
 	p.mustSend(t, 422, "/api/payments", "pay-a-0", "[1]") // rejected: key reused
-	p.mustSend(t, 429, "/api/payments", "busy-1", "{}")   // released
-	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")   // failed, unknown
+	p.mustSend(t, 429, "/api/payments", "busy-1", "{}")   // the key is released
+	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")   // the request fails with an unknown outcome
 	p.mustSend(t, 409, "/api/payments", "drop-1", "{}")
 	p.mustSend(t, 502, "/api/orders/7", "drop-2", "{}")
 	p.mustSend(t, 201, "/api/%3Cb%3E/x", "seen-1", "{}")
@@ -58,7 +59,7 @@ func TestTrafficOverview(t *testing.T) {
 	// Every outcome is plotted, and the plot updates.
 	for row, outcome := range []string{"executed", "replayed", "passed_through", "rejected", "released", "failed"} {
 		if outcome == "passed_through" {
-			continue // occurs only on the orders route
+			continue // this outcome occurs only on the orders route, which is checked below
 		}
 		b.until(legendCell(row, 1) + " !== '0'")
 		b.until(fmt.Sprintf("%s.querySelector('polygon.%s') !== null", payments, outcome))

@@ -33,7 +33,7 @@ func (b *tab) waitRows(n int) {
 	b.until(fmt.Sprintf("document.querySelectorAll('#keys li').length === %d", n))
 }
 
-// tabTo presses Tab until an element has the focus.
+// tabTo presses Tab until the element with the given ID has the focus.
 func (b *tab) tabTo(id string) {
 	b.t.Helper()
 	for range 30 {
@@ -59,7 +59,7 @@ func TestManyUnknownOutcomes(t *testing.T) {
 	b.waitRows(1000)
 	b.waitText("#keys-note", "1,000 outcomes are unknown.")
 	b.waitText("#totals", "payments: 600 gateway")
-	b.waitText("#keys li:first-child", "orders") // the oldest
+	b.waitText("#keys li:first-child", "orders") // the oldest key is listed first
 	b.screenshot("many")
 
 	b.tabTo("filter-cause")
@@ -134,10 +134,11 @@ func TestRecordResponse(t *testing.T) {
 	}
 }
 
-// axe is installed by scripts/test.sh.
+// axe is the path of the axe-core accessibility checker, which scripts/test.sh installs.
 const axe = "../../../.cache/pages/node_modules/axe-core/axe.min.js"
 
-// checkAccessibility runs axe-core on the current page at both widths and in both color schemes.
+// checkAccessibility runs axe-core on the current page at mobile and desktop widths, in both light
+// and dark mode.
 func (b *tab) checkAccessibility(name string) {
 	b.t.Helper()
 	script, err := os.ReadFile(axe)

@@ -24,7 +24,8 @@ const eventSource = "../../../.cache/pages/node_modules/@microsoft/fetch-event-s
 
 const modelRoutes = `[{name: model, path: /v1/chat/completions, in_flight: wait, event_ids: true, on_unknown_outcome: release}]`
 
-// A model is a fake LLM API that streams numbered words until it receives an ending.
+// A model is a fake LLM API that streams numbered words until the test ends the response through
+// the "ends" channel.
 type model struct {
 	*httptest.Server
 	mu       sync.Mutex
@@ -102,7 +103,7 @@ func (m *model) text() (sent string, requests int) {
 	return m.sent, m.requests
 }
 
-// hide hides the tab, or shows it again.
+// hide hides the tab if yes is true, and shows it otherwise.
 func (b *tab) hide(yes bool) {
 	b.t.Helper()
 	state := browser.WindowStateNormal
@@ -122,8 +123,8 @@ func (b *tab) waitMoreText() {
 	b.until(fmt.Sprintf("%s.length > %d", shown, js[int](b, shown+".length")))
 }
 
-// The library aborts its request when the tab is hidden, and retries when it is shown again. The
-// upstream must be called only once.
+// The SSE client library aborts its request when the tab is hidden, and retries when the tab is
+// shown again. The upstream must be called only once.
 func TestTabHiddenDuringStream(t *testing.T) {
 	t.Parallel()
 	m := newModel(t)

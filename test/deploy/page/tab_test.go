@@ -35,8 +35,8 @@ type tab struct {
 	requests  []string // "METHOD URL"
 }
 
-// open opens a page in a new tab. The test fails if the page logs a console message that does not
-// match allowed, or sends a request to another origin.
+// open opens a page in a new tab. The test fails if the page sends a request to another origin, or
+// logs a console message that doesn't match the regular expression "allowed".
 func open(t *testing.T, origin, path, allowed string) *tab {
 	t.Helper()
 	if suite.browser == nil {
@@ -126,7 +126,8 @@ func callCDP[P, R any](b *tab, command cdp.Command[P, R], params P) R {
 	return r
 }
 
-// js evaluates an expression; promises are awaited.
+// js evaluates a JavaScript expression and returns its value. If the value is a promise, js awaits
+// it.
 func js[T any](b *tab, expression string) T {
 	b.t.Helper()
 	v, err := chromedp.Run(b.context, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
@@ -143,7 +144,7 @@ func (b *tab) until(expression string) {
 	eventually(b.t, expression, func() bool { return js[bool](b, expression) })
 }
 
-// waitText waits until an element contains text.
+// waitText waits until the element that matches selector contains the given text.
 func (b *tab) waitText(selector, text string) {
 	b.t.Helper()
 	b.until(fmt.Sprintf("(document.querySelector(%s)?.innerText || '').includes(%s)", quote(selector), quote(text)))

@@ -133,7 +133,7 @@ func TestPackage(t *testing.T) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
 		t.Skip("testing the package under systemd requires Debian and root")
 	}
-	analyze(t, "--version") // requires systemd to be installed
+	analyze(t, "--version") // skips the test if systemd is not installed (fails in CI)
 	const (
 		install = "dpkg -i /idemproxy.deb"
 		file    = "/etc/idemproxy/idemproxy.yaml"
