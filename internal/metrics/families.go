@@ -92,7 +92,7 @@ func (f *families) addCounters(auto factory) {
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
 	f.replayAuths = auto.counter("replay_auths_total",
-		"Replay authorization checks (replay_auth) by route and result.", "route", "result")
+		"Replay permission checks (replay_auth) by route and result.", "route", "result")
 	f.jwksFetches = auto.counter("jwks_fetches_total",
 		"Attempts to fetch the JWKS that verifies client tokens. After a failure, the cached keys remain in use.", "result")
 	f.storeFailures = auto.counter("store_failures_total",
