@@ -196,7 +196,7 @@ func TestDerivedKeyDiagnostics(t *testing.T) {
 
 	p.SendAndReplay(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":5}`}, 201)
 	problem := p.Send(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":6}`}).WantRejected(t, 422, "key_reuse")
-	if !strings.Contains(problem.Detail, "has no idempotency key in /order_no of a JSON body") {
+	if !strings.Contains(problem.Detail, "idempotency key comes from /order_no of a JSON body") {
 		t.Errorf("got detail %q, want it to name the key source", problem.Detail)
 	}
 	up.WantExecutions(t, 3)
