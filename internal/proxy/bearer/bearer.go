@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	leeway   = 30 * time.Second // allowed clock skew for exp and nbf
-	maxToken = 16 << 10         // bytes; the whole token is decoded before its signature is checked
+	leeway   = 30 * time.Second // allowed clock skew for the "exp" and "nbf" claims
+	maxToken = 16 << 10         // maximum token size in bytes; needed because a token is decoded before its signature is checked
 )
 
 // Verifiers holds the token verifiers of all routes. Routes with equal settings share a Verifier,
@@ -31,8 +31,8 @@ type Verifiers struct {
 	remote     map[string]*remoteKeys // by URL
 }
 
-// New returns the verifiers for rules. It reads key files but makes no network requests. Keys
-// already fetched by previous, which may be nil, are reused.
+// New returns the verifiers for the given rules. It reads key files but makes no network requests.
+// If the "previous" argument is not nil, the keys that it has already fetched are reused.
 func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
 	vs := &Verifiers{bySettings: map[policy.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
 	report := livefile.LogAndCount(log, m.FileReloadFailed)
@@ -84,8 +84,9 @@ type Verifier struct {
 	parser   *jwt.Parser
 }
 
-// newParser derives the allowed algorithms from the key type, never from the token. Otherwise an
-// attacker could use a public key as an HMAC secret. Tokens without exp are accepted.
+// newParser returns a parser whose allowed algorithms depend on the configured key type, never on
+// the token. Otherwise an attacker could use a public key as an HMAC secret. Tokens without an
+// "exp" claim are accepted.
 func newParser(settings policy.JWT) *jwt.Parser {
 	methods := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	if settings.SecretFile != "" {
@@ -93,7 +94,7 @@ func newParser(settings policy.JWT) *jwt.Parser {
 	}
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(methods), jwt.WithLeeway(leeway), jwt.WithStrictDecoding(),
-		jwt.WithJSONNumber(), // as float64, the IDs 9007199254740993 and 9007199254740992 would be equal
+		jwt.WithJSONNumber(), // keeps large numeric IDs distinct; as float64, 9007199254740993 would equal 9007199254740992
 	}
 	if settings.Issuer != "" {
 		options = append(options, jwt.WithIssuer(settings.Issuer))

@@ -79,7 +79,8 @@ func signToken(t testing.TB, method jwt.SigningMethod, key any, claims jwt.MapCl
 	return signed
 }
 
-// jwks returns a JWK Set with the public halves of keys, which are indexed by kid.
+// jwks returns a JWK Set that contains the public key of each signer. The map's keys become the key
+// IDs (kid).
 func jwks(t testing.TB, keys map[string]crypto.Signer) string {
 	t.Helper()
 	var set jwkset.JWKSMarshal
@@ -120,8 +121,8 @@ func verifier(t testing.TB, settings policy.JWT) *Verifier {
 	return vs.For(&rule)
 }
 
-// verify returns the verified subject as "iss|value", the reason of a rejection, or "" if there is
-// no subject.
+// verify returns the verified subject as "issuer|value", or the rejection reason if the token is
+// rejected. It returns "" if there is neither a subject nor a rejection.
 func verify(v *Verifier, authorization ...string) string {
 	subject, rejection := v.Verify(&http.Request{Header: http.Header{"Authorization": authorization}})
 	switch {
@@ -392,7 +393,7 @@ func TestRemoteKeys(t *testing.T) {
 		s, keys, want := start(t, oldSet)
 		want(old, "|old")
 		s.setHandler(fails)
-		want(renewed, unavailable) // the key may exist, so the token is not reported as invalid
+		want(renewed, unavailable) // the provider may have added this key, so the token is not reported as invalid
 		want(old, "|old")
 		keys.mu.Lock()
 		keys.age = 0
@@ -481,7 +482,8 @@ func TestRemoteKeys(t *testing.T) {
 	})
 }
 
-// Routes with different JWT settings share one fetch of a JWKS URL, and its keys survive a reload.
+// Routes with different JWT settings share one fetch of a JWKS URL, and the fetched keys survive a
+// configuration reload.
 func TestRoutesShareKeys(t *testing.T) {
 	s := newKeyServer(t, jwks(t, map[string]crypto.Signer{"a": testKeys().ec}))
 	plain := policy.DefaultRule()

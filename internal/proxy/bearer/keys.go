@@ -22,8 +22,8 @@ type keySet struct{ find jwt.Keyfunc }
 type keySource interface {
 	// current returns the current keys, or an error if none are available.
 	current(ctx context.Context) (*keySet, error)
-	// refresh is called when a token needs a key that is not in stale. It returns stale itself if
-	// the keys are unchanged, and an error if that cannot be determined.
+	// refresh is called when a token needs a key that is missing from the stale set. It returns the
+	// latest keys, which may be that same set, or an error if they cannot be fetched.
 	refresh(ctx context.Context, stale *keySet) (*keySet, error)
 }
 
@@ -71,13 +71,13 @@ func loadJWKS(file string) (*keySet, error) {
 	return keys, nil
 }
 
-// parseJWKS parses a JWK Set. It skips malformed keys and unknown key types (RFC 7517, section 5),
-// keys that are not for signatures, and symmetric keys, which anyone could use once they are
-// published.
+// parseJWKS parses a JWK Set. It skips malformed keys, keys of unknown types (RFC 7517, section 5)
+// and keys that are not meant for signatures. It also skips symmetric keys, because anyone could
+// forge tokens with a published one.
 func parseJWKS(text []byte) (*keySet, error) {
 	var set jwkset.JWKSMarshal
 	if err := json.Unmarshal(text, &set); err != nil {
-		return nil, errors.New("is not a JWK Set (RFC 7517)") // the decoder's error may quote key material
+		return nil, errors.New("is not a JWK Set (RFC 7517)") // omit the decoder's error, which may quote key material
 	}
 	var usable []jwkset.JWK
 	for _, key := range set.Keys {

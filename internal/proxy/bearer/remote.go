@@ -21,10 +21,10 @@ import (
 
 const (
 	fetchTimeout = 5 * time.Second
-	maxAge       = 5 * time.Minute // cache lifetime, after which removed keys are no longer accepted
-	fetchEvery   = 5 * time.Second // average interval between fetches, so forged tokens cannot flood the provider
-	fetchBurst   = 3               // allows for a key rotation shortly after startup
-	maxJWKS      = 1 << 20         // bytes
+	maxAge       = 5 * time.Minute // how long fetched keys are cached, and thus how long a key that the provider removed is still accepted
+	fetchEvery   = 5 * time.Second // rate limit for fetches, so that forged tokens cannot make the proxy flood the identity provider
+	fetchBurst   = 3               // burst size of the rate limit; allows for a key rotation shortly after startup
+	maxJWKS      = 1 << 20         // maximum size of a JWK Set in bytes
 )
 
 // remoteKeys is a keySource backed by a JWKS URL. It fetches the keys on first use, after maxAge,
@@ -63,7 +63,8 @@ func newRemoteKeys(jwksURL string, m *metrics.Metrics, log *zap.Logger) *remoteK
 	}
 }
 
-// current implements keySource. After a failed fetch, it returns expired keys without waiting.
+// current implements keySource. If the cached keys have expired and the last fetch failed, it
+// returns them anyway instead of waiting for the next fetch.
 func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 	k.mu.Lock()
 	keys, failing := k.keys, k.lastErr != nil
@@ -84,7 +85,7 @@ func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 }
 
 // refresh implements keySource. If the rate limit prevents a fetch, it returns the result of the
-// last one.
+// previous fetch.
 func (k *remoteKeys) refresh(ctx context.Context, stale *keySet) (*keySet, error) {
 	k.mu.Lock()
 	if k.keys != stale {
@@ -108,9 +109,12 @@ func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result)
 	return k.keys, k.lastErr
 }
 
-// start joins the running fetch or starts one, which does nothing if the rate limit is reached.
-// The fetch outlives the request that triggered it, because other requests may be waiting for it.
-// Callers that decide based on k.keys must still hold k.mu, or they could repeat a finished fetch.
+// start joins the fetch in progress or starts a new one. A new fetch does nothing if the rate limit
+// has been reached. The fetch outlives the request that triggered it, because other requests may be
+// waiting for it.
+//
+// A caller that has checked k.keys must keep holding k.mu while it calls this method. Otherwise it
+// could repeat a fetch that has just finished.
 func (k *remoteKeys) start() <-chan singleflight.Result {
 	return k.fetches.DoChan("", func() (any, error) {
 		if !k.limit.Allow() {
@@ -126,7 +130,7 @@ func (k *remoteKeys) start() <-chan singleflight.Result {
 		if k.lastErr = err; err == nil {
 			k.keys, k.fetched = keys, time.Now()
 		}
-		k.fetches.Forget("") // callers that see this result must not join this fetch
+		k.fetches.Forget("") // a caller that finds the keys just stored insufficient must start a new fetch, not join this one
 		return nil, nil
 	})
 }

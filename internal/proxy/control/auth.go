@@ -39,9 +39,10 @@ func readDigest(file string) (tokenDigest, error) {
 
 // authorize returns an error if r must be rejected.
 //
-// Cross-origin browser requests are always rejected. If no token is configured, the Host check
-// prevents DNS rebinding. Requests on the local socket need no token but can only drain, pause and
-// resume, because the upstream may run as the same user.
+// Cross-origin browser requests are always rejected. If no token is configured, the Host header is
+// checked to prevent DNS rebinding. Requests on the local socket need no token. They are limited to
+// draining, pausing and resuming, because the upstream may run as the same user as the proxy and
+// could then use that socket too.
 func (s *Server) authorize(r *http.Request) error {
 	_, local := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
 	switch {

@@ -20,7 +20,7 @@ import (
 )
 
 // A Program is the running instance that operators inspect and control. Its methods are called
-// concurrently. The by parameters identify the operator in logs.
+// concurrently. The "by" arguments identify the operator in logs.
 type Program interface {
 	// Routes returns the active routes.
 	Routes() []Route
@@ -30,11 +30,12 @@ type Program interface {
 	// Drain marks the instance as not ready, so that load balancers stop sending it requests. The
 	// instance keeps serving until it is shut down.
 	Drain(by string)
-	// Pause holds back new requests for at most limit, and returns once the requests in flight have
-	// completed. Calling end ends the pause.
+	// Pause holds back new requests and returns once the requests in flight have completed. The
+	// pause lasts until the returned function or Resume is called, or until the time limit has
+	// elapsed.
 	Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error)
-	// Resume ends the pause once the upstream is ready. If path is not empty, it is polled to check
-	// readiness.
+	// Resume ends the pause once the upstream is ready. If the path argument is not empty, Resume
+	// polls that path on the upstream to check readiness.
 	Resume(path string) error
 	// Reload reloads the configuration. If the configuration is rejected, errs lists the validation
 	// errors.
@@ -51,7 +52,7 @@ type Route struct {
 // Options configures a Server. Version and Instance may be empty.
 type Options struct {
 	Config
-	Requests  net.Addr // address of the main listener, which names the local socket; nil disables that socket
+	Requests  net.Addr // main listener's address, from which the local socket's name is derived; nil disables that socket
 	Program   Program
 	Store     driver.Store
 	StoreType string
@@ -63,8 +64,8 @@ type Options struct {
 }
 
 const (
-	maxHeader = 64 << 10 // bytes
-	maxBody   = 2 << 20  // bytes; the largest body is a response to record
+	maxHeader = 64 << 10 // maximum request header size in bytes
+	maxBody   = 2 << 20  // maximum request body size in bytes; must fit a response that an operator supplies to resolve a key
 
 	bodyTimeout = 30 * time.Second
 )
@@ -107,7 +108,8 @@ func (s *Server) listen() (err error) {
 	if s.listener, err = net.Listen("tcp", s.Listen); err != nil {
 		return fmt.Errorf("listen on control.listen: %w", err)
 	}
-	// Config.Validate cannot know which address "localhost" resolves to.
+	// Check the resolved address, because Config.Validate cannot tell whether "localhost" really
+	// resolves to a loopback address.
 	if addr, ok := s.listener.Addr().(*net.TCPAddr); s.token == nil && ok && !addr.IP.IsLoopback() {
 		s.listener.Close()
 		return errors.New("control.listen resolves to a non-loopback address, which requires control.token_file")
@@ -172,8 +174,9 @@ func newServer(o Options) (*Server, error) {
 	return s, nil
 }
 
-// handle registers an endpoint that accepts only the given query parameters. The result of call is
-// written as JSON, and its error as a problem response.
+// handle registers an endpoint that accepts only the given query parameters. The result of the
+// "call" function is written as JSON. If the function fails, its error is written as a problem
+// response.
 func (s *Server) handle(pattern string, call func(*http.Request) (any, error), parameters ...string) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		var result any
@@ -191,7 +194,7 @@ func (s *Server) handle(pattern string, call func(*http.Request) (any, error), p
 
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.ContentLength != 0 { // http.Server.ReadTimeout would also cancel long-running profiles
+	if r.ContentLength != 0 { // set a per-request deadline, because http.Server.ReadTimeout would also cancel long-running profiles
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // always supported by net/http's ResponseWriter
 	}
 	w.Header().Set("Cache-Control", "no-store")

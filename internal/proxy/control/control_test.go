@@ -73,8 +73,8 @@ func writeToken(t *testing.T, file, token string) {
 	}
 }
 
-// do sends a request to s. call has the form "METHOD /target", and each header the form "Name:
-// value".
+// do sends a request to s. The call argument has the form "METHOD /target". Each header has the
+// form "Name: value".
 func (s *Server) do(call, body string, header ...string) *httptest.ResponseRecorder {
 	method, target, _ := strings.Cut(call, " ")
 	r := httptest.NewRequest(method, target, strings.NewReader(body))

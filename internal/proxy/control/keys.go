@@ -146,7 +146,7 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 }
 
 // readBody decodes r's JSON body, rejecting unknown fields, duplicate fields and trailing data. If
-// the body is invalid, it returns usage.
+// the body is invalid, it returns the usage argument as the error.
 func readBody(r *http.Request, into any, usage badRequest) error {
 	err := json.UnmarshalRead(r.Body, into, json.RejectUnknownMembers(true))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
@@ -181,11 +181,11 @@ func checkQuery(r *http.Request, known []string) error {
 	return nil
 }
 
-// lookupPath is the only read-only POST endpoint.
+// lookupPath is the path of the only POST endpoint that is read-only.
 const lookupPath = "/api/lookup"
 
-// A lookupRequest identifies a key by the values that the client sends. It is a request body
-// because paths and queries end up in logs.
+// A lookupRequest identifies a key by the raw values that a client sends. The values are passed in
+// the request body because paths and query strings end up in logs.
 type lookupRequest struct {
 	Route   string            `json:"route"`
 	Key     string            `json:"key"`

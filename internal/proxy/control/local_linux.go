@@ -15,8 +15,9 @@ import (
 // no file and disappear with their process.
 const localPrefix = "@idemproxy/"
 
-// localName derives the socket's name from the main listener's address. Both are scoped to the
-// network namespace, which all containers of a pod share.
+// localName derives the local socket's name from the main listener's address. The address makes the
+// name unique, because addresses and abstract socket names are both scoped to the network
+// namespace, which all containers of a pod share.
 func localName(listen string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
@@ -67,8 +68,9 @@ func peerUID(c *net.UnixConn) (int, error) {
 	return int(peer.Uid), nil
 }
 
-// LocalClient returns a client for the local socket of the instance whose server.listen is listen,
-// within this network namespace. If listen is empty, exactly one instance must be running.
+// LocalClient returns an HTTP client for the local socket of an instance in this network namespace.
+// The listen argument selects the instance by its server.listen address. If the argument is empty,
+// exactly one instance must be running.
 func LocalClient(listen string) (*http.Client, error) {
 	sockets, err := os.ReadFile("/proc/net/unix")
 	if err != nil {

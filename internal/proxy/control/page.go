@@ -7,8 +7,8 @@ import (
 	"path"
 )
 
-// pageFiles contains the control page's static files. They hold no instance data, which the page
-// fetches from the API with the token that the operator enters.
+// pageFiles contains the control page's static files. They hold no data about the instance. The page
+// fetches that data from the API, using the token that the operator enters.
 //
 //go:embed page
 var pageFiles embed.FS

@@ -14,8 +14,9 @@ const (
 // pauseError is a failure to pause or resume. Its message is sent to the client.
 type pauseError struct{ error }
 
-// pause responds once the requests in flight have completed. With the hold parameter, the response
-// stays open and the pause ends when the client disconnects, even if the client crashes.
+// pause handles POST /pause. It responds once the requests in flight have completed. With the
+// "hold" query parameter, the response stays open and the pause ends when the client disconnects. A
+// client that crashes therefore does not leave the proxy paused.
 func (s *Server) pause(w http.ResponseWriter, r *http.Request) {
 	end, err := s.beginPause(r)
 	if err != nil {

@@ -34,7 +34,7 @@ var problems = []struct {
 	{"record_unreadable", http.StatusServiceUnavailable, "The value stored under the key is not a valid idemproxy entry.", driver.ErrUnreadable},
 }
 
-// A problemCode is an error that selects an entry of problems by its code.
+// A problemCode is an error that identifies an entry in the problems table by its code.
 type problemCode string
 
 // Error implements error.

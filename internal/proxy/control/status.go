@@ -14,7 +14,7 @@ import (
 )
 
 type processStatus struct {
-	Ready      bool               `json:"ready"`      // same as /readyz
+	Ready      bool               `json:"ready"`      // the readiness that /readyz reports
 	Conditions []health.Condition `json:"conditions"` // most severe first
 	Version    string             `json:"version"`
 	Go         string             `json:"go"`
@@ -22,10 +22,10 @@ type processStatus struct {
 	Started    time.Time          `json:"started"`
 	Uptime     int64              `json:"uptime_seconds"`
 	LogLevel   string             `json:"log_level"`
-	ReadOnly   bool               `json:"read_only"` // no token is configured
+	ReadOnly   bool               `json:"read_only"` // true if no token is configured
 	Store      storeStatus        `json:"store"`
 	Passed     int64              `json:"passed_through"` // requests that match no route
-	Unguarded  int64              `json:"unmatched_keys"` // the subset with an idempotency key and an unsafe method
+	Unguarded  int64              `json:"unmatched_keys"` // passed-through requests that have an idempotency key and an unsafe method
 	Routes     []routeStatus      `json:"routes"`
 }
 

@@ -23,9 +23,9 @@ type Limits struct {
 	mu           sync.Mutex
 	config       Config
 	requests     int       // admitted requests that are not waiting
-	waiting      int       // requests between BeginWaiting and its end
-	waitingBytes int64     // the part of reserved that waiting requests hold
-	lookahead    int64     // the part of reserved that ReserveLookahead holds
+	waiting      int       // requests that are currently waiting; see Reservation.BeginWaiting
+	waitingBytes int64     // reserved bytes that belong to waiting requests
+	lookahead    int64     // bytes reserved through ReserveLookahead
 	denied       time.Time // when ReserveLookahead last failed
 	reserved     int64     // total bytes reserved
 	queue        list.List // FIFO queue of *waiter
@@ -45,7 +45,8 @@ func New(c Config, m *metrics.Metrics) *Limits {
 	return l
 }
 
-// SetConfig applies new limits. Existing requests and reservations remain and count against them.
+// SetConfig applies new limits. Existing requests and reservations are kept and count against the
+// new limits.
 func (l *Limits) SetConfig(c Config) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,8 +114,9 @@ func (r *Reservation) growWithin(divisor, n int64) bool {
 	return true
 }
 
-// GrowForReplay is like Grow for a recorded response. It reserves at most half of the limit,
-// because the record may be larger than this instance's current limit allows.
+// GrowForReplay is like Grow, but reserves memory for replaying a recorded response of n bytes. It
+// caps n at half of the memory limit, so that a response recorded under a higher limit can still be
+// replayed.
 func (r *Reservation) GrowForReplay(n int64) bool {
 	r.limits.mu.Lock()
 	half := int64(r.limits.config.MaxBufferedBytes) / 2
@@ -133,7 +135,7 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	l := r.limits
 	w := &waiter{n: n, held: r.bytes, decided: make(chan struct{})}
 	l.mu.Lock()
-	if w.held+n > int64(l.config.MaxBufferedBytes) { // can never fit, and queued reservations may need the bytes that r holds
+	if w.held+n > int64(l.config.MaxBufferedBytes) { // fail now: the request can never fit, and queued reservations may need the bytes that r holds
 		l.mu.Unlock()
 		return ErrFull
 	}
@@ -144,7 +146,7 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	case <-w.decided:
 	case <-ctx.Done():
 		l.mu.Lock()
-		l.queue.Remove(elem) // no-op if grant has just removed it
+		l.queue.Remove(elem) // no-op if l.grant has just removed this waiter
 		l.grant()            // this waiter may have blocked the queue
 		l.mu.Unlock()
 	}
@@ -160,7 +162,7 @@ func (r *Reservation) add(n int64) {
 	r.limits.metrics.Buffered(n)
 }
 
-// Release returns all reserved bytes. The reservation remains usable.
+// Release frees all bytes that r has reserved. The reservation remains usable.
 func (r *Reservation) Release() {
 	if r.bytes > 0 {
 		r.shrink(r.bytes)
@@ -197,9 +199,11 @@ func (l *Limits) grant() {
 }
 
 // BeginWaiting marks an admitted request as waiting for another request's response or for the
-// upstream, until end is called. A waiting request does not count against MaxConcurrent. Up to
-// MaxConcurrent requests may wait, and their bodies may use half of the memory. If either limit is
-// reached, end is nil.
+// upstream. The caller must call the returned function when the wait is over.
+//
+// A waiting request does not count against MaxConcurrent. Instead, up to MaxConcurrent further
+// requests may wait, and their bodies may use half of the memory. If either limit is reached,
+// BeginWaiting returns nil.
 func (r *Reservation) BeginWaiting() (end func()) {
 	l, bytes := r.limits, r.bytes
 	l.mu.Lock()
@@ -213,17 +217,18 @@ func (r *Reservation) BeginWaiting() (end func()) {
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		// This may briefly exceed MaxConcurrent. Most requests finish right after waiting, and only
-		// one per key is executed.
+		// The request count may briefly exceed MaxConcurrent here. That is acceptable because most
+		// requests finish right after waiting, and only one request per key is executed.
 		l.requests++
 		l.waiting--
 		l.waitingBytes -= bytes
 	}
 }
 
-// ReserveLookahead reserves n bytes for a body that is read before its route is known, and reports whether
-// they were available. Such requests may turn out to be unguarded, so together they get at most a quarter of
-// the memory, unless a single one needs more. That leaves memory for streams; see HoldForStream.
+// ReserveLookahead reserves n bytes for a request body that must be read to select its route, and
+// reports whether the bytes were available. Such requests may turn out to be unguarded, so together
+// they get at most a quarter of the memory. Only a request that is the sole user of lookahead
+// memory may exceed that share. The cap leaves memory for streamed responses; see HoldForStream.
 func (l *Limits) ReserveLookahead(n int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -237,7 +242,7 @@ func (l *Limits) ReserveLookahead(n int64) bool {
 	return true
 }
 
-// ReleaseLookahead returns n bytes that ReserveLookahead reserved.
+// ReleaseLookahead frees n bytes that were reserved with ReserveLookahead.
 func (l *Limits) ReleaseLookahead(n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -247,8 +252,9 @@ func (l *Limits) ReleaseLookahead(n int64) {
 	l.grant()
 }
 
-// LookaheadContended reports whether lookahead memory is needed elsewhere: it exceeds an eighth of the limit,
-// or ReserveLookahead failed within the given period.
+// LookaheadContended reports whether lookahead memory (see ReserveLookahead) is scarce. That is the
+// case if more than an eighth of the memory limit is used for lookahead, or if ReserveLookahead
+// failed within the given period.
 func (l *Limits) LookaheadContended(period time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

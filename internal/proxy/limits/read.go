@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// firstStep is how much of a body is read before more memory is reserved.
+	// firstStep is the initial size, in bytes, of a body's buffer. More memory is reserved only
+	// after that buffer is full.
 	firstStep = 4 << 10
 	// firstResponse is the initial reservation, in bytes, for a response of unknown length.
 	firstResponse = 64 << 10
@@ -25,11 +26,11 @@ func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	})
 }
 
-// ReadResponse reads up to limit bytes of a response body. It waits for memory until ctx is done or
-// the deadline passes, and then returns the bytes read so far with ErrFull.
+// ReadResponse reads up to limit bytes of a response body, waiting for memory if necessary. If ctx
+// is done or the deadline passes during that wait, it returns the bytes read so far and ErrFull.
 //
-// If the initial reservation is too small, it reserves the full limit in one step. Responses that
-// each grew incrementally could deadlock waiting for each other's memory.
+// If the initial reservation is too small, ReadResponse reserves the full limit in one step.
+// Responses that each grew incrementally could deadlock waiting for each other's memory.
 func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body io.Reader, length, limit int64) ([]byte, error) {
 	var used, reserved int64
 	expected := length
@@ -54,8 +55,9 @@ func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body
 	})
 }
 
-// read reads body into a buffer that roughly doubles at each step, and calls reserve before each
-// step. Memory therefore follows the bytes received, not the length that the client declared.
+// read reads body into a buffer that roughly doubles whenever it is full, and calls the reserve
+// function before each allocation. Memory use is therefore proportional to the bytes received, not
+// to the length that the client declared.
 func read(body io.Reader, length int64, reserve func(n int64) error) ([]byte, error) {
 	var b []byte
 	for {

@@ -22,7 +22,7 @@ const (
 // A Reporter is called when changed files cannot be loaded.
 type Reporter func(files []string, err error)
 
-// LogAndCount returns a Reporter that logs each failure and calls count.
+// LogAndCount returns a Reporter that logs each failure and calls the count function.
 func LogAndCount(log *zap.Logger, count func()) Reporter {
 	return func(files []string, err error) {
 		log.Error("file reload failed", zap.Strings("files", files), zap.Error(err),
@@ -31,7 +31,8 @@ func LogAndCount(log *zap.Logger, count func()) Reporter {
 	}
 }
 
-// A Value is loaded from files, and reloaded on use after they change. It is safe for concurrent use.
+// A Value holds data that is loaded from files. It is reloaded when it is accessed after the files
+// have changed. It is safe for concurrent use.
 type Value[T any] struct {
 	files  []string
 	load   func() (T, error)
@@ -39,13 +40,14 @@ type Value[T any] struct {
 
 	mu       sync.Mutex
 	value    T
-	err      error // from the latest load
+	err      error // error of the latest load
 	stamps   []time.Time
 	checked  time.Time
 	reported time.Time
 }
 
-// New loads the value for the first time. Later failures go to report, unless it is nil.
+// New loads a Value from files by calling the load function. If a later reload fails, the error is
+// passed to the report function, which may be nil.
 func New[T any](report Reporter, load func() (T, error), files ...string) (*Value[T], error) {
 	v := &Value[T]{files: files, load: load, report: report, checked: time.Now()}
 	v.stamps = v.modified()
@@ -53,8 +55,8 @@ func New[T any](report Reporter, load func() (T, error), files ...string) (*Valu
 	return v, v.err
 }
 
-// Get returns the last value that loaded successfully, so a half-written renewal does no harm.
-// Changes take effect within a second.
+// Get returns the last value that loaded successfully, so a partially written file does not disrupt
+// callers. Changes to the files take effect within a second.
 func (v *Value[T]) Get() T {
 	value, _ := v.Current()
 	return value
@@ -87,7 +89,8 @@ func (v *Value[T]) reload() {
 	}
 }
 
-// modified returns the modification times. They are zero for missing files, and for pipes, which can be read only once.
+// modified returns the modification time of each file. The time is zero for a missing file. It is
+// also zero for a pipe, so that a pipe is never read a second time.
 func (v *Value[T]) modified() []time.Time {
 	stamps := make([]time.Time, len(v.files))
 	for i, name := range v.files {

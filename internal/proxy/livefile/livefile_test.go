@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// A partially written file is read again even if its modification time does not change, because
-// some file systems have a resolution of one second.
+// A file that failed to load because it was partially written is read again even if its
+// modification time is unchanged. Some file systems store that time with a resolution of only one
+// second.
 func TestHalfWrittenFiles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	write := func(text string, at int64) {

@@ -53,9 +53,9 @@ func TestAtMostOnceOverHTTP1(t *testing.T) {
 	}
 }
 
-// With many clients and an upstream that closes connections at arbitrary points, every client gets
-// its own response, no request is executed twice, and ErrNotSent implies that the request was not
-// executed.
+// Many clients send requests while the upstream closes connections at arbitrary points. No client
+// may get another's response, no request may be executed twice, and a request that fails with
+// ErrNotSent must not have been executed.
 func TestAtMostOnceUnderLoad(t *testing.T) {
 	var executed sync.Map
 	s := serve(t, nil, func(c net.Conn, n int, req *http.Request) bool {
@@ -108,9 +108,9 @@ func TestAtMostOnceUnderLoad(t *testing.T) {
 	eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
 }
 
-// serveHTTP2 starts a minimal HTTP/2 server that counts streams and can fail them. It calls respond
-// with stream 0 for each new connection, and then once per stream. Connections are numbered from 1,
-// and are closed when respond returns false.
+// serveHTTP2 starts a minimal HTTP/2 server that counts streams. It calls the respond function with
+// stream ID 0 for each new connection, and then once per stream. Connections are numbered from 1,
+// and are closed when that function returns false.
 func serveHTTP2(t *testing.T, respond func(c net.Conn, conn int, stream uint32) bool) (url string, streams *atomic.Int32) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -196,11 +196,11 @@ func TestAtMostOnceOverHTTP2(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		end     func(net.Conn, uint32) bool
-		streams int32 // expected streams for the second request
+		streams int32 // number of streams that the second request should open; 3 means three or more
 	}{
 		{"PROTOCOL_ERROR", resets(1), 1},
 		{"INTERNAL_ERROR", resets(2), 1},
-		{"REFUSED_STREAM", resets(7), 3}, // or more
+		{"REFUSED_STREAM", resets(7), 3}, // retried until the connect timeout
 		{"CANCEL", resets(8), 1},
 		{"ENHANCE_YOUR_CALM", resets(11), 1},
 		{"close", func(net.Conn, uint32) bool { return false }, 1},
@@ -243,8 +243,9 @@ func TestAtMostOnceOverHTTP2(t *testing.T) {
 	}
 }
 
-// A request survives connections that close before processing any stream. The fourth connection
-// refuses the stream with GOAWAY, and the fifth serves it.
+// A request still succeeds if several connections close before processing any stream. The first
+// three connections fail during setup, the fourth refuses the stream with GOAWAY, and the fifth
+// serves it.
 func TestHTTP2ConnectionsCloseBeforeFirstStream(t *testing.T) {
 	url, streams := serveHTTP2(t, func(c net.Conn, conn int, stream uint32) bool {
 		switch {
@@ -269,8 +270,8 @@ func TestHTTP2ConnectionsCloseBeforeFirstStream(t *testing.T) {
 	}
 }
 
-// A stream may be refused while a read of the request body is pending. Rewinding must not lose
-// those bytes.
+// A stream may be refused while a read of the request body is pending. Rewinding must not lose the
+// bytes that this read returns.
 func TestRewindDuringPendingRead(t *testing.T) {
 	r, w := io.Pipe()
 	body := &rewindableBody{ReadCloser: r}

@@ -17,8 +17,8 @@ import (
 
 const (
 	writeBufferSize = 32 << 10
-	// writeGrace is how long release waits for the request to be fully written after the response
-	// is complete.
+	// writeGrace is how long conn.release waits for the request to be fully written after the
+	// response is complete.
 	writeGrace = 5 * time.Millisecond
 )
 
@@ -28,19 +28,19 @@ var errEarlyResponse = errors.New("upstream responded before the request was ful
 // operate below the TLS layer.
 type conn struct {
 	net.Conn
-	stream net.Conn // carries HTTP: the conn itself, or a TLS connection on top of it
+	stream net.Conn // carries the HTTP messages; either this conn or a TLS connection on top of it
 	reader *bufio.Reader
 	writer *bufio.Writer
-	limit  *io.LimitedReader // between stream and reader; limits the size of response headers
+	limit  *io.LimitedReader // sits between the stream and reader fields and limits the size of response headers
 
 	pool      *http1
 	expiry    *time.Timer   // calls http1.expire
-	onTrial   bool          // see http1.put
-	bodiless  bool          // the last response allows no body, but some servers send one anyway
+	onTrial   bool          // the connection is being watched for an unannounced close; see http1.put
+	bodiless  bool          // the last response must not have a body (a 204, for example), but a stray one may still arrive
 	keepAlive time.Duration // half of the idle timeout that the upstream announced
 	reused    bool
-	client    any  // see clientOf
-	pinned    bool // uses connection-based authentication, so only client may reuse it
+	client    any  // identifies the client connection that last used this conn; see clientOf
+	pinned    bool // authenticated with NTLM or Negotiate, so only the same client may reuse the connection
 
 	readAvailable func([]byte) (int, error)
 	nonBlocking   bool // makes Read call readAvailable
@@ -75,7 +75,7 @@ func (c *conn) open(ctx context.Context, config *tls.Config) (err error) {
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	c.written.Add(int64(len(p))) // count first: the upstream may execute the request and close before Write returns
+	c.written.Add(int64(len(p))) // count before writing, because the upstream may execute the request and close before Write returns
 	n, err := c.Conn.Write(p)
 	c.written.Add(int64(n - len(p)))
 	if err != nil {
@@ -97,8 +97,8 @@ func (c *conn) Read(p []byte) (n int, err error) {
 		n, err = c.Conn.Read(p)
 	}
 	if c.stream != c && errors.Is(err, io.EOF) {
-		// Given io.EOF, crypto/tls would make a truncated response without a length look complete
-		// (RFC 9112, section 9.8).
+		// Do not pass io.EOF to crypto/tls. It would treat that as a clean close, so a truncated
+		// response without a declared length would look complete (RFC 9112, section 9.8).
 		return n, errTruncated
 	}
 	return n, err
@@ -136,14 +136,15 @@ func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// release finishes the current request. If keep is true and the connection is still healthy, it
-// returns to the pool. Otherwise it is closed.
+// release finishes the current request. If keep is true and the connection is still healthy, the
+// connection is returned to the pool. Otherwise it is closed.
 func (c *conn) release(keep bool) {
 	if !keep {
 		_ = c.Close()
 	}
 	if c.writing != nil {
-		// An in-memory body is written almost immediately, but a client's upload may never finish.
+		// Wait only briefly for the write to finish. An in-memory body is written almost
+		// immediately, but a client's upload may never finish.
 		select {
 		case c.writeErr = <-c.writing:
 		case <-time.After(writeGrace):

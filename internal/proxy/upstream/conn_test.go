@@ -20,7 +20,7 @@ func pool(u *Upstream) *http1 {
 	return h
 }
 
-// idle returns the only idle connection.
+// idle returns u's idle connection. It fails the test unless there is exactly one.
 func idle(t *testing.T, u *Upstream) *conn {
 	t.Helper()
 	h := pool(u)
@@ -99,7 +99,8 @@ func TestRetryWhenNothingWasWritten(t *testing.T) {
 	}
 }
 
-// Idle connections above MaxIdleConns are closed immediately, and the rest after idleTimeout.
+// Idle connections in excess of MaxIdleConns are closed immediately. The rest are closed after
+// idleTimeout.
 func TestIdleConnections(t *testing.T) {
 	all := make(chan struct{})
 	s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
@@ -178,8 +179,8 @@ func TestKeepAliveOff(t *testing.T) {
 	idle(t, u)
 }
 
-// An HTTP/2 client connection may carry requests of many users, so an authenticated upstream
-// connection must not be reused for it.
+// An HTTP/2 client connection may carry requests from many users, so an upstream connection that
+// one of those requests authenticated must not be reused.
 func TestConnectionAuthFromHTTP2Client(t *testing.T) {
 	s := serve(t, nil, always(created))
 	u := connect(t, s.url())

@@ -11,14 +11,15 @@ import (
 	"time"
 )
 
-// A Waiter limits how many requests, and how much of their memory, may wait for an unreachable
-// upstream. BeginWaiting returns a function that ends the wait, or nil if the limit is reached.
+// A Waiter limits the number of requests that wait for an unreachable upstream, and the memory that
+// they hold. BeginWaiting returns a function to call when the wait is over, or nil if a limit has
+// been reached.
 type Waiter interface{ BeginWaiting() (end func()) }
 
 type waiterKey struct{}
 
-// WithWaiter returns a context whose requests call w.BeginWaiting before they wait for an
-// unreachable upstream.
+// WithWaiter returns a copy of ctx that carries w. Requests with that context call w.BeginWaiting
+// before they wait for an unreachable upstream.
 func WithWaiter(ctx context.Context, w Waiter) context.Context {
 	return context.WithValue(ctx, waiterKey{}, w)
 }
@@ -57,15 +58,15 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 		if nextErr == nil {
 			return next, nil
 		}
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // the dial can time out just before ctx reports it
+		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // keep the earlier error if this dial merely hit ctx's deadline, which ctx.Err may report slightly later
 			err = nextErr
 		}
 	}
 }
 
-// PointsTo reports whether the upstream's address leads to l, which would be a forwarding loop. It
-// makes a test connection, because a local address may be forwarded to another host. Call it before
-// serving on l.
+// PointsTo reports whether connections to the upstream arrive at the listener l, which would be a
+// forwarding loop. It opens a test connection instead of only comparing addresses, because a local
+// address may be forwarded to another host. Call it before serving on l.
 func (u *Upstream) PointsTo(l *net.TCPListener) bool {
 	own := l.Addr().(*net.TCPAddr)
 	if _, port, _ := net.SplitHostPort(u.address); u.network != "tcp" || port != strconv.Itoa(own.Port) {
@@ -99,7 +100,8 @@ func (u *Upstream) PointsTo(l *net.TCPListener) bool {
 
 const (
 	// probeHoldTime is how long a new connection must stay open for the upstream to count as ready.
-	// Port forwarders accept connections even while their container is down, and then close them.
+	// Connecting is not enough, because the port forwarder of a stopped container accepts
+	// connections and then closes them.
 	probeHoldTime = time.Second
 	// probeTimeout limits one readiness request.
 	probeTimeout = 10 * time.Second

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// WaitReady keeps polling while the upstream starts. The server first closes connections, like the
-// port forwarder of a container that is down, and then returns error statuses.
+// WaitReady keeps polling while the upstream starts. The test server first closes new connections,
+// as Docker's port forwarder does while a container is down, and then returns error statuses.
 func TestWaitReady(t *testing.T) {
 	for path, want := range map[string]int32{"": 3, "/health": 6} {
 		var conns atomic.Int32

@@ -11,14 +11,15 @@ import (
 )
 
 // http1 is an HTTP/1.1 transport with a connection pool. Unlike http.Transport, it never writes a
-// request twice, reports when nothing was written, reads a response that arrives before the request
-// is fully sent, and pins a connection with connection-based authentication to its client.
+// request twice, and it reports when nothing was written. It also reads a response that arrives
+// before the request is fully sent, and it reserves ("pins") a connection authenticated with NTLM
+// or Negotiate for the client that authenticated.
 type http1 struct {
 	upstream *Upstream
 	tls      *tls.Config // nil for plaintext
 
 	mu           sync.Mutex
-	passedTrials int     // consecutive connections that passed their trial; see put
+	passedTrials int     // number of consecutive connections that stayed open for trialPeriod; see http1.put
 	idle         []*conn // LIFO: the most recently used connection is last
 }
 
@@ -100,7 +101,8 @@ func (h *http1) get(client any) *conn {
 	}
 }
 
-// pop removes and returns the idle connection pinned to client or, failing that, an unpinned one.
+// pop removes and returns the idle connection that is pinned to the given client or, failing that,
+// an unpinned one. It returns nil if there is neither.
 func (h *http1) pop(client any) *conn {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -129,10 +131,13 @@ func (h *http1) pop(client any) *conn {
 // put offers c to the pool and reports whether it was accepted.
 //
 // Some servers close every connection without announcing it in the response, and a request written
-// just before the close has an unknown outcome. Connections are therefore reused only after
-// requiredTrials of them in a row have stayed open for trialPeriod. One trial is not enough,
-// because a server that is short of CPU time may close late. A connection also goes on trial after
-// a response that allows no body, such as a 204, because some servers send a body anyway.
+// just before the close has an unknown outcome. A connection is therefore first put on trial: it is
+// left unused for trialPeriod to see whether it stays open. Reuse begins once requiredTrials
+// connections in a row have passed. One trial is not enough, because an overloaded server may close
+// late.
+//
+// Some servers send a body with a response that allows none, such as a 204, so a connection also
+// goes on trial after such a response.
 func (h *http1) put(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -149,7 +154,7 @@ func (h *http1) put(c *conn) bool {
 		c.expiry.Reset(min(idleTimeout, c.keepAlive))
 	}
 	if len(h.idle) >= h.upstream.config.MaxIdleConns {
-		_ = h.idle[0].Close() // evict the oldest, or connections pinned to departed clients could fill the pool
+		_ = h.idle[0].Close() // evict the oldest; otherwise connections pinned to disconnected clients could fill the pool
 		h.idle = slices.Delete(h.idle, 0, 1)
 	}
 	h.idle = append(h.idle, c)
@@ -174,7 +179,8 @@ func (h *http1) expire(c *conn) {
 	}
 }
 
-// recordTrial records the result of a trial and reports whether connections may be reused.
+// recordTrial records whether a connection stayed open during its trial (see http1.put), and
+// reports whether enough trials have passed for connections to be reused.
 func (h *http1) recordTrial(stayed bool) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

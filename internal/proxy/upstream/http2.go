@@ -70,7 +70,8 @@ func roundTripOnce(c *http.ClientConn, req *http.Request) (*http.Response, error
 	var written atomic.Bool
 	trace := &httptrace.ClientTrace{WroteHeaders: func() { written.Store(true) }}
 	res, err := checkStatus(c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace))))
-	// The headers of a canceled request may still be written after RoundTrip returns.
+	// If the request was canceled, its headers may still be written after RoundTrip returns, so it
+	// cannot be reported as not sent.
 	if err != nil && (!written.Load() && ctx.Err() == nil || streamRefused(err)) {
 		return nil, notSent(err)
 	}
@@ -109,7 +110,7 @@ func (h *http2) awaitDial(ctx context.Context) error {
 		return result.Err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(maxDialBackoff): // the upstream is probably down, so the wait counts against the limit
+	case <-time.After(maxDialBackoff): // the dial is slow, so from now on this request counts against the limit on waiting requests
 	}
 	end := beginWaiting(ctx)
 	if end == nil {
@@ -136,9 +137,9 @@ func (h *http2) get() *http.ClientConn {
 	return nil
 }
 
-// dial adds a connection on which the server preface has arrived. A successful TCP connect is not
-// enough: a server that is shutting down also accepts connections, as does the port forwarder of a
-// stopped container.
+// dial opens a connection and adds it to the pool once the server's HTTP/2 preface has arrived. A
+// successful TCP connect is not enough: a server that is shutting down also accepts connections, as
+// does the port forwarder of a stopped container.
 func (h *http2) dial() (any, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), h.upstream.config.ConnectTimeout)
 	defer cancel()
@@ -163,7 +164,7 @@ func (h *http2) add(ctx context.Context, raw net.Conn) error {
 		IdleConnTimeout:        idleTimeoutHTTP2,
 		Protocols:              new(http.Protocols),
 	}
-	t.Protocols.SetUnencryptedHTTP2(true) // raw already provides TLS, if any
+	t.Protocols.SetUnencryptedHTTP2(true) // if the upstream uses TLS, the raw argument is already a TLS connection
 	c, err := t.NewClientConn(ctx, "http", h.upstream.address)
 	if err != nil {
 		return err
@@ -214,8 +215,9 @@ func (h *http2) CloseIdleConnections() {
 	}
 }
 
-// A prefaceConn reports on result whether the server preface has arrived. A second Read implies
-// success, because the HTTP/2 client keeps reading only if the first bytes were valid.
+// A prefaceConn sends nil on its result channel once the server's HTTP/2 preface has arrived, or an
+// error if the connection fails first. A second call to Read implies a valid preface, because the
+// HTTP/2 client stops reading after an invalid one.
 type prefaceConn struct {
 	net.Conn
 	hasRead bool

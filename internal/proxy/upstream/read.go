@@ -51,7 +51,7 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 				return nil, err
 			}
 		}
-		if res.StatusCode == http.StatusContinue { // after Got1xxResponse, or reading the body would make net/http send the client a second 100
+		if res.StatusCode == http.StatusContinue { // must follow Got1xxResponse; reading the request body earlier makes net/http send the client a second 100
 			c.signalContinue(true)
 		}
 	}
@@ -67,9 +67,10 @@ func (c *conn) signalContinue(wants bool) {
 	}
 }
 
-// maskTransferEncodings waits for a response header and overwrites redundant Transfer-Encoding
-// fields with the hop-by-hop field Keep-Alive, because http.ReadResponse rejects them. Old servers
-// send "identity", and servers that copy another response's header send "chunked" twice.
+// maskTransferEncodings waits until a response header is buffered and hides redundant
+// Transfer-Encoding fields, which http.ReadResponse would reject. Old servers send "identity", and
+// servers that copy another response's header send "chunked" twice. Each such field is overwritten
+// in place with an empty Keep-Alive field, which is hop-by-hop and therefore not forwarded.
 func (c *conn) maskTransferEncodings() error {
 	for {
 		header, _ := c.reader.Peek(c.reader.Buffered())
@@ -105,8 +106,8 @@ func (c *conn) attach(res *http.Response) {
 	c.keepAlive = keepAlive(res.Header.Get("Keep-Alive"))
 	b := &body{Reader: res.Body, conn: c, res: res}
 	if res.Body == http.NoBody {
-		// Some servers send a body even where none is allowed, as with a 204. The next request
-		// would read it as its response.
+		// Some servers send a body even where none is allowed, as with a 204. If the connection
+		// were reused, those bytes would be mistaken for the response to the next request.
 		length := res.Header.Get("Content-Length")
 		c.bodiless = length == ""
 		b.end(len(res.TransferEncoding) == 0 && (length == "" || length == "0"))
@@ -128,7 +129,8 @@ func keepAlive(header string) time.Duration {
 	return math.MaxInt64
 }
 
-// upgraded is the body of a 101 response, a connection that has switched protocols.
+// upgraded is the body of a 101 response. It reads from and writes to the connection that has
+// switched protocols.
 type upgraded struct {
 	io.Reader
 	stream net.Conn
@@ -150,8 +152,8 @@ func closeWrite(c net.Conn) error {
 	return nil
 }
 
-// cause wraps a read error with its underlying cause, which is a canceled context or a failed
-// write.
+// cause adds context to an error from reading the response. If the request was canceled or could
+// not be written, the returned error reports that as the underlying cause.
 func (c *conn) cause(req *http.Request, err error) error {
 	switch ctx := req.Context(); {
 	case ctx.Err() != nil:
@@ -192,7 +194,7 @@ func (b *body) Close() error {
 func (b *body) end(complete bool) {
 	if b.ended.CompareAndSwap(false, true) {
 		req := b.res.Request
-		declined := req.Header.Get("Upgrade") != "" && !b.conn.pinned // after declining an upgrade, some servers misparse the next request
+		declined := req.Header.Get("Upgrade") != "" && !b.conn.pinned // some servers misparse the next request after they have declined an upgrade
 		b.conn.release(complete && !b.res.Close && !req.Close && !declined)
 	}
 }

@@ -162,7 +162,7 @@ func TestEarlyResponses(t *testing.T) {
 	}
 }
 
-// Connection failures and invalid requests return ErrNotSent, and nothing is executed.
+// Connection failures and invalid requests result in ErrNotSent, and the upstream executes nothing.
 func TestNotSent(t *testing.T) {
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -22,7 +22,7 @@ func TestResponses(t *testing.T) {
 	)
 	for _, test := range []struct {
 		name, method, response string
-		end                    string // "close", "reset" or empty
+		end                    string // how the server ends the connection after responding: "close", "reset", or "" to keep it open
 		status                 int    // 0 if RoundTrip should fail
 		body                   string
 		truncated              bool // reading the body fails
@@ -31,7 +31,7 @@ func TestResponses(t *testing.T) {
 		{name: "length", response: created, status: 201, body: "ok", reused: true},
 		{name: "chunked", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", status: 200, body: "ok", reused: true},
 		{name: "empty", response: next, status: 200, reused: true},
-		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204}, // pooled only after a trial period
+		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204}, // not reused immediately, because a stray body may follow
 		{name: "204 with a length", response: "HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n", status: 204},
 		{name: "304", response: "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n", status: 304}, // a stray body may follow
 		{name: "HEAD", method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", status: 200},
@@ -66,7 +66,7 @@ func TestResponses(t *testing.T) {
 				}
 				io.WriteString(c, test.response)
 				if test.end == "reset" {
-					<-read // a reset would discard unread response bytes
+					<-read // wait for the client, because a reset would discard unread response bytes
 					reset(c)
 				}
 				return test.end == ""
@@ -161,8 +161,8 @@ func TestContextCancelsRequest(t *testing.T) {
 	})
 }
 
-// The body must be read only after the upstream's 100 Continue has been forwarded. Otherwise
-// net/http sends the client its own as well.
+// The request body must be read only after the upstream's 100 Continue has been forwarded.
+// Otherwise net/http generates a second 100 Continue for the client.
 func TestBodyIsReadAfter100Continue(t *testing.T) {
 	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
 		io.WriteString(c, "HTTP/1.1 100 Continue\r\n\r\n"+created)

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	maxRewindBytes = 16 << 10 // bytes that a rewindableBody buffers
+	maxRewindBytes = 16 << 10 // maximum number of bytes that a rewindableBody buffers
 	// readGrace is how long Close lets a pending Read continue, so that the body can still be
 	// rewound after the upstream refuses the stream.
 	readGrace = 100 * time.Millisecond
@@ -53,8 +53,8 @@ func (b *rewindableBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close ends the current attempt to send the body. A Read that is blocked on the client is
-// interrupted, after readGrace if the body can still be rewound.
+// Close ends the current attempt to send the body. It interrupts a Read that is waiting for data
+// from the client. If the body can still be rewound, that Read first gets readGrace to finish.
 func (b *rewindableBody) Close() error {
 	b.mu.Lock()
 	b.closed = true

@@ -106,7 +106,7 @@ func always(response string) handler {
 
 const created = "HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nok"
 
-// reset makes closing c send RST instead of FIN.
+// reset configures c to send RST instead of FIN when it is closed.
 func reset(c net.Conn) { c.(*net.TCPConn).SetLinger(0) }
 
 func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
@@ -122,7 +122,7 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 	}
 	t.Cleanup(u.Close)
 	if h := pool(u); h != nil {
-		h.passedTrials = requiredTrials // skip the trials; see TestServerClosesEveryConnection
+		h.passedTrials = requiredTrials // reuse connections immediately; TestServerClosesEveryConnection covers the trials in http1.put
 	}
 	return u
 }
@@ -155,7 +155,7 @@ func roundTrip(rt http.RoundTripper, req *http.Request) (status int, body string
 	return res.StatusCode, string(b), err
 }
 
-// wantUnknown fails the test unless err implies an unknown outcome.
+// wantUnknown fails the test unless err means that the request may have been executed.
 func wantUnknown(t *testing.T, err error) {
 	t.Helper()
 	if err == nil || errors.Is(err, ErrNotSent) {

@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// config loads the certificate files and returns the TLS client configuration. host is the default
-// server name.
+// config loads the certificate files and returns the TLS client configuration. The host argument is
+// used as the server name unless c.ServerName is set.
 func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
@@ -38,14 +38,14 @@ func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) 
 }
 
 // isCertificateRejection reports whether err is a TLS alert that rejects the client certificate. In
-// TLS 1.3 the alert arrives after the request was written, but the upstream reads no request before
-// it has accepted a certificate.
+// TLS 1.3, the alert arrives after the request was written. The request still cannot have been
+// executed, because the upstream reads no request until it has accepted the certificate.
 func isCertificateRejection(err error) bool {
 	remote, ok := errors.AsType[*net.OpError](err)
 	if !ok || remote.Op != "remote error" {
 		return false
 	}
-	alert := reflect.ValueOf(remote.Err) // crypto/tls doesn't export the type
+	alert := reflect.ValueOf(remote.Err) // uses reflection because crypto/tls doesn't export its alert type
 	if alert.Kind() != reflect.Uint8 {
 		return false
 	}

@@ -44,7 +44,8 @@ func (l tlsListener) Accept() (net.Conn, error) {
 	return tls.Server(&heldConn{Conn: c}, l.config), nil
 }
 
-// A heldConn buffers writes while hold is set, and release sends them in a single write.
+// A heldConn buffers writes while its hold field is set. Its release method sends the buffered
+// bytes in a single write.
 type heldConn struct {
 	net.Conn
 	hold   bool
@@ -166,8 +167,9 @@ func TestRejectedClientCertificate(t *testing.T) {
 	}
 }
 
-// An alertingReader replaces io.EOF with a certificate_revoked alert as crypto/tls would report it.
-// No Go server sends that alert after the handshake.
+// An alertingReader replaces io.EOF with the error that crypto/tls returns for a
+// certificate_revoked alert. The alert must be simulated because a Go server never sends it after
+// the handshake.
 type alertingReader struct{ io.Reader }
 
 func (r alertingReader) Read(p []byte) (int, error) {

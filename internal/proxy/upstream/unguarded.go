@@ -10,7 +10,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// maxSmallBody is the size in bytes up to which the body of an unguarded request is buffered before
+// maxSmallBody is the size, in bytes, of the largest unguarded request body that is buffered before
 // it is sent.
 const maxSmallBody = 16 << 10
 
@@ -52,8 +52,9 @@ func (u unguardedHTTP2) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// withSmallBody buffers a small request body. A slow client then does not tie up the upstream, and
-// the request can be sent on a second connection if nothing was written to the first.
+// withSmallBody returns req with its body buffered in memory, if the body is small. Buffering keeps
+// a slow client from tying up the upstream, and allows a retry on a second connection if nothing
+// was written to the first.
 func withSmallBody(req *http.Request) (*http.Request, error) {
 	if noBody(req) || req.GetBody != nil || req.ContentLength <= 0 || req.ContentLength > maxSmallBody || req.Header.Get("Expect") != "" || len(req.Trailer) > 0 {
 		return req, nil

@@ -20,27 +20,28 @@ import (
 	"idemproxy/internal/proxy/livefile"
 )
 
-// ErrNotSent is wrapped by errors that prove that the upstream did not execute a request: no
-// connection was established, nothing was written, or the upstream reported that it did not process
-// the request. After any other error the request may have been executed. Check for ErrNotSent
-// before checking for timeouts, because a dial timeout is both.
+// ErrNotSent means that the upstream provably did not execute a request: no connection was
+// established, nothing was written, or the upstream reported that it did not process the request.
+// After any other error, the request may have been executed. Check for ErrNotSent with errors.Is
+// before checking for timeouts, because a dial timeout matches both.
 var ErrNotSent = errors.New("request not sent")
 
 func notSent(err error) error { return fmt.Errorf("%w: %w", ErrNotSent, err) }
 
 const (
-	// idleTimeout is how long an HTTP/1.1 connection stays in the pool. It is below the shortest
-	// common server timeout (2s in gunicorn), because a request written while the server closes the
-	// connection has an unknown outcome.
+	// idleTimeout is how long an HTTP/1.1 connection stays in the pool. It is shorter than the idle
+	// timeouts of common servers (the shortest is gunicorn's 2s). This matters because a request
+	// written while the server is closing the connection has an unknown outcome.
 	idleTimeout = 1500 * time.Millisecond
-	// idleTimeoutPinned applies to NTLM and Negotiate connections. It is longer because closing one
-	// forces the client to authenticate again.
+	// idleTimeoutPinned is the idle timeout of NTLM and Negotiate connections. It is longer than
+	// idleTimeout because closing such a connection forces the client to authenticate again.
 	idleTimeoutPinned = time.Minute
 	// trialPeriod is how long a connection must stay open to pass its trial; see http1.put.
 	trialPeriod = 50 * time.Millisecond
 	// requiredTrials is how many consecutive trials must pass before connections are reused.
 	requiredTrials = 10
-	// idleTimeoutHTTP2 can be long because HTTP/2 servers announce a close with GOAWAY.
+	// idleTimeoutHTTP2 is the idle timeout of HTTP/2 connections. It can be long because HTTP/2
+	// servers send GOAWAY before they close a connection.
 	idleTimeoutHTTP2 = 90 * time.Second
 	// maxHeaderBytes limits the size of each response header, including those of 1xx responses.
 	maxHeaderBytes = 1 << 20
@@ -64,7 +65,8 @@ type Upstream struct {
 	closers []interface{ CloseIdleConnections() }
 }
 
-// New returns an Upstream without connecting. Failed reloads of the client certificate go to report.
+// New returns an Upstream without connecting to it. The report function is called when the client
+// certificate cannot be reloaded.
 func New(c Config, report livefile.Reporter) (*Upstream, error) {
 	target, err := c.target()
 	if err != nil {
@@ -124,10 +126,11 @@ func (u *Upstream) tlsFor(protocol string) *tls.Config {
 	return config
 }
 
-// dialHTTP2 opens a connection on which TCP detects a dead peer within 30 seconds. HTTP/2 pings
-// would also work, but gRPC servers close connections that ping more than once in five minutes.
+// dialHTTP2 opens a connection with TCP timeouts that detect a dead peer within 30 seconds. HTTP/2
+// pings would also work, but gRPC servers disconnect clients that ping more than once in five
+// minutes.
 //
-// HTTP/1.1 connections do not use these settings, because TCP cannot distinguish a dead peer from a
+// HTTP/1.1 connections do not use these timeouts, because TCP cannot distinguish a dead peer from a
 // busy server that has not read the request yet.
 func (u *Upstream) dialHTTP2(ctx context.Context) (net.Conn, error) {
 	return u.dial(ctx, net.Dialer{

@@ -20,8 +20,9 @@ var (
 	errLength  = errors.New("request body length does not match Content-Length")
 )
 
-// validate rejects requests that would allow header injection or request smuggling: invalid
-// characters in the request line or a field, and trailers that affect framing.
+// validate rejects requests that would allow header injection or request smuggling. These are
+// requests with invalid characters in the request line or in a field, and requests with trailers
+// that affect framing.
 func validate(req *http.Request) error {
 	space := func(r rune) bool { return r <= ' ' || r == 0x7F }
 	if !httpguts.ValidHeaderFieldName(method(req)) || !httpguts.ValidHostHeader(host(req)) ||
@@ -54,8 +55,8 @@ func isChunked(req *http.Request) bool {
 	return len(req.Trailer) > 0 || !noBody(req) && req.ContentLength <= 0
 }
 
-// isFraming reports whether appendHeader generates the named field instead of copying it from the
-// request's header.
+// isFraming reports whether name is Host or a field that controls message framing. appendHeader
+// generates these fields instead of copying them from the request.
 func isFraming(name string) bool {
 	switch http.CanonicalHeaderKey(name) {
 	case "Host", "Content-Length", "Transfer-Encoding", "Trailer":
@@ -69,8 +70,9 @@ const continueTimeout = time.Second
 
 var errBodyDeclined = errors.New("upstream responded without requesting the body")
 
-// startWrite starts writing req. A small in-memory request is written synchronously. Any other is
-// written by a goroutine, because the upstream may respond before it has read the whole body.
+// startWrite starts writing req. A small in-memory request is written synchronously. Any other
+// request is written by a goroutine, because the upstream may respond before it has read the whole
+// body.
 func (c *conn) startWrite(req *http.Request) {
 	c.writing, c.proceed = nil, nil
 	if noBody(req) || req.GetBody != nil && 0 < req.ContentLength && req.ContentLength <= writeBufferSize {
@@ -101,8 +103,8 @@ func (c *conn) write(req *http.Request) error {
 	if err == nil {
 		err = c.writer.Flush()
 	}
-	// If the upstream stopped reading, keep the connection open, because its response may explain
-	// why.
+	// If the upstream stopped reading the request, keep the connection open so that its response (a
+	// 413, for example) can still be read.
 	stoppedReading := c.writeFailed.Load() && c.written.Load() > 0 || errors.Is(err, errBodyDeclined)
 	if err != nil && !stoppedReading {
 		_ = c.Close()
@@ -122,10 +124,10 @@ func (c *conn) awaitContinue() error {
 	return nil
 }
 
-// appendHeader appends the request line and the header.
+// appendHeader appends the request line and the header to b.
 //
-// Disabling keep_alive does not add "Connection: close": servers such as Jetty would stop chunking, and a
-// truncated response would look complete.
+// It deliberately omits "Connection: close" when the keep_alive setting is off. That field makes
+// servers such as Jetty stop using chunked encoding, so a truncated response would look complete.
 func appendHeader(b []byte, req *http.Request) []byte {
 	b = append(b, method(req)...)
 	b = append(b, ' ')
@@ -151,7 +153,7 @@ func appendHeader(b []byte, req *http.Request) []byte {
 
 // appendFields appends a header or trailers, sorted by name, and the empty line after them.
 func appendFields(b []byte, fields http.Header) []byte {
-	names := make([]string, 0, 32) // on the stack
+	names := make([]string, 0, 32) // constant capacity avoids a heap allocation
 	for name := range fields {
 		if !isFraming(name) {
 			names = append(names, name)
@@ -208,8 +210,9 @@ func (c *conn) writeChunks(req *http.Request) error {
 	return err
 }
 
-// flushing wraps w to flush after every write if the body is streamed from the client. The client
-// may wait for the upstream's reaction to one part before it sends the next.
+// flushing returns a writer that flushes the connection after every write to w, or w itself if
+// req's body is in memory. A streaming client may wait for the upstream to respond to one part of
+// the body before it sends the next.
 func (c *conn) flushing(w io.Writer, req *http.Request) io.Writer {
 	if req.GetBody != nil { // the body is in memory
 		return w
