@@ -26,7 +26,7 @@ func newDemo() *cobra.Command {
 		Long: `Run the proxy in front of a sample payments API, and print commands to try.
 
 The sample API creates a charge for every request it receives. The demo keeps all state
-in memory. With --api, only the sample API runs, as an upstream for your own configuration.`,
+in memory. Use --api to run only the sample API as an upstream for your own configuration.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := daemon.SignalContext(cmd.Context())
@@ -36,7 +36,7 @@ in memory. With --api, only the sample API runs, as an upstream for your own con
 			return demo(ctx, cmd.OutOrStdout(), cmd.ErrOrStderr(), listen)
 		},
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:8080", "`address` to accept requests on; a free port is used if it is unavailable")
+	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:8080", "`address` to accept requests on; if it is unavailable, a free port is used instead")
 	cmd.Flags().StringVar(&api, "api", "", "run only the sample API, on this `address`")
 	cmd.MarkFlagsMutuallyExclusive("listen", "api")
 	return cmd

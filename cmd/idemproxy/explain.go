@@ -224,7 +224,7 @@ func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *htt
 		e.Result = "passes through unguarded because " + cmp.Or(op.Unguarded, "it has no key (missing_header: pass-through)")
 	default:
 		if !found.HasKey {
-			e.Key = "derived from key_from"
+			e.Key = "derived from the request (key_from)"
 		}
 		if op.TTL != rule.TTL {
 			e.Key += fmt.Sprintf("; valid for %v", op.TTL)
@@ -232,7 +232,7 @@ func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *htt
 		e.setStoreKey(cfg, rule, op)
 	}
 	if rule.Mode == policy.ModeObserve {
-		e.Result = "passes through unguarded (mode: observe); with mode: enforce it " + cmp.Or(e.Result, "is guarded")
+		e.Result = "passes through unguarded (mode: observe); in enforce mode, it " + cmp.Or(e.Result, "is guarded")
 	}
 }
 

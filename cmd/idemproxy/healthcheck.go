@@ -68,7 +68,7 @@ func probeURL(file string, ready bool) (string, error) {
 	if configErr := (*config.Error)(nil); errors.As(err, &configErr) {
 		for _, d := range configErr.Diagnostics {
 			if d.Path == "" || strings.HasPrefix(d.Path, "admin") {
-				return "", fmt.Errorf("cannot determine the admin address from an invalid configuration; fix it or pass --url: %s", d)
+				return "", fmt.Errorf("cannot determine the admin address because the configuration is invalid (fix it or pass --url): %s", d)
 			}
 		}
 		cfg = configErr.Partial
@@ -76,7 +76,7 @@ func probeURL(file string, ready bool) (string, error) {
 		return "", err
 	}
 	if cfg.Admin.Listen == "" {
-		return "", errors.New("the admin listener is disabled: admin.listen is empty")
+		return "", errors.New("the admin listener is disabled because admin.listen is empty")
 	}
 	u := url.URL{Scheme: "http", Host: cli.DialAddr(cfg.Admin.Listen), Path: "/healthz"}
 	if ready {

@@ -26,9 +26,9 @@ On Linux, root and the proxy's user can pause the local instance without any fla
 other instances, pass --control and --token-file.
 
 By default, the upstream is ready when a connection to it stays open for one second. With
---ready, it is ready when that path returns a status other than 404, 502, 503 or 504.
+--ready, it is ready when the given path returns a status other than 404, 502, 503 or 504.
 
-Exit codes: the exit code of COMMAND, or 1 if it was not run or the upstream did not
+Exit codes: the exit code of COMMAND, or 1 if COMMAND was not run or the upstream did not
 become ready.`
 
 func newPause() *cobra.Command {
@@ -45,7 +45,7 @@ func newPause() *cobra.Command {
   idemproxy pause --control http://127.0.0.1:9091 --token-file token --ready /health -- docker compose restart shop`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return errors.New("missing the command that restarts the upstream, for example: idemproxy pause -- systemctl restart tomcat10")
+				return errors.New("no restart command specified; for example, run `idemproxy pause -- systemctl restart tomcat10`")
 			}
 			return nil
 		},

@@ -124,6 +124,6 @@ func nestedProxy(d dedup.Decision) *policy.Rejection {
 	}
 	return &policy.Rejection{
 		Reason: policy.ReasonNestedProxy, Err: errNested,
-		Detail: "The request passed through two proxies that share their idempotency keys, and was not executed. The operator must give each proxy its own key prefix.",
+		Detail: "The request passed through two proxies that use the same store and key prefix, so it was not executed. The operator must give each proxy its own key prefix.",
 	}
 }

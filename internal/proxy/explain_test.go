@@ -31,16 +31,16 @@ func TestExplain(t *testing.T) {
 		applies        string
 		other, reason  string // an expected near miss and its reason; "" for none
 	}{
-		{"POST", "/api/payments", "payments", "all", "matches too, but another one is more specific"},
+		{"POST", "/api/payments", "payments", "all", "also matches, but another route is more specific"},
 		{"POST", "/api//payments/?x=1", "payments", "all", "more specific"},
 		{"POST", "/api/orders", "all", "", ""},
 		{"GET", "/api/payments", "", "payments", "its methods are POST, PUT, PATCH, DELETE"},
 		{"PUT", "/posts", "", "posts", "its methods are POST"},
 		{"POST", "/Posts", "posts", "", ""},
-		{"POST", "/shop", "", "shop", "only for the host shop.example.com"},
+		{"POST", "/shop", "", "shop", "matches only the host shop.example.com"},
 		{"POST", "/old", "", "old", "its mode is off"},
 		{"POST", "/index.php?route=pay", "checkout", "rest", "more specific"},
-		{"POST", "/index.php", "rest", "checkout", "only for requests with the parameter route=pay"},
+		{"POST", "/index.php", "rest", "checkout", "matches only requests with the parameter route=pay"},
 		{"POST", "/elsewhere", "", "", ""},
 		{"POST", "/v1/Post/7", "", "posts", "its path is /posts"},
 		{"POST", "/shops", "", "shop", "its path is /shop"},

@@ -87,7 +87,7 @@ func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 	if hasKey {
 		p.options.Metrics.UnmatchedKey()
 		p.unmatched.log.Warn("request with an idempotency key matches no route",
-			zap.String("hint", "such requests are unguarded, and counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
+			zap.String("hint", "such requests are forwarded unguarded and are counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
 	}
 	enableFullDuplex(w, r)
 	p.unmatched.proxy.ServeHTTP(w, r)

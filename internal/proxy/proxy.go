@@ -194,6 +194,6 @@ func (p *Proxy) handlePanic(x exchange, o outcome, value any) outcome {
 func internalError() *policy.Rejection {
 	return &policy.Rejection{
 		Reason: policy.ReasonUpstreamFailed,
-		Detail: "The proxy had an internal error, and the upstream service may have executed the request. Retry with the same key to learn its status.",
+		Detail: "The proxy encountered an internal error. The upstream service may have executed the request. Retry with the same key to check the outcome.",
 	}
 }

@@ -54,7 +54,7 @@ func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservatio
 	case err != nil:
 		o = x.reject(o, &policy.Rejection{
 			Reason: policy.ReasonReplayAuth, Err: fmt.Errorf("call replay_auth: %w", upstream.RedactError(err)), RetryAfter: time.Second,
-			Detail: "A response exists for this idempotency key, but your permission to receive it could not be checked. The request was not forwarded. Retry with the same key.",
+			Detail: "A response exists for this idempotency key, but the proxy could not check whether you are authorized to receive it. The request was not forwarded. Retry with the same key.",
 		})
 		o.replayAuth = metrics.ReplayUnavailable
 		return o, false

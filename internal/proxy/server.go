@@ -71,7 +71,7 @@ func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 // serving until Serve's context is done. The "by" argument identifies the requester in the log.
 func (p *Proxy) Drain(by string) {
 	p.health.Drain()
-	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance is now unready, and keeps serving until SIGTERM"))
+	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance now reports not ready, but keeps serving until it receives SIGTERM"))
 }
 
 // Serve serves until ctx is done, and then shuts down gracefully: it becomes unready, keeps serving for

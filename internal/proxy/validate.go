@@ -81,7 +81,7 @@ func missingKey(rule *policy.Rule, statusQuery bool) *policy.Rejection {
 	if statusQuery {
 		value = "the key to look up."
 	}
-	return &policy.Rejection{Reason: policy.ReasonMissingKey, Detail: "This request requires the header " + rule.HeaderName[0] + ": " + value}
+	return &policy.Rejection{Reason: policy.ReasonMissingKey, Detail: "This request requires the " + rule.HeaderName[0] + " header. Set it to " + value}
 }
 
 // parsers is a semaphore that limits concurrent parsing of large bodies. Parsing briefly uses
@@ -106,11 +106,11 @@ func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 	detail := ""
 	switch {
 	case rt.headers.spoofedIn(r.Header):
-		detail = "A header name uses underscores in place of hyphens, which some servers treat as the same header. Send only the standard spelling."
+		detail = "A header name uses underscores in place of hyphens, or vice versa. Some servers treat both spellings as the same header, so send only the standard spelling."
 	case guarded && r.Header.Get("Upgrade") != "":
-		detail = "An idempotent request cannot upgrade the connection."
+		detail = "A request that is deduplicated on this route cannot upgrade the connection. Remove the Upgrade header."
 	case guarded && !r.ProtoAtLeast(1, 1) && r.Header.Get("Content-Length") == "":
-		detail = "An HTTP/1.0 request to this route requires a Content-Length."
+		detail = "An HTTP/1.0 request to this route requires a Content-Length header."
 	default:
 		return nil
 	}

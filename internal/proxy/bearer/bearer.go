@@ -156,7 +156,7 @@ func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy
 		subject.Value = value.String()
 	}
 	if subject.Value == "" {
-		return nil, invalidToken("has no string or number in the claim " + v.settings.Claim)
+		return nil, invalidToken("has no " + v.settings.Claim + " claim with a string or number value")
 	}
 	return subject, nil
 }

@@ -102,7 +102,7 @@ func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result)
 	select {
 	case <-done:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for keys: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for token verification keys: %w", ctx.Err())
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -77,7 +77,7 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
 	var resolution keyadmin.Resolution
-	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}, or for one key "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
+	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}. To record a response for a single key, replace "not_executed" with "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
 		return nil, err
 	}
 	if len(resolution.Keys) > maxLimit {
@@ -139,7 +139,7 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	limit = defaultLimit
 	if text := q.Get("limit"); text != "" {
 		if limit, err = strconv.Atoi(text); err != nil || limit < 1 || limit > maxLimit {
-			return f, "", 0, badRequest(fmt.Sprintf("limit: must be from 1 to %d", maxLimit))
+			return f, "", 0, badRequest(fmt.Sprintf("limit: must be between 1 and %d", maxLimit))
 		}
 	}
 	return f, q.Get("cursor"), limit, nil
@@ -171,7 +171,7 @@ func checkQuery(r *http.Request, known []string) error {
 	for name, values := range q {
 		switch {
 		case name == "" || !slices.Contains(known, name):
-			return badRequest(fmt.Sprintf("The query has an unknown parameter. This endpoint accepts %v.", known))
+			return badRequest(fmt.Sprintf("The query string contains an unknown parameter. Accepted parameters: %q.", known))
 		case len(values) > 1:
 			return badRequest(name + ": must not be repeated")
 		case values[0] == "":

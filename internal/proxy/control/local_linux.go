@@ -91,9 +91,9 @@ func LocalClient(listen string) (*http.Client, error) {
 	}
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("no running idemproxy found: run this command in the proxy's container or network namespace")
+		return nil, errors.New("no running idemproxy found; run this command in the proxy's container or network namespace")
 	case len(matches) != 1:
-		return nil, fmt.Errorf("select an instance with --listen: found %s", strings.Join(all, ", "))
+		return nil, fmt.Errorf("select an instance with --listen; running instances: %s", strings.Join(all, ", "))
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", matches[0])

@@ -27,9 +27,9 @@ var problems = []struct {
 	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was rejected. The previous configuration remains active.", nil},
 	{"audit_failed", http.StatusInternalServerError, "The operation succeeded, but the audit log could not be written.", keyadmin.ErrNotAudited},
 	{"key_free", http.StatusNotFound, "The key does not exist.", keyadmin.ErrKeyFree},
-	{"key_live", http.StatusConflict, "A request with this key is in progress. To resolve it anyway, use POST /api/keys/resolve with force.", keyadmin.ErrKeyLive},
+	{"key_live", http.StatusConflict, "A request with this key is in progress. To resolve it anyway, call POST /api/keys/resolve with \"force\": true.", keyadmin.ErrKeyLive},
 	{"key_completed", http.StatusConflict, "The key has a recorded response. Use DELETE to remove it.", keyadmin.ErrKeyCompleted},
-	{"key_changed", http.StatusConflict, "The key has changed since it was read and was not modified. Read it again.", keyadmin.ErrKeyChanged},
+	{"key_changed", http.StatusConflict, "The operation was not applied because the key has changed since it was read. Read the key again.", keyadmin.ErrKeyChanged},
 	{"not_encoded", http.StatusInternalServerError, "The response could not be encoded. See the proxy's log for details.", nil},
 	{"record_unreadable", http.StatusServiceUnavailable, "The value stored under the key is not a valid idemproxy entry.", driver.ErrUnreadable},
 }
@@ -61,7 +61,7 @@ func ErrorOf(code string) error {
 func (s *Server) writeProblem(w http.ResponseWriter, result any, err error) {
 	code, status, detail := problemCode("store_unavailable"), http.StatusServiceUnavailable, "The store is unavailable. See the proxy's log for details."
 	if errors.Is(err, driver.ErrInvalidCursor) {
-		err = badRequest("cursor: must be the next value of a previous page")
+		err = badRequest("cursor: must be the \"next\" field of a previous response")
 	}
 	if bad, ok := errors.AsType[badRequest](err); ok {
 		code, status, detail = "bad_request", http.StatusBadRequest, string(bad)

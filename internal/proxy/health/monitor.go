@@ -187,7 +187,7 @@ func (m *Monitor) Conditions() (ready bool, all []Condition) {
 }
 
 // drainingDetail mentions the restart because a drain cannot be undone.
-const drainingDetail = "the instance is draining; it keeps serving, but stays unready until it is restarted"
+const drainingDetail = "the instance is draining; it keeps serving, but reports not ready until it is restarted"
 
 // nonFatalConditions returns the conditions that never affect readiness.
 func (m *Monitor) nonFatalConditions() (all []Condition) {

@@ -26,7 +26,7 @@ type Reporter func(files []string, err error)
 func LogAndCount(log *zap.Logger, count func()) Reporter {
 	return func(files []string, err error) {
 		log.Error("file reload failed", zap.Strings("files", files), zap.Error(err),
-			zap.String("hint", "repair the file; until then previous certificates and keys stay in use, and a control token is revoked"))
+			zap.String("hint", "fix the file; until then, the previous certificates and keys remain in use, but the previous control token is rejected"))
 		count()
 	}
 }

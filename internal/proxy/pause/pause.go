@@ -62,7 +62,7 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end f
 	defer stop()
 	if !g.inFlight.Wait(ctx) {
 		p.end()
-		return nil, fmt.Errorf("%d in-flight requests did not finish within %v, half of the pause's duration; retry with a longer pause", g.inFlight.Load(), limit/2)
+		return nil, fmt.Errorf("%d in-flight requests did not finish within %v (half of the pause duration); retry with a longer pause", g.inFlight.Load(), limit/2)
 	}
 	g.upstream.Close()
 	if active.Err() != nil {
@@ -76,10 +76,10 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end f
 func (g *Gate) Resume(path string) error {
 	p := g.Current()
 	if p == nil {
-		return errors.New("no pause is in progress; if one has expired, it was too short and requests may have failed")
+		return errors.New("no pause is in progress; if the pause expired before the restart finished, requests may have failed")
 	}
 	if err := g.upstream.WaitReady(p, path); err != nil {
-		return fmt.Errorf("the upstream did not respond before the pause expired: %w", upstream.RedactError(err))
+		return fmt.Errorf("the upstream did not become ready before the pause expired: %w", upstream.RedactError(err))
 	}
 	p.end()
 	return nil

@@ -18,7 +18,7 @@ import (
 // ServeMux detects the other conflicts.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
-		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: some request matches both, and neither is more specific; add a route with this path that has the query and headers of both", rules[other].Name)})
+		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: a request can match both routes, and neither is more specific; add a route with the same path that combines their query and header conditions", rules[other].Name)})
 	}
 	for i := range rules {
 		for j := range i {
@@ -107,7 +107,7 @@ func (rs *Router) CheckReload(after *Router) error {
 					return fmt.Errorf("routes[%d].%s: changes how keys are built for route %q, so existing keys would be forgotten and retries would execute again; to apply the change anyway, restart the proxy or change the route's version", next.Index, setting, old.Rule.Name)
 				}
 				if setting := old.Rule.BreaksReplay(next.Rule); setting != "" {
-					return fmt.Errorf("routes[%d].%s: changes how requests of route %q are compared, so retries of earlier requests would be rejected instead of replayed; restart the proxy to apply the change anyway", next.Index, setting, old.Rule.Name)
+					return fmt.Errorf("routes[%d].%s: changes how requests on route %q are compared, so retries of earlier requests would be rejected instead of replayed; restart the proxy to apply the change anyway", next.Index, setting, old.Rule.Name)
 				}
 			}
 		}

@@ -35,17 +35,17 @@ func explainMismatch(rule policy.Rule, matched *Route, r *http.Request, form Fie
 	case !matches(pathOnly, r):
 		return "its path is " + rule.Path, isNear(rule.Path, r.URL.Path)
 	case !matches(pathAndHost, r):
-		return "it is only for the host " + rule.Host, true
+		return "it matches only the host " + rule.Host, true
 	case !matches(unconditional, r):
 		return "its methods are " + strings.Join(rule.Methods, ", "), true
 	case !matches(enforced, r):
-		return "it is only for requests with " + describeConditions(&rule), true
+		return "it matches only requests with " + describeConditions(&rule), true
 	case rule.Mode == policy.ModeOff && matched == nil:
 		return "it matches, but its mode is off", true
 	case matched != nil && rule.Path == matched.Rule.Path && rule.Host == matched.Rule.Host && describeConditions(&rule) == describeConditions(matched.Rule):
-		return "it matches too because of a method override header, but only one rule applies", true
+		return "it also matches because of a method override header, but only one route can apply", true
 	default:
-		return fmt.Sprintf("its path %s matches too, but another one is more specific", rule.Path), true
+		return fmt.Sprintf("its path %s also matches, but another route is more specific", rule.Path), true
 	}
 }
 

@@ -146,7 +146,7 @@ func (ps patterns) patternError(text string) error {
 	}
 	quoted, _ := strconv.QuotedPrefix(`"` + after)
 	other, _ := strconv.Unquote(quoted)
-	return fmt.Errorf("conflicts with route %q (%s): some request matches both, and neither pattern is more specific", ps.byPattern[other].Rule.Name, other)
+	return fmt.Errorf("conflicts with route %q (%s): a request can match both routes, and neither pattern is more specific", ps.byPattern[other].Rule.Name, other)
 }
 
 // Match returns the route for r, or nil if there is none or its mode is off. The form argument is

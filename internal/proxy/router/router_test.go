@@ -166,7 +166,7 @@ func TestValidate(t *testing.T) {
 		{two(`/a"b\c`), "routes[1].path", "conflicts with route"},
 		{two("/a", withMode(policy.ModeOff)), "routes[1].path", `conflicts with route "/a"`},
 		{two("/a", withMethods("LOCK", "PUT")), "routes[1].path", `conflicts with route "/a" (PUT /a)`},
-		{[]policy.Rule{ruleFor("/a/{x}"), ruleFor("/{y}/b")}, "routes[1].path", `conflicts with route "/a/{x}" (POST /a/{x}): some request matches both, and neither pattern is more specific`},
+		{[]policy.Rule{ruleFor("/a/{x}"), ruleFor("/{y}/b")}, "routes[1].path", `conflicts with route "/a/{x}" (POST /a/{x}): a request can match both routes, and neither pattern is more specific`},
 		{[]policy.Rule{ruleFor("/a/{x")}, "routes[0].path", "invalid path pattern"},
 		{[]policy.Rule{ruleFor("/{x}/{x}")}, "routes[0].path", "duplicate"},
 		{[]policy.Rule{ruleFor("/a//b")}, "routes[0].path", "unclean"},

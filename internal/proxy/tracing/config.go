@@ -54,13 +54,13 @@ func (c Config) parseEndpoint() (collector, error) {
 	u, err := url.Parse(endpoint)
 	switch {
 	case err != nil:
-		return collector{}, errors.New("invalid endpoint: use http://host:4318, https://…, host:4317, grpc://… or grpcs://…")
+		return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://… or grpcs://…")
 	case u.User != nil:
 		return collector{}, errors.New("must not contain a user name or password; use OTEL_EXPORTER_OTLP_HEADERS to authenticate to the collector")
 	case u.RawQuery != "" || u.Fragment != "":
 		return collector{}, errors.New("must not have a query or fragment")
 	case u.Hostname() == "":
-		return collector{}, errors.New("has no host: use http://host:4318 or host:4317")
+		return collector{}, errors.New("has no host; use http://host:4318 or host:4317")
 	}
 	switch u.Scheme {
 	case "http", "https":

@@ -57,8 +57,8 @@ func TestParseEndpoint(t *testing.T) {
 		"http://":           "has no host",
 		":4317":             "has no host",
 		"grpc://c:4317/x":   "must not have a path",
-		"http://c:port":     "invalid endpoint",
-		"http://c\x00:4317": "invalid endpoint",
+		"http://c:port":     "not a valid endpoint",
+		"http://c\x00:4317": "not a valid endpoint",
 	} {
 		wantError(t, Config{OTLPEndpoint: endpoint, SampleRatio: 1}.Validate(), "otlp_endpoint", fragment)
 	}

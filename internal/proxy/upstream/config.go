@@ -71,7 +71,7 @@ func (c Config) Validate() setting.Errors {
 	errs.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "requires tls.cert_file")
 	errs.Require(!strings.ContainsAny(c.TLS.ServerName, ":/"), "tls.server_name", "must be a host name without scheme or port, such as api.example.com")
 	errs.Require(c.TLS.CAFile == "" || !c.TLS.InsecureSkipVerify, "tls.ca_file", "has no effect because tls.insecure_skip_verify is set")
-	errs.Require(target == nil || target.Scheme == "https" || c.TLS == TLS{}, "tls", "has no effect: upstream.url is not https")
+	errs.Require(target == nil || target.Scheme == "https" || c.TLS == TLS{}, "tls", "has no effect unless upstream.url begins with https://")
 	return errs
 }
 
@@ -80,7 +80,7 @@ func (c Config) target() (*url.URL, error) {
 	u, err := url.Parse(c.URL)
 	switch {
 	case err != nil:
-		return nil, errors.New("not a URL: use http://host:port, https://host:port, h2c://host:port or unix:///path/to.sock")
+		return nil, errors.New("is not a valid URL; use http://host:port, https://host:port, h2c://host:port or unix:///path/to.sock")
 	case u.User != nil:
 		return nil, errors.New("must not contain a user name or password")
 	case u.RawQuery != "" || u.Fragment != "":
@@ -90,9 +90,9 @@ func (c Config) target() (*url.URL, error) {
 	case u.Scheme != "http" && u.Scheme != "https" && u.Scheme != "h2c":
 		return nil, errors.New("must begin with http://, https://, h2c:// or unix:///")
 	case u.Hostname() == "":
-		return nil, fmt.Errorf("has no host: use %s://host:port", u.Scheme)
+		return nil, fmt.Errorf("has no host; use %s://host:port", u.Scheme)
 	case u.Path != "" && u.Path != "/":
-		return nil, errors.New("must not contain a path: requests are forwarded with their original path")
+		return nil, errors.New("must not contain a path; requests are forwarded with their original path")
 	}
 	return u, nil
 }

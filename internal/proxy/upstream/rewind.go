@@ -83,7 +83,7 @@ func (b *rewindableBody) rewind() (io.ReadCloser, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.discarded {
-		return nil, errors.New("request body cannot be rewound: too much was already read")
+		return nil, errors.New("request body cannot be resent because too much of it has already been read")
 	}
 	b.next, b.closed = 0, false
 	return b, nil

@@ -68,7 +68,7 @@ func isFraming(name string) bool {
 // continueTimeout is how long to wait for 100 Continue before sending the body anyway.
 const continueTimeout = time.Second
 
-var errBodyDeclined = errors.New("upstream responded without requesting the body")
+var errBodyDeclined = errors.New("upstream responded before sending 100 Continue")
 
 // startWrite starts writing req. A small in-memory request is written synchronously. Any other
 // request is written by a goroutine, because the upstream may respond before it has read the whole

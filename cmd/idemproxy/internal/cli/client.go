@@ -58,7 +58,7 @@ func NewLocalClient(listen string) (*Client, error) {
 		return nil, err
 	}
 	client.Timeout = clientTimeout
-	return &Client{name: "local instance (requires root or the proxy's user)", base: &url.URL{Scheme: "http", Host: "localhost"}, http: client}, nil
+	return &Client{name: "local instance (you must be root or the proxy's user)", base: &url.URL{Scheme: "http", Host: "localhost"}, http: client}, nil
 }
 
 // DialAddr converts a listen address, which must be valid, to an address that a local client can
@@ -143,9 +143,9 @@ func responseError(res *http.Response, result any) error {
 	}
 	switch status := res.StatusCode; {
 	case status == http.StatusUnauthorized:
-		return errors.New("the control listener rejected the token: check that the proxy's control.token_file exists, and pass the same token with --token-file")
+		return errors.New("the control listener rejected the token; check that the proxy's control.token_file exists, and pass the same token with --token-file")
 	case status == http.StatusForbidden && (problem.Code == "" || problem.Code == "read_only"):
-		return errors.New("the control listener requires a token to make changes or show recorded responses: set control.token_file and pass --token-file")
+		return errors.New("the control listener requires a token to make changes or show recorded responses; set control.token_file and pass --token-file")
 	case problem.Code != "":
 		return fmt.Errorf("the proxy rejected the request: %s: %s", Sanitize(problem.Code), Sanitize(problem.Detail))
 	default:

@@ -96,7 +96,7 @@ func (q *logQueue) run() {
 			q.metrics.LogDropped(lost)
 			unreported += lost
 		} else if unreported > 0 {
-			q.direct.Warn("log lines dropped", zap.Int("lines", unreported), zap.String("hint", "the log reader was too slow or unavailable"))
+			q.direct.Warn("log lines dropped", zap.Int("lines", unreported), zap.String("hint", "the process that reads the log output was too slow or unavailable"))
 			unreported = 0
 		}
 	}

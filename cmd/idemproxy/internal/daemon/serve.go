@@ -40,7 +40,7 @@ Every setting also has an environment variable, such as IDEMPROXY_UPSTREAM_URL f
 upstream.url. Flags override the environment, which overrides the file.
 
 On SIGHUP, or when the file changes, the proxy reloads routes, limits, log.level and
-log.access, and logs any other changed settings, which require a restart. If the new
+log.access. Changes to other settings are logged and require a restart. If the new
 file is invalid, the previous configuration stays active.
 
 On SIGTERM or SIGINT, the proxy reports not ready, finishes and records in-flight
@@ -60,7 +60,7 @@ requests, and exits with status 0. A second signal terminates it immediately.`,
 				return err
 			}
 			if flags.Path() == "" && cfg.Origin("upstream.url") == "default" {
-				return cli.Usagef("no upstream configured: pass --config FILE or --upstream URL")
+				return cli.Usagef("no upstream configured; pass --config FILE or --upstream URL")
 			}
 			r.metrics = metrics.New(version)
 			cmd.SetErr(newLogQueue(cfg.Log, cmd.ErrOrStderr(), r.metrics))

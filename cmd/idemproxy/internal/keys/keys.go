@@ -88,7 +88,7 @@ func (k *keyFlags) addCommon(cmd *cobra.Command, routeUsage string) {
 func (k *keyFlags) addKey(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&k.key, "key", "", "idempotency `key` as sent by the client (use --hash for derived keys)")
 	cmd.Flags().StringArrayVarP(&k.headers, "header", "H", nil, "`header` that identifies the client, as 'Name: value' (repeatable)")
-	cmd.Flags().StringVar(&k.hash, "hash", "", "select the key by its `key_hash`, as shown in logs and by keys list")
+	cmd.Flags().StringVar(&k.hash, "hash", "", "select the key by its `key_hash`, as shown in logs and in the output of \"idemproxy keys list\"")
 	cmd.MarkFlagsMutuallyExclusive("key", "hash")
 	cmd.MarkFlagsMutuallyExclusive("header", "hash")
 }
@@ -121,10 +121,10 @@ func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
 		return fn(remoteAPI{c})
 	}
 	if inProcess && k.Path() == "" {
-		return cli.Usagef("no store configured: pass --config FILE, or --control URL (and --token-file) to use a running proxy")
+		return cli.Usagef("no store configured; pass --config FILE, or --control URL (and --token-file) to use a running proxy")
 	}
 	if inProcess {
-		return cli.Usagef("the %s store is only accessible through the running proxy: set control.listen in its configuration (and control.token_file to resolve or purge), or pass --control URL (and --token-file)", cfg.Store.Type)
+		return cli.Usagef("the %s store is accessible only through the running proxy; set control.listen in its configuration (and control.token_file to resolve or purge), or pass --control URL (and --token-file)", cfg.Store.Type)
 	}
 	cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second) // the configured timeout is tuned for the request path
 	if cfg.Store.Type == "postgres" {
@@ -160,10 +160,10 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 		return id, nil
 	}
 	if k.key == "" {
-		return "", cli.Usagef("no key specified: pass --hash, or --key with --route and the client's identity headers")
+		return "", cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
 	}
 	if k.control != "" && k.Path() == "" { // without a file, the built-in route would give the wrong hash
-		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash: add --config FILE, or use --hash")
+		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash; add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)
 	if err != nil {
@@ -213,9 +213,9 @@ func (f *filterFlags) addState(cmd *cobra.Command, states ...dedup.KeyState) {
 
 // add registers the filter flags other than --state.
 func (f *filterFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as gateway, reset, or none (the instance crashed)")
+	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\" or \"none\" (the instance crashed)")
 	cmd.Flags().DurationVar(&f.olderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
-	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed within this `duration`, such as 10m")
+	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed less than this `duration` ago, such as 10m")
 }
 
 // filter validates the flags and converts them to a Filter. The states argument lists the permitted

@@ -47,7 +47,7 @@ func newPurgeCommand() *cobra.Command {
 			case !single && len(k.headers) > 0:
 				return cli.Usagef("--header requires --key")
 			case !single && !all && filter == (keyadmin.Filter{}):
-				return cli.Usagef("no keys selected: pass --key, --hash, --state, --route, --cause, --older-than, --since or --all")
+				return cli.Usagef("no keys selected; pass --key, --hash, --state, --route, --cause, --older-than, --since or --all")
 			case !yes && !canPrompt(cmd):
 				return errNoTerminal
 			}
@@ -61,7 +61,7 @@ func newPurgeCommand() *cobra.Command {
 			return k.withAPI(cfg, func(api keysAPI) error { return k.purge(cmd, api, filter, yes) })
 		},
 	}
-	k.addCommon(cmd, "filter by route `name`; with --key, the key's route")
+	k.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")
 	k.addKey(cmd)
 	f.addState(cmd, states...)
 	f.add(cmd)
@@ -72,7 +72,7 @@ func newPurgeCommand() *cobra.Command {
 
 // purge removes all keys that match f, one page at a time.
 func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes bool) error {
-	if !yes && !confirm(cmd, "Remove %s? Retries with these keys will be executed again.", describeFilter(f)) {
+	if !yes && !confirm(cmd, "Remove %s? Retries with these keys will execute the requests again.", describeFilter(f)) {
 		return errCanceled
 	}
 	var result keyadmin.PurgeResult
@@ -138,13 +138,13 @@ func (k *keyFlags) remove(cmd *cobra.Command, api keysAPI, id driver.ID, yes boo
 		if key.State == dedup.KeyFree {
 			return keyadmin.ErrKeyFree
 		}
-		if !confirm(cmd, "Remove %s? A retry with this key will be executed again.", summary(key)) {
+		if !confirm(cmd, "Remove %s? A retry with this key will execute the request again.", summary(key, "currently")) {
 			return errCanceled
 		}
 	}
 	key, err := api.Remove(cmd.Context(), ref)
 	if errors.Is(err, keyadmin.ErrKeyLive) {
-		return fmt.Errorf("%w: %s; see `idemproxy keys resolve`", err, summary(key))
+		return fmt.Errorf("%w: %s; see `idemproxy keys resolve`", err, summary(key, "currently"))
 	}
 	if err != nil && !errors.Is(err, keyadmin.ErrNotAudited) {
 		return err
@@ -152,6 +152,6 @@ func (k *keyFlags) remove(cmd *cobra.Command, api keysAPI, id driver.ID, yes boo
 	if k.json {
 		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), key))
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "purged %s\n", summary(key))
+	fmt.Fprintf(cmd.OutOrStdout(), "purged %s\n", summary(key, "was"))
 	return err
 }

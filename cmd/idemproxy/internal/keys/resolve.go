@@ -43,7 +43,7 @@ are skipped.
 
 Resolving a key that is still in progress requires confirmation on a terminal, and is not
 possible with --yes. The instance running the request loses its claim. After
---not-executed, it still records its response if the key is free at that point.
+--not-executed, that instance still records its response if no retry has claimed the key.
 
 Completed keys cannot be resolved; use "idemproxy keys purge" to remove them.
 
@@ -60,7 +60,7 @@ Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or co
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}
-	f.addCommon(cmd, "filter by route `name`; with --key, the key's route")
+	f.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")
 	f.addKey(cmd)
 	f.add(cmd)
 	cmd.Flags().BoolVar(&f.notExecuted, "not-executed", false, "release the key because the upstream did not execute the request")
@@ -102,15 +102,15 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 	case err != nil:
 		return filter, err
 	case f.notExecuted == cmd.Flags().Changed("as"):
-		return filter, cli.Usagef("specify exactly one of --not-executed and --as STATUS")
+		return filter, cli.Usagef("specify exactly one of --not-executed or --as STATUS")
 	case f.notExecuted && (f.body != "" || len(f.responseHeaders) > 0):
 		return filter, cli.Usagef("--body-file and --response-header require --as")
 	case single && filtered:
 		return filter, cli.Usagef("specify either a single key or filters, not both")
 	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
-		return filter, cli.Usagef("no keys selected: pass --key or --hash, or filter with --route, --cause, --older-than or --since")
+		return filter, cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than or --since")
 	case !single && !f.notExecuted:
-		return filter, cli.Usagef("--as applies to a single key: pass --key or --hash")
+		return filter, cli.Usagef("--as applies only to a single key; pass --key or --hash")
 	case !single && !f.yes && !canPrompt(cmd):
 		return filter, errNoTerminal
 	}
@@ -149,11 +149,11 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	}
 	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}
 	if key.State == dedup.KeyInProgress && !f.yes && canPrompt(cmd) {
-		risk := "A retry may be executed concurrently with it."
+		risk := "If you release the key, a retry may be executed concurrently with that request."
 		if r.Response != nil {
-			risk = "It may still complete with a different response."
+			risk = "That request may still complete with a different response."
 		}
-		if !confirm(cmd, "A request with this key is in progress: %s.\n%s Continue?", summary(key), risk) {
+		if !confirm(cmd, "A request with this key is in progress: %s.\n%s Continue?", summary(key, "currently"), risk) {
 			return errCanceled
 		}
 		r.Force = true
@@ -161,15 +161,15 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	result, err := api.Resolve(cmd.Context(), r)
 	switch {
 	case errors.Is(err, keyadmin.ErrKeyLive):
-		return fmt.Errorf("%w: %s; to resolve it anyway, run this command on a terminal without --yes", err, summary(key))
+		return fmt.Errorf("%w: %s; to resolve it anyway, run this command on a terminal without --yes", err, summary(key, "currently"))
 	case errors.Is(err, keyadmin.ErrKeyCompleted):
-		return fmt.Errorf("%w: %s; to remove it, run `idemproxy keys purge --hash %s`", err, summary(key), id)
+		return fmt.Errorf("%w: %s; to remove it, run `idemproxy keys purge --hash %s`", err, summary(key, "currently"), id)
 	case result.Resolved == 0:
 		return err
 	case f.json:
 		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s\n", summary(key))
+	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s\n", summary(key, "was"))
 	return err
 }
 

@@ -139,9 +139,9 @@ func status(k keyadmin.KeyDetails) string {
 	return fmt.Sprint(k.Status)
 }
 
-// summary returns a one-line description of k in the form "ID (was STATE, ...)", for prompts and
-// messages about changing the key.
-func summary(k keyadmin.KeyDetails) string {
+// summary returns a one-line description of k in the form "ID (WHEN STATE, ...)". The "when"
+// argument is "currently" if the key is unchanged, and "was" if the command has changed it.
+func summary(k keyadmin.KeyDetails, when string) string {
 	var details []string
 	add := func(name, text string) {
 		if text != "" {
@@ -153,5 +153,5 @@ func summary(k keyadmin.KeyDetails) string {
 	add("age", age(k))
 	add("lease left", remaining(k.LeaseLeft))
 	add("status", status(k))
-	return fmt.Sprintf("%s (was %s)", k.ID, strings.Join(append([]string{string(k.State)}, details...), ", "))
+	return fmt.Sprintf("%s (%s %s)", k.ID, when, strings.Join(append([]string{string(k.State)}, details...), ", "))
 }

@@ -20,7 +20,7 @@ func isTerminal(stream any) bool {
 
 var (
 	errCanceled   = errors.New("canceled; nothing was changed")
-	errNoTerminal = cli.Usagef("cannot prompt for confirmation without a terminal: pass --yes to proceed")
+	errNoTerminal = cli.Usagef("cannot prompt for confirmation without a terminal; pass --yes to proceed")
 )
 
 // canPrompt reports whether standard input is a terminal.
