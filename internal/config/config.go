@@ -193,7 +193,7 @@ func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule
 func (c *Config) checkBodies(errs *setting.Errors) {
 	for i, r := range c.Routes {
 		if r.Mode == policy.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrMemoryShare() {
-			errs.Add("limits.max_buffered_bytes", "must be greater than routes[%d].max_request_body (%d bytes), or a body of that size would always be rejected as overloaded; raise this limit or lower max_request_body", i, int64(r.MaxRequestBody))
+			errs.Add("limits.max_buffered_bytes", "must be greater than routes[%d].max_request_body (%d bytes), otherwise a body of that size would always be rejected as overloaded; raise this limit or lower max_request_body", i, int64(r.MaxRequestBody))
 			return
 		}
 	}

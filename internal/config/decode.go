@@ -64,7 +64,7 @@ func (d *decoder) decodeStruct(n *node, field reflect.Value, path string) {
 			continue // extension key, used to hold YAML anchors
 		}
 		if misplaced(path, p.key) {
-			d.errorf(p.origin, at, "must be set on a route; defaults cannot contain %s", strings.Join(routeOnlyKeys(), ", "))
+			d.errorf(p.origin, at, "must be set on a route; the defaults section cannot contain these settings: %s", strings.Join(routeOnlyKeys(), ", "))
 			continue
 		}
 		i := slices.Index(names, p.key)

@@ -216,7 +216,7 @@ func (t *treeBuilder) merge(from *node) (all []pair) {
 			all = append(all, t.merge(item)...)
 		}
 	case scalar, null:
-		t.errorf(from.origin, "the value of << must be a mapping, such as *name, or a list of mappings")
+		t.errorf(from.origin, "the value of the merge key (<<) must be a mapping or a list of mappings, as in <<: *anchor")
 	case invalid:
 	}
 	return all

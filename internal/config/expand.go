@@ -24,7 +24,7 @@ func expand(text string, lookup func(string) (string, bool)) (string, error) {
 		value, set := lookup(name)
 		switch {
 		case name == "":
-			err = errors.New("malformed variable reference; write ${NAME}, ${NAME:-default}, or $${ for a literal ${")
+			err = errors.New("malformed variable reference; use ${NAME} or ${NAME:-default}, or escape a literal ${ as $${")
 		case fallback != "" && value == "":
 			return strings.TrimPrefix(fallback, ":-")
 		case !set:

@@ -38,14 +38,14 @@ func TestCommonMistakes(t *testing.T) {
 
 		"host: '*.example.com'":   "host: must be a single host name without wildcards",
 		"host: .example.com":      "host: must be a single host name without wildcards",
-		"host: _":                 "omit host to match all",
+		"host: _":                 "omit this setting to match all hosts",
 		"host: '{sub}.shop.com'":  "host: must be a single host name without wildcards",
 		"host: 'a.com, b.com'":    "host: must be a single host name",
 		"host: münchen.example":   "host: must be in Punycode; use xn--mnchen-3ya.example",
 		"host: Shop.Example.com.": "",
 
-		"methods: ['*']":                                        "methods[0]: wildcards are not supported; omit methods",
-		"methods: [any]":                                        "methods[0]: wildcards are not supported; omit methods",
+		"methods: ['*']":                                        "methods[0]: wildcards are not supported; omit the methods setting",
+		"methods: [any]":                                        "methods[0]: wildcards are not supported; omit the methods setting",
 		"methods: POST":                                         "methods: must be a list, such as [a, b]",
 		"header_name: $http_idempotency_key":                    "header_name: not a header name",
 		"identity_header: $remote_addr":                         "identity_header: not a header name",

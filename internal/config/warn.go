@@ -18,10 +18,10 @@ func (c *Config) Warnings(environment []string) []Diagnostic {
 		found.Nest(fmt.Sprintf("routes[%d]", i), c.Routes[i].Warnings())
 	}
 	anonymous := c.routesWithoutIdentity()
-	found.Require(len(anonymous) == 0, "routes", "no client identity is configured for %s: if two clients send the same key and request without Authorization, both get the first client's response, including Set-Cookie; set identity_header, identity.jwt or tenant_header, or list the credential headers in replay_scope_headers", strings.Join(anonymous, ", "))
+	found.Require(len(anonymous) == 0, "routes", "no client identity is configured for %s, so two clients that send the same key and request without an Authorization header both get the first client's response, including its cookies; set identity_header, identity.jwt or tenant_header, or list the credential headers in replay_scope_headers", strings.Join(anonymous, ", "))
 	byDefault := func(path string) bool { return c.Origin(path) == "default" }
 	shared := c.Store.Type == "redis" || c.Store.Type == "postgres" && byDefault("store.postgres.table")
-	found.Require(!shared || !byDefault("store.key_prefix"), "store.key_prefix", "is not set: keys will collide if two services share this %s store; set a prefix unique to this service, such as \"payments:\" (or \"idem:\" to keep its existing keys)", c.Store.Type)
+	found.Require(!shared || !byDefault("store.key_prefix"), "store.key_prefix", "is not set, so keys will collide if two services share this %s store; set a prefix unique to this service, such as \"payments:\" (or \"idem:\" to keep using the keys already stored)", c.Store.Type)
 	found = append(found, c.ineffectiveSettings()...)
 	enforces := func(r policy.Rule) bool { return r.Mode == policy.ModeEnforce }
 	if inKubernetes(environment) && slices.ContainsFunc(c.Routes, enforces) {
@@ -93,5 +93,5 @@ func (c *Config) disabledRouteSettings(route string) setting.Errors {
 		return nil
 	}
 	slices.Sort(names)
-	return setting.Errors{{Path: route + ".mode", Message: fmt.Sprintf("is off, so the route's other settings (%s) have no effect; remove them, or set mode: observe to try them", strings.Join(names, ", "))}}
+	return setting.Errors{{Path: route + ".mode", Message: fmt.Sprintf("is off, so the route's other settings (%s) have no effect; remove them, or set mode to \"observe\" to try them", strings.Join(names, ", "))}}
 }

@@ -52,9 +52,9 @@ func TestWarnings(t *testing.T) {
 		"off, with other settings":   {"routes: [{name: a, path: /a, mode: off, ttl: 2h, identity: {headers: [X-A]}}]", []string{"1:36: warning: routes[0].mode: is off, so the route's other settings (identity, ttl) have no effect"}},
 		"uncommon method":            {"routes: [{name: a, path: /a, methods: [POST, PSOT]}]", []string{"1:46: warning: routes[0].methods[1]: PSOT is not a common HTTP method"}},
 		"all cookies":                {"routes: [{name: a, path: /a, missing_header: derive, key_from: [{fingerprint: 9s}], fingerprint: {headers: [Cookie]}}]", []string{"1:108: warning: routes[0].fingerprint.headers: includes Cookie"}},
-		"Redis without prefix":       {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set: keys will collide if two services share this redis"}},
+		"Redis without prefix":       {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this redis"}},
 		"Redis with prefix":          {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
-		"PostgreSQL without prefix":  {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set: keys will collide if two services share this postgres"}},
+		"PostgreSQL without prefix":  {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this postgres"}},
 		"PostgreSQL with own table":  {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
 		"no routes":                  {"", []string{"1:1: warning: routes: no routes are configured"}},
 	} {

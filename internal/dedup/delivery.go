@@ -20,7 +20,7 @@ func (c *Claim) MarkUndelivered(ctx context.Context) error {
 		return nil
 	}
 	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.op.Hold}); err != nil {
-		return fmt.Errorf("extend undelivered record: %w", err)
+		return fmt.Errorf("extend TTL of undelivered record: %w", err)
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, holder driver.
 		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})
 	}
 	if err != nil {
-		return fmt.Errorf("shorten delivered record: %w", err)
+		return fmt.Errorf("shorten TTL of delivered record: %w", err)
 	}
 	return nil
 }

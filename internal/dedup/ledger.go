@@ -225,7 +225,7 @@ func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decisi
 }
 
 func outcomeUnknown() *policy.Rejection {
-	return policy.Reject(policy.ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it is not executed again. Check with the service before you use a new key.")
+	return policy.Reject(policy.ReasonOutcomeUnknown, "A request with this idempotency key was forwarded, and its outcome is unknown. It may have been executed, so it will not be executed again. Check whether it took effect before you retry with a new key.")
 }
 
 func otherCredentials() *policy.Rejection {

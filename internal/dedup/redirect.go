@@ -172,7 +172,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 			return Decision{Rejection: outcomeUnknown()}
 		}
 	case len(chain) > maxHops:
-		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key has already followed %d redirects, which is the limit. The request was not forwarded.", maxHops)}
+		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}
 	}
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {

@@ -42,7 +42,7 @@ func newFamilies(registry *prometheus.Registry) families {
 	f := families{
 		inFlight:   auto.gauge("in_flight", "Requests currently being served.", "route"),
 		waiting:    auto.gauge("waiting", "Requests currently waiting for an in-progress request with the same key.", "route"),
-		unrecorded: auto.gauge("unrecorded", "Responses and other request results held in this instance's memory until the store accepts them.", "route"),
+		unrecorded: auto.gauge("unrecorded", "Request results, such as responses, that this instance holds in memory until it can write them to the store.", "route"),
 		storeDuration: auto.histogram("store_duration_seconds",
 			"Latency of store operations in seconds, including failed operations.",
 			[]float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5}, "op"),
@@ -50,7 +50,7 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}, "route"),
 		overhead: auto.histogram("overhead_seconds",
-			"Latency in seconds that the proxy and its store add before a guarded response starts. Excludes upload, download, upstream and waiting time.",
+			"Latency in seconds that the proxy and its store add before a guarded response starts. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
 		storeDown: auto.NewGauge(prometheus.GaugeOpts{
 			Name: "idemproxy_store_unavailable",
@@ -81,14 +81,14 @@ func (f *families) addCounters(auto factory) {
 		"Requests rejected for any reason other than a key conflict.", "route", "reason")
 	f.unknownOutcomes = auto.counter("unknown_outcomes_total",
 		"Requests that may have been executed but have no recorded response. "+
-			"Requests of a crashed instance are counted (cause lease) only when a retry takes over the claim; "+
-			"with on_unknown_outcome: hold, their retries appear in conflicts_total{reason=outcome_unknown}.", "route", "cause")
+			"A request lost in an instance crash is counted, with cause=lease, only when a retry takes over its claim. "+
+			"If on_unknown_outcome is set to hold, such retries are counted in conflicts_total{reason=outcome_unknown} instead.", "route", "cause")
 	f.lostLeases = auto.counter("lost_leases_total",
-		"Executions whose claim disappeared or was taken over before the response was recorded.", "route")
+		"Forwarded requests whose claim disappeared or was taken over before the response was recorded.", "route")
 	f.clientsGone = auto.counter("clients_gone_total",
 		"Clients that disconnected before the response to their guarded request was delivered.", "route")
 	f.stuckKeys = auto.counter("stuck_keys_total",
-		"Keys that may be rejected until they expire although nothing was executed, because the store did not respond to their claims and the rollback queue was full.", "route")
+		"Unconfirmed claims that were not rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
 	f.replayAuths = auto.counter("replay_auths_total",
@@ -99,7 +99,7 @@ func (f *families) addCounters(auto factory) {
 		"Failed store operations.", "op")
 	f.evictedKeys = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_store_evicted_keys_total",
-		Help: "Keys evicted by the store's server, including keys of other applications. A retry whose claim or record was evicted is executed again.",
+		Help: "Keys evicted by the store server, including keys of other applications. A retry whose claim or record was evicted is executed again.",
 	})
 	f.logDropped = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_log_dropped_lines_total",
@@ -107,7 +107,7 @@ func (f *families) addCounters(auto factory) {
 	})
 	f.unmatchedKeys = auto.NewCounter(prometheus.CounterOpts{
 		Name: "idemproxy_unmatched_keys_total",
-		Help: "Requests with an unsafe method and an idempotency key header that match no route and are therefore unguarded.",
+		Help: "Requests that had an unsafe method and an idempotency key header but matched no route. They passed through unguarded.",
 	})
 	f.configReloads = auto.counter("config_reloads_total",
 		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")

@@ -133,7 +133,7 @@ func (c *encoding) compress(data []byte) []byte {
 
 func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.acceptPlain {
-		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, set store.encryption.accept_plain until its ttl has passed: %w", driver.ErrUnreadable)
+		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, enable store.encryption.accept_plain until such records have expired: %w", driver.ErrUnreadable)
 	}
 	b, err := c.ring.open(id, b)
 	if err != nil {

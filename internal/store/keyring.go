@@ -77,11 +77,11 @@ func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 		}
 		plain, err := key.aead.Open(nil, rest[:size], rest[size:], additionalData(id, keyID))
 		if err != nil {
-			return nil, fmt.Errorf("decrypt record: %w: it was modified, moved, or encrypted with a different key that has the same id", driver.ErrUnreadable)
+			return nil, fmt.Errorf("decrypt record: %w: it was modified, copied from another entry, or encrypted with a different key that has the same id", driver.ErrUnreadable)
 		}
 		return plain, nil
 	}
-	return nil, fmt.Errorf("decrypt record: its key is not in store.encryption.keys: %w", driver.ErrUnreadable)
+	return nil, fmt.Errorf("decrypt record: its encryption key is not in store.encryption.keys: %w", driver.ErrUnreadable)
 }
 
 // additionalData returns the authenticated data that binds a ciphertext to its entry and key.
@@ -116,7 +116,7 @@ const maxKeyID = 64
 
 func (c EncryptionConfig) validate() setting.Errors {
 	var errs setting.Errors
-	errs.Require(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect without keys")
+	errs.Require(!c.AcceptPlain || len(c.Keys) > 0, "accept_plain", "has no effect unless encryption keys are configured")
 	seen := make(map[string]bool)
 	for i, k := range c.Keys {
 		at := fmt.Sprintf("keys[%d].", i)
@@ -124,8 +124,8 @@ func (c EncryptionConfig) validate() setting.Errors {
 		errs.Require(k.ID != "" && len(k.ID) <= maxKeyID && !strings.ContainsFunc(k.ID, notPrintable), at+"id", "must be 1 to %d printable ASCII characters without spaces", maxKeyID)
 		errs.Require(!seen[k.ID], at+"id", "is already used by another key")
 		seen[k.ID] = true
-		errs.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key: set only one of them")
-		errs.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set: use 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
+		errs.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key; set only one of them")
+		errs.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set; use 32 bytes encoded as base64 or hex (generate them with openssl rand -base64 32)")
 		if _, err := parseKey([]byte(k.Key.Reveal())); k.Key != "" && k.KeyFile == "" {
 			errs.Require(err == nil, at+"key", "%v", err)
 		}
@@ -175,5 +175,5 @@ func parseKey(text []byte) ([]byte, error) {
 			return b, nil
 		}
 	}
-	return nil, errors.New("must be 32 bytes encoded as base64 or hex (openssl rand -base64 32)")
+	return nil, errors.New("must be 32 bytes encoded as base64 or hex (generate them with openssl rand -base64 32)")
 }

@@ -129,10 +129,10 @@ func (c Config) Validate() setting.Errors {
 	for _, s := range sections {
 		known = known || s.name == c.Type
 	}
-	errs.Require(known, "type", "unknown store: use memory, file, redis or postgres")
+	errs.Require(known, "type", "unknown store type; use memory, file, redis or postgres")
 	for _, s := range sections {
 		errs.Nest(s.name, s.errs)
-		errs.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %s: set type: %s, or remove this section", c.Type, s.name)
+		errs.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %q; set type to %q, or remove this section", c.Type, s.name)
 	}
 	return errs
 }
@@ -145,5 +145,5 @@ func (c Config) MultiInstanceWarnings() setting.Errors {
 	if c.Type != "memory" && c.Type != "file" {
 		return nil
 	}
-	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which is not shared between instances: on Kubernetes, a retry that reaches another pod or a rescheduled one is executed again; use redis or postgres"}}
+	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which is not shared between instances. On Kubernetes, a retry that reaches a different or rescheduled pod is executed again; use redis or postgres"}}
 }

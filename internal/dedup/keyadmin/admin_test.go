@@ -192,7 +192,7 @@ func TestResolutionValidate(t *testing.T) {
 		{with(200, 0, "Content-Length"), "response.header: Content-Length"},
 		{with(200, 0, "a b"), "response.header: contains an invalid name or value"},
 		{forbidden, "response.header: contains an invalid name or value"},
-		{several, "response: requires exactly one key"},
+		{several, "response: can be recorded for only one key at a time"},
 		{keyadmin.Resolution{NotExecuted: true}, "keys: must contain"},
 		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{key}}, "not_executed: set exactly one"},
 		{keyadmin.Resolution{Keys: []keyadmin.KeyRef{{ID: ".audit"}}, NotExecuted: true}, "keys[0].key_hash: invalid key_hash"},

@@ -69,8 +69,8 @@ func (r *Resolution) Validate() error {
 			errs.Add(fmt.Sprintf("keys[%d].key_hash", i), "%v", err)
 		}
 	}
-	errs.Require(r.NotExecuted != (r.Response != nil), "not_executed", "set exactly one of not_executed and response")
-	errs.Require(r.Response == nil || len(r.Keys) <= 1, "response", "requires exactly one key")
+	errs.Require(r.NotExecuted != (r.Response != nil), "not_executed", "set exactly one of \"not_executed\" or \"response\"")
+	errs.Require(r.Response == nil || len(r.Keys) <= 1, "response", "can be recorded for only one key at a time")
 	if r.Response != nil {
 		errs.Nest("response", r.Response.validate())
 	}
@@ -103,7 +103,7 @@ func (r *ManualResponse) validate() setting.Errors {
 			errs.Add("header", "%s is managed by the proxy; remove it", textproto.CanonicalMIMEHeaderKey(name))
 		}
 	}
-	errs.Require(!grpc || hasStatus && len(r.Body) == 0, "header", "a gRPC response with a message needs trailers, which cannot be recorded manually; record an error with a Grpc-Status header and no body")
+	errs.Require(!grpc || hasStatus && len(r.Body) == 0, "header", "a gRPC response with a body needs trailers, which cannot be recorded manually; record an error instead, with a Grpc-Status header and no body")
 	return errs
 }
 

@@ -24,7 +24,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass && r.KeyInBody() && hasOpaqueBody(req) {
-			return derivedKey{}, Reject(ReasonInvalidKey, "The request body may contain the idempotency key but cannot be parsed. Send valid JSON without a Content-Encoding.")
+			return derivedKey{}, Reject(ReasonInvalidKey, "The request body cannot be parsed to look for the idempotency key. Send valid JSON without a Content-Encoding.")
 		}
 		if source.Pass {
 			return derivedKey{}, nil
@@ -126,7 +126,7 @@ func (s Selector) find(req Request) keyMatch {
 		f := keyMatch{kind: "header", name: strings.ToLower(s.Header), location: "the header " + s.Header}
 		return f.withValues(req.Header(s.Header))
 	case s.JSON != "":
-		f := keyMatch{kind: "json", name: s.JSON, location: s.JSON + " of a JSON body"}
+		f := keyMatch{kind: "json", name: s.JSON, location: "the JSON body field " + s.JSON}
 		f.value, f.ambiguous = jsonAt(req.Body, s.JSON)
 		f.length = len(strings.TrimPrefix(f.value, `"`))
 		return f

@@ -50,7 +50,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		case rejection != nil:
 			return Operation{}, rejection
 		case derived.kind == "":
-			return Operation{Unguarded: "no key_from source matched (pass)"}, nil
+			return Operation{Unguarded: "no key_from source matched, and the list ends with \"pass\""}, nil
 		case derived.kind == "fingerprint" && !r.knowsClient(scope, req.Header):
 			return Operation{Unguarded: "the client cannot be identified (no " + strings.Join(r.clientParts(), ", no ") + ")"}, nil
 		}
@@ -102,10 +102,10 @@ func (r *Rule) ID(scope Scope, key Key) driver.ID {
 // by JWT.
 func (r *Rule) LookupID(key string, header Header) (driver.ID, *Rejection) {
 	if r.MissingHeader == MissingDerive {
-		return "", Reject(ReasonInvalidKey, "This route derives its keys from requests. Specify the key by its key_hash.")
+		return "", Reject(ReasonInvalidKey, "This route derives its keys from requests, so a key can be looked up only by its key_hash.")
 	}
 	if r.Identity.JWT.Claim != "" {
-		return "", Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token. Specify the key by its key_hash.")
+		return "", Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash.")
 	}
 	parsed, rejected := parseKey(key, r.MaxKeyLength)
 	if rejected != nil {

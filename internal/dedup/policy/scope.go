@@ -77,7 +77,7 @@ func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 	case s == nil:
 		return nil, nil
 	case len(s.Value) > r.MaxScopeLength:
-		return nil, Reject(ReasonInvalidIdentity, "The claim %s of the bearer token is longer than %d bytes.", s.Claim, r.MaxScopeLength)
+		return nil, Reject(ReasonInvalidIdentity, "The bearer token's %q claim is longer than %d bytes.", s.Claim, r.MaxScopeLength)
 	}
 	return s.principal(), nil
 }

@@ -38,7 +38,7 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	for i, m := range r.Methods {
 		at := fmt.Sprintf("methods[%d]", i)
 		if slices.Contains([]string{"*", "ANY", "ALL"}, strings.ToUpper(m)) {
-			errs.Add(at, "wildcards are not supported; omit methods to match POST, PUT, PATCH and DELETE")
+			errs.Add(at, "wildcards are not supported; omit the methods setting to match POST, PUT, PATCH and DELETE")
 			continue
 		}
 		errs.Require(!slices.Contains([]string{"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}, strings.ToUpper(m)), at,
@@ -50,7 +50,7 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	r.checkHost(errs)
 	oneOf(errs, "mode", r.Mode, ModeEnforce, ModeObserve, ModeOff)
 	_, unnamed := r.Query[""]
-	errs.Require(!unnamed, "query", "parameter name is empty; use a name and a value, such as route: checkout/confirm")
+	errs.Require(!unnamed, "query", "parameter name is empty; use a name and a value, such as {action: checkout}")
 	for _, name := range slices.Sorted(maps.Keys(r.Query)) {
 		errs.Require(!strings.Contains(r.Query[name], "*"), "query."+name, noWildcard)
 		plain, err := url.PathUnescape(r.Query[name])
@@ -76,7 +76,7 @@ func (r *Rule) checkPath(errs *setting.Errors) {
 	for segment := range strings.SplitSeq(r.Path, "/") {
 		valid = valid && (wildcardSegment.MatchString(segment) || !foreignSegment.MatchString(segment))
 	}
-	errs.Require(valid, "path", "must be a single path pattern such as /orders/{id}/{rest...}, without a query, :name, * or regular expression")
+	errs.Require(valid, "path", "must be a single path pattern, such as /orders/{id}/{rest...}; query strings, regular expressions and the wildcards \":name\" and \"*\" are not supported")
 }
 
 // checkHost rejects values that can never match a Host header.
@@ -92,7 +92,7 @@ func (r *Rule) checkHost(errs *setting.Errors) {
 	case err == nil && ascii != r.Host:
 		errs.Add("host", "must be in Punycode; use %s", ascii)
 	default:
-		errs.Require(hostName.MatchString(r.Host), "host", "must be a single host name without wildcards; add a route for each host, or omit host to match all")
+		errs.Require(hostName.MatchString(r.Host), "host", "must be a single host name without wildcards; add a route for each host, or omit this setting to match all hosts")
 	}
 }
 
@@ -106,14 +106,14 @@ var (
 )
 
 func (r *Rule) checkLimits(errs *setting.Errors) {
-	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms, such as 24h")
-	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms, such as 30s")
-	errs.Require(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v); the lease covers a running request, and ttl is how long its response is kept", r.TTL)
+	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms (for example, 24h)")
+	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms (for example, 30s)")
+	errs.Require(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v); the lease reserves a key while its request runs, and ttl is how long the response is kept", r.TTL)
 	errs.Require(r.ResponseTimeout >= 0, "response_timeout", "must not be negative; omit it to use upstream.response_timeout")
 	errs.Require(r.MaxKeyLength > 0, "max_key_length", "must be at least 1")
 	errs.Require(r.MaxScopeLength > 0, "max_scope_length", "must be at least 1")
-	errs.Require(r.WaitTimeout > 0, "wait_timeout", "must be positive, such as 10s")
-	errs.Require(r.ReplayAuth.Timeout > 0, "replay_auth.timeout", "must be positive, such as 5s")
+	errs.Require(r.WaitTimeout > 0, "wait_timeout", "must be a positive duration, such as 10s")
+	errs.Require(r.ReplayAuth.Timeout > 0, "replay_auth.timeout", "must be a positive duration, such as 5s")
 	errs.Require(r.MaxLiveKeysPerScope >= 0, "max_live_keys_per_scope", "must not be negative; 0 means no limit")
 	errs.Require(r.MaxRequestBody >= 0, "max_request_body", "must not be negative")
 	errs.Require(r.MaxResponseBody >= 0, "max_response_body", "must not be negative")
@@ -121,7 +121,7 @@ func (r *Rule) checkLimits(errs *setting.Errors) {
 
 // checkHeaders validates all header names, and checks that no header is used for two purposes.
 func (r *Rule) checkHeaders(errs *setting.Errors) {
-	errs.Require(len(r.HeaderName) > 0 || r.MissingHeader == MissingDerive, "header_name", "is required unless missing_header is derive; use a header name such as Idempotency-Key")
+	errs.Require(len(r.HeaderName) > 0 || r.MissingHeader == MissingDerive, "header_name", "is required unless missing_header is \"derive\"; use a header name such as Idempotency-Key")
 	checkNames(errs, "header_name", r.HeaderName)
 	checkHeader(errs, "tenant_header", r.TenantHeader)
 	checkHeader(errs, "identity_header", r.IdentityHeader)
@@ -155,7 +155,7 @@ func (r *Rule) checkPolicies(errs *setting.Errors) {
 	checkStatuses(errs, "unknown_statuses", r.UnknownStatuses)
 	for i, p := range r.ReleaseRedirects {
 		u, err := url.Parse(p)
-		errs.Require(err == nil && u.Path == p && path.Clean(p) == "/"+strings.Trim(p, "/") && !strings.ContainsAny(p, "*{"), fmt.Sprintf("release_redirects[%d]", i), "must be a plain path without a host, query or wildcard, such as /login")
+		errs.Require(err == nil && u.Path == p && path.Clean(p) == "/"+strings.Trim(p, "/") && !strings.ContainsAny(p, "*{"), fmt.Sprintf("release_redirects[%d]", i), "must be a plain path, such as /login, without a host, query or wildcard")
 	}
 	errs.Require(r.DocsURL == "" || isURL(r.DocsURL), "docs_url", "must be an absolute URL, such as https://example.com/docs/idempotency")
 	errs.Require(r.ReplayAuth.URL == "" || isHTTP(r.ReplayAuth.URL), "replay_auth.url", "must be an http:// or https:// URL without credentials, such as http://auth:9000/check")
@@ -175,15 +175,15 @@ func (r *Rule) checkFingerprint(errs *setting.Errors) {
 	for i, ignored := range f.Ignore {
 		at := fmt.Sprintf("fingerprint.ignore[%d]", i)
 		if isField(ignored) && !strings.HasPrefix(ignored, "$.") { // "$." is JSONPath; report it as an invalid JSON pointer
-			errs.Require(strings.Trim(ignored, "*") != "" && strings.LastIndex(ignored, "*") <= 0, at, "must be a form field name; * is allowed only at the start, as in *.x")
-			errs.Require(f.Body != BodyExact, at, "is a form field, which has no effect while fingerprint.body is exact")
+			errs.Require(strings.Trim(ignored, "*") != "" && strings.LastIndex(ignored, "*") <= 0, at, "must be a form field name; the wildcard \"*\" is allowed only as a prefix (for example, \"*_token\" matches csrf_token)")
+			errs.Require(f.Body != BodyExact, at, "is a form field, which has no effect while fingerprint.body is \"exact\"")
 		} else {
 			errs.Require(isPointer(ignored), at, notAPointer)
-			errs.Require(f.Body == BodyJSON || !isPointer(ignored), at, "is a JSON pointer, which has no effect unless fingerprint.body is json")
+			errs.Require(f.Body == BodyJSON || !isPointer(ignored), at, "is a JSON pointer, which has no effect unless fingerprint.body is \"json\"")
 		}
 	}
-	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so headers, cookies and ignore have no effect; remove them")
-	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled: false")
+	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so these fingerprint settings have no effect: headers, cookies, ignore; remove them")
+	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
 }
 
 func checkStatuses(errs *setting.Errors, path string, sets []StatusSet) {
@@ -193,7 +193,7 @@ func checkStatuses(errs *setting.Errors, path string, sets []StatusSet) {
 }
 
 const (
-	notAHeader = "not a header name; use a plain name of letters, digits and hyphens, such as X-Account"
+	notAHeader = "not a header name; use only letters, digits and hyphens, as in X-Account"
 	noWildcard = "does not support wildcards; add a route for each exact value"
 )
 
@@ -238,20 +238,20 @@ func hasName(names []string, header string) bool {
 // checkKeyFrom validates the sources of derived keys.
 func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 	derives := r.MissingHeader == MissingDerive
-	errs.Require(derives || len(r.KeyFrom) == 0, "key_from", "has no effect unless missing_header is derive")
-	errs.Require(!derives || len(r.KeyFrom) > 0, "key_from", "is required when missing_header is derive; list the key sources, such as [{header: X-GitHub-Delivery}]")
+	errs.Require(derives || len(r.KeyFrom) == 0, "key_from", "has no effect unless missing_header is \"derive\"")
+	errs.Require(!derives || len(r.KeyFrom) > 0, "key_from", "is required when missing_header is \"derive\"; list the key sources, such as [{header: X-GitHub-Delivery}]")
 	anonymous := len(r.IdentityHeaders())+len(r.Fingerprint.Headers)+len(r.Fingerprint.Cookies) == 0 && r.Identity.JWT.Claim == ""
 	for i, s := range r.KeyFrom {
 		at := fmt.Sprintf("key_from[%d]", i)
-		errs.Require(r.checkSelector(errs, at, s.selector())+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of header, json, query, form, all, fingerprint and pass")
+		errs.Require(r.checkSelector(errs, at, s.selector())+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, query, form, all, fingerprint, pass")
 		for j, place := range s.All {
 			in := fmt.Sprintf("%s.all[%d]", at, j)
-			errs.Require(r.checkSelector(errs, in, place) == 1, in, "set exactly one of header, json, query and form")
+			errs.Require(r.checkSelector(errs, in, place) == 1, in, "set exactly one of these keys: header, json, query, form")
 		}
-		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "pass must be the last source, because later sources are never tried")
-		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms, such as 10s")
+		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "\"pass\" must be the last source, because later sources are never tried")
+		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms (for example, 10s)")
 		errs.Require(s.Fingerprint == 0 || r.Fingerprint.Enabled, at+".fingerprint", "requires fingerprint.enabled to be true")
-		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; add the session cookie, such as fingerprint: {cookies: [PHPSESSID]}, or set identity_header")
+		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; list the session cookie (such as PHPSESSID) in the route's fingerprint.cookies, or set identity_header")
 		errs.Require(s.Fingerprint == 0 || i == len(r.KeyFrom)-1, at+".fingerprint", "must be the last source, because it matches every request")
 	}
 }
@@ -281,13 +281,13 @@ func (r *Rule) checkJWT(errs *setting.Errors) {
 	oneOf(errs, "identity.jwt.on_invalid", t.OnInvalid, InvalidReject, InvalidMissing)
 	keys := countSet(string(t.JWKSURL), t.JWKSFile, t.SecretFile)
 	if t.Claim == "" {
-		errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without claim, such as claim: sub")
+		errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without a claim name; set identity.jwt.claim (for example, to \"sub\")")
 		return
 	}
-	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file and secret_file, so that tokens can be verified")
+	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file or secret_file so that tokens can be verified")
 	errs.Require(t.JWKSURL == "" || isHTTP(t.JWKSURL), "identity.jwt.jwks_url", "must be an http:// or https:// URL without credentials, such as https://id.example.com/.well-known/jwks.json")
 	errs.Require(r.IdentityHeader == "", "identity_header", "cannot be combined with identity.jwt; list the header in identity.headers instead")
-	errs.Require(!hasName(r.Identity.Headers, "Authorization"), "identity.headers", "must not include Authorization when identity.jwt is set; a refreshed token would count as a different client")
+	errs.Require(!hasName(r.Identity.Headers, "Authorization"), "identity.headers", "must not include Authorization when identity.jwt is set, because a refreshed token would count as a different client")
 	errs.Require(!hasName(r.HeaderName, "Authorization"), "header_name", "must not be Authorization, which carries the token for identity.jwt")
 }
 
@@ -298,7 +298,7 @@ func (r *Rule) checkErrors(errs *setting.Errors) {
 		at := "errors.codes." + string(reason)
 		errs.Require(slices.Contains(Reasons(), reason), at, "unknown error code; see the table of responses in docs/rules.md")
 		code := r.Errors.Codes[reason]
-		errs.Require(code != "" && strings.IndexFunc(code, notPrintable) < 0, at, "must be printable ASCII without spaces, such as IDEMPOTENCY_CONFLICT")
+		errs.Require(code != "" && strings.IndexFunc(code, notPrintable) < 0, at, "must be printable ASCII without spaces (for example, IDEMPOTENCY_CONFLICT)")
 	}
 }
 
@@ -328,7 +328,7 @@ func originOf(s string) string {
 	return u.Scheme + "://" + host
 }
 
-const notAPointer = "not a JSON pointer (RFC 6901); use a path such as /id or /event/id, and select array elements by index, not with *"
+const notAPointer = "not a JSON pointer (RFC 6901); use a path such as /event/id or /items/0/id (the wildcard \"*\" is not supported)"
 
 // isPointer reports whether s is a nonempty JSON pointer without * segments.
 func isPointer(s string) bool {
@@ -366,7 +366,7 @@ func (r *Rule) Warnings() setting.Errors {
 	for i, m := range r.Methods {
 		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
 	}
-	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, and a later retry executes the operation again; set it well above your clients' longest retry period, such as 24h", r.TTL)
+	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, so any retry after that time executes the operation again; set it well above your clients' longest retry period, such as 24h", r.TTL)
 	return errs
 }
 
@@ -380,11 +380,11 @@ var knownMethods = []string{
 func (r *Rule) IneffectiveSettings() setting.Errors {
 	var errs setting.Errors
 	defaults := DefaultRule()
-	errs.Require(r.WaitTimeout == defaults.WaitTimeout || r.InFlight == InFlightWait, "wait_timeout", "has no effect unless in_flight is wait")
+	errs.Require(r.WaitTimeout == defaults.WaitTimeout || r.InFlight == InFlightWait, "wait_timeout", "has no effect unless in_flight is \"wait\"")
 	errs.Require(r.ReplayAuth.Timeout == defaults.ReplayAuth.Timeout || r.ReplayAuth.URL != "", "replay_auth.timeout", "has no effect without replay_auth.url")
-	errs.Require(r.Identity.OnMissing == defaults.Identity.OnMissing || len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "", "identity.on_missing", "has no effect without an identity: set identity.headers or identity.jwt")
+	errs.Require(r.Identity.OnMissing == defaults.Identity.OnMissing || len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "", "identity.on_missing", "has no effect unless identity.headers or identity.jwt is set")
 	errs.Require(r.Identity.JWT.OnInvalid == defaults.Identity.JWT.OnInvalid || r.Identity.JWT.Claim != "", "identity.jwt.on_invalid", "has no effect without identity.jwt.claim")
-	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect without an identity or a tenant")
+	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect unless a client identity or tenant_header is configured")
 
 	errs.Require(!r.CORS.Credentials || len(r.CORS.Origins) > 0, "cors.credentials", "has no effect without cors.origins")
 

@@ -142,7 +142,7 @@ func fingerprintChecks() []ruleCheck {
 		{func(r *policy.Rule) { r.Fingerprint.Body = "" }, "fingerprint.body", "must be auto"},
 		{parts("method", "host"), "fingerprint.parts[1]", "must be method or path or query or body"},
 		{parts("method", "body", "method"), "fingerprint.parts[2]", "listed twice"},
-		{parts(), "fingerprint.parts", "enabled: false"},
+		{parts(), "fingerprint.parts", "set enabled to false"},
 	}
 }
 

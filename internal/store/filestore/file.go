@@ -61,9 +61,9 @@ func openFile(path string, before *file) (f *file, err error) {
 	case err == nil:
 		return f, nil
 	case errors.Is(err, boltErrors.ErrTimeout):
-		err = fmt.Errorf("%s is in use by another process: only one process can open it at a time", path)
+		err = fmt.Errorf("%s is in use by another process; only one process can open it at a time", path)
 	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
-		err = fmt.Errorf("%s is corrupt or has an unsupported format: restore a backup, or move it away and accept that the requests recorded in it may be executed again: %w", path, err)
+		err = fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside and accept that the requests recorded in it may be executed again: %w", path, err)
 	default:
 		err = fmt.Errorf("open %s: %w", path, err)
 	}
@@ -80,7 +80,7 @@ func (f *file) loadIndex(path string) error {
 		return err
 	}
 	if info.IsDir() {
-		return errors.New("is a directory; set the path to a file inside it, which will be created")
+		return errors.New("is a directory; set store.file.path to the name of a file to create inside it")
 	}
 	f.modTime = info.ModTime()
 	if info.Size() == 0 {

@@ -78,7 +78,7 @@ func makeDir(path string) error {
 	}
 	switch err := os.Mkdir(path, 0o700); {
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("store.file.path: directory %s does not exist, so %s cannot be created in it: correct the path, mount the volume, or create the directory", filepath.Dir(path), filepath.Base(path))
+		return fmt.Errorf("store.file.path: directory %s does not exist, so %s cannot be created in it; correct the path, mount the volume, or create the directory", filepath.Dir(path), filepath.Base(path))
 	case err != nil && !errors.Is(err, fs.ErrExist):
 		return fmt.Errorf("create directory: %w", err)
 	}
@@ -230,7 +230,7 @@ func (s *Store) Check(context.Context) (warnings []string, err error) {
 		warnings = append(warnings, fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore it; otherwise completed requests may be executed again", s.config.Path))
 	}
 	if s.clockBehind >= time.Second {
-		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s: correct the clock and restart. Records written until then will expire too early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path))
+		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s; correct the clock and restart the proxy. Records written before the correction will expire early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path))
 	}
 	return warnings, nil
 }

@@ -129,7 +129,7 @@ func (s *Store) reopen(before *file) *file {
 }
 
 func (s *Store) failed(err error) error {
-	return fmt.Errorf("%s failed and will be reopened every %v; if the error persists, check the disk: %w", s.config.Path, reopenInterval, err)
+	return fmt.Errorf("cannot access %s (reopening it every %v); if the error persists, check the disk: %w", s.config.Path, reopenInterval, err)
 }
 
 // commitAll applies the batch, in one transaction if possible, and deletes the given expired

@@ -110,7 +110,7 @@ func (s *Store) migrate(ctx context.Context) error {
 }
 
 const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on the table. " +
-	"If another user created them, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
+	"If another user owns the schema and table, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
 
 // storeError maps a pgx error to the errors of package driver, and adds the remedy if one is known.
 func (s *Store) storeError(err error, maybeApplied bool) error {

@@ -28,7 +28,7 @@ const (
 )
 
 // errNotSent means that a command timed out in the queue and was never sent.
-var errNotSent = errors.New("timed out before the command was sent to redis")
+var errNotSent = errors.New("timed out before the command was sent to Redis")
 
 // A batcher pipelines concurrent commands into shared round trips. Under load, most of a command's
 // cost is system calls and waiting for a connection. A batcher talks to a single server, so it is
@@ -91,7 +91,7 @@ func (b *batcher) abandon(ctx context.Context, w *queuedCmd) error {
 		b.waiting = slices.Delete(b.waiting, at, at+1)
 		return errNotSent
 	}
-	return fmt.Errorf("wait for redis to reply: %w", ctx.Err())
+	return fmt.Errorf("wait for Redis to reply: %w", ctx.Err())
 }
 
 // next is called when the round trip for cmd completes. It adjusts the concurrency limit and sends

@@ -21,12 +21,12 @@ const noeviction = "noeviction"
 
 // Messages reported by Check.
 const (
-	msgEvictionPolicy  = "REDIS MAY EVICT CLAIMS, which causes duplicate executions: its maxmemory-policy is %s, set it to noeviction"
-	msgPolicyUnknown   = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the user to run INFO, or confirm in your provider's console that the policy is noeviction and set store.redis.eviction_policy"
-	msgEvicted         = "Redis has evicted keys, which can cause duplicate executions: set its maxmemory-policy to noeviction, then restart idemproxy"
-	msgMultiMaster     = "Redis is one of several masters (its role is %s) that can each accept the same key, which causes duplicate executions: use a deployment with a single master"
-	msgWritableReplica = "Redis is a replica that accepts writes: the next synchronization with its master deletes all claims, which causes duplicate executions. Connect to the master"
-	msgNoPersistence   = "Redis writes nothing to disk: a restart loses all keys, so retries are executed again. Set appendonly yes"
+	msgEvictionPolicy  = "REDIS MAY EVICT CLAIMS because its maxmemory-policy is %s. Evicted claims cause duplicate executions; set the policy to noeviction"
+	msgPolicyUnknown   = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the Redis user to run INFO, or confirm in your provider's console that the policy is noeviction and then set store.redis.eviction_policy to noeviction"
+	msgEvicted         = "Redis has evicted keys, which can cause duplicate executions; set its maxmemory-policy to noeviction, then restart idemproxy"
+	msgMultiMaster     = "Redis is one of several masters (its role is %s). Each master can accept a claim for the same key, which causes duplicate executions; use a deployment with a single master"
+	msgWritableReplica = "Redis is a replica that accepts writes. The next synchronization with its master deletes all claims, which causes duplicate executions; connect to the master instead"
+	msgNoPersistence   = "Redis writes nothing to disk, so a restart loses all keys and retries are executed again; set appendonly to yes in the Redis configuration"
 )
 
 // masterInfo is the most recently observed state of a master.
@@ -85,7 +85,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 	reply := serverReply(err)
 	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // the check was inconclusive, so keep the previous result
 		if s.requireNoeviction {
-			return nil, fmt.Errorf("query redis for its maxmemory-policy: %w", err)
+			return nil, fmt.Errorf("query Redis for its maxmemory-policy: %w", err)
 		}
 		return nil, nil
 	}

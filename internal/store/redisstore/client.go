@@ -55,7 +55,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	} else {
 		server.onHello = func(mode string) error {
 			if mode == "cluster" && opts.DB != 0 {
-				return fmt.Errorf("the server is part of a Cluster, which supports only database 0: remove database %d from the configuration", opts.DB)
+				return fmt.Errorf("the server is part of a Cluster, which supports only database 0; remove database %d from the configuration", opts.DB)
 			}
 			if mode == "cluster" {
 				onCluster()
@@ -153,7 +153,7 @@ func setEndpoint(opts *redis.UniversalOptions, c Config) error {
 	}
 	parsed, err := parseURL(address)
 	if err != nil {
-		return fmt.Errorf("read redis url: %w", err)
+		return fmt.Errorf("read Redis URL: %w", err)
 	}
 	opts.Addrs, opts.DB, opts.TLSConfig = []string{parsed.Addr}, parsed.DB, parsed.TLSConfig
 	opts.Username, opts.Password = parsed.Username, parsed.Password

@@ -107,20 +107,20 @@ func DefaultConfig() Config { return Config{Cluster: "auto", ConnectTimeout: def
 // connections.
 func (c Config) Validate() setting.Errors {
 	var errs setting.Errors
-	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url: set only one of them")
-	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url: set only one of them")
+	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")
+	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url; set only one of them")
 	for i, a := range c.Addresses {
 		_, port, err := net.SplitHostPort(a)
 		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
 	}
-	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in addresses")
-	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only to addresses: append /%d to url instead", c.DB)
+	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in the addresses setting")
+	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only when the addresses setting is used; append /%d to url instead", c.DB)
 	errs.Require(c.DB >= 0, "db", "must not be negative")
 	errs = append(errs, c.validateCluster()...)
 	errs.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
 	errs.Nest("sentinel", c.Sentinel.validate())
 	hasPassword := c.Password != "" || c.PasswordFile != ""
-	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
+	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password; set only one of them")
 	errs.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
 	if c.URL != "" {
 		u, err := parseURL(c.URL)
@@ -129,7 +129,7 @@ func (c Config) Validate() setting.Errors {
 		} else {
 			errs.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
 			errs.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
-			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file: set them in only one place")
+			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file; set them in only one place")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
@@ -138,7 +138,7 @@ func (c Config) Validate() setting.Errors {
 	errs.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
 	errs.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
 	errs.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
-	errs.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset: every other policy may evict claims", noeviction)
+	errs.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset, because every other policy may evict claims", noeviction)
 	return errs
 }
 
@@ -147,20 +147,20 @@ func (c Config) validateCluster() setting.Errors {
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
-		errs.Require(c.MasterName == "", "cluster", "conflicts with master_name: a Cluster has no Sentinels")
-		errs.Require(c.DB == 0, "db", "must be 0: a Cluster supports only database 0")
+		errs.Require(c.MasterName == "", "cluster", "conflicts with master_name, because a Cluster has no Sentinels")
+		errs.Require(c.DB == 0, "db", "must be 0, because a Cluster supports only database 0")
 	case "false":
-		errs.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "conflicts with addresses: several addresses imply a Cluster")
+		errs.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "is false, but several addresses imply a Cluster; list only one address, or remove this setting")
 	default:
 		errs.Add("cluster", "must be auto, true or false")
 	}
-	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0: several addresses imply a Cluster, which supports only database 0")
+	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0, because several addresses imply a Cluster, which supports only database 0")
 	return errs
 }
 
 func (c SentinelConfig) validate() setting.Errors {
 	var errs setting.Errors
-	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password: set only one of them")
+	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password; set only one of them")
 	errs.Require(c.Username == "" || c.Password != "" || c.PasswordFile != "", "username", "has no effect without password or password_file")
 	return errs
 }

@@ -225,7 +225,7 @@ func TestOpenFailsForUnreadableFiles(t *testing.T) {
 	junk := writeFile(t, filepath.Join(t.TempDir(), "junk"), "redis://u:s3cret@h:port")
 	for setting, c := range map[string]redisstore.Config{
 		"url_file":           {URLFile: missing},
-		"redis url":          {URLFile: junk},
+		"Redis URL":          {URLFile: junk},
 		"password_file":      {PasswordFile: missing},
 		"ca_file":            {TLS: redisstore.TLSConfig{CAFile: missing}},
 		"no PEM certificate": {TLS: redisstore.TLSConfig{CAFile: junk}},

@@ -127,7 +127,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	case strings.HasPrefix(text, "-DENIED"), strings.HasPrefix(text, "-ERR max number of clients"):
 		return nil, errors.New(strings.TrimSpace(text[1:])) // the server closes the connection after these errors
 	case d.sentinel && (strings.HasPrefix(text, "-NOAUTH") || strings.HasPrefix(text, "-WRONGPASS")):
-		return nil, errors.New("authentication with a Sentinel failed: set redis.sentinel.password and, if it uses ACLs, redis.sentinel.username")
+		return nil, errors.New("authentication with a Sentinel failed; set redis.sentinel.password and, if the Sentinel uses ACLs, redis.sentinel.username")
 	case d.onHello != nil:
 		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // the value follows as a bulk string, such as "$7\r\ncluster"
 		if mode := strings.Split(rest, "\r\n"); len(mode) > 1 {

@@ -149,7 +149,7 @@ func (s *Store) Close() error {
 	s.closed = true
 	s.mu.Unlock()
 	if err := s.client().Close(); err != nil && !errors.Is(err, redis.ErrClosed) {
-		return fmt.Errorf("close redis: %w", err)
+		return fmt.Errorf("close Redis client: %w", err)
 	}
 	return nil
 }

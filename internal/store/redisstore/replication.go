@@ -72,7 +72,7 @@ func (s *Store) awaitReplicas(ctx context.Context, id driver.ID, written driver.
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout/2))
 	_, err = pipe.Exec(ctx)
 	if touch.Err() == nil && serverReply(wait.Err()) != "" {
-		return fmt.Errorf("redis rejected the WAIT command, which wait_replicas needs for every claim: allow the command or remove wait_replicas: %w", wait.Err())
+		return fmt.Errorf("the server rejected the WAIT command, which wait_replicas needs for every claim; allow the command or remove wait_replicas: %w", wait.Err())
 	}
 	if err != nil {
 		return fmt.Errorf("wait for replicas: %w", err)
@@ -96,7 +96,7 @@ func (s *Store) acquireWaitSlot(ctx context.Context, master *redis.Options) (don
 	case waiting <- struct{}{}:
 		return func() { <-waiting }, nil
 	case <-time.After(s.timeout / 2):
-		return nil, errors.New("half of the connections (pool_size) are already waiting for replicas")
+		return nil, errors.New("too many connections are waiting for replicas (limit: half of pool_size)")
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -134,7 +134,7 @@ func TestDerivedKeySources(t *testing.T) {
 		})
 	}
 	up.WantExecutions(t, executions)
-	if got := p.Send(t, harness.Request{Target: "/several"}).WantRejected(t, 400, "missing_key").Detail; !strings.Contains(got, "X-Event, /event/id of a JSON body") {
+	if got := p.Send(t, harness.Request{Target: "/several"}).WantRejected(t, 400, "missing_key").Detail; !strings.Contains(got, "X-Event, the JSON body field /event/id") {
 		t.Errorf("got detail %q, want it to list the key sources", got)
 	}
 
@@ -196,7 +196,7 @@ func TestDerivedKeyDiagnostics(t *testing.T) {
 
 	p.SendAndReplay(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":5}`}, 201)
 	problem := p.Send(t, harness.Request{Target: "/app", Body: `{"order_no":"A-1","amount":6}`}).WantRejected(t, 422, "key_reuse")
-	if !strings.Contains(problem.Detail, "idempotency key comes from /order_no of a JSON body") {
+	if !strings.Contains(problem.Detail, "idempotency key comes from the JSON body field /order_no") {
 		t.Errorf("got detail %q, want it to name the key source", problem.Detail)
 	}
 	up.WantExecutions(t, 3)
