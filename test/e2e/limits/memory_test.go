@@ -102,7 +102,10 @@ func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 // affect other clients.
 func TestBoundedMemoryOfConnections(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
-	p := harness.StartReleaseBuild(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute})
+	p := harness.StartReleaseBuild(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute,
+		Env: []string{"GOGC=100"}, // by default, up to 16 MiB of garbage would count toward the connections
+	})
 	const perKind = 1000
 	before := p.MemoryKiB(t, "VmRSS")
 	for _, kind := range []struct {
