@@ -158,6 +158,6 @@ func busy() float64 {
 // idle returns the total CPU idle time since boot, in clock ticks.
 func idle() (ticks float64) {
 	text, _ := os.ReadFile("/proc/stat")
-	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks) // on error, the machine counts as busy
+	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks) // on error, ticks stays 0 and the machine is reported as busy
 	return ticks
 }

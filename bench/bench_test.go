@@ -78,7 +78,7 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	const warmUp, n = 1000, 8000 // n is large because the counter is inexact: 2,000 requests gave an error of three per request
+	const warmUp, n = 1000, 8000 // n is large because the counter is inexact; with n = 2000, results were off by three allocations per request
 	before := 0.0
 	for i := range warmUp + n { // the warm-up requests fill the proxy's pools and are not counted
 		if i == warmUp {

@@ -11,11 +11,11 @@ import (
 	"time"
 )
 
-// keyLength is the length of every idempotency key, which is the same as the length of a UUID.
+// keyLength is the length of every idempotency key. It matches the length of a UUID.
 const keyLength = 36
 
-// A client sends sequential requests over one connection. It writes prebuilt bytes and parses only
-// the parts of the response that it checks, to minimize the load generator's CPU usage.
+// A client sends sequential requests over one connection. To minimize the load generator's CPU
+// usage, it writes prebuilt requests and parses only the parts of the response that it checks.
 type client struct {
 	conn   net.Conn
 	reader *bufio.Reader
@@ -28,7 +28,7 @@ type client struct {
 	status    int
 	replayed  bool
 	body      []byte // body of the last response
-	recorded  []byte // the body that a retry must get
+	recorded  []byte // expected body of a replayed response
 	latencies []time.Duration
 }
 
@@ -60,7 +60,7 @@ func (c *client) close() {
 	}
 }
 
-// pay sends a request with a new key, which the upstream must execute.
+// pay sends a request with a new key and expects the upstream to execute it.
 func (c *client) pay() error {
 	copy(c.key, c.prefix)
 	copy(c.key[len(c.prefix):], fmt.Appendf(nil, "%0*d", keyLength-len(c.prefix), c.next))
@@ -86,7 +86,7 @@ func (c *client) retry() error {
 	return nil
 }
 
-// exchange sends the request and reads the response, which must be 201.
+// exchange sends the request and reads the response, which must have status 201.
 func (c *client) exchange() error {
 	if _, err := c.conn.Write(c.request); err != nil {
 		return fmt.Errorf("send: %w", err)

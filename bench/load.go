@@ -24,8 +24,8 @@ type samples struct {
 	latencies []time.Duration
 }
 
-// runRound measures requests with new keys for the duration d. If the retries argument is true, it
-// then measures retries for the same duration.
+// runRound benchmarks requests with new keys for duration d. If retries is true, it then benchmarks
+// retries for the same duration.
 func (s *subject) runRound(ctx context.Context, upstream string, d time.Duration, retries bool) error {
 	defer func() {
 		for _, c := range s.clients {
@@ -60,8 +60,8 @@ func (s *subject) runRound(ctx context.Context, upstream string, d time.Duration
 	return err
 }
 
-// measure has every client send requests for d, adds the results to f, and returns the number of
-// requests.
+// measure sends requests from all clients for duration d, adds the results to f, and returns the
+// number of requests sent.
 func (s *subject) measure(ctx context.Context, d time.Duration, send func(*client) error, f *samples) (int, error) {
 	before, err := s.proxy.cpuTime()
 	if err != nil {
@@ -99,7 +99,7 @@ func (s *subject) measure(ctx context.Context, d time.Duration, send func(*clien
 	return n, nil
 }
 
-// each calls the function do for every client concurrently, and returns the first error.
+// each calls do concurrently for every client and returns the first error.
 func (s *subject) each(do func(*client) error) error {
 	errs := make([]error, len(s.clients))
 	var group sync.WaitGroup

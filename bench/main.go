@@ -1,11 +1,10 @@
 // Command bench compares idemproxy with other reverse proxies in front of the same upstream. With
-// -write, it updates docs/performance.md, that page's chart and the table in README.md. See
+// -write, it updates docs/performance.md, the chart on that page, and the table in README.md. See
 // docs/performance.md for the methodology.
 //
 // The benchmark builds the real binary and treats it as a black box. Each round also verifies
-// status codes, replay headers, bodies and the number of upstream executions, and any mismatch
-// aborts the run. The benchmark requires Linux, because it reads CPU time and memory usage from
-// /proc.
+// status codes, replay headers, bodies, and the number of upstream executions. Any mismatch aborts
+// the run. The benchmark requires Linux because it reads CPU time and memory usage from /proc.
 package main
 
 import (
@@ -42,7 +41,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if b.write { // fail now if the documents lack their markers, not after a six-minute run
+	if b.write { // check for missing markers now, rather than after a six-minute run
 		_, _, err1 := around(page)
 		_, _, err2 := around(readme)
 		if err := errors.Join(err1, err2); err != nil {

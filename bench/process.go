@@ -21,15 +21,15 @@ type process struct {
 	name string
 	addr string // listen address
 	cmd  *exec.Cmd
-	log  string // path of the file that receives its output
+	log  string // path of the log file for stdout and stderr
 	done chan struct{}
 
 	ready time.Duration // startup time, until the first successful readiness check
 	pids  []int         // PIDs of the process and its children
 }
 
-// start starts a command and waits until the readiness check "serves" returns nil. The command's
-// output goes to a log file in dir.
+// start runs command in the background and waits until the readiness check, serves, returns nil.
+// The command's output goes to a log file in dir.
 func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serves func() error, command ...string) (*process, error) {
 	p := &process{name: filepath.Base(dir), addr: addr, log: filepath.Join(dir, "log"), done: make(chan struct{})}
 	log, err := os.Create(p.log)
@@ -118,8 +118,8 @@ func (p *process) cpuTime() (time.Duration, error) {
 	return time.Duration(ticks) * 10 * time.Millisecond, nil // USER_HZ is 100 on Linux
 }
 
-// memory returns the resident memory of the process and its children, in MiB. The field is VmRSS
-// for the current value or VmHWM for the peak.
+// memory returns the resident memory of the process and its children, in MiB. Set field to "VmRSS"
+// for current usage or "VmHWM" for peak usage.
 func (p *process) memory(field string) (mib float64, err error) {
 	for _, pid := range p.pids {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

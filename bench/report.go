@@ -57,7 +57,7 @@ func (b *bench) report() error {
 	return errors.Join(replace(page, text+b.caveat()), replace(readme, header+readmeRows.String()+b.caveat()), os.WriteFile(chart, draw(b.subjects), 0o644))
 }
 
-// cells formats the table cells for f. Numbers in parentheses are ratios to the bare proxy.
+// cells formats the table cells for f. Numbers in parentheses are relative to the bare proxy.
 func (f *samples) cells(bare *samples) string {
 	return fmt.Sprintf(" %s (%.2f) | %s (%.2f) | %s (%.2f) |", formatCount(median(f.rate)), throughputRatio(f, bare),
 		formatDuration(f.p99()), p99Ratio(f, bare), formatDuration(median(f.cpu)), cpuRatio(f, bare))
@@ -107,7 +107,8 @@ func (b *bench) losses() string {
 	return text.String()
 }
 
-// conditions describes the run's date, machine and software versions, and lists skipped subjects.
+// conditions describes the run's date, machine, and software versions, and lists any skipped
+// subjects.
 func (b *bench) conditions() string {
 	text := fmt.Sprintf("%s, %s with %d CPUs, %d rounds of %v. %s", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.NumCPU(), b.rounds, b.time, runtime.Version())
 	for _, command := range []string{"nginx -v", "haproxy -v", "caddy version", "redis-server --version", "postgres --version"} {

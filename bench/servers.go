@@ -18,8 +18,8 @@ func serve(addr string, handler http.Handler) error {
 	return server.ListenAndServe()
 }
 
-// newUpstream returns a payments API that creates a payment for each POST, and reports the total at
-// GET /executions.
+// newUpstream returns a handler for a fake payments API. Each POST creates a payment, and GET
+// /executions returns the number of payments created.
 func newUpstream() http.Handler {
 	var executions atomic.Int64
 	mux := http.NewServeMux()
@@ -40,8 +40,8 @@ func newUpstream() http.Handler {
 	return mux
 }
 
-// newBareProxy returns the baseline: an httputil.ReverseProxy tuned with enough idle connections,
-// no compression and a buffer pool.
+// newBareProxy returns the baseline proxy: an httputil.ReverseProxy with a large idle connection
+// pool, a buffer pool, and compression disabled.
 func newBareProxy(upstream string) http.Handler {
 	target := &url.URL{Scheme: "http", Host: upstream}
 	return &httputil.ReverseProxy{

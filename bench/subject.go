@@ -37,7 +37,7 @@ type subject struct {
 	admin   string  // idemproxy's admin address, which serves metrics
 	idle    float64 // resident memory before the first round, in MiB
 	clients []*client
-	first   samples // measurements of first requests, which the upstream executes
+	first   samples // measurements of initial requests (not retries), which the upstream executes
 	retry   samples
 }
 

@@ -47,9 +47,9 @@ func registerCompletions(cmd *cobra.Command) {
 	}
 }
 
-// flagCompletion returns the completion function for f, or nil if it has none. If the flag's usage
-// text contains the placeholder `file`, the function completes file names. The completion for
-// --state is registered in package keys.
+// flagCompletion returns the completion function for f, or nil if f has none. Flags whose usage
+// text contains the placeholder `file` get file name completion. Package keys registers the
+// completion for --state.
 func flagCompletion(f *pflag.Flag) cobra.CompletionFunc {
 	switch f.Name {
 	case "config":

@@ -98,7 +98,7 @@ func demoConfig(listen, upstream string) *config.Config {
 	return &cfg
 }
 
-// freeAddress returns listen if it can be bound, and otherwise a loopback address
+// freeAddress returns the listen address if it is available. If not, it returns a loopback address
 // with an ephemeral port.
 func freeAddress(ctx context.Context, listen string) string {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", listen)

@@ -91,8 +91,8 @@ The command sends no request, does not connect to the store, and never prints he
 	return cmd
 }
 
-// buildRequest builds an HTTP request from the command-line arguments. The body argument names the
-// file that holds the request body, whose content is also returned.
+// buildRequest builds an HTTP request from the command-line arguments. It reads the request body
+// from the file named by body, and returns both the request and the file's contents.
 func buildRequest(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
 	content, err := cli.ReadBody(body)
 	if err != nil {
@@ -139,8 +139,8 @@ func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
 	return e
 }
 
-// print writes e in human-readable form. Settings that have their default value are listed only if
-// the "all" argument is true.
+// print writes e in human-readable form. Unless all is true, it omits settings that have their
+// default values.
 func (e explanation) print(w io.Writer, all bool) error {
 	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	if e.Route == "" {

@@ -47,7 +47,7 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 			defer cancel()
 			line, err := probe(ctx, target)
 			if ready && err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), line) // a ready instance may still report a health condition
+				fmt.Fprintln(cmd.OutOrStdout(), line) // an instance can be ready and still report a problem
 			}
 			return err
 		},

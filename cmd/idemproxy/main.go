@@ -37,8 +37,7 @@ func main() {
 	// may contain sensitive data.
 	log.SetOutput(io.Discard)
 	// Set GOMEMLIMIT to 75% of the container's memory limit, if there is one. The rest is headroom
-	// for kernel memory and for the Go runtime, which can exceed GOMEMLIMIT when it is short of
-	// CPU.
+	// for kernel memory and for the Go runtime, which can exceed GOMEMLIMIT when starved of CPU.
 	_, _ = memlimit.Set(memlimit.WithRatio(0.75))
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -83,8 +82,8 @@ Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
 	return root
 }
 
-// A runError is a failure of a command that was invoked correctly. Errors that
-// cobra returns itself are not wrapped, and are treated as usage errors.
+// A runError wraps an error from a command that was invoked correctly. Errors from cobra itself are
+// not wrapped and are treated as usage errors.
 type runError struct{ error }
 
 func (e runError) Unwrap() error { return e.error }

@@ -36,8 +36,9 @@ func printVersion(out io.Writer) error {
 	return err
 }
 
-// buildVersion returns the version set by the linker, which includes the commit
-// for untagged builds. It falls back to the module version, and then to "dev".
+// buildVersion returns the version set by the linker. For untagged builds, that version includes
+// the commit hash. If the linker set no version, buildVersion falls back to the module version and
+// then to "dev".
 func buildVersion() string {
 	if version != "" {
 		return version

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestGuaranteesNameTheirTests checks that every table row in docs/guarantees.md names a test,
-// and that every named test exists. It ignores the summary at the top of the page.
+// TestGuaranteesNameTheirTests checks that every table row in docs/guarantees.md names a test and
+// that every named test exists. The summary at the top of the page is not checked.
 func TestGuaranteesNameTheirTests(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
 	if err != nil {

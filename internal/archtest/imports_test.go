@@ -1,5 +1,5 @@
-// Package archtest contains only tests. They enforce the repository's structure: the imports
-// that each package may have, the length of functions, and a test for every documented guarantee.
+// Package archtest contains tests that enforce the repository's structural rules. They restrict
+// each package's imports, limit function length, and require a test for every documented guarantee.
 package archtest
 
 import (
@@ -28,8 +28,9 @@ const (
 	noHTTP      = "net/http " + commandLine
 )
 
-// rows returns a row for every package that is under internal/ or imports from it. Imports point
-// down the layers, never sideways: for example, no store imports another store.
+// rows returns a row for every package that is under internal/ or imports from it. A package may
+// import only from lower layers, never from its own layer. For example, no store imports another
+// store.
 func rows() map[string]row {
 	const cmd = "cmd/idemproxy/internal/"
 	const core = "dedup dedup/policy store/driver metrics "
@@ -75,12 +76,12 @@ func rows() map[string]row {
 // httpguts validates header names and values. It is the only third-party package that dedup may import.
 const httpguts = "golang.org/x/net/http/httpguts"
 
-// isForbidden reports whether the package named by "from" is forbidden to import the given path. If
-// "test" is true, it applies the rules for the package's tests.
+// isForbidden reports whether importing the given path is forbidden in the package named by from.
+// If test is true, the rules for the package's tests apply.
 func isForbidden(from, imports string, test bool) bool {
 	r, known := rows()[from]
 	if !known && strings.HasPrefix(from, "internal/") {
-		return true // a new package must be added to rows deliberately
+		return true // every new package must be listed explicitly in rows
 	}
 	if imports == module+"test/e2e/harness" {
 		return !strings.HasPrefix(from, "test/")

@@ -29,8 +29,8 @@ func TestSize(t *testing.T) {
 		if ast.IsGenerated(tree) {
 			continue
 		}
-		// The conformance suite is exempt from the length limit. It consists of test tables, even
-		// though its files are not named _test.go.
+		// The conformance suite is exempt from the length limit because it consists of test tables,
+		// even though its file names don't end in _test.go.
 		isSuite := strings.HasPrefix(file, "internal/store/storetest/")
 		line := func(p token.Pos) int { return fset.Position(p).Line }
 		ast.Inspect(tree, func(n ast.Node) bool {

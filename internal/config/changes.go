@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// Changes returns the paths of the settings whose effective values differ between c and the next
-// configuration, in declaration order. If the length of a list changed, only the path of the list
-// is reported. Changes to the "defaults" section are reported only in the routes that inherit them.
+// Changes returns the paths of the settings whose effective values differ between c and next, in
+// declaration order. If the length of a list changed, only the path of the list is reported. A
+// change to the "defaults" section is reported only under the routes that inherit the changed
+// setting.
 func (c *Config) Changes(next *Config) []string {
 	var paths []string
 	diff(reflect.ValueOf(*c), reflect.ValueOf(*next), "", func(path string) { paths = append(paths, path) })

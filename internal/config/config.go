@@ -108,8 +108,8 @@ func (c *Config) Origin(path string) string {
 	return "default"
 }
 
-// sourcePath returns the path at which a setting was written. For a setting that a route inherited,
-// this is the path in the "defaults" section. Any other path is returned unchanged.
+// sourcePath returns the path at which a setting was defined. For an inherited route setting, it
+// returns the corresponding path in the "defaults" section. Any other path is returned unchanged.
 func (c *Config) sourcePath(path string) string {
 	_, field, inRoute := strings.Cut(path, "].")
 	_, own := c.origins[path]
@@ -172,8 +172,8 @@ func (c *Config) checkNames(errs *setting.Errors) {
 }
 
 // checkStatuses checks that no status is in both release_statuses and unknown_statuses. Overlap is
-// allowed if unknown_statuses has its built-in default, or if it is inherited and the route sets
-// its own release_statuses.
+// allowed in two cases: when unknown_statuses has its built-in default, and when the route inherits
+// unknown_statuses but sets release_statuses itself.
 func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule) {
 	path := rule + ".unknown_statuses"
 	if _, own := c.origins[rule+".release_statuses"]; own && c.sourcePath(path) != path {
@@ -188,8 +188,8 @@ func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule
 	}
 }
 
-// checkBodies checks that the largest request body each route accepts fits in the buffer limit.
-// Otherwise such a request would be rejected on every retry.
+// checkBodies checks that each route's maximum request body size fits within the buffer limit. A
+// body larger than the buffer limit would be rejected on every retry.
 func (c *Config) checkBodies(errs *setting.Errors) {
 	for i, r := range c.Routes {
 		if r.Mode == policy.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrMemoryShare() {
@@ -199,8 +199,8 @@ func (c *Config) checkBodies(errs *setting.Errors) {
 	}
 }
 
-// checkAddresses checks that the proxy does not forward to itself and that its listen addresses do
-// not conflict.
+// checkAddresses checks that the proxy does not forward requests to itself and that no two listen
+// addresses conflict.
 func (c *Config) checkAddresses(errs *setting.Errors) {
 	if u, err := url.Parse(c.Upstream.URL); err == nil && u.Scheme != "unix" {
 		port := cmp.Or(u.Port(), map[string]string{"http": "80", "h2c": "80", "https": "443"}[u.Scheme])

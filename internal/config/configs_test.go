@@ -44,8 +44,8 @@ func TestReferenceEqualsDefaults(t *testing.T) {
 	}
 }
 
-// TestReferenceListsEverySetting checks that the reference file is complete. A setting whose
-// default cannot be written explicitly must appear commented out.
+// TestReferenceListsEverySetting checks that the reference file is complete. If a setting's default
+// value cannot be written explicitly, the setting must appear in a comment.
 func TestReferenceListsEverySetting(t *testing.T) {
 	text, err := os.ReadFile(reference)
 	if err != nil {

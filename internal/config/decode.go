@@ -160,7 +160,7 @@ func (d *decoder) decodeScalar(n *node, field reflect.Value, path string) {
 	d.origins[path] = n.origin
 }
 
-// fieldNames returns the YAML key of each field of struct type t, by field index. It is "" for
+// fieldNames returns the YAML key of each field of struct type t, in field order. The key is "" for
 // fields that are not configurable.
 func fieldNames(t reflect.Type) []string {
 	names := make([]string, t.NumField())

@@ -42,12 +42,12 @@ func (d Diagnostic) Warning() string { return d.Origin.String() + ": warning: " 
 
 func (d Diagnostic) text() string { return strings.TrimPrefix(d.Path+": ", ": ") + d.Message }
 
-// An Error lists all errors in a configuration in file order, followed by those from the
-// environment and flags.
+// An Error lists all errors in a configuration. Errors in the file come first, in order of
+// position, followed by errors in environment variables and flags.
 type Error struct {
 	Diagnostics []Diagnostic
-	// Partial holds the settings that could be decoded. It is nil if the file could not be read or
-	// parsed, or is empty.
+	// Partial holds the settings that were decoded successfully. It is nil if the file is empty or
+	// could not be read or parsed.
 	Partial *Config
 }
 

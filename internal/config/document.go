@@ -12,7 +12,7 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// A node is a YAML value and its position, with aliases and merge keys resolved.
+// A node is a YAML value and its position. Aliases and merge keys have already been resolved.
 type node struct {
 	kind   kind
 	origin Origin
@@ -175,8 +175,8 @@ func (t *treeBuilder) node(n ast.Node) *node {
 	return out
 }
 
-// pairs converts the entries of a mapping. Merged entries come last and never override the
-// mapping's own keys.
+// pairs converts the entries of an AST mapping to key-value pairs. Merged entries come last and
+// never override the mapping's own keys.
 func (t *treeBuilder) pairs(values []*ast.MappingValueNode) []pair {
 	own := &node{}
 	var merged []pair

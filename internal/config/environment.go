@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// FileVariable is the environment variable that names the configuration file if no flag does.
+// FileVariable is the environment variable that names the configuration file when --config is not
+// set.
 const FileVariable = "IDEMPROXY_CONFIG"
 
-// imageTagVariable is not a setting, but it is not reported as unknown because deployments commonly
-// use it to select a release.
+// imageTagVariable is commonly used by deployments to select a release. It is not a setting, but it
+// is never reported as unknown.
 const imageTagVariable = "IDEMPROXY_VERSION"
 
 // envName returns the environment variable for a setting, such as IDEMPROXY_ROUTES_0_TTL for
@@ -39,10 +40,10 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	if len(unknown) == 0 {
 		return
 	}
-	// Add a first element to empty lists, so that its settings can be suggested.
+	// Add one element to each empty list so that the element's settings can be suggested.
 	extend(reflect.ValueOf(&cfg).Elem(), "", d.rule, func(_ reflect.Value, path string) bool { return strings.HasSuffix(path, "[0]") })
-	// Never suggest a route's "version" setting. A user who set it to the release number would
-	// discard all keys at every upgrade.
+	// Never suggest a route's "version" setting. Setting it to the release number would discard all
+	// of the route's keys on every upgrade.
 	known = slices.DeleteFunc(variables(&cfg), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, name := range unknown {
 		message := "does not match any setting; "
@@ -60,9 +61,9 @@ func variables(cfg *Config) []string {
 	return names
 }
 
-// suggestVariable returns the known variable that the user probably meant, or "". It first looks
-// for a likely typo. Failing that, it picks the shortest variable that contains every word of the
-// given name or is a prefix of that name.
+// suggestVariable returns the known variable that the user probably meant, or "" if there is none.
+// It first looks for a likely typo. Failing that, it picks the shortest variable that either
+// contains every word in name or is a prefix of name.
 func suggestVariable(name string, known []string) string {
 	lower := make([]string, len(known))
 	for i := range known {

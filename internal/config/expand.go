@@ -8,7 +8,7 @@ import (
 )
 
 // references matches the escape "$${" and the references "${VAR}" and "${VAR:-default}". It also
-// matches any other "${", so that it can be reported as malformed.
+// matches any other "${" so that malformed references can be reported.
 var references = regexp.MustCompile(`\$\$\{|\$\{(?:([A-Za-z_][A-Za-z0-9_]*)(:-[^}]*)?\})?`)
 
 // expand replaces ${VAR} and ${VAR:-default} in text. The escape "$${" produces a literal "${".

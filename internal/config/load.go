@@ -104,7 +104,8 @@ func (d *decoder) decodeAll(root *node, cfg *Config, flags map[string]*pflag.Fla
 	}
 }
 
-// clearExcluded resets the inherited settings of a route that conflict with its own settings.
+// clearExcluded clears any inherited setting that conflicts with a setting defined on the route
+// itself.
 func (d *decoder) clearExcluded(route *policy.Rule, prefix string) {
 	walkLeaves(reflect.ValueOf(route).Elem(), "", func(by string, _ reflect.Value) {
 		at, own := d.origins[prefix+by]
@@ -121,7 +122,7 @@ func (d *decoder) clearExcluded(route *policy.Rule, prefix string) {
 	})
 }
 
-// fieldAt returns the field of rule for a setting path, such as fingerprint.body.
+// fieldAt returns the field of rule that corresponds to a setting path, such as fingerprint.body.
 func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 	v := reflect.ValueOf(rule).Elem()
 	for name := range strings.SplitSeq(setting, ".") {
@@ -160,8 +161,9 @@ func isFollowOn(e setting.Error, invalidPaths []string) bool {
 	})
 }
 
-// nearestOrigin returns the position of the setting at path. If that setting was not set, it
-// returns the position of a setting nested in it, or else the position of the enclosing section.
+// nearestOrigin returns the position of the setting at path. If that setting is not set,
+// nearestOrigin falls back to the position of a nested setting, and then to the position of the
+// enclosing section.
 func nearestOrigin(origins map[string]Origin, path string) Origin {
 	if at, set := origins[path]; set {
 		return at
@@ -177,8 +179,8 @@ func nearestOrigin(origins map[string]Origin, path string) Origin {
 	return nearestOrigin(origins, parent(path))
 }
 
-// failedToDecode reports whether an error has already been recorded for decoding path or a section
-// that contains it.
+// failedToDecode reports whether a decoding error has already been recorded for path or any
+// enclosing section.
 func (d *decoder) failedToDecode(path string) bool {
 	for at := path; at != ""; at = parent(at) {
 		_, field, inRoute := strings.Cut(at, "].")

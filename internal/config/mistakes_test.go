@@ -8,7 +8,8 @@ import (
 	"idemproxy/internal/proxy"
 )
 
-// The patterns of other routers are rejected, because net/http would match them literally.
+// Path patterns written in another router's syntax are rejected because net/http would match them
+// literally.
 func TestForeignPathSyntax(t *testing.T) {
 	route := func(path string) string { return "routes: [{name: a, path: '" + path + "'}]" }
 	for _, path := range []string{

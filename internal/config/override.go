@@ -15,8 +15,8 @@ import (
 )
 
 // override applies environment variables and flags to every setting at or under path. Viper is used
-// only to decide the precedence between variables and flags. It is not used for the file, because
-// it folds case, splits keys at dots and guesses types.
+// only to decide the precedence between variables and flags. The file is not read with Viper, which
+// ignores case, splits keys at dots, and guesses types.
 func (d *decoder) override(value reflect.Value, path string, flags map[string]*pflag.Flag) {
 	extend(value, path, d.rule, func(item reflect.Value, path string) bool {
 		named := ""
@@ -50,9 +50,9 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	})
 }
 
-// extend appends elements to every list of sections at or under path, as long as the "wanted"
-// callback accepts them. It copies each list first, because a route may share the list with the
-// "defaults" section.
+// extend appends elements to every list of sections at or under path until the wanted callback
+// returns false. Each list is copied first because a route may share it with the "defaults"
+// section.
 func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(item reflect.Value, path string) bool) {
 	switch t := value.Type(); {
 	case isSections(t):

@@ -62,7 +62,8 @@ func printable(v reflect.Value, path string) any {
 	}
 }
 
-// printableSection converts a struct, omitting optional settings that are unset.
+// printableSection converts a struct to an ordered YAML mapping, omitting optional settings that
+// are unset.
 func printableSection(v reflect.Value, path string) yaml.MapSlice {
 	var section yaml.MapSlice
 	for i, name := range fieldNames(v.Type()) {

@@ -54,7 +54,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	shipped, _ := filepath.Glob("../../configs/*.yaml")
 	good, _ := filepath.Glob("testdata/*.good.yaml")
 	good = slices.DeleteFunc(good, func(file string) bool {
-		return filepath.Base(file) == "sections.good.yaml" // has empty sections, and the schema does not allow null
+		return filepath.Base(file) == "sections.good.yaml" // this file has empty sections, which are null in YAML and not allowed by the schema
 	})
 	for _, file := range slices.Concat(shipped, good) {
 		if err := compiled.Validate(parseYAMLFile(t, file)); err != nil {
@@ -187,9 +187,8 @@ func newSchema(t *testing.T) *jsonschema.Schema {
 	return s
 }
 
-// scalarSchema returns the schema for a scalar or other specially decoded type, or nil for any
-// other type. Each call returns a new value, because every setting gets its own description and
-// default.
+// scalarSchema returns the schema for t if t is a scalar or has custom decoding, and nil otherwise.
+// Each call returns a new value because every setting has its own description and default.
 func scalarSchema(t reflect.Type, enums map[string][]any) *jsonschema.Schema {
 	text := &jsonschema.Schema{Type: "string", Pattern: variablePattern}
 	either := func(s ...*jsonschema.Schema) *jsonschema.Schema { return &jsonschema.Schema{AnyOf: append(s, text)} }

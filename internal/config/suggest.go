@@ -22,7 +22,7 @@ func example(t reflect.Type) string {
 // nearest returns the known name that is closest to a misspelled word, or "" if none is close
 // enough.
 func nearest(word string, known []string) string {
-	best, minDist := "", 3 // more than two edits is not a typo
+	best, minDist := "", 3 // a word more than two edits away is not considered a typo
 	plain := strings.ToLower(strings.ReplaceAll(word, "-", "_"))
 	for _, k := range known {
 		d := editDistance(plain, k, 2)
@@ -36,9 +36,9 @@ func nearest(word string, known []string) string {
 	return best
 }
 
-// editDistance returns the number of insertions, deletions, substitutions and adjacent
-// transpositions that turn a into b. If that exceeds limit, it returns some value greater than
-// limit.
+// editDistance returns the number of insertions, deletions, substitutions, and adjacent
+// transpositions needed to turn a into b. If the distance exceeds limit, the result is an
+// unspecified value greater than limit.
 func editDistance(a, b string, limit int) int {
 	for a != "" && b != "" && a[0] == b[0] {
 		a, b = a[1:], b[1:]

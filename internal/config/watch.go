@@ -6,10 +6,12 @@ import (
 	"time"
 )
 
-// Watch returns a channel that receives a value whenever the file changes or disappears. It stops
-// when ctx is canceled. It polls once a second, because no file system notification API covers
-// renames, Kubernetes symlink swaps and network mounts alike. A change is reported only after two
-// identical reads, so that partially written files are skipped.
+// Watch returns a channel that receives a value whenever the file changes or disappears. Watching
+// stops when ctx is canceled.
+//
+// Watch polls once a second because no single notification API handles renames, Kubernetes symlink
+// swaps, and network mounts. To skip partially written files, it reports a change only after two
+// identical reads.
 func Watch(ctx context.Context, file string) <-chan struct{} {
 	changed := make(chan struct{}, 1)
 	contents := func() string {

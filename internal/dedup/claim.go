@@ -22,7 +22,7 @@ type Claim struct {
 	token     driver.Token
 	began     time.Time
 	takenOver bool
-	inDoubt   bool // the store may hold the claim, so it must be rolled back unless the request is forwarded
+	inDoubt   bool // the store may have accepted the claim; roll the claim back unless the request is forwarded
 	stuck     bool // the claim could not be rolled back because the rollback queue was full
 	mayBeFree bool // the store did not reply to a release, so a retry may have claimed the key since
 	slot      quotaSlot
@@ -81,7 +81,7 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 }
 
 // lease returns the entry update that starts a new lease. If the holder crashes, the entry remains
-// for the full hold time after that lease expires.
+// for Operation.Hold after the lease expires.
 func (c *Claim) lease() driver.Entry {
 	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
 }
@@ -128,15 +128,15 @@ func (c *Claim) rollBackIfInDoubt() {
 	c.inDoubt = false
 }
 
-// reset prepares for another attempt after Claim.acquire has failed. The attempt needs a new token.
-// Otherwise a late rollback of the failed attempt could free the key while the request runs.
+// reset prepares for another attempt after Claim.acquire has failed. Each attempt needs a new token
+// so that a late rollback of the failed attempt cannot free the key while the request is running.
 func (c *Claim) reset() {
 	c.rollBackIfInDoubt()
 	c.token = driver.NewToken()
 }
 
-// stateOf returns the effective state of an entry. A claim whose result this instance is still
-// writing to the store counts as in progress, even if its lease has expired.
+// stateOf returns the effective state of an entry. While this instance is still writing a claim's
+// result to the store, the claim counts as in progress even if its lease has expired.
 func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	if e.State == driver.Unknown {
 		if _, ending := l.ending.Load(e.Token); ending {
@@ -146,9 +146,9 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	return e.State
 }
 
-// shortenLease resets the lease of another holder's claim if it clearly exceeds the duration that
-// the holder requested. This happens when the store's clock is set back. Without the reset, the key
-// of a crashed instance would stay in progress for too long.
+// shortenLease resets the lease on another holder's claim if the remaining time clearly exceeds the
+// duration that the holder requested. A lease can grow this way when the store's clock is set back.
+// If the holder then crashed, the key would stay in progress for too long.
 func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
@@ -159,8 +159,8 @@ func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.En
 	return found
 }
 
-// maxRetriedBody is the size of the largest response body that is kept in memory for further write
-// attempts while the store is full. Most API responses are smaller.
+// maxRetriedBody is the maximum size of a response body that is kept in memory so that the write
+// can be retried while the store is full. Most API responses are smaller.
 const maxRetriedBody = 64 << 10
 
 // Complete records the operation's response and ends the claim. It first runs the "before"
@@ -254,8 +254,7 @@ func (c *Claim) Lost() bool {
 	return c.lost
 }
 
-// checkLease marks the claim as lost if its lease expired while it was active. The caller must hold
-// c.mu.
+// checkLease marks an active claim as lost if its lease has expired. The caller must hold c.mu.
 func (c *Claim) checkLease() {
 	if !c.ended && !time.Now().Before(c.leaseEnd) {
 		c.lost = true
@@ -314,8 +313,8 @@ func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) er
 	defer cancel()
 	defer c.stopRenewing() // the callback may fail before it stops the renewals
 	c.ledger.ending.Store(c.token, nil)
-	// Remember the token a little longer. A concurrent request may have read the expired claim just
-	// before it was replaced, and must not report an unknown outcome.
+	// Keep the token for a few more seconds. A concurrent request may have read the expired claim
+	// just before the claim was replaced. That request must not report an unknown outcome.
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })
 	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 500*time.Millisecond) {
 		err := end(ctx)

@@ -7,10 +7,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A key derived from a fingerprint has a short TTL, called its window. An identical request after
-// the window counts as a deliberate repeat. That assumption holds only if the client saw the
-// response. If the client disconnected, the record is therefore kept until the response is first
-// delivered, but no longer than Operation.Hold.
+// A key derived from a fingerprint has a short TTL, called its window. An identical request that
+// arrives after the window is assumed to be a deliberate repeat. That assumption holds only if the
+// client saw the response. So if the client disconnects, the record is kept until the response is
+// first delivered, up to a maximum of Operation.Hold.
 
 // MarkUndelivered marks the response as not fully received by the client. It may be called before or
 // after Complete, and concurrently with Persist. It accesses the store only if a record was written
@@ -34,8 +34,8 @@ func (c *Claim) MarkDelivered(ctx context.Context) error {
 	return c.ledger.MarkDelivered(ctx, c.op, c.token)
 }
 
-// AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after it has sent all of
-// d.Replay. It must be called before d.Recording is read.
+// AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after sending all of
+// d.Replay. Call AwaitsDelivery before reading d.Recording.
 func (d *Decision) AwaitsDelivery() bool {
 	op := &d.Operation
 	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)

@@ -10,15 +10,15 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A follower is a retry that receives a response while it is still being recorded. It replays the stored
-// parts, then polls for new ones until the final record appears.
+// A follower is a retry that receives a response while the response is still being recorded. The
+// follower replays the stored parts, then polls for new ones until the final record appears.
 
 // pollInterval is the interval at which followers poll the store.
 const pollInterval = 200 * time.Millisecond
 
-// follow decides whether op can receive the response of a running request while it is being
+// follow decides whether op can receive a running request's response while that response is being
 // recorded. The decision is empty if no part has been recorded yet. If op is not entitled to a
-// replay of that response, cannotFollow is true.
+// replay of the response, cannotFollow is true.
 func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, cannotFollow bool) {
 	if rule.InFlight != policy.InFlightWait {
 		return Decision{}, false
@@ -49,9 +49,8 @@ func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entr
 }
 
 // load reads a store entry. Followers of a live recording share one read, and a miss is cached for
-// half a polling interval. The load on the store therefore does not grow with the number of
-// followers. The read ignores the client's context, because canceling it would close a store
-// connection.
+// half a polling interval, so store traffic does not grow with the number of followers. The read
+// ignores the client's context because canceling a read would close a store connection.
 func (r *Recording) load(id driver.ID) (driver.Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
@@ -98,8 +97,8 @@ func (r *Recording) pollForEnd(ctx context.Context) error {
 	return nil
 }
 
-// end switches from the live recording to its final record. If the body is small, the final record
-// contains it, and the parts may already have been removed.
+// end switches from the live recording to the final record. A small body is stored in the final
+// record itself, so its parts may already have been removed.
 func (r *Recording) end(e driver.Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {

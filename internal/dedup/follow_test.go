@@ -34,7 +34,7 @@ func (c *countingStore) Swap(ctx context.Context, id driver.ID, seen driver.Vers
 	return c.Store.Swap(ctx, id, seen, next)
 }
 
-// recordParts stores further parts of a response and adds them to p.
+// recordParts stores additional parts of a response and adds them to p.
 func recordParts(t *testing.T, c *dedup.Claim, p *dedup.Parts, parts ...string) {
 	t.Helper()
 	for _, part := range parts {
@@ -59,8 +59,9 @@ func readAll(ctx context.Context, r *dedup.Recording) (string, error) {
 	}
 }
 
-// While a streamed response is idle, 100 retries follow it, and 100 requests that reuse the key
-// with another body wait for it to finish. The requests must share their store polls.
+// While a streamed response is idle, 100 retries follow the stream, and another 100 requests with
+// the same key but a different body wait for the stream to end. The requests must share their store
+// polls.
 func TestFollowersSharePolls(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		s, r := &countingStore{Store: store}, shortRule(t)
@@ -104,9 +105,9 @@ func TestFollowersSharePolls(t *testing.T) {
 	})
 }
 
-// A missing part invalidates the response, and the remaining parts are removed. An unreadable part
-// causes an immediate rejection. It is not removed, because another instance may be able to read
-// it.
+// If a part is missing, the response is invalidated and the remaining parts are removed. If a part
+// is unreadable, the request is rejected immediately, but the part is kept because another instance
+// may be able to read it.
 func TestMissingPartInvalidatesResponse(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		s, r := &countingStore{Store: store}, shortRule(t)

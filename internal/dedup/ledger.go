@@ -63,7 +63,7 @@ type Decision struct {
 	// was not forwarded. This happens when the store does not reply and the rollback queue is full.
 	Stuck bool
 
-	cannotFollow bool // the request may not see the partial response and must wait for the final one
+	cannotFollow bool // the request is not allowed to see the partial response and must wait for the final one
 }
 
 // Claim atomically reserves op's key, normally in one store round trip. Takeovers, redirect hops
@@ -106,7 +106,7 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	}
 	if found.State != driver.Free {
 		d := l.decideExisting(ctx, c.rule, c.op, found)
-		if d.claimable() { // either a new hop, or an unknown outcome that a waiter on another route polled but could not take over
+		if d.claimable() { // the entry is a new redirect hop or an unknown outcome that another route's waiter could not take over
 			return l.Claim(ctx, c.rule, d.Operation)
 		}
 		return d
@@ -147,8 +147,8 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 func (d *Decision) claimable() bool { return d.Replay == nil && d.Rejection == nil }
 
 // mayTakeOver reports whether a request under the given rule may replace an unknown outcome, and
-// returns the old claim's record. Only the route that made the claim may replace it. Otherwise a
-// route with on_unknown_outcome set to "release" could free a key that another route holds.
+// returns the old claim's record. Only the route that made the claim may replace it. This prevents
+// a route with on_unknown_outcome set to "release" from freeing a key held by another route.
 func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
 	if rule.OnUnknownOutcome != policy.UnknownRelease {
 		return nil, false
@@ -182,8 +182,9 @@ func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op Opera
 	}
 }
 
-// inProgress returns the decision for a key whose claim has the given remaining lease. The lease is
-// 0 if it has expired while the claim's result is still being written.
+// inProgress returns the decision for a key that is in progress. The lease argument is the time
+// left on the claim's lease, or 0 if the lease has expired but the claim's result is still being
+// written.
 func inProgress(lease time.Duration) Decision {
 	r := policy.Reject(policy.ReasonInProgress, "A request with this idempotency key is in progress. Retry shortly to get its response.")
 	r.RetryAfter = min(time.Second, cmp.Or(lease, time.Second))

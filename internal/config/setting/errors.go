@@ -13,8 +13,8 @@ import (
 // An Error is a validation error in one setting. Each package checks its own section in a
 // side-effect-free Validate method, and package config adds the file, line and column.
 type Error struct {
-	// Path is the YAML path of the setting, relative to the validated section: "lease",
-	// "redis.url", "routes[2].path".
+	// Path is the YAML path of the setting, relative to the section being validated. Examples are
+	// "lease", "redis.url", and "routes[2].path".
 	Path string
 	// Message describes the problem and how to fix it. It must not contain secrets.
 	Message string
@@ -28,7 +28,7 @@ func (errs *Errors) Add(path, format string, args ...any) {
 	*errs = append(*errs, Error{path, fmt.Sprintf(format, args...)})
 }
 
-// Require appends an error at path unless the condition ok holds.
+// Require appends an error at path if ok is false.
 func (errs *Errors) Require(ok bool, path, format string, args ...any) {
 	if !ok {
 		errs.Add(path, format, args...)

@@ -42,9 +42,9 @@ func ParseSize(s string) (Size, error) {
 	return Size(n) * unit, nil
 }
 
-// OrMemoryShare returns s if it is positive. Otherwise it returns a third of the Go memory limit,
-// capped at 256 MiB. With the memory limit that the program sets at startup, this amounts to a
-// quarter of the container's memory.
+// OrMemoryShare returns s if s is positive. If not, it returns one-third of the Go memory limit,
+// capped at 256 MiB. With the limit that idemproxy sets at startup, that is one-quarter of the
+// container's memory.
 func (s Size) OrMemoryShare() Size {
 	if s > 0 {
 		return s

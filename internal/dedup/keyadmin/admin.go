@@ -22,8 +22,7 @@ type Admin struct {
 	By    string // operator name for the audit log
 }
 
-// A KeyError is the reason why a key was left unchanged. Its value is a stable, machine-readable
-// code.
+// A KeyError explains why a key was left unchanged. Its value is a stable, machine-readable code.
 type KeyError string
 
 // Reasons for leaving a key unchanged.
@@ -50,8 +49,8 @@ func (e KeyError) Error() string {
 	}
 }
 
-// ErrNotAudited reports that a change succeeded but could not be logged. It is wrapped together
-// with the underlying error.
+// ErrNotAudited reports that a change succeeded but could not be written to the audit log. Methods
+// return an error that wraps both ErrNotAudited and the underlying error.
 var ErrNotAudited = errors.New("the change was applied, but the audit log could not be written")
 
 // A Filter selects keys. A zero field matches all keys.
@@ -63,8 +62,8 @@ type Filter struct {
 	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
 }
 
-// NoCause is the Filter.Cause that matches unknown outcomes without a recorded cause. They result
-// from an expired lease, typically after an instance crashed.
+// NoCause is the Filter.Cause value that matches unknown outcomes with no recorded cause. Such
+// outcomes occur when a lease expires, typically after an instance crashes.
 const NoCause = "none"
 
 func (f Filter) matches(k *KeyDetails) bool {
@@ -239,9 +238,9 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 	return done, k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
 }
 
-// purgeChain removes the redirect chain that starts at the given entry, in reverse order, and adds
-// the IDs to the "removed" set. It stops at a hop that must be kept, because that hop is reachable
-// only through its ancestors.
+// purgeChain removes the redirect chain that starts at the given entry, last hop first, and adds
+// the IDs to the "removed" set. If a hop must be kept, purgeChain also keeps all earlier hops,
+// because a hop is reachable only through its ancestors.
 func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, removed map[driver.ID]bool) error {
 	chain, err := dedup.ReadChain(ctx, k.Store, first)
 	if err != nil {

@@ -109,7 +109,7 @@ func TestShowResolveRemove(t *testing.T) {
 	})
 }
 
-// Purge removes the matching keys page by page, and never a key in progress.
+// Purge removes matching keys page by page and never removes a key that is in progress.
 func TestPurge(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), newRule("payments")

@@ -27,7 +27,7 @@ type KeyDetails struct {
 	Response  *Response      `json:"response,omitempty"`            // set only if the caller asked for the response
 }
 
-// A Response is a recorded response.
+// A Response holds the header, trailer, and body of a recorded response.
 type Response struct {
 	Header  dedup.Fields `json:"header,omitempty"`
 	Trailer dedup.Fields `json:"trailer,omitempty"`

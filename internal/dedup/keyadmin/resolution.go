@@ -54,10 +54,12 @@ type SkippedKey struct {
 	Code KeyError  `json:"code"`
 }
 
-// maxManualBody limits the body of a ManualResponse. It equals the default of max_response_body.
+// maxManualBody is the maximum body size of a ManualResponse. It matches the default value of
+// max_response_body.
 const maxManualBody = setting.MiB
 
-// Validate returns an error that lists all problems in r by their JSON paths, or nil.
+// Validate returns an error that lists every problem in r with its JSON path. It returns nil if r
+// is valid.
 func (r *Resolution) Validate() error {
 	var errs setting.Errors
 	errs.Require(len(r.Keys) > 0, "keys", "must contain at least one key")
@@ -77,7 +79,7 @@ func (r *Resolution) Validate() error {
 	return errs.Err()
 }
 
-// Validate returns an error that lists all problems in r, or nil.
+// Validate returns an error that lists every problem in r. It returns nil if r is valid.
 func (r *ManualResponse) Validate() error { return r.validate().Err() }
 
 func (r *ManualResponse) validate() setting.Errors {

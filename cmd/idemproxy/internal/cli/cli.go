@@ -72,8 +72,8 @@ func PrintJSON(w io.Writer, v any) error {
 	return enc.Encode(v)
 }
 
-// Sanitize makes untrusted text safe to print on a terminal. It replaces
-// invalid UTF-8, and control characters other than newline and tab, with '?'.
+// Sanitize makes untrusted text safe to print on a terminal. It replaces invalid UTF-8 and control
+// characters with '?', but keeps newlines and tabs.
 func Sanitize(s string) string {
 	return strings.Map(func(c rune) rune {
 		if c == utf8.RuneError || unicode.IsControl(c) && c != '\n' && c != '\t' {

@@ -18,10 +18,10 @@ import (
 
 const clientTimeout = 30 * time.Second
 
-// A Client calls the control API of a running instance, which is documented in
-// docs/control-api.md. It is not safe for concurrent use.
+// A Client calls the control API of a running instance. A Client is not safe for concurrent use.
+// See docs/control-api.md for the API reference.
 type Client struct {
-	name  string // describes the endpoint in errors
+	name  string // endpoint name used in error messages
 	base  *url.URL
 	token string
 	http  *http.Client
@@ -61,8 +61,8 @@ func NewLocalClient(listen string) (*Client, error) {
 	return &Client{name: "local instance (you must be root or the proxy's user)", base: &url.URL{Scheme: "http", Host: "localhost"}, http: client}, nil
 }
 
-// DialAddr converts a listen address, which must be valid, to an address that a local client can
-// dial. It replaces a wildcard host with 127.0.0.1.
+// DialAddr converts a listen address to an address that a local client can dial, replacing a
+// wildcard host with 127.0.0.1. The listen address must be valid.
 func DialAddr(listen string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
@@ -89,9 +89,9 @@ func (c *Client) Call(ctx context.Context, method, path string, query url.Values
 	return nil
 }
 
-// Pause pauses the instance for at most the given limit. The pause ends early if the returned
-// Closer is closed or this process exits. A pause can outlast the HTTP client's timeout, so Pause
-// disables that timeout for this call and all later ones.
+// Pause pauses the instance for up to the duration limit. The pause ends early if the returned
+// Closer is closed or the calling process exits. A pause can outlast the HTTP client's timeout, so
+// Pause disables that timeout for this call and all later ones.
 func (c *Client) Pause(ctx context.Context, limit time.Duration) (io.Closer, error) {
 	c.http.Timeout = 0
 	res, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil)

@@ -44,8 +44,8 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 // "" if there is none.
 func (c *ConfigFlags) Path() string { return cmp.Or(c.File, os.Getenv(config.FileVariable)) }
 
-// Load loads and validates the configuration. Without a file, it uses a single
-// route that matches every path.
+// Load loads and validates the configuration. If no file is specified, it uses a built-in route
+// that matches every path.
 func (c *ConfigFlags) Load() (*config.Config, error) {
 	if file := c.Path(); file != "" {
 		return config.Load(config.Sources{File: file, Flags: c.overrides})

@@ -14,9 +14,9 @@ import (
 // auditInterval is how often the audit log is polled.
 const auditInterval = 5 * time.Second
 
-// followAudit polls the audit log until ctx is canceled, and logs and counts each
-// new operator action. Every instance does this independently. Polling also
-// detects a store outage on an instance that receives no requests.
+// followAudit polls the audit log until ctx is canceled, logging and counting each new operator
+// action. Every instance polls independently. Polling also lets an idle instance detect a store
+// outage.
 func followAudit(ctx context.Context, keys keyadmin.Admin, p *proxy.Proxy, m *metrics.Metrics, log *zap.Logger) {
 	ticker := time.NewTicker(auditInterval)
 	defer ticker.Stop()

@@ -47,9 +47,8 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		return nil, err
 	}
 	inst := &instance{store: store.Instrument(opened, m)}
-	// Check the store before any other step can fail. If this process has just created the store
-	// file and exits without warning about it, the next process will find an existing file and will
-	// not warn either.
+	// Check the store before any other step can fail. Only the process that creates the store file
+	// warns that the file is new, so exiting before this check would lose the warning.
 	if inst.check, err = checkStore(ctx, inst.store, m, log); err != nil {
 		inst.close(log)
 		return nil, err

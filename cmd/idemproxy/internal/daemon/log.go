@@ -47,7 +47,7 @@ type logQueue struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	lines   []byte
-	dropped int // number of lines dropped since the take method last ran
+	dropped int // number of lines dropped since the last call to take
 	closed  bool
 }
 
@@ -102,9 +102,9 @@ func (q *logQueue) run() {
 	}
 }
 
-// take waits until lines are queued and returns them, along with the number of dropped lines. The
-// given empty slice becomes the queue's new buffer. Once the queue is closed and drained, take
-// returns no lines.
+// take waits until lines are queued and returns them, along with the number of dropped lines. It
+// reuses the empty slice passed in as the queue's next buffer. Once the queue is closed and
+// drained, take returns no lines.
 func (q *logQueue) take(empty []byte) (lines []byte, dropped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

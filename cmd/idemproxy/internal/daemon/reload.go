@@ -39,8 +39,8 @@ type reloader struct {
 	rejected *health.Condition // non-nil if the last reload failed
 }
 
-// newReloader returns a reloader that is already watching for SIGHUP and file changes, so that none
-// are missed during startup.
+// newReloader returns a reloader. It starts watching for SIGHUP and file changes immediately, so
+// that no reload request is missed during startup.
 func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
 	r := &reloader{flags: flags, hangups: make(chan os.Signal, 1)}
 	signal.Notify(r.hangups, syscall.SIGHUP)
@@ -50,8 +50,8 @@ func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
 	return r
 }
 
-// isPipe reports whether the named file can be read only once, like a pipe, a terminal or a shell's
-// process substitution.
+// isPipe reports whether the named file can be read only once. Pipes, terminals, and shell process
+// substitutions are examples of such files.
 func isPipe(file string) bool {
 	info, err := os.Stat(file)
 	return err == nil && !info.Mode().IsRegular() && !info.IsDir()

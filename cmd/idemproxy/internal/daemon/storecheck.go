@@ -16,7 +16,7 @@ import (
 const (
 	// checkInterval is how often the store's configuration is checked.
 	checkInterval = 5 * time.Second
-	// repeatInterval is how often a warning is logged again while its cause persists.
+	// repeatInterval is how often an unresolved warning is repeated in the log.
 	repeatInterval = 24 * time.Hour
 )
 
@@ -29,8 +29,8 @@ type storeCheck struct {
 	evicted int64                // evictions reported so far
 }
 
-// checkStore checks the store's configuration at startup. It fails only if the store is known to be
-// able to lose acknowledged writes and the proxy's configuration does not accept that risk.
+// checkStore checks the store's configuration at startup. It returns an error only if it finds that
+// the store can lose acknowledged writes and the proxy is not configured to accept that risk.
 func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
 	check := &storeCheck{store: s, metrics: m, log: log}
 	checker, ok := s.(driver.Checker)

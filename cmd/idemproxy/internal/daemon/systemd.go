@@ -18,8 +18,8 @@ const (
 	stateStopping     = "STOPPING=1\nSTATUS=draining in-flight requests"
 )
 
-// stateReloading returns the notification that a reload has begun. It includes a timestamp, which
-// systemd uses to distinguish this reload from earlier ones.
+// stateReloading returns the message that tells systemd a reload has begun. The message includes a
+// timestamp, which systemd uses to distinguish this reload from earlier ones.
 func stateReloading() string {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // CLOCK_MONOTONIC is always available

@@ -64,8 +64,8 @@ type keyFlags struct {
 	headers          []string
 }
 
-// noEmptyFlags rejects positional arguments and flags with empty values. Otherwise
-// --key "$KEY" with KEY unset would select every key of the route.
+// noEmptyFlags rejects positional arguments and empty flag values. This prevents --key "$KEY" from
+// selecting all of the route's keys when KEY is unset.
 func noEmptyFlags(cmd *cobra.Command, args []string) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if f.Value.String() == "" {
@@ -162,7 +162,7 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 	if k.key == "" {
 		return "", cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
 	}
-	if k.control != "" && k.Path() == "" { // without a file, the built-in route would give the wrong hash
+	if k.control != "" && k.Path() == "" { // without a configuration file, the hash would be computed from the built-in route and be wrong
 		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash; add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)

@@ -132,7 +132,7 @@ func sortByAge(keys []keyadmin.KeyDetails) []keyadmin.KeyDetails {
 	})
 }
 
-// keyCounts counts keys by a label made of their state, cause and route.
+// keyCounts holds the number of keys for each combination of state, cause, and route.
 type keyCounts map[string]int
 
 func (c keyCounts) add(keys []keyadmin.KeyDetails) {
@@ -174,7 +174,7 @@ func printRow(w io.Writer, k keyadmin.KeyDetails, first bool) error {
 	}
 	orDash := func(s string) string { return cmp.Or(s, "-") }
 	if k.NotStored {
-		k.Cause = "" // the cause text for an unstored response has spaces, which would break the columns
+		k.Cause = "" // for a response that was not stored, Cause contains spaces that would break the column layout
 	}
 	_, err := fmt.Fprintf(w, line, k.ID, k.State, orDash(cli.Sanitize(k.Cause)), orDash(age(k)), orDash(remaining(k.LeaseLeft)), orDash(remaining(k.TTLLeft)), orDash(status(k)),
 		fmt.Sprint(k.Size), orDash(cli.Sanitize(k.Route)), orDash(cli.Sanitize(k.Instance)))

@@ -117,14 +117,13 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 	return filter, nil
 }
 
-// response uses the --as, --response-header and --body-file flags to build the response that will
-// be recorded.
+// response builds the response to record from the --as, --response-header, and --body-file flags.
 func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
 	body, err := cli.ReadBody(f.body)
 	if err != nil {
 		return nil, err
 	}
-	if f.body != "" && len(body) == 0 { // an empty file usually means that the command that wrote it failed
+	if f.body != "" && len(body) == 0 { // an empty file usually means that an earlier command failed to write the body
 		return nil, cli.Usagef("--body-file names an empty file; omit the flag if the response has no body")
 	}
 	header, err := cli.ParseHeaders("--response-header", f.responseHeaders)

@@ -77,7 +77,7 @@ func printDetails(w io.Writer, k keyadmin.KeyDetails) error {
 	if k.NotStored {
 		row("response", "not stored")
 	}
-	if k.State != dedup.KeyInProgress && k.State != dedup.KeyUnknown { // these states have no response
+	if k.State != dedup.KeyInProgress && k.State != dedup.KeyUnknown { // keys that are in progress or have an unknown outcome have no response
 		row("size", fmt.Sprintf("%d bytes", k.Size))
 	}
 	if err := out.Flush(); err != nil || k.Response == nil {
@@ -139,8 +139,8 @@ func status(k keyadmin.KeyDetails) string {
 	return fmt.Sprint(k.Status)
 }
 
-// summary returns a one-line description of k in the form "ID (WHEN STATE, ...)". The "when"
-// argument is "currently" if the key is unchanged, and "was" if the command has changed it.
+// summary returns a one-line description of k in the form "ID (WHEN STATE, ...)". Set when to
+// "currently" if the key is unchanged, or to "was" if the command has changed it.
 func summary(k keyadmin.KeyDetails, when string) string {
 	var details []string
 	add := func(name, text string) {
