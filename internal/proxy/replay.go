@@ -14,7 +14,7 @@ import (
 	"idemproxy/internal/proxy/sse"
 )
 
-// replay sends the recorded status, headers, body and trailers, and adds the rule's replay header.
+// replay sends the recorded status, headers, body, and trailers, and adds the rule's replay header.
 func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.Reservation) outcome {
 	record, rule, h := d.Replay, x.route.rule, x.w.Header()
 	span := x.span.Replay(record.Trace)
@@ -34,7 +34,7 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 		h.Add("Trailer", name)
 	}
 	last := x.lastEventID(h)
-	if last != "" || follows { // a resumed body is shorter, and a live one must not look complete until it is recorded
+	if last != "" || follows { // a resumed body is shorter, and a live body must not appear complete until it is recorded
 		h.Del("Content-Length")
 	}
 	x.w.WriteHeader(record.Status)
@@ -51,8 +51,8 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 }
 
 // setTrailers sets the trailers after the body has been written. Trailers that were not announced
-// in the Trailer header need http.TrailerPrefix. They occur when a client follows a live recording,
-// because its headers are sent before all trailers are known.
+// in the Trailer header need http.TrailerPrefix. This happens when a client follows a live
+// recording, because the response headers are sent before all trailers are known.
 func setTrailers(h http.Header, trailer dedup.Fields, announced []string) {
 	for _, name := range announced {
 		h[name] = trailer[name]
@@ -87,7 +87,7 @@ func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string,
 		part, recording = resume(ctx, recording, last)
 	}
 	for {
-		_, err = x.w.Write(part) // the first write may be empty, and then sends only the headers
+		_, err = x.w.Write(part) // if part is empty, the first write sends only the headers
 		if err == nil && recording.Live {
 			err = control.Flush()
 			memory.HoldForStream(recording.BufferSize()) // the buffer shrinks once the client has caught up with the recording
@@ -107,8 +107,8 @@ func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string,
 	}
 }
 
-// Response headers that expose_expiry enables. Both are HTTP dates (RFC 9110, section 5.6.7),
-// rounded down to the second.
+// Response headers enabled by the expose_expiry setting. Both values are HTTP dates (RFC 9110,
+// section 5.6.7), rounded down to the second.
 const (
 	expiresHeader  = "Idempotency-Expires"
 	originalHeader = "X-Idempotent-Original-Date"
@@ -153,8 +153,7 @@ func (b *trailerFilter) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// resumeTimeout is how long resume waits for an event that a running stream may not have recorded
-// yet.
+// resumeTimeout is how long resume waits for the requested event to appear in a live recording.
 const resumeTimeout = 2 * time.Second
 
 // lastEventID returns the client's Last-Event-ID if h describes an SSE response, and "" otherwise.

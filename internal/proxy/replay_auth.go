@@ -19,12 +19,12 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
-// maxDenialBody limits the size of a replay_auth denial's body, because that body is buffered in
-// memory.
+// maxDenialBody limits the body size of a denial from a replay_auth endpoint, because the body is
+// buffered in memory.
 const maxDenialBody = 1 << 20
 
-// newAuthClient returns the client for all replay_auth endpoints. Its requests have no side
-// effects, so it can use http.Transport, which may resend them.
+// newAuthClient returns the client for all replay_auth endpoints. Authorization requests have no
+// side effects, so the client can use http.Transport, which may resend requests.
 func newAuthClient() *http.Client {
 	return &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // pass login redirects on to the client

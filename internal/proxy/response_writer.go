@@ -25,7 +25,7 @@ type responseWriter struct {
 
 	replaceCORS func() // nil if the upstream's CORS headers are kept
 
-	reconnects bool // true for GET: SSE clients reconnect by themselves, so a pause need not wait for their streams
+	reconnects bool // true for GET requests; SSE clients reconnect automatically, so a pause need not wait for their streams
 	// fullDuplex means that the response may begin before the request body has been read.
 	fullDuplex bool
 	status     int  // final status; 0 until it is written
@@ -78,7 +78,7 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 	w.ResponseWriter.WriteHeader(status)
 	if w.fullDuplex && w.Header().Get("Content-Length") == "0" {
-		_ = http.NewResponseController(w.ResponseWriter).Flush() // otherwise ReverseProxy would first wait for the upload to finish
+		_ = http.NewResponseController(w.ResponseWriter).Flush() // without a flush, ReverseProxy would wait for the upload to finish before responding
 	}
 }
 
@@ -124,8 +124,8 @@ func (w *responseWriter) startDeadline() {
 	w.setWriteDeadline(time.Now().Add(w.sendTimeout + time.Duration(w.written/(16<<10))*time.Second))
 }
 
-// clearDeadline removes the write deadline. It is called between writes, because a delay there is
-// caused by the upstream and not by the client.
+// clearDeadline removes the write deadline. It is called between writes, when any delay is caused
+// by the upstream rather than the client.
 func (w *responseWriter) clearDeadline() { w.setWriteDeadline(time.Time{}) }
 
 func (w *responseWriter) setWriteDeadline(t time.Time) {

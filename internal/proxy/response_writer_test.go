@@ -108,7 +108,7 @@ func TestManyInterimResponses(t *testing.T) {
 	}
 }
 
-// An upstream status below 100 becomes a 502, and the log has the original status.
+// An upstream status below 100 becomes a 502, and the original status is logged.
 func TestStatusBelow100(t *testing.T) {
 	f := newTestProxy(t, options(serveBytes(t, "HTTP/1.1 042 Odd\r\nContent-Length: 0\r\n\r\n"), ruleFor("/g")))
 	for i, path := range []string{"/g", "/free"} {

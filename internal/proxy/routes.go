@@ -20,7 +20,7 @@ type Reloadable struct {
 	AccessLog bool
 }
 
-// A route is a rule together with the state that serving it requires.
+// A route is a rule together with the state needed to serve its requests.
 type route struct {
 	rule     *policy.Rule
 	metrics  *metrics.Route
@@ -54,8 +54,9 @@ func (t *routeTable) failClosed() bool {
 	})
 }
 
-// Reload activates new routes and limits, and may be called while the Proxy is serving. Running requests
-// finish under their old rules, but count toward the new limits. If Reload fails, nothing has changed.
+// Reload activates new routes and limits. It may be called while the Proxy is serving. In-flight
+// requests finish under their old rules but count toward the new limits. If Reload fails, the
+// previous configuration stays in effect.
 func (p *Proxy) Reload(r Reloadable) error {
 	if err := p.activate(r); err != nil {
 		return err

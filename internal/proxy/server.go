@@ -53,7 +53,8 @@ func (p *Proxy) Addr() net.Addr { return p.server.Addr() }
 // AdminAddr returns the address of the admin listener, or nil. It is valid after Listen has succeeded.
 func (p *Proxy) AdminAddr() net.Addr { return p.server.AdminAddr() }
 
-// Conditions returns readiness and the current health conditions; see [health.Monitor.Conditions].
+// Conditions reports whether the proxy is ready and returns its current health conditions; see
+// [health.Monitor.Conditions].
 func (p *Proxy) Conditions() (ready bool, all []health.Condition) { return p.health.Conditions() }
 
 // WatchStore polls the store until it is usable; see [health.Monitor.WatchStore].
@@ -67,16 +68,18 @@ func (p *Proxy) Pause(ctx context.Context, limit time.Duration, by string) (end 
 // Resume ends a pause; see [pause.Gate.Resume].
 func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 
-// Drain makes the instance unready and asks clients to close their connections. The proxy keeps
-// serving until Serve's context is done. The "by" argument identifies the requester in the log.
+// Drain marks the instance as not ready and asks clients to close their connections. The proxy
+// keeps serving until Serve's context is done. The "by" argument identifies the requester in the
+// log.
 func (p *Proxy) Drain(by string) {
 	p.health.Drain()
 	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance now reports not ready, but keeps serving until it receives SIGTERM"))
 }
 
-// Serve serves until ctx is done, and then shuts down gracefully: it becomes unready, keeps serving for
-// drain_delay, stops listening, and gives running requests shutdown_grace to finish and be recorded.
-// Guarded requests that take longer become unknown outcomes. Serve returns an error only if a listener failed.
+// Serve handles requests until ctx is done and then shuts down gracefully. It marks the instance as
+// not ready, keeps serving for drain_delay, stops listening, and waits up to shutdown_grace for
+// in-flight requests to finish and be recorded. Guarded requests that take longer become unknown
+// outcomes. Serve returns an error only if a listener fails.
 func (p *Proxy) Serve(ctx context.Context) (err error) {
 	p.table.Load().tokens.Fetch()
 	select {

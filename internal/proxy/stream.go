@@ -74,8 +74,8 @@ func (e *recordedExecution) Abandon(cause string, before ...func(context.Context
 }
 
 // Fail records an incomplete response as an unknown outcome. If the recording was abandoned, the
-// request is already stored as executed. Fail changes that result only if the proxy itself canceled
-// a stream, because canceling interrupts the upstream's work.
+// request is already stored as executed. In that case, Fail changes the result only if the proxy
+// itself canceled a stream, because canceling interrupts the upstream's work.
 func (e *recordedExecution) Fail(err error) {
 	cut, cause := context.Cause(e.ctx), metrics.CauseBody
 	if cut != nil {
@@ -114,7 +114,8 @@ func (e *execution) completeUnstored(res *http.Response, cause string, before ..
 }
 
 // deliver sends the already-read prefix and the rest of res to the client after the claim has
-// ended. If the client disconnects, the upstream is given response_timeout to finish.
+// ended. If the client disconnects, the proxy waits up to response_timeout for the upstream to
+// finish.
 func (e *execution) deliver(res *http.Response, prefix []byte) {
 	b := &unrecordedBody{
 		Reader: io.MultiReader(bytes.NewReader(prefix), res.Body), upstream: res.Body,

@@ -11,8 +11,9 @@ import (
 	"idemproxy/internal/proxy/router"
 )
 
-// A validator checks a request before anything is claimed. Enforcing and observing routes, the status
-// endpoint and Explain all use it, and differ only in how they get the body and verify tokens.
+// A validator checks a request before its key is claimed. It is used by routes in enforce and
+// observe mode, the status endpoint, and Explain. These callers differ only in how they read the
+// body and verify tokens.
 type validator struct {
 	route  *route
 	verify func(*http.Request) (*policy.Subject, *policy.Rejection)
@@ -26,8 +27,8 @@ func (p *Proxy) validator(rt *route, readBody func() ([]byte, *policy.Rejection)
 	return validator{route: rt, verify: rt.tokens.Verify, readBody: readBody, parsers: p.parsers}
 }
 
-// validated holds the results of validating a request. After a rejection, it is only partly filled
-// in.
+// validated holds the results of validating a request. If the request is rejected, some fields may
+// be unset.
 type validated struct {
 	key      policy.Key // empty if the client sent none
 	scope    policy.Scope
@@ -36,7 +37,7 @@ type validated struct {
 	op       dedup.Operation // op.ID is empty if the request is forwarded unguarded
 }
 
-// validate checks the key, framing, identity and body of r, in that order.
+// validate checks the key, framing, identity, and body of r, in that order.
 func (v validator) validate(r *http.Request) (req validated, rejection *policy.Rejection) {
 	rule, statusQuery := v.route.rule, v.readBody == nil
 	if req.key, rejection = rule.Key(r.Header.Values); rejection != nil {
@@ -88,7 +89,7 @@ func missingKey(rule *policy.Rule, statusQuery bool) *policy.Rejection {
 // several times a body's size in memory. A nil semaphore sets no limit.
 type parsers chan struct{}
 
-// largeBody is the size in bytes above which parsing a body must acquire the parsers semaphore.
+// largeBody is a size threshold in bytes. Parsing a larger body requires the parsers semaphore.
 const largeBody = 64 << 10
 
 // acquire waits until a body of the given size may be parsed.
@@ -133,7 +134,7 @@ func (rt *route) checkTrailer(r *http.Request) *policy.Rejection {
 type ruleHeaders struct {
 	names         map[string]bool // header names in lowercase
 	folded        map[string]bool // header names in lowercase, with underscores replaced by hyphens
-	hasUnderscore bool            // some name contains an underscore
+	hasUnderscore bool            // at least one name contains an underscore
 }
 
 func newRuleHeaders(rule *policy.Rule) ruleHeaders {
@@ -160,7 +161,7 @@ func newRuleHeaders(rule *policy.Rule) ruleHeaders {
 }
 
 // spoofedIn reports whether h contains a different spelling of one of the rule's headers. CGI and
-// its descendants treat hyphens and underscores alike, so Idempotency_Key would be a second,
+// similar interfaces treat hyphens and underscores alike, so Idempotency_Key would be a second,
 // unchecked key.
 func (r ruleHeaders) spoofedIn(h http.Header) bool {
 	for name := range h {

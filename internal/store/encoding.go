@@ -15,7 +15,7 @@ import (
 // verbatim.
 const (
 	compressedMagic = "IDZ1" // followed by a zstd frame
-	sealedMagic     = "IDE1" // followed by the key ID's length, the key ID, a nonce and the AES-256-GCM ciphertext
+	sealedMagic     = "IDE1" // followed by the key ID's length, the key ID, a nonce, and the AES-256-GCM ciphertext
 )
 
 // maxRatio is the highest compression ratio accepted for large entries.
@@ -27,9 +27,9 @@ func maxDecompressed(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
 // encoded wraps a store to compress and encrypt Data as configured.
 //
-// Entries written under an earlier configuration stay readable as long as their key is in the key
-// ring. When encryption is enabled, unencrypted entries are unreadable unless accept_plain is set,
-// because anyone with write access to the store could have forged them.
+// Entries written under an earlier configuration stay readable as long as their encryption key is
+// in the key ring. When encryption is enabled, unencrypted entries are unreadable unless
+// accept_plain is set, because anyone with write access to the store could have forged them.
 type encoded struct {
 	driver.Store
 	*encoding
@@ -82,8 +82,8 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version
 	return found, swapped, nil
 }
 
-// Get implements driver.Store. If the Data cannot be decoded, Get returns the entry without it and
-// reports no error, so that operators can still delete the entry.
+// Get implements driver.Store. If an entry's Data cannot be decoded, Get returns the entry with no
+// Data and no error, so that operators can still delete the entry.
 func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
 	e.Data, _ = s.decode(id, e.Data)
@@ -102,9 +102,9 @@ func (s encoded) List(ctx context.Context, filter driver.State, cursor string, l
 // Check implements driver.Checker.
 func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
 
-// encode compresses data if that saves space, and then encrypts it, each as configured. Data that
-// happens to start with a magic prefix is always compressed, so that decode does not misinterpret
-// that prefix.
+// encode compresses and then encrypts data, if those features are enabled. Compression is skipped
+// if it would not save space. However, data that happens to start with a magic prefix is always
+// compressed, so that decode does not misinterpret the prefix.
 func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	_, looksCompressed := cutMagic(data, compressedMagic)
 	_, looksSealed := cutMagic(data, sealedMagic)

@@ -25,8 +25,8 @@ func testKeys(ids ...string) (ring []store.EncryptionKey) {
 	return ring
 }
 
-// A record is readable as long as its encryption key is anywhere in the key ring, not only in first
-// place. An unreadable record is never treated as a free ID.
+// A record is readable as long as its encryption key is in the key ring, even if that key is not
+// the first. An unreadable record is never treated as a free ID.
 func TestEncryptionKeyRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	with := func(ring ...string) driver.Store {

@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/dedup"
 )
 
-// A spool carries a response body from the recorder to the client, each at its own pace.
+// A spool carries a response body from the recorder to the client, which may be slower.
 //
 // The body is split into the same parts as in the store, numbered from 1. The last part is open and
 // grows; the others are sealed and immutable. The recorder evicts stored parts from memory, and Read
@@ -31,7 +31,7 @@ type spool struct {
 	parts    [][]byte // the parts in memory; never empty
 	evicted  int      // number of parts before parts[0]
 	resident int      // total size of the parts in memory, in bytes
-	missing  int64    // bytes until Content-Length is reached; negative if unknown
+	missing  int64    // bytes remaining until Content-Length is reached; negative if the length is unknown
 	closed   bool
 
 	// The client's read position, guarded by mu. The client first reads the missed parts, and then
@@ -66,13 +66,13 @@ func wake(c chan<- struct{}) {
 // open returns the part that is still growing.
 func (s *spool) open() []byte { return s.parts[len(s.parts)-1] }
 
-// sealedAfter returns the sealed parts after part n. None of them may have been evicted.
+// sealedAfter returns the sealed parts after part n. All of them must still be in memory.
 func (s *spool) sealedAfter(n int) [][]byte { return s.parts[n-s.evicted : len(s.parts)-1] }
 
 // sealedBytes returns the size of the sealed parts in memory.
 func (s *spool) sealedBytes() int { return s.resident - len(s.open()) }
 
-// body returns a copy of the whole body. No part may have been evicted.
+// body returns a copy of the whole body. All parts must still be in memory.
 func (s *spool) body() []byte { return bytes.Join(s.parts, nil) }
 
 // write appends a copy of b and seals each part that becomes full.
@@ -84,7 +84,7 @@ func (s *spool) write(b []byte) {
 	for len(b) > 0 {
 		last := len(s.parts) - 1
 		if s.parts[last] == nil && last > 0 && len(s.parts[last-1]) == dedup.PartSize {
-			s.parts[last] = make([]byte, 0, dedup.PartSize) // likely to fill up too
+			s.parts[last] = make([]byte, 0, dedup.PartSize) // this part is likely to fill up, as the previous one did
 		}
 		n := min(len(b), dedup.PartSize-len(s.parts[last]))
 		s.parts[last], b = append(s.parts[last], b[:n]...), b[n:]
@@ -95,7 +95,7 @@ func (s *spool) write(b []byte) {
 	wake(s.readable)
 }
 
-// seal ends the open part before it is full, and frees its spare capacity.
+// seal ends the open part early and frees its spare capacity.
 func (s *spool) seal() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -38,9 +38,9 @@ func withoutConditions(rule policy.Rule) policy.Rule {
 	return rule
 }
 
-// findConditional returns the most specific route for r. That is either rt, which may be nil, or a
-// route whose conditions r meets. If servers would disagree on whether r meets the conditions, the
-// stricter of the two routes wins.
+// findConditional returns the most specific route for r. The result is either rt, which may be nil,
+// or a route whose conditions r meets. If servers would disagree on whether r meets the conditions,
+// the stricter of the two routes wins.
 func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
 	if rt != nil {
@@ -87,7 +87,7 @@ func (rt *Route) meetsConditions(r *http.Request, parameters Fields) (some, all 
 // conditionCount returns the number of query and header conditions in rule.
 func conditionCount(rule *policy.Rule) int { return len(rule.Query) + len(rule.Headers) }
 
-// A field is a query parameter, form field or header.
+// A field is a query parameter, form field, or header.
 type field struct {
 	name, value string
 	ambiguous   bool // only some servers parse the field this way
@@ -143,10 +143,10 @@ func headerFields(h http.Header, name string) (fields []field) {
 	return fields
 }
 
-// A fieldMatch summarizes the values that a request has for the field named by one condition.
+// A fieldMatch summarizes how a request's values for a field compare with one condition.
 type fieldMatch struct {
-	matches   bool // at least one server would interpret a value as the wanted one
-	conflicts bool // at least one value is not exactly the wanted one
+	matches   bool // at least one server would interpret a value as the required value
+	conflicts bool // at least one value differs from the required value
 }
 
 func (s fieldMatch) with(found, wanted field) fieldMatch {

@@ -13,8 +13,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// conflicts finds pairs of rules where both can match the same request and neither is more
-// specific. It returns an error for both rules of each pair. It covers only pairs with conditions;
+// conflicts finds pairs of rules that can match the same request, with neither rule being more
+// specific. It returns an error for each rule in such a pair. It covers only pairs with conditions;
 // ServeMux detects the other conflicts.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
@@ -90,8 +90,8 @@ func comparePaths(a, b string) (overlap, same bool) {
 }
 
 // CheckReload returns an error if replacing rs with the given Router would cause a retry to be
-// executed again or rejected. It checks this by routing sample requests for each pair of an old and
-// a new rule.
+// executed again or rejected. It compares every old rule with every new rule by routing sample
+// requests.
 func (rs *Router) CheckReload(after *Router) error {
 	for _, a := range rs.all {
 		for _, b := range after.all {
@@ -146,8 +146,8 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 	return requests
 }
 
-// commonPath returns a path that matches both patterns. It returns false if they have different
-// literals in the same segment.
+// commonPath returns a path that matches both patterns. It returns false if the patterns have
+// different literals in the same segment.
 func commonPath(a, b string) (common string, ok bool) {
 	x, y := strings.Split(a, "/")[1:], strings.Split(b, "/")[1:]
 	literal := func(segments []string, i int) string {

@@ -10,8 +10,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// smallForm is the minimum search limit in bytes. It applies even if a rule's body size limit is
-// lower.
+// smallForm is the lower bound for FormSearch.Limit, in bytes. It applies even if a rule's body
+// size limit is lower.
 const smallForm = 64 << 10
 
 // A formRoute is a route with query conditions. Fields in a form body can meet those conditions
@@ -39,8 +39,8 @@ type FormSearch struct {
 	scan      func(Fields, string)
 }
 
-// FormSearch returns how to search the body of r. Its Limit is 0 unless the body is a form and r
-// could match a route with query conditions.
+// FormSearch describes how to search the body of r. The result's Limit is 0 unless the body is a
+// form and r could match a route with query conditions.
 func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	if len(rs.forms) == 0 || r.ContentLength == 0 {
 		return s
@@ -65,7 +65,7 @@ func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	return s
 }
 
-// Scan searches the first Limit bytes of a body, and returns the result for Match.
+// Scan searches the first Limit bytes of a body and returns the fields to pass to Match.
 func (s FormSearch) Scan(body string) Fields {
 	found := Fields{}
 	s.scan(found, body)
@@ -90,8 +90,9 @@ func (rs *Router) scanQuery(seen Fields, query string) {
 	}
 }
 
-// recordParameter compares f with each query condition on that name, and records the results in the
-// seen map. PHP treats "route[]=x" as a value of the parameter "route", so array names match too.
+// recordParameter compares f with each query condition for the same name and records the results in
+// the seen map. PHP treats "route[]=x" as a value of the parameter "route", so array names match
+// too.
 func (rs *Router) recordParameter(seen Fields, f field) {
 	array, _, isArray := strings.Cut(f.name, "[")
 	for name, values := range rs.parameters {

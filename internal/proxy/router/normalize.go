@@ -104,7 +104,8 @@ func withoutParameters(p string) string {
 // under it, and pass the remainder as PATH_INFO.
 var scriptPattern = regexp.MustCompile(`(?i)(\.(php\d?|phtml|f?cgi|pl|py|rb|sh|wsgi|aspx?|as[hm]x|svc|jsp|cf[mc]|dll|exe)|/cgi-bin/(.*/)?[^/{}]+)$`)
 
-// scriptDepth returns the number of segments of a route path that names a script, and 0 for other paths.
+// scriptDepth returns the number of segments in a route path if the path names a script, and 0
+// otherwise.
 func scriptDepth(pattern string) int {
 	if !scriptPattern.MatchString(pattern) {
 		return 0
@@ -132,6 +133,6 @@ func (rs *Router) findWithPathInfo(r request, method, path string) *Route {
 	return rt
 }
 
-// pathInfoRank orders routes by host, literal segments and conditions. It ignores wildcards, so
+// pathInfoRank ranks a route by its host, literal segments, and conditions. It ignores wildcards so
 // that a route for /index.php does not outrank an explicit route for /index.php/{rest...}.
 func (rt *Route) pathInfoRank() []int { return []int{rt.rank[0], rt.rank[1], conditionCount(rt.Rule)} }

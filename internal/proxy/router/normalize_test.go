@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// If any server in testdata/normalizations.txt interprets a request as one for the guarded path,
-// the router must match or reject that request.
+// If any server in testdata/normalizations.txt resolves a request to the guarded path, the router
+// must match or reject that request.
 func TestServerNormalizations(t *testing.T) {
 	text, err := os.ReadFile("testdata/normalizations.txt")
 	if err != nil {

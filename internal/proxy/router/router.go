@@ -1,7 +1,8 @@
 // Package router matches requests to rules.
 //
-// Servers disagree on how to normalize paths, parameters and headers. A rule matches a request if any
-// common server would interpret the request as matching, so that no spelling can bypass a rule.
+// Servers disagree on how to normalize paths, parameters, and headers. A rule matches a request if
+// any common server would interpret the request as matching, so clients cannot bypass a rule by
+// spelling a request differently.
 package router
 
 import (
@@ -50,9 +51,9 @@ type Router struct {
 	byPath      *Router             // matches the same routes, but ignores their conditions
 	all         []*Route            // in configuration order
 	hasHosts    bool                // at least one rule is limited to a host
-	methods     map[string]bool     // methods of all rules, to skip other requests quickly
+	methods     map[string]bool     // methods of all rules; used to skip unrelated requests quickly
 	keyHeaders  []string            // canonical key header names of all rules
-	prefixes    []string            // lowercase literal path prefixes, to skip other requests quickly
+	prefixes    []string            // lowercase literal path prefixes; used to skip unrelated requests quickly
 
 	scriptDepths []int // distinct nonzero values of Route.scriptDepth
 }
@@ -114,8 +115,8 @@ func settingPath(rule int) string { return fmt.Sprintf("routes[%d].path", rule) 
 
 func newPatterns() patterns { return patterns{http.NewServeMux(), map[string]*Route{}} }
 
-// literalPrefix returns pattern up to its first wildcard or escape. Every cleaned path that matches
-// the pattern has this prefix.
+// literalPrefix returns the part of pattern before its first wildcard or escape. Every cleaned path
+// that matches the pattern has this prefix.
 func literalPrefix(pattern string) string {
 	if i := strings.IndexAny(pattern, "{%"); i >= 0 {
 		pattern = pattern[:i]
@@ -136,8 +137,8 @@ func (ps patterns) add(pattern string, rt *Route) (err error) {
 	return nil
 }
 
-// patternError converts a ServeMux panic message, which includes source locations, into an error
-// for users.
+// patternError converts a ServeMux panic message, which includes source locations, into a
+// user-facing error.
 func (ps patterns) patternError(text string) error {
 	_, after, conflict := strings.Cut(text, `conflicts with pattern "`)
 	if !conflict {
@@ -149,9 +150,9 @@ func (ps patterns) patternError(text string) error {
 	return fmt.Errorf("conflicts with route %q (%s): a request can match both routes, and neither pattern is more specific", ps.byPattern[other].Rule.Name, other)
 }
 
-// Match returns the route for r, or nil if there is none or its mode is off. The form argument is
-// the result of FormSearch.Scan, or nil. Match tries every common normalization of the path, so
-// that no spelling can bypass a rule; see testdata/normalizations.txt.
+// Match returns the route for r, or nil if no route matches or the route's mode is off. The form
+// argument is the result of FormSearch.Scan, or nil. Match tries every common normalization of the
+// path, so an alternate spelling cannot bypass a rule; see testdata/normalizations.txt.
 func (rs *Router) Match(r *http.Request, form Fields) *Route {
 	rt := rs.lookup(request{r, form})
 	if rt == nil || rt.Rule.Mode == policy.ModeOff {
@@ -239,8 +240,8 @@ func (rs *Router) lookupEscaped(r request, method, path string) (rt *Route) {
 	return rt
 }
 
-// reescape escapes characters that the client left unescaped, such as |. net/url ignores a RawPath
-// that contains them.
+// reescape escapes characters that the client left unescaped, such as "|", because net/url ignores
+// a RawPath that contains them.
 func reescape(path string) string {
 	segments := strings.Split(path, "/")
 	for i, s := range segments {
@@ -250,8 +251,9 @@ func reescape(path string) string {
 	return strings.Join(segments, "/")
 }
 
-// stricter chooses between the routes for two interpretations of a request; either may be nil. It
-// prefers enforce to observe and observe to off, and then the more specific route.
+// stricter chooses between the routes for two interpretations of a request; either route may be
+// nil. Enforce mode outranks observe mode, which outranks off. If the modes are equal, the more
+// specific route wins.
 func stricter(a, b *Route) *Route {
 	switch {
 	case a == nil || b == nil:
@@ -286,7 +288,7 @@ func (ps patterns) find(r *http.Request) *Route {
 	return ps.byPattern[pattern]
 }
 
-// cleanHost lowercases h and strips its port, IPv6 brackets and trailing dot.
+// cleanHost lowercases h and strips its port, IPv6 brackets, and trailing dot.
 func cleanHost(h string) string {
 	if host, _, err := net.SplitHostPort(h); err == nil {
 		h = host
@@ -294,7 +296,7 @@ func cleanHost(h string) string {
 	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
 }
 
-// ignoringConditions returns a Router that matches only host, path and method. If several rules
+// ignoringConditions returns a Router that matches only on host, path, and method. If several rules
 // differ only in their conditions, a rule that handles CORS takes precedence.
 func ignoringConditions(rules []policy.Rule) *Router {
 	var order, others []int

@@ -89,7 +89,7 @@ func TestRoutesMatchEverySpelling(t *testing.T) {
 		"": {
 			"GET /payments", "OPTIONS *", "LOCK /payments", "POST /", "POST http://api.example.com", "POST /payments/x", "POST /paymentsx",
 			"POST /payments%00", "POST /payment", "POST /orders", "POST /orders/", "POST /orders/a/b", "POST /orders/x/..",
-			"POST /%2570ayments", // escapes are decoded only once, as in an upstream
+			"POST /%2570ayments", // escapes are decoded only once, as an upstream would decode them
 		},
 	})
 	wantMatches(t, []policy.Rule{ruleFor("/{$}")}, map[string][]string{

@@ -46,8 +46,8 @@ func validHost(host string) bool {
 	return !strings.ContainsAny(host, `:,[]@/\?#% `)
 }
 
-// Target returns the request target exactly as the client sent it, which is also how it is
-// forwarded. For the absolute form (RFC 9112, section 3.2.2), it returns the part after the
+// Target returns the request target exactly as the client sent it. The proxy forwards the target
+// unchanged. For the absolute form (RFC 9112, section 3.2.2), Target returns the part after the
 // authority.
 func Target(r *http.Request) string {
 	t := r.RequestURI
@@ -72,8 +72,8 @@ func Target(r *http.Request) string {
 	return r.URL.RequestURI()
 }
 
-// removeHTTPUpgrades removes requests to upgrade to another HTTP version or to TLS. Such an upgrade
-// would open a tunnel that bypasses all rules. These requests are common: Java's HttpClient offers
+// removeHTTPUpgrades removes offers to upgrade to another HTTP version or to TLS. Such an upgrade
+// would open a tunnel that bypasses all rules. These offers are common: Java's HttpClient offers
 // h2c on every cleartext request.
 func removeHTTPUpgrades(h http.Header) {
 	delete(h, "Http2-Settings")

@@ -1,5 +1,5 @@
 // Package sse implements just enough Server-Sent Events parsing (WHATWG HTML, section 9.2) to
-// resume a stream from a Last-Event-ID. Lines end with CR, LF or CRLF, and an empty line ends an
+// resume a stream from a Last-Event-ID. Lines end with CR, LF, or CRLF, and an empty line ends an
 // event.
 package sse
 
@@ -71,8 +71,8 @@ type Finder struct {
 	matched bool   // the current event has the wanted ID
 }
 
-// Scan consumes the next chunk of the stream. If the wanted event ends in this chunk, Scan returns
-// the offset just past the event, and true.
+// Scan consumes the next chunk of the stream and reports whether the target event ends in that
+// chunk. If so, it also returns the offset just past the event.
 func (s *Finder) Scan(chunk []byte) (offset int, found bool) {
 	for i, b := range chunk {
 		line, ended := s.read(b)

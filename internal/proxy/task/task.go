@@ -52,8 +52,8 @@ func (g *Group) Shutdown(ctx context.Context) {
 	g.Wait(ctx)
 }
 
-// A Counter counts running work. Unlike a sync.WaitGroup, it may be incremented during Wait, and Wait
-// can be canceled.
+// A Counter counts operations in progress. Unlike a sync.WaitGroup, it may be incremented during
+// Wait, and Wait can be canceled.
 type Counter struct{ atomic.Int64 }
 
 // Wait blocks until the count is zero or ctx is done, and reports whether the count reached zero.
@@ -76,8 +76,8 @@ func Recover(log *zap.Logger) {
 }
 
 // LogPanic logs a recovered panic with its stack trace. It must be called from the deferred
-// function, while that stack is still available. The panic value may contain client data, so only
-// its type is logged unless it is a runtime error.
+// function, while the panicking stack is still available. A panic value may contain client data, so
+// LogPanic logs only the value's type, except for runtime errors.
 func LogPanic(log *zap.Logger, value any) {
 	description := fmt.Sprintf("%T", value)
 	if err, _ := value.(error); err != nil {

@@ -14,7 +14,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Names of the child spans of a request.
+// Names of a request's child spans.
 const (
 	SpanClaim    = "claim"    // claiming the key in the store
 	spanUpstream = "upstream" // from forwarding the request to the end of the response
@@ -24,8 +24,8 @@ const (
 	spanReplay   = "replay"   // sending a recorded response
 )
 
-// A Span is a traced request or one of its steps. A nil *Span means that the request is not traced,
-// and all of its methods are no-ops.
+// A Span is a traced request or one of its steps. A nil *Span means that the request is not traced;
+// all methods are no-ops on a nil *Span.
 type Span struct {
 	tracer trace.Tracer
 	ctx    context.Context // carries only the span, not the request's values or cancellation
@@ -42,8 +42,8 @@ func (t *Tracer) Start(r *http.Request, rule *policy.Rule) *Span {
 		return nil
 	}
 	ctx := context.Background()
-	// Multiple traceparent headers are invalid, but tracestate may be split (W3C Trace Context,
-	// section 3.3).
+	// Multiple traceparent headers are invalid, but tracestate may be split across several headers
+	// (W3C Trace Context, section 3.3).
 	if parent := r.Header["Traceparent"]; len(parent) == 1 {
 		ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{
 			"traceparent": parent[0],
@@ -116,7 +116,8 @@ func (s *Span) Inject(h http.Header) {
 	propagation.TraceContext{}.Inject(s.ctx, propagation.HeaderCarrier(h))
 }
 
-// End ends the span, and marks it as failed if err is not nil. The error's text is not exported.
+// End ends the span and marks it as failed if err is not nil. The error message is not sent to the
+// collector.
 func (s *Span) End(err error) {
 	if s == nil {
 		return
@@ -127,7 +128,7 @@ func (s *Span) End(err error) {
 	s.span.End()
 }
 
-// EndUpstream ends a span started by Upstream. status is 0 if there was no response.
+// EndUpstream ends a span started by Upstream. The status argument is 0 if there was no response.
 func (s *Span) EndUpstream(status int, failed bool) {
 	if s == nil {
 		return
@@ -141,8 +142,8 @@ func (s *Span) EndUpstream(status int, failed bool) {
 	s.span.End()
 }
 
-// EndRequest ends a span started by Tracer.Start. Empty values of code, keyHash and unknownCause
-// are omitted.
+// EndRequest ends a span started by Tracer.Start. The code, keyHash, and unknownCause arguments are
+// omitted from the span if they are empty.
 func (s *Span) EndRequest(status int, outcome, code, keyHash, unknownCause string) {
 	if s == nil {
 		return

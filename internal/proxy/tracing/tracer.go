@@ -82,7 +82,8 @@ func (t *Tracer) Shutdown(ctx context.Context) {
 	}
 }
 
-// exportErrorLogger logs export errors at most once a minute, because a collector may be down for hours.
+// exportErrorLogger returns a handler that logs export errors at most once a minute, because a
+// collector may be down for hours.
 func exportErrorLogger(log *zap.Logger) otel.ErrorHandlerFunc {
 	log = zap.New(zapcore.NewSamplerWithOptions(log.Core(), time.Minute, 1, 0))
 	return func(err error) { log.Warn("span export failed", zap.Error(err)) }

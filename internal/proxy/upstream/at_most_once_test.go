@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// The upstream executes the second request on a connection and closes without responding. A plain
-// http.Transport would send that request again.
+// The upstream executes the second request on a connection and then closes the connection without
+// responding. A plain http.Transport would send that request again.
 func TestAtMostOnceOverHTTP1(t *testing.T) {
 	for _, ending := range []func(net.Conn){func(net.Conn) {}, reset} {
 		for _, key := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
@@ -109,8 +109,8 @@ func TestAtMostOnceUnderLoad(t *testing.T) {
 }
 
 // serveHTTP2 starts a minimal HTTP/2 server that counts streams. It calls the respond function with
-// stream ID 0 for each new connection, and then once per stream. Connections are numbered from 1,
-// and are closed when that function returns false.
+// stream ID 0 for each new connection, and then once per stream. Connections are numbered from 1.
+// If the function returns false, the server closes the connection.
 func serveHTTP2(t *testing.T, respond func(c net.Conn, conn int, stream uint32) bool) (url string, streams *atomic.Int32) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -271,7 +271,7 @@ func TestHTTP2ConnectionsCloseBeforeFirstStream(t *testing.T) {
 }
 
 // A stream may be refused while a read of the request body is pending. Rewinding must not lose the
-// bytes that this read returns.
+// bytes that the pending read returns.
 func TestRewindDuringPendingRead(t *testing.T) {
 	r, w := io.Pipe()
 	body := &rewindableBody{ReadCloser: r}

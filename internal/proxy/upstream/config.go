@@ -47,7 +47,7 @@ type TLS struct {
 	InsecureSkipVerify bool `yaml:"insecure_skip_verify"`
 }
 
-// DefaultConfig returns the defaults of the upstream section.
+// DefaultConfig returns the defaults for the upstream section.
 func DefaultConfig() Config {
 	return Config{
 		URL:             "http://127.0.0.1:3000",
@@ -59,7 +59,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate returns the validation errors of the upstream section.
+// Validate returns all validation errors in the upstream section.
 func (c Config) Validate() setting.Errors {
 	var errs setting.Errors
 	target, err := c.target()

@@ -31,12 +31,12 @@ type conn struct {
 	stream net.Conn // carries the HTTP messages; either this conn or a TLS connection on top of it
 	reader *bufio.Reader
 	writer *bufio.Writer
-	limit  *io.LimitedReader // sits between the stream and reader fields and limits the size of response headers
+	limit  *io.LimitedReader // wraps stream to limit the size of response headers
 
 	pool      *http1
 	expiry    *time.Timer   // calls http1.expire
 	onTrial   bool          // the connection is being watched for an unannounced close; see http1.put
-	bodiless  bool          // the last response must not have a body (a 204, for example), but a stray one may still arrive
+	bodiless  bool          // the last response was not allowed a body (a 204, for example), but a stray body may still arrive
 	keepAlive time.Duration // half of the idle timeout that the upstream announced
 	reused    bool
 	client    any  // identifies the client connection that last used this conn; see clientOf
@@ -75,7 +75,7 @@ func (c *conn) open(ctx context.Context, config *tls.Config) (err error) {
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	c.written.Add(int64(len(p))) // count before writing, because the upstream may execute the request and close before Write returns
+	c.written.Add(int64(len(p))) // count before writing, because the upstream may execute the request and close the connection before Write returns
 	n, err := c.Conn.Write(p)
 	c.written.Add(int64(n - len(p)))
 	if err != nil {
@@ -97,8 +97,8 @@ func (c *conn) Read(p []byte) (n int, err error) {
 		n, err = c.Conn.Read(p)
 	}
 	if c.stream != c && errors.Is(err, io.EOF) {
-		// Do not pass io.EOF to crypto/tls. It would treat that as a clean close, so a truncated
-		// response without a declared length would look complete (RFC 9112, section 9.8).
+		// Do not pass io.EOF to crypto/tls, which would treat it as a clean close. A truncated
+		// response without a declared length would then look complete (RFC 9112, section 9.8).
 		return n, errTruncated
 	}
 	return n, err
@@ -136,8 +136,8 @@ func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// release finishes the current request. If keep is true and the connection is still healthy, the
-// connection is returned to the pool. Otherwise it is closed.
+// release finishes the current request. It returns the connection to the pool if keep is true and
+// the connection is still healthy, and closes the connection otherwise.
 func (c *conn) release(keep bool) {
 	if !keep {
 		_ = c.Close()

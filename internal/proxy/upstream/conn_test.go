@@ -179,8 +179,8 @@ func TestKeepAliveOff(t *testing.T) {
 	idle(t, u)
 }
 
-// An HTTP/2 client connection may carry requests from many users, so an upstream connection that
-// one of those requests authenticated must not be reused.
+// An HTTP/2 client connection may carry requests from many users, so an upstream connection
+// authenticated by one of those requests must not be reused.
 func TestConnectionAuthFromHTTP2Client(t *testing.T) {
 	s := serve(t, nil, always(created))
 	u := connect(t, s.url())

@@ -16,7 +16,7 @@ func WithClientConn(ctx context.Context, c net.Conn) context.Context {
 }
 
 // clientOf identifies the client connection on which req arrived. It returns nil for HTTP/2, where
-// one connection may carry requests of several clients.
+// one connection may carry requests from several clients.
 func clientOf(req *http.Request) any {
 	if req.ProtoMajor != 1 {
 		return nil

@@ -58,7 +58,7 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 		if nextErr == nil {
 			return next, nil
 		}
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // keep the earlier error if this dial merely hit ctx's deadline, which ctx.Err may report slightly later
+		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // if this dial only hit ctx's deadline, keep the earlier error; ctx.Err may lag slightly behind the deadline
 			err = nextErr
 		}
 	}
@@ -107,9 +107,9 @@ const (
 	probeTimeout = 10 * time.Second
 )
 
-// WaitReady polls the upstream until a GET of path returns a status other than 404, 502, 503 or
-// 504. If path is empty, it waits until a new connection stays open instead. If ctx is done first,
-// WaitReady returns the error of the last attempt.
+// WaitReady polls the upstream until a GET request for path returns a status other than 404, 502,
+// 503, or 504. If path is empty, WaitReady instead waits until a new connection stays open. If ctx
+// is done first, it returns the error from the last attempt.
 func (u *Upstream) WaitReady(ctx context.Context, path string) error {
 	probe := u.probeConn
 	if path != "" {

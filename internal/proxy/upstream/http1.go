@@ -101,8 +101,8 @@ func (h *http1) get(client any) *conn {
 	}
 }
 
-// pop removes and returns the idle connection that is pinned to the given client or, failing that,
-// an unpinned one. It returns nil if there is neither.
+// pop removes and returns an idle connection. It prefers a connection pinned to the given client
+// and falls back to an unpinned one. It returns nil if neither is available.
 func (h *http1) pop(client any) *conn {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -128,16 +128,16 @@ func (h *http1) pop(client any) *conn {
 	return c
 }
 
-// put offers c to the pool and reports whether it was accepted.
+// put offers c to the pool and reports whether c was accepted.
 //
-// Some servers close every connection without announcing it in the response, and a request written
-// just before the close has an unknown outcome. A connection is therefore first put on trial: it is
-// left unused for trialPeriod to see whether it stays open. Reuse begins once requiredTrials
-// connections in a row have passed. One trial is not enough, because an overloaded server may close
-// late.
+// Some servers close every connection without announcing the close in the response, and a request
+// written just before the close has an unknown outcome. A connection therefore first goes through a
+// trial: it is left unused for trialPeriod to see whether it stays open. Reuse begins once
+// requiredTrials consecutive connections have passed. One trial is not enough, because an
+// overloaded server may be slow to close a connection.
 //
-// Some servers send a body with a response that allows none, such as a 204, so a connection also
-// goes on trial after such a response.
+// Some servers send a body with a response that must not have one, such as a 204, so a connection
+// also goes through a trial after such a response.
 func (h *http1) put(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -154,7 +154,7 @@ func (h *http1) put(c *conn) bool {
 		c.expiry.Reset(min(idleTimeout, c.keepAlive))
 	}
 	if len(h.idle) >= h.upstream.config.MaxIdleConns {
-		_ = h.idle[0].Close() // evict the oldest; otherwise connections pinned to disconnected clients could fill the pool
+		_ = h.idle[0].Close() // evict the oldest so that connections pinned to disconnected clients cannot fill the pool
 		h.idle = slices.Delete(h.idle, 0, 1)
 	}
 	h.idle = append(h.idle, c)
@@ -193,8 +193,8 @@ func (h *http1) recordTrial(stayed bool) bool {
 }
 
 // failed is called when the upstream has closed a keep-alive connection. It closes the other idle
-// connections, because the upstream may be restarting. Pinned connections stay open, because their
-// clients would have to authenticate again.
+// connections, because the upstream may be restarting. Pinned connections stay open, because
+// closing them would force their clients to authenticate again.
 func (h *http1) failed() {
 	h.recordTrial(false)
 	h.closeIdle(func(c *conn) bool { return !c.pinned })

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// http2Backoff is the base delay before a retry, after the upstream refused a stream or failed the
-// HTTP/2 handshake.
+// http2Backoff is the base delay before retrying after a refused stream or a failed HTTP/2
+// handshake.
 const http2Backoff = 50 * time.Millisecond
 
 // http2 is an HTTP/2 transport that multiplexes requests over shared connections. It retries a
@@ -70,8 +70,8 @@ func roundTripOnce(c *http.ClientConn, req *http.Request) (*http.Response, error
 	var written atomic.Bool
 	trace := &httptrace.ClientTrace{WroteHeaders: func() { written.Store(true) }}
 	res, err := checkStatus(c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace))))
-	// If the request was canceled, its headers may still be written after RoundTrip returns, so it
-	// cannot be reported as not sent.
+	// A canceled request cannot be reported as not sent, because its headers may still be written
+	// after RoundTrip returns.
 	if err != nil && (!written.Load() && ctx.Err() == nil || streamRefused(err)) {
 		return nil, notSent(err)
 	}
@@ -215,9 +215,9 @@ func (h *http2) CloseIdleConnections() {
 	}
 }
 
-// A prefaceConn sends nil on its result channel once the server's HTTP/2 preface has arrived, or an
-// error if the connection fails first. A second call to Read implies a valid preface, because the
-// HTTP/2 client stops reading after an invalid one.
+// A prefaceConn reports on its result channel whether the server's HTTP/2 preface arrived. It sends
+// nil on success, or an error if the connection fails first. A second call to Read implies a valid
+// preface, because the HTTP/2 client stops reading after an invalid one.
 type prefaceConn struct {
 	net.Conn
 	hasRead bool

@@ -51,7 +51,7 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 				return nil, err
 			}
 		}
-		if res.StatusCode == http.StatusContinue { // must follow Got1xxResponse; reading the request body earlier makes net/http send the client a second 100
+		if res.StatusCode == http.StatusContinue { // signal only after Got1xxResponse; if the request body is read earlier, net/http sends the client a second 100 Continue
 			c.signalContinue(true)
 		}
 	}
@@ -152,8 +152,8 @@ func closeWrite(c net.Conn) error {
 	return nil
 }
 
-// cause adds context to an error from reading the response. If the request was canceled or could
-// not be written, the returned error reports that as the underlying cause.
+// cause adds context to a response read error. If the request was canceled or could not be written,
+// the returned error names that failure as the underlying cause.
 func (c *conn) cause(req *http.Request, err error) error {
 	switch ctx := req.Context(); {
 	case ctx.Err() != nil:
@@ -164,7 +164,7 @@ func (c *conn) cause(req *http.Request, err error) error {
 	return fmt.Errorf("read response: %w", err)
 }
 
-// A body is a response body that releases its connection on EOF, error or Close.
+// A body is a response body that releases its connection at EOF, on a read error, or when closed.
 type body struct {
 	io.Reader
 	conn  *conn
@@ -185,7 +185,7 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close implements io.Closer. If the body was not fully read, it closes the connection.
+// Close implements io.Closer. It closes the connection if the body was not fully read.
 func (b *body) Close() error {
 	b.end(false)
 	return nil

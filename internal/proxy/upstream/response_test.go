@@ -161,8 +161,8 @@ func TestContextCancelsRequest(t *testing.T) {
 	})
 }
 
-// The request body must be read only after the upstream's 100 Continue has been forwarded.
-// Otherwise net/http generates a second 100 Continue for the client.
+// The request body must be read only after the upstream's 100 Continue has been forwarded. If the
+// body is read earlier, net/http sends the client a second 100 Continue.
 func TestBodyIsReadAfter100Continue(t *testing.T) {
 	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
 		io.WriteString(c, "HTTP/1.1 100 Continue\r\n\r\n"+created)

@@ -10,13 +10,13 @@ import (
 
 const (
 	maxRewindBytes = 16 << 10 // maximum number of bytes that a rewindableBody buffers
-	// readGrace is how long Close lets a pending Read continue, so that the body can still be
+	// readGrace is how long Close waits for a pending Read to finish, so that the body can still be
 	// rewound after the upstream refuses the stream.
 	readGrace = 100 * time.Millisecond
 )
 
-// A rewindableBody is a request body that can be rewound as long as at most maxRewindBytes have
-// been read.
+// A rewindableBody is a request body that can be rewound until more than maxRewindBytes have been
+// read.
 type rewindableBody struct {
 	io.ReadCloser
 
@@ -53,8 +53,9 @@ func (b *rewindableBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close ends the current attempt to send the body. It interrupts a Read that is waiting for data
-// from the client. If the body can still be rewound, that Read first gets readGrace to finish.
+// Close ends the current attempt to send the body and interrupts any Read that is waiting for data
+// from the client. If the body can still be rewound, Close first waits up to readGrace for the Read
+// to finish.
 func (b *rewindableBody) Close() error {
 	b.mu.Lock()
 	b.closed = true
@@ -78,7 +79,8 @@ func (b *rewindableBody) interrupt() {
 	}
 }
 
-// rewind returns the body positioned at its start. No Read may be in progress.
+// rewind returns the body positioned at its start. It must not be called while a Read is in
+// progress.
 func (b *rewindableBody) rewind() (io.ReadCloser, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -89,8 +91,7 @@ func (b *rewindableBody) rewind() (io.ReadCloser, error) {
 	return b, nil
 }
 
-// stopBuffering makes further rewinds impossible. Buffered bytes that are still unread remain
-// readable.
+// stopBuffering disables rewinding. Any unread bytes in the buffer can still be read.
 func (b *rewindableBody) stopBuffering() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -143,8 +143,8 @@ func TestUntrustedCertificate(t *testing.T) {
 	wantNotSent(t, err)
 }
 
-// In TLS 1.3, a client certificate is rejected after the request was written. The request still
-// counts as not sent.
+// In TLS 1.3, a client certificate is rejected only after the request has been written. The request
+// still counts as not sent.
 func TestRejectedClientCertificate(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		config, client := trust(t)
@@ -168,7 +168,7 @@ func TestRejectedClientCertificate(t *testing.T) {
 }
 
 // An alertingReader replaces io.EOF with the error that crypto/tls returns for a
-// certificate_revoked alert. The alert must be simulated because a Go server never sends it after
+// certificate_revoked alert. The alert must be simulated because a Go server never sends one after
 // the handshake.
 type alertingReader struct{ io.Reader }
 

@@ -10,8 +10,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// maxSmallBody is the size, in bytes, of the largest unguarded request body that is buffered before
-// it is sent.
+// maxSmallBody is the maximum size, in bytes, of an unguarded request body that is buffered before
+// being sent.
 const maxSmallBody = 16 << 10
 
 // unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. It retries a safe request once
@@ -70,7 +70,7 @@ func withSmallBody(req *http.Request) (*http.Request, error) {
 	return &small, nil
 }
 
-// repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override
+// repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override,
 // and no idempotency key.
 func repeatable(req *http.Request) bool {
 	for _, name := range slices.Concat(policy.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {

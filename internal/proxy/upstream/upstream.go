@@ -1,9 +1,9 @@
 // Package upstream provides HTTP transports that send a guarded request to the upstream at most
-// once, and report when a failed request was provably not sent.
+// once and report when a failed request was provably not sent.
 //
-// The HTTP/1.1 connection pool is in http1.go. conn.go runs one request on a connection, using
-// write.go and read.go. The HTTP/2 transport is in http2.go, and rewind.go lets it retry refused
-// streams. unguarded.go adapts both transports for unguarded requests.
+// The HTTP/1.1 connection pool is in http1.go. The code that runs one request on a connection is in
+// conn.go, write.go, and read.go. The HTTP/2 transport is in http2.go, and its support for retrying
+// refused streams is in rewind.go. The adapters for unguarded requests are in unguarded.go.
 package upstream
 
 import (
@@ -49,13 +49,13 @@ const (
 
 // An Upstream holds the transports to the service behind the proxy. It is safe for concurrent use.
 type Upstream struct {
-	// URL has the scheme (http or https) and the host of every outgoing request.
+	// URL holds the scheme (http or https) and host used for every outgoing request.
 	URL *url.URL
 	// Guarded sends guarded requests. Its errors wrap ErrNotSent if the request was provably not
 	// executed.
 	Guarded http.RoundTripper
-	// Unguarded sends all other requests. If a keep-alive connection closes without a response, it
-	// retries once, provided that the request is safe and has no idempotency key.
+	// Unguarded sends all other requests. It retries once if a keep-alive connection closes without
+	// a response, provided that the request has a safe method and no idempotency key.
 	Unguarded http.RoundTripper
 
 	config  Config
@@ -65,8 +65,8 @@ type Upstream struct {
 	closers []interface{ CloseIdleConnections() }
 }
 
-// New returns an Upstream without connecting to it. The report function is called when the client
-// certificate cannot be reloaded.
+// New returns an Upstream. It does not open any connections. The report function is called when the
+// client certificate cannot be reloaded.
 func New(c Config, report livefile.Reporter) (*Upstream, error) {
 	target, err := c.target()
 	if err != nil {
@@ -84,7 +84,7 @@ func New(c Config, report livefile.Reporter) (*Upstream, error) {
 		if u.tls, err = c.TLS.config(target.Hostname(), report); err != nil {
 			return nil, fmt.Errorf("upstream.tls: %w", err)
 		}
-		// The request selects the protocol. gRPC requires HTTP/2. Everything else uses HTTP/1.1,
+		// The protocol is chosen per request. gRPC requires HTTP/2. Everything else uses HTTP/1.1,
 		// which supports upgrades and lets us count the bytes written for each request.
 		guarded1, unguarded1 := u.http1()
 		guarded2, unguarded2 := u.http2()

@@ -20,9 +20,9 @@ var (
 	errLength  = errors.New("request body length does not match Content-Length")
 )
 
-// validate rejects requests that would allow header injection or request smuggling. These are
-// requests with invalid characters in the request line or in a field, and requests with trailers
-// that affect framing.
+// validate rejects requests that would allow header injection or request smuggling. A request is
+// rejected if its request line or a field contains invalid characters, or if it has trailers that
+// affect framing.
 func validate(req *http.Request) error {
 	space := func(r rune) bool { return r <= ' ' || r == 0x7F }
 	if !httpguts.ValidHeaderFieldName(method(req)) || !httpguts.ValidHostHeader(host(req)) ||
@@ -112,7 +112,8 @@ func (c *conn) write(req *http.Request) error {
 	return err
 }
 
-// awaitContinue waits for 100 Continue, a final response or continueTimeout.
+// awaitContinue waits until the upstream sends 100 Continue or a final response, or until
+// continueTimeout elapses.
 func (c *conn) awaitContinue() error {
 	select {
 	case wanted := <-c.proceed:
@@ -151,7 +152,7 @@ func appendHeader(b []byte, req *http.Request) []byte {
 	return appendFields(b, req.Header)
 }
 
-// appendFields appends a header or trailers, sorted by name, and the empty line after them.
+// appendFields appends header or trailer fields to b, sorted by name and followed by an empty line.
 func appendFields(b []byte, fields http.Header) []byte {
 	names := make([]string, 0, 32) // constant capacity avoids a heap allocation
 	for name := range fields {
@@ -210,9 +211,9 @@ func (c *conn) writeChunks(req *http.Request) error {
 	return err
 }
 
-// flushing returns a writer that flushes the connection after every write to w, or w itself if
-// req's body is in memory. A streaming client may wait for the upstream to respond to one part of
-// the body before it sends the next.
+// flushing returns a writer that flushes the connection after every write to w. Flushing is needed
+// because a streaming client may wait for the upstream to respond to one part of the body before
+// sending the next. If req's body is in memory, flushing returns w unchanged.
 func (c *conn) flushing(w io.Writer, req *http.Request) io.Writer {
 	if req.GetBody != nil { // the body is in memory
 		return w

@@ -76,8 +76,9 @@ type Checker interface {
 var (
 	// ErrFull means that the store is working but has no capacity for a new ID.
 	ErrFull = errors.New("store is full")
-	// ErrUnreadable means that the stored value is corrupt, cannot be decrypted, or was written
-	// by another program or an incompatible version. Such an ID must never be treated as free.
+	// ErrUnreadable means that the stored value is corrupt, cannot be decrypted, or was written by
+	// another program or an incompatible version. An ID with an unreadable value must never be
+	// treated as free.
 	ErrUnreadable = errors.New("stored entry is unreadable")
 	// ErrClosed means that Close has been called.
 	ErrClosed = errors.New("store is closed")
@@ -85,18 +86,18 @@ var (
 	ErrInvalidCursor = errors.New("invalid cursor")
 	// ErrUnsafe means that the server is configured in a way that can lose acknowledged writes.
 	ErrUnsafe = errors.New("store may lose claims")
-	// ErrNotApplied is wrapped together with another error, and guarantees that the failed call
-	// changed nothing.
+	// ErrNotApplied guarantees that the failed call changed nothing. It accompanies another error
+	// that describes the failure.
 	ErrNotApplied = errors.New("not applied")
 )
 
-// MaxListedData is the size in bytes of the largest Data that List includes in an entry.
+// MaxListedData is the maximum size, in bytes, of the Data that List includes in an entry.
 const MaxListedData = 64 << 10
 
 // An Entry is the value stored for an ID. In an entry passed to Swap, zero fields keep their
 // stored values.
 type Entry struct {
-	// ID is set by the store, and ignored by Swap.
+	// ID is set by the store and ignored by Swap.
 	ID    ID
 	State State
 	// Token is the fencing token of the entry's holder. A caller that modifies any entry other than
@@ -114,7 +115,7 @@ type Entry struct {
 	Size int
 }
 
-// Version returns the version that a Swap must expect in order to modify e.
+// Version returns the version to pass to Swap to modify e.
 func (e Entry) Version() Version { return Version{e.Token, e.State} }
 
 // A Version is the part of an entry that Swap compares. The zero Version matches a free ID.
@@ -129,7 +130,7 @@ type Version struct {
 // State is the stage of an operation's lifecycle. Stores persist the numeric values.
 type State byte
 
-// The states of an entry.
+// Entry states.
 const (
 	Free     State = iota // no entry exists
 	Claimed               // a request is in progress

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// ErrInDoubt means that a failed write may have been applied, or may still be applied later. Update
-// wraps it in the error that it returns.
+// ErrInDoubt means that a failed write may have been applied or may still be applied later. Errors
+// returned by Update may wrap ErrInDoubt.
 var ErrInDoubt = errors.New("write may have been applied")
 
 var errContention = errors.New("too many concurrent updates")

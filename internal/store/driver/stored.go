@@ -19,7 +19,7 @@ type Stored struct {
 // A Change is the effect of a Swap on an entry.
 type Change byte
 
-// The possible effects of a Swap.
+// Possible effects of a Swap.
 const (
 	Conflict Change = iota // no change: the entry does not have the expected version
 	Repeated               // no change: an earlier attempt already applied the swap
@@ -94,8 +94,7 @@ func (s *Stored) Entry(id ID, now int64) Entry {
 
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// After returns the time that is d later than now. Both times are in milliseconds. The result is
-// capped at math.MaxInt64.
+// After returns now plus d, capped at math.MaxInt64. Both now and the result are in milliseconds.
 func After(now int64, d time.Duration) int64 {
 	if ms := Millis(d); ms < math.MaxInt64-now {
 		return now + ms

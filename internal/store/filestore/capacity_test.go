@@ -45,8 +45,8 @@ func record(t *testing.T, s driver.Store, id driver.ID, c driver.Entry, size int
 	return err
 }
 
-// At max_size, the store rejects new claims but still accepts records. The space of expired entries
-// is reused without growing the file.
+// At max_size, the store rejects new claims but still accepts records. Space freed by expired
+// entries is reused without growing the file.
 func TestMaxSize(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)

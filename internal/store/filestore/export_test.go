@@ -9,8 +9,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Plant appends a corrupt entry, whose data does not match its checksum, to the file at path. No
-// store may have the file open.
+// Plant appends an entry with a mismatched checksum to the file at path. The file must not be open
+// in any store.
 func Plant(path string, id driver.ID, raw []byte) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {

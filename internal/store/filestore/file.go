@@ -37,7 +37,8 @@ type file struct {
 	modTime   time.Time // modification time before the file was opened
 
 	// committing is a lock that is held from the first write of a commit until the index has been
-	// updated. A transaction that began during that time could see data that is not yet durable.
+	// updated. It keeps other transactions from starting during that time, when they could see data
+	// that is not yet durable.
 	committing chan struct{}
 }
 
@@ -123,8 +124,8 @@ func (f *file) add(k, v []byte) error {
 	return nil
 }
 
-// open opens the file for writing. Its initial commit also flushes any data that a killed process
-// or a failed write left in the page cache.
+// open opens the file for writing. It makes an initial commit, which also flushes any data left in
+// the page cache by a killed process or a failed write.
 func (f *file) open(path string, isNew bool) (err error) {
 	f.db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout: lockWait, FreelistType: bbolt.FreelistMapType, NoFreelistSync: true,
@@ -139,7 +140,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	f.db.AllocSize = 0 // disable bbolt's preallocation; file.extend does that job
+	f.db.AllocSize = 0 // disable bbolt's preallocation; file.extend preallocates instead
 	info, err := f.raw.Stat()
 	if err != nil {
 		return err
@@ -156,7 +157,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(path)) // otherwise a power failure could lose the directory entry
+	return syncDir(filepath.Dir(path)) // sync the directory so that its entry for the file survives a power failure
 }
 
 func syncDir(path string) error {
@@ -247,7 +248,7 @@ func (f *file) writeZeros(from, to int64) error {
 	return nil
 }
 
-// isFull reports whether err is caused by a full disk, a disk quota or a file size limit.
+// isFull reports whether err is caused by a full disk, a disk quota, or a file size limit.
 func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }

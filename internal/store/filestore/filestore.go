@@ -43,7 +43,7 @@ type Store struct {
 	stopped     sync.WaitGroup
 }
 
-// fileState holds either the open file or the error that makes it unavailable.
+// fileState holds either the open file or an error that explains why the file is unavailable.
 type fileState struct {
 	*file
 	err error
@@ -137,7 +137,8 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 	return stored, s.readError(err)
 }
 
-// begin returns the open file, or an error if the store is closed or unavailable or ctx is done.
+// begin returns the open file. It returns an error if the store is closed or unavailable, or if ctx
+// is done.
 func (s *Store) begin(ctx context.Context) (*file, error) {
 	if err := driver.CheckOpen(ctx, s.isClosed()); err != nil {
 		return nil, err
@@ -256,7 +257,7 @@ func (s *Store) Close() error {
 func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).Milliseconds() }
 
 // errMoved means that the index points to a missing entry, normally because a concurrent commit has
-// just replaced it.
+// just replaced the entry.
 var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
 // get returns a copy of the entry for id, or nil if there is none.
