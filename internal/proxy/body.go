@@ -69,7 +69,7 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 	return nil, bodyRejection(err)
 }
 
-// bodyRejection returns the rejection for an error in reading a request body.
+// bodyRejection converts an error from reading a request body to a rejection.
 func bodyRejection(err error) *policy.Rejection {
 	switch exceeded, large := errors.AsType[*http.MaxBytesError](err); {
 	case large:
@@ -109,7 +109,7 @@ func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {
 	return r
 }
 
-// unreadGrace is how long a rejection waits for the rest of the request body.
+// unreadGrace is how long to wait for the rest of a rejected request's body.
 const unreadGrace = 100 * time.Millisecond
 
 // limitUnreadBody limits how long net/http spends draining an unread request body. net/http drains
@@ -141,9 +141,9 @@ func drainAfterResponse(w *responseWriter, r *http.Request) func() {
 	}
 }
 
-// readAhead buffers a small body before the request waits for a pause to end. net/http detects a
-// disconnect only after the body has been read. Without this, the proxy could forward a form that
-// the user has already abandoned and resubmitted.
+// readAhead buffers a small request body so that a client disconnect can be detected during a
+// pause. net/http detects a disconnect only after the body has been read. If the disconnect went
+// unnoticed, the proxy could forward a form that the user has already abandoned and resubmitted.
 func readAhead(r *http.Request) {
 	if 0 < r.ContentLength && r.ContentLength <= smallForm {
 		ahead := bufio.NewReaderSize(r.Body, int(r.ContentLength)+1)
@@ -152,7 +152,7 @@ func readAhead(r *http.Request) {
 	}
 }
 
-// A replacedBody reads from Reader, and closes the original body.
+// A replacedBody is a request body that reads from Reader but closes the original body.
 type replacedBody struct {
 	io.Reader
 	io.Closer

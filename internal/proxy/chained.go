@@ -17,19 +17,19 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Two proxies in a chain, such as a gateway and a sidecar, cooperate through these headers.
+// Headers used to coordinate two chained proxies, such as a gateway and a sidecar.
 const (
 	// claimHeader carries the fencing token of the outer proxy's claim.
 	claimHeader = "Idempotency-Claim"
 	// notForwardedHeader proves that the inner proxy rejected a request without forwarding it, so
 	// the outer proxy can release its claim. The value is a digest of the outer claim, method,
-	// target and body. If a service between the two proxies makes a different request and relays
-	// the rejection, the digest does not match. That matters because the service may already have
-	// acted.
+	// target, and body. If a service between the two proxies makes a different request and relays
+	// the rejection, the digest does not match. The claim is then not released, because the service
+	// may already have acted.
 	notForwardedHeader = "Idempotency-Not-Forwarded"
 )
 
-// Limits on reading the rest of a rejected request's body in order to hash it.
+// Limits that apply when the rest of a rejected request's body is read for hashing.
 const (
 	proofTimeout = 5 * time.Second
 	proofMaxBody = 64 << 20
@@ -114,9 +114,9 @@ func isNested(r *http.Request, d dedup.Decision) bool {
 var errNested = errors.New("the request came through another idemproxy that shares this store and store.key_prefix; give each proxy its own store.key_prefix")
 
 // nestedProxy returns the rejection for a request that satisfies isNested. Status 421 makes the
-// outer proxy release its key, so that status is used only if the request is identical to the outer
-// proxy's. A different request may come from an intermediate service that has already acted and
-// copied the claim header.
+// outer proxy release its key, so nestedProxy uses that status only if both proxies received the
+// same request. A different request may come from an intermediate service that has already acted
+// and copied the claim header.
 func nestedProxy(d dedup.Decision) *policy.Rejection {
 	if !d.SameRequest {
 		d.Rejection.Err = errNested

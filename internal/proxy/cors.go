@@ -36,8 +36,8 @@ func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// replaceCORS replaces the CORS headers of a live or replayed response with the route's own. It
-// exposes all response headers to scripts.
+// replaceCORS replaces the CORS headers of a live or replayed response with those configured for
+// the route. It exposes all response headers to scripts.
 func (rt *route) replaceCORS(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	removeCORS(h)

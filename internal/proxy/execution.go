@@ -29,11 +29,12 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
-// errResponseTimeout cancels a guarded request whose response is not complete in time.
+// errResponseTimeout is the cancellation cause for a guarded request whose response does not
+// complete in time.
 var errResponseTimeout = errors.New("no complete response within response_timeout")
 
-// errStopped cancels a guarded request that is still running at the end of the shutdown grace
-// period.
+// errStopped is the cancellation cause for a guarded request that is still running when the
+// shutdown grace period ends.
 var errStopped = errors.New("the proxy stopped before the response was complete; increase server.shutdown_grace")
 
 // An execution forwards one claimed request and records its response. It ends the claim exactly
@@ -142,8 +143,8 @@ func (e *execution) modifyResponse(res *http.Response) error {
 	return e.receive(res)
 }
 
-// releaseFor returns the function that releases the claim if res shows that the
-// request was not processed, and nil otherwise.
+// releaseFor returns a function that releases the claim. It returns nil unless res shows that the
+// request was not processed.
 func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
 	if provesNotForwarded(res, e.claim.Token(), e.r, e.body) {
 		e.proveNotForwarded() // pass the proof on, in case this proxy is itself behind another
@@ -205,7 +206,7 @@ func (e *execution) record(res *http.Response, body []byte) {
 	if e.complete(record) && !record.NotStored && e.route.rule.ExposeExpiry {
 		res.Header.Set(expiresHeader, httpDate(record.Time.Add(e.claim.TTL())))
 	}
-	maps.Copy(e.w.Header(), res.Header) // move the headers here, which saves ReverseProxy from copying each value
+	maps.Copy(e.w.Header(), res.Header) // moving the headers here saves ReverseProxy from copying each value
 	res.Header = nil
 }
 
@@ -268,8 +269,9 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 	e.route.problems.Write(e.w, e.r, rejection)
 }
 
-// endUnknown ends the claim of a request that may have been executed. status is 0 if there was no
-// response. If e.outcome already has a cause, that more specific cause overrides the argument.
+// endUnknown ends the claim of a request that may have been executed. The status argument is 0 if
+// there was no response. If e.outcome already has a cause, that cause is more specific and takes
+// precedence over the cause argument.
 func (e *execution) endUnknown(cause string, status int) {
 	if e.outcome.unknown != "" {
 		cause = e.outcome.unknown
@@ -319,7 +321,7 @@ const recordOverhead = 16 << 10
 
 // persist retries a failed write of the claim's result in the background. The response's memory
 // stays reserved until the retries stop. A lost lease or unknown outcome is added to the metrics
-// only if the request's own outcome has not counted it.
+// only if it has not already been counted for this request.
 func (e *execution) persist(end func(context.Context) error) {
 	p, claim, rt, o := e.proxy, e.claim, e.route, e.outcome
 	memory := *e.memory
@@ -352,9 +354,9 @@ func (e *execution) persist(end func(context.Context) error) {
 	})
 }
 
-// redirectLocation returns the Location of a 307 or 308, with its path resolved
-// against r. Scheme and host are set only if the Location has them. It returns nil
-// for any other response.
+// redirectLocation returns the Location of a 307 or 308 response, with the path resolved against r.
+// The scheme and host are set only if the Location includes them. For any other response,
+// redirectLocation returns nil.
 func redirectLocation(r *http.Request, res *http.Response) *url.URL {
 	if !dedup.PreservesRequest(res.StatusCode) || res.Header.Get("Location") == "" {
 		return nil
@@ -375,7 +377,7 @@ func changesOnlyOrigin(r *http.Request, res *http.Response) bool {
 	if location == nil || location.Host == "" || !dedup.SameTarget(router.Target(r), location.RequestURI()) {
 		return false
 	}
-	// The forwarded request names the origin that the client used.
+	// The forwarding headers of the upstream request identify the origin that the client used.
 	forwarded := func(name string) string {
 		first, _, _ := strings.Cut(res.Request.Header.Get(name), ",")
 		return strings.TrimSpace(first)

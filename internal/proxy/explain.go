@@ -16,7 +16,8 @@ type Explanation struct {
 	Rejection *policy.Rejection
 	// HasKey reports whether the request has a valid key header.
 	HasKey bool
-	// Operation has an empty ID if the request is rejected or unguarded.
+	// Operation is the operation that the request identifies. Its ID is empty if the request is
+	// rejected or unguarded.
 	Operation policy.Operation
 	// Others explains why each remaining rule does not apply, in configuration order.
 	Others []router.Mismatch
@@ -45,7 +46,7 @@ func Explain(rules []policy.Rule, r *http.Request, body []byte) Explanation {
 	return e
 }
 
-// assumeValidToken returns a placeholder for the subject of the request's bearer token, if it has one.
+// assumeValidToken returns a placeholder subject if the request has a bearer token.
 func (rt *route) assumeValidToken(r *http.Request) (*policy.Subject, *policy.Rejection) {
 	claim := rt.rule.Identity.JWT.Claim
 	if claim == "" || r.Header.Get("Authorization") == "" {

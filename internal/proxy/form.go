@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/proxy/router"
 )
 
-// smallForm is how many bytes of a body may be read ahead without reserving memory.
+// smallForm is the number of body bytes that may be read ahead without reserving memory.
 const smallForm = 64 << 10
 
 // A searchedForm is the result of reading ahead in a request body for routing.
@@ -31,9 +31,9 @@ type searchedForm struct {
 	rejection *policy.Rejection
 }
 
-// searchForm reads ahead in the body of r if it is a form whose fields could select a route. It
-// replaces r.Body so that the body can still be read from the start. It returns nil for other
-// requests. The caller must release the returned form.
+// searchForm reads ahead in r's body if the body is a form whose fields could select a route. It
+// replaces r.Body so that the body can still be read from the start. For other requests, it returns
+// nil. The caller must release the returned form.
 func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *router.Router) *searchedForm {
 	search := routes.FormSearch(r)
 	if search.Limit == 0 {

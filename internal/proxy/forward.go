@@ -107,7 +107,7 @@ func (p *Proxy) forwardFailed(w http.ResponseWriter, r *http.Request, err error)
 	p.unmatched.problems.Write(w, r, p.unguardedFailure(r, err))
 }
 
-// unguardedFailure logs an upstream error of an unguarded request, and returns the rejection to
+// unguardedFailure logs the upstream error for an unguarded request and returns the rejection to
 // send.
 func (p *Proxy) unguardedFailure(r *http.Request, err error) *policy.Rejection {
 	if r.Context().Err() != nil { // the client disconnected, which canceled the request
@@ -131,7 +131,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 	span := x.span.Upstream()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Unguarded)
 	if o.id != "" {
-		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // the guarded transport never resends, which a request with a key requires
+		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // a request with a key must never be resent, so use the guarded transport
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		p.forwarder.rewrite(pr)
@@ -158,7 +158,7 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 	out, base := pr.Out, f.upstream.URL
 	out.URL.Scheme, out.URL.Host = base.Scheme, base.Host
-	delete(out.Header, "Content-Length") // the transport sets this header itself, and a map with at most eight entries uses far less memory
+	delete(out.Header, "Content-Length") // the transport sets this header itself; deleting it helps keep the map within eight entries, which saves memory
 	keepTarget(pr)
 	if f.preserveHost {
 		out.Host = pr.In.Host
@@ -169,8 +169,8 @@ func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 	out.Trailer = pr.In.Trailer // share the map, because trailer values arrive only after the body
 }
 
-// keepTarget forwards the request target byte for byte. Otherwise ReverseProxy would drop query
-// parameters that Go cannot parse, and net/url would re-encode some paths.
+// keepTarget preserves the request target byte for byte. By default, ReverseProxy drops query
+// parameters that Go cannot parse, and net/url re-encodes some paths.
 func keepTarget(pr *httputil.ProxyRequest) {
 	u := pr.Out.URL
 	u.RawQuery, u.ForceQuery = pr.In.URL.RawQuery, pr.In.URL.ForceQuery
@@ -179,9 +179,9 @@ func keepTarget(pr *httputil.ProxyRequest) {
 	}
 }
 
-// rewriteHeader restores any header that the rule depends on and that ReverseProxy removed because
-// the client listed it in Connection. It also removes the idempotency key header unless forward_key
-// is set.
+// rewriteHeader restores headers that the rule depends on. ReverseProxy removes them if the client
+// lists them in Connection. rewriteHeader also removes the idempotency key header unless
+// forward_key is set.
 func (rt *route) rewriteHeader(pr *httputil.ProxyRequest) {
 	if len(pr.In.Header["Connection"]) > 0 {
 		for name := range rt.headers.names {

@@ -80,7 +80,7 @@ func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 	}
 }
 
-// A request that passes through during a store outage has its response streamed, not buffered.
+// If a request passes through during a store outage, its response is streamed rather than buffered.
 func TestPassThroughIsNotBuffered(t *testing.T) {
 	received := make(chan struct{})
 	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) {

@@ -15,7 +15,7 @@ const (
 	trustPrivate  = "private"  // RFC 1918 and RFC 4193
 )
 
-// trustedProxies are the networks whose forwarding headers are passed on to the upstream.
+// trustedProxies lists the networks whose forwarding headers are passed on to the upstream.
 type trustedProxies []netip.Prefix
 
 func newTrustedProxies(entries []string) (trustedProxies, error) {
@@ -52,7 +52,7 @@ func trustedRanges(entry string) ([]netip.Prefix, error) {
 	return prefixes, nil
 }
 
-// has reports whether a peer, as host:port, is trusted.
+// has reports whether the peer at remote, a host:port address, is trusted.
 func (t trustedProxies) has(remote string) bool {
 	peer, err := netip.ParseAddrPort(remote)
 	if err != nil {

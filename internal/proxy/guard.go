@@ -39,7 +39,8 @@ func (p *Proxy) serve(x exchange) {
 	}
 }
 
-// guard serves a request on an enforcing route. Nothing is stored or forwarded until the request is valid.
+// guard serves a request on an enforcing route. Nothing is stored or forwarded until the request
+// has been validated.
 func (p *Proxy) guard(x exchange) outcome {
 	if x.form != nil && x.form.rejection != nil {
 		return x.rejectUnread(x.form.rejection)
@@ -63,8 +64,8 @@ func (p *Proxy) guard(x exchange) outcome {
 	return p.decide(x, req.op, req.body, &memory)
 }
 
-// decide gets the ledger's decision for op and carries it out. From here on, a client disconnect
-// cancels the request only while it is waiting, for example for a pause to end.
+// decide gets the ledger's decision for op and carries it out. Once decide is called, a client
+// disconnect cancels the request only during a wait, such as a wait for a pause to end.
 func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limits.Reservation) outcome {
 	rule := x.route.rule
 	decide, admitted := p.peek, p.limits.Admit()
@@ -188,11 +189,11 @@ func (x exchange) rejectUnread(rejection *policy.Rejection) outcome {
 	return x.reject(outcome{}, rejection)
 }
 
-// wait blocks until the running request with the same key finishes, wait_timeout passes, the client
-// disconnects or the proxy shuts down.
+// wait blocks until the running request with the same key finishes, wait_timeout elapses, the
+// client disconnects, or the proxy shuts down.
 //
-// The duplicate gives up its concurrency slot while it waits, but keeps its body, because it may
-// still have to execute. If the wait queue is full, wait returns the original in_progress
+// A waiting duplicate gives up its concurrency slot but keeps its body, because the request may
+// still have to be executed. If the wait queue is full, wait returns the original in_progress
 // rejection.
 func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.Reservation, inProgress dedup.Decision) (outcome, dedup.Decision) {
 	end := memory.BeginWaiting()
@@ -227,8 +228,7 @@ func (p *Proxy) wait(x exchange, o outcome, op dedup.Operation, memory *limits.R
 	return o, d
 }
 
-// run calls the handle function, recovers from any panic in it, and records whether the client
-// disconnected.
+// run calls handle, recovers from any panic, and records whether the client disconnected.
 func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 	defer func() {
 		if value := recover(); value != nil {
@@ -269,9 +269,9 @@ func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.R
 	return true
 }
 
-// decideDuringPause holds a guarded request back during a pause. A duplicate does not need the
-// upstream, so its decision is returned immediately. The boolean result is false once the request
-// has passed the pause gate and may claim its key.
+// decideDuringPause holds back a guarded request during a pause. A duplicate does not need the
+// upstream, so its decision is returned immediately. The boolean result is false if the request has
+// passed the pause gate and may claim its key.
 func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) (dedup.Decision, bool) {
 	for x.w.ticket.Enter() != nil {
 		if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {

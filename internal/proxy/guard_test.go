@@ -20,8 +20,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// panicsOnce wraps s so that it panics once, with client data in the panic value. The "at" argument
-// selects the moment: before a write ("claim", "record") or after it ("claimed", "recorded").
+// panicsOnce returns a store that wraps s and panics once, with client data in the panic value. The
+// "at" argument selects when it panics: before a write ("claim", "record") or after one ("claimed",
+// "recorded").
 func panicsOnce(s driver.Store, at string) driver.Store {
 	var done atomic.Bool
 	check := func(now string) {
@@ -45,16 +46,16 @@ func (panickingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, fmt.Errorf("no %s", none[len(r.Method)])
 }
 
-// Wherever a panic occurs, it is logged once with a stack trace and without client data, and the
-// client gets an error response. The key follows the rules for unknown outcomes.
+// Every panic is logged once, with a stack trace but no client data, and the client gets an error
+// response. The key is handled according to the rules for unknown outcomes.
 func TestPanics(t *testing.T) {
 	const outOfRange = "runtime error: index out of range [4] with length 0"
 	for name, tc := range map[string]struct {
 		at      string // argument to panicsOnce; "" to panic in the transport
 		path    string
 		value   string // expected panic field in the log
-		retry   string // expected in the response to a retry
-		served  int64  // expected total of upstream requests
+		retry   string // expected substring of the response to a retry
+		served  int64  // expected number of upstream requests
 		unknown int    // expected number of unknown outcomes
 	}{
 		"before the claim":                {"claim", "/pay", "string", "ok", 1, 0},
@@ -237,9 +238,9 @@ func TestRejectionKeepsConnectionUsable(t *testing.T) {
 	}
 }
 
-// A request that waits for a pause to end gives up its concurrency slot, even if it is unguarded
-// because its client cannot be identified. A waiting request is not forwarded if its client
-// disconnects.
+// A request that is waiting for a pause to end gives up its concurrency slot. This applies even to
+// a request that is unguarded because its client cannot be identified. A waiting request is not
+// forwarded if its client disconnects.
 func TestPausedRequestReleasesItsSlot(t *testing.T) {
 	var served atomic.Int64
 	o := options(serve(t, func(http.ResponseWriter, *http.Request) { served.Add(1) }), ruleFor("/pay", func(r *policy.Rule) {

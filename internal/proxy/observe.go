@@ -18,8 +18,8 @@ import (
 	"idemproxy/internal/proxy/problem"
 )
 
-// observe forwards a request unguarded, while another goroutine simulates Proxy.guard. The
-// simulation uses separate IDs in the store, and does not store the response.
+// observe forwards a request unguarded while another goroutine simulates Proxy.guard. The
+// simulation uses separate IDs in the store and does not record the response.
 func (p *Proxy) observe(x exchange, began time.Time) {
 	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), done: make(chan struct{})}
 	requests := make(chan outcome, 1)
@@ -254,11 +254,12 @@ func (b *teeBody) end(body observedBody) {
 	}
 }
 
-// recordGrace is how long the end of a response may be delayed until the simulation has stored its
-// result. The delay lets an immediate retry be counted as a replay.
+// recordGrace limits how long the end of a response is delayed while the simulation stores its
+// result. The delay ensures that an immediate retry can be counted as a replay.
 const recordGrace = 100 * time.Millisecond
 
-// An observedResponse is a response body that reports its size and completion to a simulation.
+// An observedResponse wraps a response body and reports the body's size and completion to a
+// simulation.
 type observedResponse struct {
 	io.ReadCloser
 	simulation *simulation

@@ -75,8 +75,8 @@ func TestObserveModeRetriesFailedWrite(t *testing.T) {
 	}
 }
 
-// Requests from unidentified clients get no derived key, so observe mode predicts that they pass
-// through.
+// No key is derived for requests from unidentified clients, so observe mode predicts that those
+// requests would pass through.
 func TestObserveModeUnidentifiedClients(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode, func(r *policy.Rule) {
 		r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Minute}}

@@ -10,7 +10,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An outcome describes how a request that matched a route ended.
+// An outcome describes what happened to a request that matched a route.
 type outcome struct {
 	result     result
 	reason     policy.Reason // why the request was rejected or got no upstream response
@@ -41,7 +41,7 @@ const (
 	replayed      result = "replayed"
 	passedThrough result = "passed_through"
 	rejected      result = "rejected"
-	released      result = "released" // the response meant "not processed"
+	released      result = "released" // the response indicated that the request was not processed
 	failed        result = "failed"
 	abandoned     result = "abandoned" // the client disconnected before a claim was made
 )

@@ -24,7 +24,7 @@ func TestUnstoredResultsAreCountedOnce(t *testing.T) {
 	})
 	for name, tc := range map[string]struct {
 		path   string
-		fenced int64 // first write attempt that finds the claim taken over; 0 for none
+		fenced int64 // number of the first write attempt to find that the claim was taken over; 0 for none
 		want   string
 	}{
 		"response":                         {"/x", 0, `unknown_outcomes_total{cause="store",route="r"} 1`},
@@ -116,8 +116,8 @@ func TestDisconnectAfterDeliveryIsNotCounted(t *testing.T) {
 	}
 }
 
-// Over HTTP/2, net/http fails even an empty write after a 204. That must not count as a client
-// disconnect.
+// Over HTTP/2, net/http rejects even an empty write after a 204 response. The write error must not
+// count as a client disconnect.
 func TestNoBodyOverHTTP2(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }), ruleFor("/x")))
 	for range 2 {

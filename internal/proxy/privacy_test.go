@@ -58,8 +58,8 @@ func rejectingRules(t *testing.T) []policy.Rule {
 	return rules
 }
 
-// This test triggers every rejection reason with a request that contains the marker SEKRIT, and
-// checks that the marker appears in no response or log.
+// This test triggers every rejection reason with a request that contains the marker SEKRIT. The
+// marker must not appear in any response or log entry.
 func TestRejectionsLeakNoClientData(t *testing.T) {
 	arrived, proceed := make(chan string, 2), make(chan struct{})
 	url := serve(t, func(w http.ResponseWriter, r *http.Request) {

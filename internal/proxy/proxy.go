@@ -44,8 +44,8 @@ type Options struct {
 	Instance  string // name of this instance, stored in claims and records
 }
 
-// A Proxy is a reverse proxy that makes requests safe to retry if they match one of its rules.
-// Create one with New, then call Listen and Serve once each.
+// A Proxy is a reverse proxy that makes requests safe to retry. It protects only requests that
+// match a rule. Create a Proxy with New, then call Listen and Serve once each.
 type Proxy struct {
 	options Options
 	table   atomic.Pointer[routeTable]
@@ -118,8 +118,8 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// dispatch answers status queries and CORS preflights itself, applies the matching rule to requests
-// that have a route, and forwards all other requests unchanged.
+// dispatch routes a request. It answers status queries and CORS preflights directly, applies the
+// route's rule if a route matches, and forwards all other requests unchanged.
 func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 	if rejection := router.Normalize(r); rejection != nil {
 		limitUnreadBody(w, r)
@@ -149,7 +149,7 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 		matched = form.undecided
 	}
 	route := table.route(matched)
-	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // guarded requests wait for a pause to end later, in Proxy.claim
+	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // for guarded requests, Proxy.claim handles pauses
 	if !guarded && !p.waitToEnter(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client disconnected
 	}

@@ -135,8 +135,8 @@ func serve(t *testing.T, handle http.HandlerFunc) string {
 	return s.URL
 }
 
-// metrics returns the nonzero series whose names start with one of the given prefixes, joined by
-// semicolons.
+// metrics returns a semicolon-separated list of the nonzero series whose names start with one of
+// the given prefixes.
 func (f *testProxy) metrics(names ...string) string {
 	w := httptest.NewRecorder()
 	f.options.Metrics.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
@@ -151,7 +151,7 @@ func (f *testProxy) metrics(names ...string) string {
 	return strings.Join(found, "; ")
 }
 
-// A faultyStore is a store whose Swap can be replaced.
+// A faultyStore is a store whose Swap method can be replaced.
 type faultyStore struct {
 	driver.Store
 	swap func(id driver.ID, next driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error)

@@ -22,8 +22,8 @@ type keySet struct{ find jwt.Keyfunc }
 type keySource interface {
 	// current returns the current keys, or an error if none are available.
 	current(ctx context.Context) (*keySet, error)
-	// refresh is called when a token needs a key that is missing from the stale set. It returns the
-	// latest keys, which may be that same set, or an error if they cannot be fetched.
+	// refresh is called when a token's key is missing from stale. It returns the latest keys, which
+	// may be unchanged, or an error if they cannot be fetched.
 	refresh(ctx context.Context, stale *keySet) (*keySet, error)
 }
 
@@ -71,9 +71,9 @@ func loadJWKS(file string) (*keySet, error) {
 	return keys, nil
 }
 
-// parseJWKS parses a JWK Set. It skips malformed keys, keys of unknown types (RFC 7517, section 5)
+// parseJWKS parses a JWK Set. It skips malformed keys, keys of unknown types (RFC 7517, section 5),
 // and keys that are not meant for signatures. It also skips symmetric keys, because anyone could
-// forge tokens with a published one.
+// use a published symmetric key to forge tokens.
 func parseJWKS(text []byte) (*keySet, error) {
 	var set jwkset.JWKSMarshal
 	if err := json.Unmarshal(text, &set); err != nil {

@@ -21,7 +21,7 @@ import (
 
 const (
 	fetchTimeout = 5 * time.Second
-	maxAge       = 5 * time.Minute // how long fetched keys are cached, and thus how long a key that the provider removed is still accepted
+	maxAge       = 5 * time.Minute // how long fetched keys are cached; a key removed by the provider is accepted for up to this long
 	fetchEvery   = 5 * time.Second // rate limit for fetches, so that forged tokens cannot make the proxy flood the identity provider
 	fetchBurst   = 3               // burst size of the rate limit; allows for a key rotation shortly after startup
 	maxJWKS      = 1 << 20         // maximum size of a JWK Set in bytes
@@ -45,8 +45,8 @@ type remoteKeys struct {
 	lastErr error // error of the last fetch
 }
 
-// newRemoteKeys returns a remoteKeys without fetching. Redirects are not followed, so keys come
-// only from the configured URL.
+// newRemoteKeys returns a remoteKeys with an empty cache. Fetches do not follow redirects, so keys
+// come only from the configured URL.
 func newRemoteKeys(jwksURL string, m *metrics.Metrics, log *zap.Logger) *remoteKeys {
 	return &remoteKeys{
 		url: jwksURL, age: maxAge, limit: rate.NewLimiter(rate.Every(fetchEvery), fetchBurst), log: log, metrics: m,
@@ -111,10 +111,10 @@ func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result)
 
 // start joins the fetch in progress or starts a new one. A new fetch does nothing if the rate limit
 // has been reached. The fetch outlives the request that triggered it, because other requests may be
-// waiting for it.
+// waiting for the result.
 //
-// A caller that has checked k.keys must keep holding k.mu while it calls this method. Otherwise it
-// could repeat a fetch that has just finished.
+// To avoid repeating a fetch that has just finished, callers must hold k.mu from the time they
+// check k.keys until start returns.
 func (k *remoteKeys) start() <-chan singleflight.Result {
 	return k.fetches.DoChan("", func() (any, error) {
 		if !k.limit.Allow() {
@@ -130,7 +130,7 @@ func (k *remoteKeys) start() <-chan singleflight.Result {
 		if k.lastErr = err; err == nil {
 			k.keys, k.fetched = keys, time.Now()
 		}
-		k.fetches.Forget("") // a caller that finds the keys just stored insufficient must start a new fetch, not join this one
+		k.fetches.Forget("") // if the new keys still lack a caller's key, that caller must start a new fetch rather than join this one
 		return nil, nil
 	})
 }

@@ -40,9 +40,9 @@ func readDigest(file string) (tokenDigest, error) {
 // authorize returns an error if r must be rejected.
 //
 // Cross-origin browser requests are always rejected. If no token is configured, the Host header is
-// checked to prevent DNS rebinding. Requests on the local socket need no token. They are limited to
-// draining, pausing and resuming, because the upstream may run as the same user as the proxy and
-// could then use that socket too.
+// checked to prevent DNS rebinding. Requests on the local socket need no token but can only drain,
+// pause, and resume. They are restricted because an upstream that runs as the same user as the
+// proxy can also use the socket.
 func (s *Server) authorize(r *http.Request) error {
 	_, local := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
 	switch {
@@ -92,7 +92,8 @@ func isCrossOrigin(r *http.Request) bool {
 	return err != nil || u.Host == "" || !strings.EqualFold(u.Host, r.Host)
 }
 
-// hasToken reports whether r carries the current token. Removing or emptying the file revokes the token.
+// hasToken reports whether r carries the current token. Removing or emptying the token file revokes
+// the token.
 func (s *Server) hasToken(r *http.Request) bool {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	got := sha256.Sum256([]byte(strings.TrimSpace(token)))

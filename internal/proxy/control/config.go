@@ -6,8 +6,8 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config configures the control listener, which lets operators inspect keys and status, drain,
-// reload and change the log level.
+// Config configures the control listener, which lets operators inspect keys and status, drain the
+// instance, reload the configuration, and change the log level.
 type Config struct {
 	// Listen is the address of the control listener. It must be a loopback address unless
 	// token_file is set. Empty disables the listener.

@@ -1,4 +1,4 @@
-// Package control serves the operator API described in docs/control-api.md, and the control page.
+// Package control serves the control page and the operator API described in docs/control-api.md.
 package control
 
 import (
@@ -52,7 +52,7 @@ type Route struct {
 // Options configures a Server. Version and Instance may be empty.
 type Options struct {
 	Config
-	Requests  net.Addr // main listener's address, from which the local socket's name is derived; nil disables that socket
+	Requests  net.Addr // address of the main listener, used to name the local socket; nil disables the socket
 	Program   Program
 	Store     driver.Store
 	StoreType string
@@ -65,7 +65,7 @@ type Options struct {
 
 const (
 	maxHeader = 64 << 10 // maximum request header size in bytes
-	maxBody   = 2 << 20  // maximum request body size in bytes; must fit a response that an operator supplies to resolve a key
+	maxBody   = 2 << 20  // maximum request body size in bytes; must be large enough for the response supplied when resolving a key
 
 	bodyTimeout = 30 * time.Second
 )
@@ -80,8 +80,9 @@ type Server struct {
 	started  time.Time
 }
 
-// Start serves on o.Listen, if set, and on a Unix socket for local commands, until Close is called.
-// It returns an error if listening fails or the token is unreadable or too short.
+// Start starts a server that runs until Close is called. The server listens on o.Listen, if set,
+// and on a Unix socket for local commands. Start returns an error if it cannot listen or if the
+// token is unreadable or too short.
 func Start(o Options) (*Server, error) {
 	s, err := newServer(o)
 	if err != nil {
@@ -174,9 +175,8 @@ func newServer(o Options) (*Server, error) {
 	return s, nil
 }
 
-// handle registers an endpoint that accepts only the given query parameters. The result of the
-// "call" function is written as JSON. If the function fails, its error is written as a problem
-// response.
+// handle registers an endpoint that accepts only the given query parameters. The endpoint invokes
+// call and writes its result as JSON or its error as a problem response.
 func (s *Server) handle(pattern string, call func(*http.Request) (any, error), parameters ...string) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		var result any

@@ -231,8 +231,7 @@ func TestLookup(t *testing.T) {
 	}
 }
 
-// The page's static files need no token, but the API does. The page loads and runs only its own
-// files.
+// The page's static files need no token, but the API does. The page loads no external resources.
 func TestPage(t *testing.T) {
 	c, err := start(t, withToken(t, testToken))
 	if err != nil {
@@ -267,8 +266,8 @@ func TestPage(t *testing.T) {
 	c.wantResponse(t, 401, "unauthorized", "GET /api/status", "")
 }
 
-// Unknown and invalid parameters are rejected. Otherwise a purge with a misspelled filter would
-// remove every key.
+// Unknown and invalid parameters are rejected. If they were ignored, a purge with a misspelled
+// filter would remove every key.
 func TestInvalidParametersAreRejected(t *testing.T) {
 	c, err := start(t, withToken(t, testToken))
 	if err != nil {

@@ -104,7 +104,7 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	return keyResult(s.keys(r).Remove(r.Context(), ref))
 }
 
-// keyResult converts k to a handler result, which is nil if the store returned no details.
+// keyResult converts k to a handler result. The result is nil if the store returned no details.
 func keyResult(k keyadmin.KeyDetails, err error) (any, error) {
 	if k.ID == "" {
 		return nil, err
@@ -145,8 +145,8 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	return f, q.Get("cursor"), limit, nil
 }
 
-// readBody decodes r's JSON body, rejecting unknown fields, duplicate fields and trailing data. If
-// the body is invalid, it returns the usage argument as the error.
+// readBody decodes r's JSON body, rejecting unknown fields, duplicate fields, and trailing data. If
+// the body is invalid, readBody returns usage as the error.
 func readBody(r *http.Request, into any, usage badRequest) error {
 	err := json.UnmarshalRead(r.Body, into, json.RejectUnknownMembers(true))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
@@ -158,8 +158,9 @@ func readBody(r *http.Request, into any, usage badRequest) error {
 	return nil
 }
 
-// checkQuery rejects unknown, repeated and empty query parameters, and DELETE requests with a body.
-// Otherwise a purge with a misspelled or misplaced filter would remove every key.
+// checkQuery rejects unknown, repeated, and empty query parameters. It also rejects DELETE requests
+// that have a body. These checks keep a purge with a misspelled or misplaced filter from removing
+// every key.
 func checkQuery(r *http.Request, known []string) error {
 	if r.Method == http.MethodDelete && r.ContentLength != 0 {
 		return badRequest("This endpoint does not accept a body. Pass the parameters in the query string.")

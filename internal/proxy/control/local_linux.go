@@ -15,9 +15,9 @@ import (
 // no file and disappear with their process.
 const localPrefix = "@idemproxy/"
 
-// localName derives the local socket's name from the main listener's address. The address makes the
-// name unique, because addresses and abstract socket names are both scoped to the network
-// namespace, which all containers of a pod share.
+// localName derives the local socket's name from the main listener's address. The name is unique
+// because addresses and abstract socket names have the same scope: the network namespace, which is
+// shared by all containers in a pod.
 func localName(listen string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {

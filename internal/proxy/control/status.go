@@ -34,7 +34,7 @@ type storeStatus struct {
 	Operations map[string]metrics.Timing `json:"operations"`
 }
 
-// routeStatus describes an active route and its counters since the process started.
+// routeStatus describes an active route. Its counters are totals since the process started.
 type routeStatus struct {
 	Name    string   `json:"name"`
 	Mode    string   `json:"mode"`
@@ -95,7 +95,8 @@ func (s *Server) logLevel(*http.Request) (any, error) {
 	return levelBody{&level}, nil
 }
 
-// setLogLevel sets the log level until the next restart, or the next reload that changes log.level.
+// setLogLevel sets the log level. The level stays in effect until the process restarts or a reload
+// changes log.level.
 func (s *Server) setLogLevel(r *http.Request) (any, error) {
 	var body levelBody
 	const usage = badRequest(`The body must be {"level": "LEVEL"}, where LEVEL is debug, info, warn or error.`)

@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Condition is a health condition. It explains why requests are currently failing or waiting, or
-// why the active configuration differs from the configuration file.
+// A Condition describes a health problem. It explains why requests are currently failing or
+// waiting, or why the active configuration differs from the configuration file.
 type Condition struct {
 	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded or config_refused
 	Since  time.Time `json:"since"`

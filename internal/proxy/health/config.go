@@ -28,7 +28,8 @@ const (
 	RequireStoreNever     StoreRequirement = "false"
 )
 
-// UnmarshalText implements encoding.TextUnmarshaler, which lets true and false be written without quotes.
+// UnmarshalText implements encoding.TextUnmarshaler so that true and false can be written without
+// quotes.
 func (r *StoreRequirement) UnmarshalText(text []byte) error {
 	*r = StoreRequirement(text)
 	return nil

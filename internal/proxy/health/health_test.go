@@ -22,7 +22,8 @@ import (
 	"idemproxy/internal/store/memstore"
 )
 
-// newMonitor returns a Monitor for an instance that always requires its store, and a function that stops it.
+// newMonitor returns a Monitor that always requires the store, along with a function that stops the
+// Monitor.
 func newMonitor(store driver.Store, log *zap.Logger) (*Monitor, context.CancelFunc) {
 	serving, stop := context.WithCancel(context.Background())
 	return NewMonitor(serving, Options{
@@ -51,7 +52,7 @@ func (failingStore) Swap(context.Context, driver.ID, driver.Version, driver.Entr
 	return driver.Entry{}, false, errors.New("dial tcp 192.0.2.1: SEKRIT")
 }
 
-// probe sends a request to the admin handler, and returns the status, body and latency.
+// probe sends a request to the admin handler and returns the status, body, and latency.
 func probe(t *testing.T, change func(*Monitor), replace func(driver.Store) driver.Store, method, path string) (int, string, time.Duration) {
 	t.Helper()
 	store := memstore.Open(memstore.DefaultConfig())

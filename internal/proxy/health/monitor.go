@@ -56,12 +56,12 @@ func (m *Monitor) Drain() {
 // Draining reports whether Drain has been called.
 func (m *Monitor) Draining() bool { return m.draining.Load() != nil }
 
-// UpstreamUnreachable reports that a request could not be sent to the upstream because of err.
+// UpstreamUnreachable records that a request could not be sent to the upstream because of err.
 func (m *Monitor) UpstreamUnreachable(err error) {
 	recordOutage(&m.unreachable, "the upstream is unreachable: "+cmp.Or(describeNetworkError(err), "see the proxy's log for details"))
 }
 
-// Overloaded reports that a request was rejected because of a resource limit.
+// Overloaded records that a request was rejected because of a resource limit.
 func (m *Monitor) Overloaded() {
 	recordOutage(&m.overload, "limits.max_concurrent or limits.max_buffered_bytes has been reached")
 }
@@ -95,8 +95,8 @@ type storeHealth struct {
 	started bool
 }
 
-// checkStore probes the store, unless a probe failed recently. If the store is unavailable, it
-// returns the error and the start of the outage. Concurrent callers share one probe.
+// checkStore probes the store unless a probe failed recently. If the store is unavailable,
+// checkStore returns the error and the time the outage began. Concurrent callers share one probe.
 func (m *Monitor) checkStore() (since time.Time, err error) {
 	h := m.storeHealth.Load()
 	if h == nil || h.err == nil || time.Since(h.probed) >= probeInterval {
@@ -107,7 +107,7 @@ func (m *Monitor) checkStore() (since time.Time, err error) {
 }
 
 func (m *Monitor) probeStore() *storeHealth {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // callers share this probe, so it uses none of their contexts
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // the probe is shared, so it must not depend on any caller's context
 	defer cancel()
 	h := &storeHealth{err: m.options.Probe(ctx), probed: time.Now()}
 	prev := m.storeHealth.Load()
@@ -134,9 +134,9 @@ func (m *Monitor) probeStore() *storeHealth {
 	return h
 }
 
-// WatchStore starts probing the store once per second in the background, until it is available.
-// Call it after a store operation fails, so that the start of the outage is recorded. It does not
-// block.
+// WatchStore probes the store once per second in the background until the store is available. Call
+// WatchStore after a store operation fails, so that the start of the outage is recorded. It does
+// not block.
 func (m *Monitor) WatchStore() {
 	if m.watching.Add(1) != 1 {
 		return
@@ -171,8 +171,8 @@ func recordOutage(in *atomic.Pointer[outage], detail string) {
 	in.Store(next)
 }
 
-// Conditions reports whether the instance is ready, and returns its current health conditions, most
-// severe first. It probes the store, so it may block for up to a second.
+// Conditions reports whether the instance is ready and returns the current health conditions, most
+// severe first. The call probes the store, so it may block for up to a second.
 func (m *Monitor) Conditions() (ready bool, all []Condition) {
 	ready = true
 	if since := m.draining.Load(); since != nil {
@@ -186,7 +186,8 @@ func (m *Monitor) Conditions() (ready bool, all []Condition) {
 	return ready, append(all, m.nonFatalConditions()...)
 }
 
-// drainingDetail mentions the restart because a drain cannot be undone.
+// drainingDetail describes the draining condition. It mentions restarting because a drain cannot be
+// undone.
 const drainingDetail = "the instance is draining; it keeps serving, but reports not ready until it is restarted"
 
 // nonFatalConditions returns the conditions that never affect readiness.

@@ -85,13 +85,13 @@ type Reservation struct {
 	bytes  int64
 }
 
-// Grow reserves n more bytes without blocking. It returns false if they are not available or other
-// reservations are queued.
+// Grow reserves n more bytes without blocking. It returns false if the bytes are not available or
+// if other reservations are queued.
 func (r *Reservation) Grow(n int64) bool { return r.growWithin(1, n) }
 
-// HoldForStream resizes the reservation to hold n bytes of a streamed response, and reports whether
+// HoldForStream resizes the reservation to hold n bytes of a streamed response and reports whether
 // it succeeded. It releases memory if the reservation is much larger than n. Because a stream may
-// last for hours, it can grow only while total usage stays within half of the limit.
+// last for hours, the reservation can grow only while total usage stays within half of the limit.
 func (r *Reservation) HoldForStream(n int64) bool {
 	switch {
 	case n > r.bytes:
@@ -102,7 +102,7 @@ func (r *Reservation) HoldForStream(n int64) bool {
 	return true
 }
 
-// growWithin reserves n more bytes if total usage then stays within 1/divisor of the limit.
+// growWithin reserves n more bytes if doing so keeps total usage within 1/divisor of the limit.
 func (r *Reservation) growWithin(divisor, n int64) bool {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
@@ -201,9 +201,9 @@ func (l *Limits) grant() {
 // BeginWaiting marks an admitted request as waiting for another request's response or for the
 // upstream. The caller must call the returned function when the wait is over.
 //
-// A waiting request does not count against MaxConcurrent. Instead, up to MaxConcurrent further
-// requests may wait, and their bodies may use half of the memory. If either limit is reached,
-// BeginWaiting returns nil.
+// Waiting requests do not count against MaxConcurrent but have separate limits: at most
+// MaxConcurrent requests may wait, and their bodies may use at most half of the memory. If either
+// limit is reached, BeginWaiting returns nil.
 func (r *Reservation) BeginWaiting() (end func()) {
 	l, bytes := r.limits, r.bytes
 	l.mu.Lock()
@@ -225,10 +225,12 @@ func (r *Reservation) BeginWaiting() (end func()) {
 	}
 }
 
-// ReserveLookahead reserves n bytes for a request body that must be read to select its route, and
-// reports whether the bytes were available. Such requests may turn out to be unguarded, so together
-// they get at most a quarter of the memory. Only a request that is the sole user of lookahead
-// memory may exceed that share. The cap leaves memory for streamed responses; see HoldForStream.
+// ReserveLookahead reserves n bytes for a request body that must be read before the request can be
+// routed. It reports whether the bytes were available.
+//
+// Such requests may turn out to be unguarded, so together they get at most a quarter of the memory.
+// A request may exceed that share only if no other request holds lookahead memory. The cap leaves
+// memory for streamed responses; see HoldForStream.
 func (l *Limits) ReserveLookahead(n int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

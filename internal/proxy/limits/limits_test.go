@@ -51,8 +51,8 @@ func TestConcurrencyLimit(t *testing.T) {
 	}
 }
 
-// startGrow calls growBlocking in a goroutine. The returned function reports its state: "waiting",
-// "granted" or "denied".
+// startGrow calls growBlocking in a goroutine. The returned function reports the state of that
+// call: "waiting", "granted", or "denied".
 func startGrow(ctx context.Context, r *Reservation, n int64) func() string {
 	done := make(chan error, 1)
 	go func() { done <- r.growBlocking(ctx, time.Now().Add(time.Minute), n) }()

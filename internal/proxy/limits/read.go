@@ -16,7 +16,7 @@ const (
 )
 
 // Read reads body to EOF, growing the reservation as needed. It returns ErrFull if memory is not
-// immediately available. length is the declared length in bytes, or -1 if unknown.
+// immediately available. The length argument is the declared length in bytes, or -1 if unknown.
 func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	return read(body, length, func(n int64) error {
 		if !r.Grow(n) {
@@ -29,8 +29,9 @@ func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 // ReadResponse reads up to limit bytes of a response body, waiting for memory if necessary. If ctx
 // is done or the deadline passes during that wait, it returns the bytes read so far and ErrFull.
 //
-// If the initial reservation is too small, ReadResponse reserves the full limit in one step.
-// Responses that each grew incrementally could deadlock waiting for each other's memory.
+// If the initial reservation is too small, ReadResponse reserves the full limit in one step. If
+// reservations grew incrementally, concurrent responses could deadlock, each waiting for memory
+// held by another.
 func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body io.Reader, length, limit int64) ([]byte, error) {
 	var used, reserved int64
 	expected := length
@@ -55,9 +56,9 @@ func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body
 	})
 }
 
-// read reads body into a buffer that roughly doubles whenever it is full, and calls the reserve
-// function before each allocation. Memory use is therefore proportional to the bytes received, not
-// to the length that the client declared.
+// read reads body into a buffer that roughly doubles in size each time it fills up. It calls
+// reserve before each allocation. Memory use is proportional to the bytes received, not to the
+// length that the client declared.
 func read(body io.Reader, length int64, reserve func(n int64) error) ([]byte, error) {
 	var b []byte
 	for {

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// MinProgress returns the number of bytes that a client must transfer within the given timeout in
-// order to restart that timeout. The required rate is 32 KiB per minute, so a client that averages
-// 1 KiB/s never times out.
+// MinProgress returns the number of bytes that a client must transfer within timeout to reset the
+// deadline. The required rate is 32 KiB per minute, so a client that averages 1 KiB/s never times
+// out.
 func MinProgress(timeout time.Duration) int { return max(1, int(timeout.Minutes()*(32<<10))) }
 
 // A minRateListener wraps each accepted TCP connection in a minRateConn.
@@ -75,9 +75,9 @@ type connAddr struct {
 	conn *net.TCPConn
 }
 
-// ResetOnAbort calls the serve function. If that function panics or the process is killed, an
-// HTTP/1.0 client's connection is reset. Such a client would mistake an orderly close for the end
-// of the response.
+// ResetOnAbort calls serve. If the client uses HTTP/1.0 and serve panics or the process is killed,
+// the connection is reset. An HTTP/1.0 client would mistake an orderly close for the end of the
+// response.
 func ResetOnAbort(r *http.Request, serve func()) {
 	addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr)
 	if !ok || r.ProtoAtLeast(1, 1) {
@@ -99,9 +99,9 @@ func ResetOnAbort(r *http.Request, serve func()) {
 	_ = addr.conn.SetLinger(-1)
 }
 
-// breakTLS sends an invalid TLS record to signal an aborted response. nginx with OpenSSL 3 treats
-// even a reset without close_notify as the normal end of a response, but it does report a record
-// that fails to decrypt.
+// breakTLS sends an invalid TLS record to signal an aborted response. With OpenSSL 3, nginx treats
+// even a reset without close_notify as the normal end of a response, but it reports an error if a
+// record cannot be decrypted.
 func breakTLS(conn *net.TCPConn) {
 	record := [5 + 32]byte{23, 3, 3, 0, 32} // application data (RFC 8446, section 5.2)
 	_ = conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))

@@ -1,5 +1,5 @@
-// Package listener runs the proxy's HTTP servers. It handles TLS, connection limits and slow clients, and
-// makes sure that clients can detect an aborted response.
+// Package listener runs the proxy's HTTP servers. It handles TLS, connection limits, and slow
+// clients. It also ensures that clients can detect an aborted response.
 package listener
 
 import (
@@ -20,7 +20,8 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
-// maxHeaderBytes limits the size of request headers. net/http responds to larger ones with 431.
+// maxHeaderBytes limits the size of request headers. net/http responds with status 431 if the limit
+// is exceeded.
 const maxHeaderBytes = 64 << 10
 
 // Options configures a Server. The timeouts and limits correspond to the settings in the
@@ -68,9 +69,9 @@ func New(o Options) (*Server, error) {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          errorLog,
 
-		// The stream window is small so that one upload that the upstream does not read cannot
-		// stall the other streams on the connection. The connection window is the largest that
-		// net/http accepts.
+		// The stream window is small so that a stalled upload cannot block the other streams on the
+		// connection. An upload stalls if the upstream stops reading it. The connection window is
+		// the largest that net/http accepts.
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1},
 
 		DisableGeneralOptionsHandler: true, // forward OPTIONS * to the upstream
@@ -87,7 +88,7 @@ func New(o Options) (*Server, error) {
 	return &Server{Main: main, admin: admin, options: o, tls: config}, nil
 }
 
-// ErrLoop reports that the upstream's address is the proxy's own.
+// ErrLoop is returned when the upstream address points to the proxy itself.
 var ErrLoop = errors.New("upstream.url points to this proxy's own server.listen; set it to the address of the upstream")
 
 // Listen binds the main and admin addresses. It returns ErrLoop if the upstream's address points to
@@ -143,8 +144,8 @@ func (s *Server) Serve() <-chan error {
 	return failed
 }
 
-// Close closes both listeners and all connections. It sends no TLS close_notify, which would make a
-// truncated HTTP/1.0 response look complete.
+// Close closes both listeners and all connections. It does not send a TLS close_notify alert,
+// because the alert would make a truncated HTTP/1.0 response look complete.
 func (s *Server) Close() {
 	s.closed.Store(true)
 	s.Main.Close()

@@ -31,8 +31,8 @@ func LogAndCount(log *zap.Logger, count func()) Reporter {
 	}
 }
 
-// A Value holds data that is loaded from files. It is reloaded when it is accessed after the files
-// have changed. It is safe for concurrent use.
+// A Value holds data loaded from files. If the files change, the data is reloaded on a later
+// access. A Value is safe for concurrent use.
 type Value[T any] struct {
 	files  []string
 	load   func() (T, error)
@@ -40,7 +40,7 @@ type Value[T any] struct {
 
 	mu       sync.Mutex
 	value    T
-	err      error // error of the latest load
+	err      error // error from the most recent load
 	stamps   []time.Time
 	checked  time.Time
 	reported time.Time

@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// A file that failed to load because it was partially written is read again even if its
-// modification time is unchanged. Some file systems store that time with a resolution of only one
-// second.
+// If a partially written file fails to load, it is read again even if its modification time is
+// unchanged. Some file systems store modification times with a resolution of only one second.
 func TestHalfWrittenFiles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	write := func(text string, at int64) {

@@ -38,10 +38,10 @@ type Pause struct {
 // Current returns the active pause, or nil.
 func (g *Gate) Current() *Pause { return g.current.Load() }
 
-// Pause closes the gate and waits for the requests in flight to finish. If they take more than half
-// of the limit, or ctx is done first, Pause reopens the gate and fails. The pause lasts until the
-// returned function or Resume is called, or until the limit has elapsed. The "by" argument
-// identifies the requester in the log.
+// Pause closes the gate and waits for the requests in flight to finish. If the wait takes more than
+// half of limit, or if ctx is done first, Pause reopens the gate and returns an error. The pause
+// lasts until the returned function or Resume is called, or until limit has elapsed. The "by"
+// argument identifies the requester in the log.
 func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
@@ -95,8 +95,9 @@ type Ticket struct {
 // Ticket returns a Ticket for a request that has not been admitted yet.
 func (g *Gate) Ticket() Ticket { return Ticket{gate: g} }
 
-// Enter admits the request and returns nil. During a pause, it returns that pause instead, without
-// blocking. A new pause waits until all admitted requests have called Leave. Enter is idempotent.
+// Enter admits the request and returns nil. During a pause, it does not admit the request and
+// immediately returns the active pause. A new pause waits until all admitted requests have called
+// Leave. Enter is idempotent.
 func (t *Ticket) Enter() *Pause {
 	if t.entered {
 		return nil

@@ -22,7 +22,7 @@ type template struct {
 	page    string // HTML page text: one sentence for the heading, followed by advice
 }
 
-// Page texts shared by several reasons.
+// HTML page messages that are shared by several rejection reasons.
 const (
 	pageRetry   = "We couldn't process your request. Please go back, reload the page and try again."
 	pageLogin   = "We couldn't verify your identity. Please log in and try again."
@@ -77,7 +77,7 @@ type simpleError struct {
 	Code  string `json:"code"`
 }
 
-// A Writer writes error responses in the format that one rule configures. It is safe for concurrent
+// A Writer writes error responses in the format configured for a rule. It is safe for concurrent
 // use.
 type Writer struct {
 	byReason map[policy.Reason]template
@@ -86,8 +86,8 @@ type Writer struct {
 	link     string // value of the Link header; "" for none
 }
 
-// NewWriter returns a Writer for rule. A nil rule selects the defaults, for requests that match no
-// route.
+// NewWriter returns a Writer for rule. If rule is nil, the Writer uses the defaults, which apply to
+// requests that match no route.
 func NewWriter(rule *policy.Rule) *Writer {
 	pw := &Writer{byReason: defaultTemplates()}
 	if rule == nil {
@@ -105,7 +105,8 @@ func NewWriter(rule *policy.Rule) *Writer {
 	return pw
 }
 
-// Write sends a rejection as a gRPC status, an HTML page or JSON. It echoes nothing that the client sent.
+// Write sends a rejection as a gRPC status, an HTML page, or JSON. The response never includes data
+// sent by the client.
 func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
 	tmpl := pw.byReason[rejection.Reason]
 	h := w.Header()
@@ -157,9 +158,9 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 
 // isNavigation reports whether a browser will display the response as a page.
 //
-// Browsers send no Sec-Fetch-Mode to plain-HTTP origins, so the Accept header is the fallback. It
-// must include XHTML, because some libraries, such as Java's HttpURLConnection, also list HTML
-// first.
+// Browsers do not send Sec-Fetch-Mode to plain-HTTP origins, so isNavigation falls back to the
+// Accept header. That header must also list XHTML, because some libraries, such as Java's
+// HttpURLConnection, list HTML first just as browsers do.
 func isNavigation(r *http.Request) bool {
 	if mode := r.Header.Get("Sec-Fetch-Mode"); mode != "" {
 		return mode == "navigate"

@@ -25,7 +25,8 @@ import (
 // Complete, Fail or Abandon. Fail may also be called after Abandon. Calls are never concurrent, and
 // none is made after Body.Close has returned.
 type Execution interface {
-	// Head returns a record with the response's status and headers, and its trailers once they have arrived.
+	// Head returns a record with the response's status and headers. The record also includes the
+	// trailers if they have arrived.
 	Head() *dedup.Record
 	// Complete runs the "before" functions and, if they succeed, stores the record.
 	Complete(record *dedup.Record, before ...func(context.Context) error)
@@ -50,10 +51,9 @@ type Options struct {
 	Log        *zap.Logger
 }
 
-// Record returns a Body that delivers res and records it at the same time. The client sees the end
-// of the body only after the claim has ended. The request argument is the context of the client's
-// request, and prefix holds the bytes that were already read from res.Body. The caller must close
-// the Body.
+// Record returns a Body that delivers res while recording it. The client sees the end of the body
+// only after the claim has ended. The request argument is the context of the client's request, and
+// prefix holds the bytes that were already read from res.Body. The caller must close the Body.
 func Record(request context.Context, res *http.Response, prefix []byte, o Options) *Body {
 	client, leave := context.WithCancel(request)
 	spooled := newSpool(res.ContentLength, func(n int) ([]byte, error) {
@@ -116,8 +116,8 @@ func (b *Body) Read(p []byte) (n int, err error) {
 	return n, b.spoolErr
 }
 
-// Close ends the delivery and waits for the recorder to finish reading the response without the
-// client. Close is idempotent.
+// Close stops delivery to the client and waits for the recorder to finish reading the response.
+// Close is idempotent.
 func (b *Body) Close() error {
 	if b.closed {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// retryWindow is how long a failed write is retried once it is blocking the response.
+// retryWindow is how long a failed write is retried after it starts blocking the response.
 const retryWindow = 500 * time.Millisecond
 
 // A partWriter stores the parts of a response in order, with one write in flight at a time.
@@ -41,7 +41,7 @@ func (w *partWriter) write(part []byte) error {
 	return nil
 }
 
-// add includes the given part in w.Parts, and returns the function that stores it.
+// add appends part to w.Parts and returns a function that stores the part.
 func (w *partWriter) add(part []byte) func(context.Context) error {
 	w.Add(part)
 	claim, n := w.claim, w.Count
@@ -75,10 +75,10 @@ func (w *partWriter) finish(part []byte) (remaining []func(context.Context) erro
 	return remaining
 }
 
-// close unpins the parts in the background, and removes them unless the keep argument is true.
+// close unpins the parts in the background. It also removes them unless keep is true.
 func (w *partWriter) close(keep bool) {
 	w.background.Go(func(ctx context.Context) {
-		_ = w.last.wait() // a write in flight could otherwise land after the removal
+		_ = w.last.wait() // wait so that a write in flight cannot complete after the parts are removed
 		w.claim.UnpinParts(ctx)
 		if !keep {
 			w.claim.RemoveParts(ctx, w.Count)
@@ -94,8 +94,8 @@ type partWrite struct {
 	err      error
 }
 
-// run retries the write until it succeeds. Once partWrite.wait has been called, it gives up after
-// retryWindow, or as soon as the store is full.
+// run retries the write until it succeeds. Once partWrite.wait has been called, run gives up after
+// retryWindow or as soon as the store is full.
 func (w *partWrite) run(ctx context.Context) {
 	defer close(w.done)
 	w.err = w.put(ctx)

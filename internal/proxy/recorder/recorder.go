@@ -21,14 +21,15 @@ const (
 )
 
 const (
-	// MaxInlineBody is the largest body that is stored inside its record. Larger ones are stored in parts.
+	// MaxInlineBody is the maximum size of a body that is stored in the record itself. Larger
+	// bodies are stored in parts.
 	MaxInlineBody = 1 << 20
-	// flushInterval is how often an incomplete part is stored, so that duplicates that follow the
-	// live stream can read it.
+	// flushInterval is how often an incomplete part is stored. Flushing makes the part available to
+	// duplicate requests that are following the live stream.
 	flushInterval = 250 * time.Millisecond
-	// clientGrace is the total time that the recorder waits for a slow client before continuing
-	// without it. The client then has to catch up from the store, so the grace period avoids store
-	// reads for a brief lag.
+	// clientGrace is the total time that the recorder waits for a slow client before reading ahead.
+	// A client that is left behind must catch up from the store. The grace period avoids those
+	// store reads when the lag is brief.
 	clientGrace = time.Second
 )
 
@@ -40,7 +41,7 @@ var errRecorderPanic = errors.New("internal error while recording the response")
 type recorderState int
 
 const (
-	// stateBuffering keeps the whole body in memory, because it still fits into the record.
+	// stateBuffering keeps the whole body in memory because the body still fits in the record.
 	stateBuffering recorderState = iota
 	// stateSpilling stores the body in parts and keeps only the newest ones in memory.
 	stateSpilling
@@ -113,8 +114,8 @@ func (r *recorder) run() error {
 	}
 }
 
-// limit shortens buf so that a read stops at the end of the open part. That lets an old part be
-// evicted before a new one begins.
+// limit shortens buf so that a read stops at the end of the open part. Stopping there allows an old
+// part to be evicted before a new one begins.
 func (r *recorder) limit(buf []byte) []byte {
 	return buf[:min(len(buf), dedup.PartSize-len(r.spool.open()))]
 }
@@ -185,8 +186,8 @@ func (r *recorder) storeSealed() {
 	}
 }
 
-// flush stores the open part before it is full, so that duplicates that follow the live stream see
-// its events.
+// flush stores the open part before it is full, so that duplicate requests following the live
+// stream can read the latest events.
 func (r *recorder) flush() {
 	r.flushDue = nil
 	switch {
@@ -213,14 +214,14 @@ func (r *recorder) advance() {
 		r.drain(false)
 		r.state = stateRelaying
 	case stateRelaying:
-		return // don't restart the timeout, or an endless stream would keep running after its client disconnects
+		return // restarting the timeout would keep an endless stream running after the client disconnects
 	}
 	r.timeout.Reset(r.Timeout)
 }
 
-// awaitClient waits until the client has read the oldest part from memory, or until clientGrace is
-// used up. If there is not enough memory for the client to catch up from the store, it keeps
-// waiting for as long as server.send_timeout allows.
+// awaitClient waits until the client has read the oldest part from memory or until clientGrace is
+// used up. If there is not enough memory for the client to catch up from the store, awaitClient
+// keeps waiting for as long as server.send_timeout allows.
 func (r *recorder) awaitClient() {
 	for wait := clientGrace - r.waited; !r.ranAhead; wait = clientGrace {
 		began := time.Now()
@@ -233,9 +234,9 @@ func (r *recorder) awaitClient() {
 	}
 }
 
-// timedOut is called when response_timeout expires. If the client is gone, it cancels the upstream
-// request, and the pending read fails. If the client is still connected, the response may continue,
-// but the idle recording is abandoned to free its memory.
+// timedOut is called when response_timeout expires. If the client is gone, timedOut cancels the
+// upstream request, which makes the pending read fail. If the client is still connected, the
+// response may continue, but the idle recording is abandoned to free its memory.
 func (r *recorder) timedOut() {
 	switch {
 	case r.client.Err() != nil:
