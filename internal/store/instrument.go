@@ -17,9 +17,9 @@ type instrumented struct {
 	metrics *metrics.Metrics
 }
 
-// Instrument wraps s so that each call's latency and result are reported to m. An error counts as a
-// failure even if it is an exceeded deadline. The exceptions are driver.ErrClosed and
-// context.Canceled, which do not reflect the store's health.
+// Instrument wraps s so that each call's latency and result are reported to m. All errors,
+// including timeouts, count as failures, except for driver.ErrClosed and context.Canceled, which do
+// not reflect the store's health.
 func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
 	if e, ok := s.(encoded); ok {
 		if pg, ok := e.Store.(*pgstore.Store); ok {

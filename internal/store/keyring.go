@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A keyRing encrypts with its first key and decrypts with all of them.
+// A keyRing is a list of keys. The first key encrypts, and any key can decrypt.
 type keyRing []ringKey
 
 type ringKey struct {
@@ -91,8 +91,8 @@ func additionalData(id driver.ID, keyID string) []byte {
 
 // EncryptionConfig configures the encryption of claims and records with AES-256-GCM.
 type EncryptionConfig struct {
-	// Keys are the encryption keys. The first key encrypts, and all keys decrypt. If the list is
-	// empty, nothing is encrypted.
+	// Keys lists the encryption keys. The first key encrypts, and any key can decrypt. If the list
+	// is empty, nothing is encrypted.
 	Keys []EncryptionKey `yaml:"keys"`
 	// AcceptPlain allows reading unencrypted entries that were written before encryption was
 	// enabled. While it is set, anyone with write access to the store can forge responses, so
@@ -102,8 +102,8 @@ type EncryptionConfig struct {
 
 // EncryptionKey is a 256-bit key, given inline or in a file.
 type EncryptionKey struct {
-	// ID is a name for the key, and is stored in every entry that the key encrypts. Never change an
-	// ID or reuse it for another key.
+	// ID is the key's name. It is stored in every entry encrypted with the key. Never change an ID
+	// or reuse it for another key.
 	ID string `yaml:"id"`
 	// Key is the 32-byte key, encoded as base64 or hex.
 	Key setting.Secret `yaml:"key"`
@@ -163,8 +163,8 @@ func newKeyRing(cfg EncryptionConfig) (keyRing, error) {
 	return ring, nil
 }
 
-// parseKey decodes a 32-byte key from hex or from any variant of base64. Its error never includes
-// the input.
+// parseKey decodes a 32-byte key from hex or from any variant of base64. The returned error never
+// includes the input.
 func parseKey(text []byte) ([]byte, error) {
 	s := string(bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))))
 	if b, err := hex.DecodeString(s); err == nil && len(b) == keyLength {

@@ -1,7 +1,7 @@
-// Package store opens the configured store and adds compression, encryption and metrics to it.
+// Package store opens the configured store and wraps it with compression, encryption, and metrics.
 //
-// Each store implementation is in its own subpackage, together with its settings. Package driver
-// defines the interface that they implement, and package storetest is the conformance suite.
+// Each store implementation has its own subpackage, which also defines its settings. Package driver
+// defines the interface that all stores implement, and package storetest is the conformance suite.
 package store
 
 import (
@@ -27,15 +27,15 @@ type Config struct {
 	// KeyPrefix is prepended to every key. Services that share a Redis or PostgreSQL server need
 	// different prefixes, and all instances in front of one service need the same prefix.
 	KeyPrefix string `yaml:"key_prefix"`
-	// Timeout limits one store operation, including waiting for a connection, dialing and retries.
-	// An operation may overrun it slightly.
+	// Timeout limits the duration of each store operation, including time spent waiting for a
+	// connection, dialing, and retrying. An operation may slightly exceed the timeout.
 	Timeout time.Duration `yaml:"timeout"`
 	// CompressAbove is the size above which claims and records are compressed. 0 disables
 	// compression.
 	CompressAbove setting.Size `yaml:"compress_above"`
 	// Memory configures the in-memory store, which rejects new claims when it is full.
 	Memory memstore.Config `yaml:"memory"`
-	// File configures the single-instance store on the local disk.
+	// File configures the file store, which keeps a single instance's data on the local disk.
 	File filestore.Config `yaml:"file"`
 	// Redis configures the Redis store. Set url or url_file for a single server, addresses for a
 	// Cluster, or addresses and master_name for Sentinel. The default is redis://127.0.0.1:6379/0.

@@ -34,8 +34,8 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// Each validation error has the right path and reveals no secret. The store-specific sections are
-// tested in their own packages.
+// Each validation error has the correct path and does not reveal secrets. The store-specific
+// sections are tested in their own packages.
 func TestValidate(t *testing.T) {
 	const secret = "s3cret"
 	for name, tc := range map[string]struct {

@@ -26,7 +26,7 @@ type execution struct {
 // executed reports whether the upstream executed the request.
 func (e *execution) executed() bool { return e.stage != stageBefore && e.stage != stageBusy }
 
-// respondedAt returns the earliest time at which the proxy can have received the response.
+// respondedAt returns the earliest time at which the proxy could have received the response.
 func (e *execution) respondedAt() int64 { return e.at + int64(e.delay) }
 
 func readLog(name string) (all []execution, err error) {
@@ -55,12 +55,12 @@ type result struct {
 	chains                         int            // redirect chains that were replayed to their end
 	repeated                       int            // fingerprint keys that executed more than once
 	injected                       map[string]int // injected faults, by name
-	stages                         map[string]int // the upstream's own failures, by stage
+	stages                         map[string]int // failures that originated in the upstream, by stage
 	found                          [anomalyCount]int
 	saved                          int // number of histories saved
 }
 
-// check verifies the history of every key, and saves a sample of the histories that fail the run.
+// check verifies the history of every key and saves a sample of the failing histories.
 func (r *run) check(c *clients, events []event) (*result, error) {
 	log, err := readLog(r.executionLog())
 	if err != nil {

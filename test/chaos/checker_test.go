@@ -23,8 +23,8 @@ func TestMutantsApplyToSource(t *testing.T) {
 	}
 }
 
-// If a table in the documentation has no row for a store, this test fails immediately. Otherwise
-// the problem would appear only at the end of an hour-long `make soak`.
+// This test fails if a table in the documentation has no row for a store. It catches the problem
+// immediately, rather than at the end of an hour-long `make soak`.
 func TestDocsHaveRowsForEachStore(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {

@@ -21,11 +21,11 @@ import (
 
 // An attempt is one client request and its result. Times are in Unix nanoseconds.
 type attempt struct {
-	key        int // identifies a pair of scope and Idempotency-Key
+	key        int // identifies an Idempotency-Key within a scope
 	hop        int // position in the redirect chain; 0 for the original request
 	number     int
 	instance   int
-	otherBody  bool // the body differs from that of the key's first request
+	otherBody  bool // the body differs from the first body sent with this key
 	slow       bool // the upstream responds only after the client has disconnected
 	begin, end int64
 	unsent     bool   // the connection was refused
@@ -45,7 +45,7 @@ func (a attempt) rejected() bool {
 	return a.code == "outcome_unknown" || a.code == "response_not_stored"
 }
 
-// delivered reports whether the client got the response of an execution.
+// delivered reports whether the client received a response produced by an execution.
 func (a attempt) delivered() bool { return a.status == http.StatusCreated || a.redirected() }
 
 // unknown reports whether the response means that the request was forwarded and its outcome is
@@ -112,7 +112,7 @@ func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 }
 
 // retry sends the operation for a key as an SDK would: it follows redirects and gives up after a
-// few tries. Occasionally it retries even after getting a response, and some of those retries reuse
+// few tries. Occasionally it retries even after receiving a response. Some of those retries reuse
 // the key for a different request.
 func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
@@ -147,7 +147,7 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	}
 }
 
-// send makes an attempt, and records and returns its result.
+// send makes an attempt, records the result, and returns it.
 func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

@@ -12,13 +12,14 @@ const (
 	// ended. It must exceed the response timeout, the lease, and the interval between attempts to
 	// roll back a claim.
 	convergeTimeout = time.Minute
-	// convergeAttempts is the number of attempts allowed after convergeTimeout has elapsed. They
-	// are needed because a key's first execution may have only just started.
+	// convergeAttempts is the number of attempts allowed after convergeTimeout has elapsed. The
+	// extra attempts are needed because a key's first execution may have just started.
 	convergeAttempts = 20
 	convergeClients  = 64
 )
 
-// convergeAll retries every key, hop by hop, until it reaches a final state or times out.
+// convergeAll retries every key, hop by hop, until the key reaches a final state or convergeTimeout
+// elapses.
 func (c *clients) convergeAll(ctx context.Context, events []event) {
 	deadline := time.Now().Add(convergeTimeout)
 	var all errgroup.Group
@@ -37,8 +38,8 @@ func (c *clients) convergeAll(ctx context.Context, events []event) {
 }
 
 // converge retries one hop until the response is a replay or a permanent rejection, and returns the
-// last attempt. It has no access to the upstream's log, so the checker may still find an anomaly
-// later.
+// last attempt. Because converge cannot see the upstream's log, the checker may still find an
+// anomaly later.
 func (c *clients) converge(ctx context.Context, key, hop int, events []event, deadline time.Time) (a attempt) {
 	expires := c.operation(key).fingerprint
 	for overdue := 0; ctx.Err() == nil && overdue < convergeAttempts; {

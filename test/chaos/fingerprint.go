@@ -55,9 +55,9 @@ func (h *history) protectedUntil(e execution) int64 {
 	return until
 }
 
-// seenToDisconnect reports whether the proxy must have noticed that the attempt's client had
-// disconnected before the upstream responded to the execution e. A proxy that crashed before then
-// counts as having noticed.
+// seenToDisconnect reports whether the proxy must have noticed the client's disconnection in
+// attempt a before the upstream responded to execution e. If the proxy crashed before the response,
+// it is treated as having noticed.
 func (h *history) seenToDisconnect(a attempt, e execution) bool {
 	paused := slices.ContainsFunc(h.events, func(ev event) bool {
 		return strings.HasPrefix(ev.name, "instance paused") && ev.instance == a.instance && ev.from <= e.respondedAt() && a.end <= ev.to

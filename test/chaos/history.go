@@ -35,7 +35,7 @@ func (a anomaly) String() string {
 	return [...]string{"executed twice", "changed", "stuck", "rejected without cause", "forgotten", "contradictory"}[a]
 }
 
-// anomalies returns the sorted anomalies of all hops of a key.
+// anomalies returns the anomalies found in any of a key's hops, in sorted order.
 func (h *history) anomalies() (all []anomaly) {
 	for i, hop := range h.hops() {
 		// If an earlier hop is permanently rejected, clients can't reach this hop to learn its
@@ -51,7 +51,7 @@ func (h *history) anomalies() (all []anomaly) {
 	return slices.Compact(all)
 }
 
-// check reports which anomalies the history of a single hop has.
+// check reports which anomalies occur in the history of a single hop.
 func (h *history) check() [anomalyCount]bool {
 	if h.fingerprint {
 		return h.checkFingerprint()
@@ -99,8 +99,8 @@ func (h *history) mustBeRecorded() bool {
 }
 
 // forgotten reports whether the key is rejected even though its response should have been recorded.
-// An instance's exit doesn't excuse response_not_stored, because only a running instance can decide
-// not to store a response.
+// A response_not_stored rejection counts even if an instance exited, because only a running
+// instance can decide not to store a response.
 func (h *history) forgotten() bool {
 	if h.last().code == "response_not_stored" {
 		return !slices.ContainsFunc(h.attempts, h.mayHaveStalled)
@@ -109,8 +109,8 @@ func (h *history) forgotten() bool {
 }
 
 // mayHaveStalled reports whether an attempt's response was a stream that the client didn't receive
-// in full within responseTimeout. The proxy need not record such a stream. This includes streams
-// that appeared stalled only because the instance was paused.
+// in full within responseTimeout. The proxy need not record such a stream, even if the stream
+// appeared stalled only because the instance was paused.
 func (h *history) mayHaveStalled(a attempt) bool {
 	stream := slices.ContainsFunc(h.executions, func(e execution) bool { return e.attempt == a.number && e.stage == stageStream })
 	return stream && (a.status == 0 || time.Duration(a.end-a.begin) >= responseTimeout)

@@ -134,8 +134,8 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	})
 }
 
-// fourAtATime calls do for each element, up to four concurrently, because a run mostly waits. A
-// failure doesn't cancel the other calls.
+// fourAtATime calls do for each element. It makes up to four calls concurrently, because a run
+// spends most of its time waiting. A failure doesn't cancel the other calls.
 func fourAtATime[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var runs errgroup.Group

@@ -38,7 +38,7 @@ var transitions = map[step]map[state]state{
 	stepRecorded:     {taken: recorded},
 	stepFoundRecord:  {recorded: recorded},
 	stepNotProcessed: {free: free},
-	stepRejected:     {free: free, taken: taken}, // a key counts as free while a claim that is later released causes rejections
+	stepRejected:     {free: free, taken: taken}, // a claim that is later released can cause rejections while the key is modeled as free
 }
 
 func model() porcupine.Model {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A nemesis injects and repairs faults. It targets the instances, the store and the upstream
-// concurrently, with one fault at a time for each of the three.
+// A nemesis injects and repairs faults. It targets the instances, the store, and the upstream
+// concurrently. Each of the three has at most one fault at a time.
 type nemesis struct {
 	*run
 	mu     sync.Mutex
@@ -35,8 +35,8 @@ func (n *nemesis) inject(ctx context.Context) {
 	all.Wait()
 }
 
-// injectEach cycles through random permutations of faults, so that even a short run covers most
-// kinds.
+// injectEach injects the faults in random order, reshuffling after each pass, so that even a short
+// run covers most kinds of faults.
 func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand) {
 	for {
 		for _, i := range rng.Perm(len(faults)) {

@@ -35,7 +35,7 @@ type process struct {
 	exitExpected atomic.Bool
 }
 
-// start runs the command, and waits until it is ready.
+// start runs the command and waits until the process is ready.
 func (p *process) start() error {
 	if err := p.run(); err != nil {
 		return err
@@ -100,8 +100,8 @@ func (p *process) withLog(err error) error {
 	return fmt.Errorf("%s: %w; end of log:\n%s", p.name, err, text[max(0, len(text)-2000):])
 }
 
-// pids returns the PIDs of the process and its children, or nil if it has exited. PostgreSQL has a
-// child for each connection.
+// pids returns the PIDs of the process and its children, or nil if the process has exited.
+// PostgreSQL forks a child for each connection.
 func (p *process) pids() []int {
 	select {
 	case <-p.done:

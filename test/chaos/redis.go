@@ -26,7 +26,7 @@ func redis(settings, maxmemory string) setup {
 			wait(ctx, d)
 			return errors.Join(err, s.await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
 		}
-		return s.configureRedis(settings, "--maxmemory", maxmemory) // override the file, where a failover may have saved the limit that s.fill sets
+		return s.configureRedis(settings, "--maxmemory", maxmemory) // override the config file, because a failover may have saved s.fill's temporary limit there
 	}
 }
 
@@ -64,7 +64,7 @@ func clusterHealthy(nodes []*server) (err error) {
 	return err
 }
 
-// replicatedRedis sets up the first server as the master, and any other as its replica.
+// replicatedRedis sets up the first server as the master and any other server as a replica.
 func replicatedRedis(s, first *server) error {
 	settings := durable + "replica-announce-port " + port(s.shim.Addr()) + "\n" +
 		"repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 3\nrepl-backlog-size 16mb\n"
@@ -74,8 +74,8 @@ func replicatedRedis(s, first *server) error {
 	return redis(settings, "0")(s, first)
 }
 
-// sentinel sets up a Sentinel with a quorum of one, which fails over after the master is
-// unreachable for a second.
+// sentinel sets up a Sentinel with a quorum of one. The Sentinel starts a failover after the master
+// has been unreachable for one second.
 func sentinel(s, master *server) error {
 	return s.configureRedis("sentinel monitor chaos 127.0.0.1 "+port(master.shim.Addr())+" 1\n"+
 		"sentinel down-after-milliseconds chaos 1000\nsentinel failover-timeout chaos 3000\n", "--sentinel")

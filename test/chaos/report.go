@@ -35,8 +35,8 @@ func (v *result) write(commit string) error {
 	return nil
 }
 
-// setRow replaces a store's row in a Markdown table. It finds the table by the HTML comment that
-// precedes it.
+// setRow replaces a store's row in a Markdown table. The table is identified by the HTML comment
+// above it.
 func setRow(page, table, store string, cells []any) error {
 	text, err := os.ReadFile(page)
 	if err != nil {

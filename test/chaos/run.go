@@ -16,8 +16,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// options configures a run. The run continues until it has reached the minimum duration, number of
-// keys and number of faults.
+// options configures a run. The run continues until the minimum duration, key count, and fault
+// count have all been reached.
 type options struct {
 	storage
 	time         time.Duration
@@ -26,7 +26,8 @@ type options struct {
 	program      string
 }
 
-// clientCount is the number of concurrent clients. It is high because clients mostly wait.
+// clientCount is the number of concurrent clients. It is high because clients spend most of their
+// time waiting.
 const clientCount = 256
 
 // A run holds the processes and state for testing one store.
@@ -64,8 +65,9 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	// If the store can lose claims, clients send only simple requests. Otherwise, a request with a
-	// different body or for a later redirect hop could take over a lost key.
+	// If the store can lose claims, clients don't use redirects, fingerprint keys, or mismatched
+	// bodies. A request with a different body, or one for a later redirect hop, could take over a
+	// lost key.
 	c, n := newClients(r.instances, r.atMostOnce()), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
@@ -179,7 +181,7 @@ func (r *run) stop() {
 	_ = os.RemoveAll(r.dir)
 }
 
-// build builds idemproxy like `make build`, passing additional args to go build.
+// build compiles idemproxy as `make build` does, passing any additional args to go build.
 func build(ctx context.Context, program string, args ...string) error {
 	args = append([]string{"build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program}, args...)
 	cmd := exec.CommandContext(ctx, "go", append(args, "idemproxy/cmd/idemproxy")...)
@@ -190,7 +192,7 @@ func build(ctx context.Context, program string, args ...string) error {
 	return nil
 }
 
-// work has clients send new keys while the nemesis injects faults.
+// work runs the workload: clients send requests with new keys while the nemesis injects faults.
 func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup

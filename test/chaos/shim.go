@@ -11,7 +11,7 @@ import (
 
 // An impairment describes how a shim disrupts a fraction of its traffic.
 type impairment struct {
-	oneIn         int           // affects one in this many chunks of data; 0 disables it
+	oneIn         int           // affects one in every oneIn chunks of data; 0 disables the impairment
 	delay         time.Duration // delays requests and replies
 	late          time.Duration // delays requests, and delivers them even if the sender has disconnected
 	losesRequests bool          // drops a request and all later ones on its connection
@@ -56,6 +56,6 @@ func (s *shim) onReply([]byte) bool {
 }
 
 // isRoleChange reports whether the request is a Sentinel's command to switch between master and
-// replica. Such a command is never delayed, because a late one would make Redis discard its data,
-// and no guarantee covers that.
+// replica. The shim never delays these commands, because a late role change would make Redis
+// discard its data. The proxy's guarantees do not cover such a loss.
 func isRoleChange(request []byte) bool { return bytes.Contains(request, []byte("SLAVEOF")) }

@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// bucketName is the name of the file's only bucket, and includes the format version.
+// bucketName is the name of the file's only bucket. It includes the format version.
 //
 // Keys are 8-byte sequential entry numbers. Every change to an ID appends a new entry and deletes
 // the old one, so entries that are written together are adjacent, and the value for a number never

@@ -61,7 +61,7 @@ func (x *index) size() (n uint64) {
 	return n
 }
 
-// An expiredEntry is scheduled for deletion, unless it is replaced first.
+// An expiredEntry identifies an entry that will be deleted unless it is replaced first.
 type expiredEntry struct {
 	digest digest
 	number uint64

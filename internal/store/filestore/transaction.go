@@ -10,18 +10,18 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// reservedSpace is the number of bytes that must remain free after an existing entry grows. Twice
-// as many must remain free after a new ID is added.
+// reservedSpace is the number of bytes that must remain free after an existing entry grows. Adding
+// a new ID must leave twice as much space free.
 const reservedSpace = 256 << 10
 
-// A transaction is a write transaction and its pending index updates.
+// A transaction holds a bbolt write transaction and its pending index updates.
 type transaction struct {
 	*bbolt.Tx
 	file    *file
 	entries *bbolt.Bucket
 	now     int64
 	maxSize int64
-	grown   int64               // estimated space, in bytes, that this transaction's writes need so far
+	grown   int64               // estimated bytes needed for this transaction's writes so far
 	changed map[digest]location // index updates to apply after the commit
 	err     error               // accumulated write errors
 }
@@ -141,8 +141,8 @@ func (t *transaction) find(d digest) location {
 	return t.file.find(d)
 }
 
-// replace deletes the entry at the old location and writes value at the new one. A zero location
-// skips the corresponding step. Errors accumulate in t.err.
+// replace deletes the entry at old and writes value at next. It skips the deletion if old is zero,
+// and the write if next is zero. Errors accumulate in t.err.
 func (t *transaction) replace(d digest, old, next location, value []byte) {
 	var err error
 	n := t.entries.Sequence()

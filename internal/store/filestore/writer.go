@@ -13,7 +13,7 @@ import (
 
 const (
 	batchSize      = 512             // maximum swaps per transaction
-	expireBatch    = 32              // expired entries to delete per transaction; each swap in it allows one more
+	expireBatch    = 32              // expired entries to delete per transaction, plus one per swap in the transaction
 	expireInterval = 2 * time.Second // time between scans for expired entries
 	reopenInterval = 3 * time.Second // time between attempts to reopen a failed file
 )
@@ -101,8 +101,7 @@ func (s *Store) writeLoop() {
 	}
 }
 
-// gather builds a batch from the given swap and those that are already queued. It skips swaps that
-// their callers have abandoned.
+// gather builds a batch from first and any swaps that are already queued. It skips abandoned swaps.
 func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 	runtime.Gosched() // let the callers from the previous batch queue their next swaps
 	var batch []*pendingSwap

@@ -28,8 +28,8 @@ type Store struct {
 	stopped chan struct{}
 }
 
-// Open returns an empty Store, which deletes expired entries every c.CleanupInterval until it is
-// closed.
+// Open returns an empty Store. The Store deletes expired entries every c.CleanupInterval until it
+// is closed.
 func Open(c Config) *Store {
 	s := &Store{
 		usage:   usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrMemoryShare())},
@@ -139,7 +139,7 @@ func (s *Store) expireLoop(interval time.Duration) {
 	}
 }
 
-// shard returns the shard that holds id, and the digest of id.
+// shard returns the shard for id, along with the ID's digest.
 func (s *Store) shard(id driver.ID) (*shard, digest) {
 	d := digestOf([]byte(id))
 	return &s.shards[d[0]%shards], d

@@ -100,7 +100,7 @@ func TestMemoryUsage(t *testing.T) {
 }
 
 // Swap first checks an entry under a read lock and then writes it under a write lock. A renewal
-// must cope with the claim being released between those two steps.
+// must behave correctly if the claim is released between those two steps.
 func TestConcurrentRenewAndRelease(t *testing.T) {
 	s := open(t, memstore.DefaultConfig())
 	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: time.Minute, TTL: time.Minute}

@@ -35,7 +35,8 @@ func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	return it.Entry(id, s.now())
 }
 
-// peek evaluates a Swap without applying it. On a conflict, it returns the current entry.
+// peek reports what a Swap would do, without applying it. On a conflict, it returns the current
+// entry.
 func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -91,9 +92,9 @@ func (s *shard) remove(slot int32) {
 	s.updateEarliest()
 }
 
-// list appends the entries that match filter to page, examining no more items than the limit. The
-// "left" argument is the number of items that earlier pages have not examined, or -1 for the first
-// page. list returns the page, the number of items examined, and the number still left.
+// list examines up to limit items and appends the entries that match filter to page. The "left"
+// argument is the number of items not yet examined, or -1 for the first page. list returns the
+// page, the number of items examined, and the number remaining.
 //
 // It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
 // only moves the last item to a lower slot.
@@ -147,7 +148,7 @@ type usage struct {
 	entries, bytes int64
 }
 
-// add accounts for a new entry, or returns false if it would exceed a limit.
+// add adds a new entry to the totals, or returns false if the entry would exceed a limit.
 func (u *usage) add(size int64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -159,7 +160,7 @@ func (u *usage) add(size int64) bool {
 	return true
 }
 
-// grow accounts for a change in an entry's size, regardless of the limits.
+// grow records a change in an entry's size without enforcing the limits.
 func (u *usage) grow(by int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -8,8 +8,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// entryOverhead estimates the bytes that an entry uses besides its ID, token and data: the item,
-// its map and heap slots, their spare capacity, and allocator rounding.
+// entryOverhead is the estimated number of bytes that an entry uses in addition to its ID, token,
+// and data. It covers the item, its map and heap slots, their spare capacity, and allocator
+// rounding.
 const entryOverhead = 256
 
 // An item is the compact form of an entry. It contains only one pointer, because more pointers mean

@@ -15,15 +15,14 @@ type Config struct {
 	// with libpq parameters. If it lists several hosts, the writable one is used.
 	URL setting.Secret `yaml:"url"`
 	// URLFile is a file that contains the URL. The file is read when the store is opened. The user
-	// and password in it are also reread for every new connection.
+	// name and password are reread from the file for every new connection.
 	URLFile string `yaml:"url_file"`
 	// Username is the database user, if the URL does not include one.
 	Username string `yaml:"username"`
-	// Password is the user's password, if the URL does not include one. It needs no
-	// percent-encoding.
+	// Password is the user's password, if the URL does not include one. Do not percent-encode it.
 	Password setting.Secret `yaml:"password"`
-	// PasswordFile is a file that contains the password. It is reread for every new connection, so
-	// it can hold a token that a sidecar renews.
+	// PasswordFile is a file that contains the password. The file is reread for every new
+	// connection, so it can hold a token that a sidecar renews.
 	PasswordFile string `yaml:"password_file"`
 	// ConnectTimeout limits the time to establish a connection. If a store operation times out
 	// sooner, the connection attempt continues in the background. If the URL lists several hosts,
@@ -45,9 +44,9 @@ func DefaultConfig() Config {
 	return Config{ConnectTimeout: 5 * time.Second, Table: "idemproxy.idempotency_keys", AutoMigrate: true, PurgeInterval: time.Minute, MaxConns: 10}
 }
 
-// tableName matches a valid table name. The schema is required, because connections with different
-// search paths could otherwise resolve the name to different tables. The length limit keeps the
-// derived index name within PostgreSQL's 63-byte limit on identifiers.
+// tableName matches a valid table name. The schema is required because an unqualified name could
+// resolve to different tables on connections with different search paths. The length limit keeps
+// the derived index name within PostgreSQL's 63-byte limit on identifiers.
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,47}\.[a-z_][a-z0-9_]{0,47}$`)
 
 // Validate returns all validation errors, with paths relative to the section. The "used" argument

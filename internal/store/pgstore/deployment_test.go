@@ -41,8 +41,8 @@ func testPoisonedPool(t *testing.T, server *testenv.PostgresServer, url string) 
 	wantState(t, s, "id", driver.Claimed)
 }
 
-// testRotatedPassword checks that password_file is reread for each connection and needs no
-// escaping.
+// testRotatedPassword checks that password_file is reread for each connection and that the password
+// does not need to be escaped.
 func testRotatedPassword(t *testing.T, server *testenv.PostgresServer) {
 	const token = "rds.example:5432/?Action=connect&X=a%2Fb@c#d"
 	server.Exec("SET password_encryption = 'scram-sha-256'; CREATE ROLE token LOGIN SUPERUSER PASSWORD '" + token + "'")
@@ -95,9 +95,9 @@ func testWarnings(t *testing.T, server *testenv.PostgresServer) {
 	}), "not being deleted")
 }
 
-// testPurgeResumes checks that each purge resumes where the previous one stopped. Otherwise, it
-// would rescan the index entries of deleted rows, which a long-running transaction keeps from being
-// vacuumed.
+// testPurgeResumes checks that each purge resumes where the previous one stopped. A purge that
+// started over would rescan the index entries of deleted rows, because those entries cannot be
+// vacuumed while a long-running transaction is open.
 func testPurgeResumes(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.PurgeInterval = "onward.keys", time.Second })
 	wantState(t, s, "id", driver.Free)

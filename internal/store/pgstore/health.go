@@ -15,10 +15,10 @@ import (
 const (
 	purgeBatch   = 500
 	purgeTimeout = 10 * time.Second
-	// Every fullPurgeEvery-th purge starts from the oldest row, to pick up rows that were skipped
-	// because they were locked. The other purges resume where the previous one stopped. This avoids
-	// rescanning deleted rows, which stay in the index while any long-running transaction is open
-	// in the database.
+	// fullPurgeEvery is the number of purges from one full purge to the next. A full purge starts
+	// from the oldest row, to pick up locked rows that were skipped earlier. Other purges resume
+	// where the previous one stopped. Resuming avoids rescanning deleted rows, which stay in the
+	// index while any long-running transaction is open in the database.
 	fullPurgeEvery = 10
 )
 
@@ -58,7 +58,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)), nil
 }
 
-// checkServer returns warnings about server settings that can lose or duplicate claims.
+// checkServer returns warnings about server settings that can cause lost or duplicate claims.
 func (s *Store) checkServer(ctx context.Context) *[]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -77,8 +77,8 @@ func (s *Store) checkServer(ctx context.Context) *[]string {
 	return &warnings
 }
 
-// recordPurge records the result of a purge. It ignores an unreachable server and a missing table,
-// because regular requests already report those.
+// recordPurge records the result of a purge. It ignores errors caused by an unreachable server or a
+// missing table, because regular requests already report them.
 func (h *health) recordPurge(took time.Duration, err error) {
 	if isMissing(err) || isTransient(err) || errors.As(err, new(*pgconn.ConnectError)) {
 		err = nil

@@ -1,5 +1,5 @@
-// Package pgstore implements a store in a PostgreSQL table that all instances share. It supports
-// PostgreSQL 13 or later, directly or through PgBouncer in transaction mode.
+// Package pgstore implements a store backed by a PostgreSQL table that all instances share. It
+// supports PostgreSQL 13 or later, directly or through PgBouncer in transaction mode.
 package pgstore
 
 import (
@@ -26,15 +26,15 @@ type Store struct {
 	timeout     time.Duration
 	autoMigrate bool
 	migration   singleflight.Group
-	tableSeen   atomic.Bool     // once set, a dropped table is not recreated, which would hide the loss of its claims
+	tableSeen   atomic.Bool     // once set, a dropped table is not recreated, because recreating it would hide the loss of claims
 	ctx         context.Context // canceled by Close
 	cancel      context.CancelFunc
 	purging     sync.WaitGroup
 	health      health
 }
 
-// Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each call. It
-// succeeds even if the server is down, but fails if the URL or a file that c refers to is invalid.
+// Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each call.
+// Open succeeds even if the server is down, but fails if the URL or any file named in c is invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	pool, err := c.newPool()
 	if err != nil {
@@ -141,8 +141,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 	return e, nil
 }
 
-// idLength is the length of an operation's ID. List skips longer IDs, which belong to another store
-// whose key prefix starts with this store's prefix.
+// idLength is the length of an operation's ID. List skips longer IDs because they belong to another
+// store, whose key prefix begins with this store's prefix.
 const idLength = 43
 
 // List implements driver.Store. The cursor is the last ID of the previous page.

@@ -59,7 +59,7 @@ func wantState(t testing.TB, s *pgstore.Store, id driver.ID, want driver.State) 
 	}
 }
 
-// TestStore runs, in parallel, all the tests that can share one server.
+// TestStore runs the tests that can share one server. They run in parallel.
 func TestStore(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)

@@ -27,16 +27,16 @@ const (
 // Known URL parameters.
 var (
 	// driverParams are the URL parameters that pgx interprets. If a pgx error mentions one of them,
-	// parseURL names that parameter in its own error.
+	// the error from parseURL includes the parameter's name.
 	driverParams = strings.Fields(`sslmode sslnegotiation sslrootcert sslcertmode sslcert sslkey channel_binding connect_timeout
 		target_session_attrs min_protocol_version max_protocol_version require_auth pool_`)
 	// serverParams are the URL parameters that may be sent to the server. Other names are not
 	// allowed, because an unknown setting makes the server reject the connection.
 	serverParams = strings.Fields(`application_name client_encoding datestyle idle_in_transaction_session_timeout lock_timeout
 		options role statement_timeout timezone`)
-	// ignoredParams are meant for other clients, but appear in the URLs that hosting providers
-	// generate. search_path is ignored because connection poolers reject it, and because every
-	// statement uses a schema-qualified table name.
+	// ignoredParams are URL parameters that hosting providers add for other clients. search_path is
+	// ignored because connection poolers reject it and every statement uses a schema-qualified
+	// table name.
 	ignoredParams = strings.Fields(`binary_parameters connection_limit fallback_application_name gssencmode keepalives keepalives_count
 		keepalives_idle keepalives_interval load_balance_hosts pgbouncer pool_timeout prepare_threshold prepared_statements
 		schema search_path statement_cache_size supa tcp_user_timeout uselibpqcompat workaround`)
@@ -78,7 +78,8 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 
-// parse builds the pool configuration from the URL, the credential settings and their files.
+// parse builds the pool configuration from the URL and credentials, reading them from files if
+// necessary.
 func (c Config) parse() (*pgxpool.Config, error) {
 	address, password := c.URL, c.Password
 	var err error
@@ -135,9 +136,9 @@ func parseURL(address string) (*pgxpool.Config, error) {
 	return parsed, nil
 }
 
-// splitURL returns the user and password in a URL, and whether the URL looks valid. An "@" after
-// the start of the host makes the URL invalid. It usually indicates an unescaped password, part of
-// which would be parsed as the host and end up in logs.
+// splitURL returns the user and password in a URL and reports whether the URL looks valid. An "@"
+// after the start of the host makes the URL invalid. Such an "@" usually indicates an unescaped
+// password, part of which would be parsed as the host and end up in logs.
 func splitURL(address string) (user, password string, ok bool) {
 	scheme, rest, _ := strings.Cut(address, "://")
 	if at := strings.IndexAny(rest, "@/"); at >= 0 && rest[at] == '@' {

@@ -35,7 +35,7 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	defer cancel()
 	maybeApplied := false
 	for failures := 0; ; {
-		existed := s.tableSeen.Load() // load before the query, during which another call may create the table
+		existed := s.tableSeen.Load() // load first, because another call may create the table during the query
 		var rows []row
 		sent, err := s.query(ctx, sql, args, func(result pgx.Rows) (err error) {
 			rows, err = pgx.CollectRows(result, pgx.RowToStructByPos[row])
@@ -70,9 +70,9 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 // query runs a statement once and passes its rows to the scan callback. The "sent" result is true
 // if a connection was acquired, which means that the statement may have reached the server.
 func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx.Rows) error) (sent bool, err error) {
-	// Wait at most half of the timeout for a connection, to leave time for the statement. Otherwise
-	// an overloaded server would never recover: each statement would be canceled just after
-	// starting, which also closes its connection.
+	// Wait at most half of the timeout for a connection, to leave time for the statement. With a
+	// longer wait, an overloaded server would never recover: each statement would be canceled just
+	// after starting, and each cancellation would close a connection.
 	wait, cancel := context.WithTimeout(ctx, s.timeout/2)
 	conn, err := s.pool.Acquire(wait)
 	cancel()
@@ -112,7 +112,8 @@ func (s *Store) migrate(ctx context.Context) error {
 const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on the table. " +
 	"If another user owns the schema and table, run GRANT <owner> TO <this user>; docs/stores.md shows how to share one owner role among rotating users"
 
-// storeError maps a pgx error to the errors of package driver, and adds the remedy if one is known.
+// storeError converts a pgx error to one of the driver package's errors and adds a suggested fix if
+// one is known.
 func (s *Store) storeError(err error, maybeApplied bool) error {
 	switch state := sqlState(err); {
 	case maybeApplied:
@@ -138,7 +139,7 @@ func sqlState(err error) string {
 	return ""
 }
 
-// isMissing reports whether the table or one of its columns is missing.
+// isMissing reports whether err indicates that the table or one of its columns is missing.
 func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err) == "42703" }
 
 // isDisconnect reports whether err is a server error that closes the connection. Causes include a

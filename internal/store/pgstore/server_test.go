@@ -143,7 +143,7 @@ func testExpiryDuringLockWait(t *testing.T, server *testenv.PostgresServer) {
 	renewal.Wait()
 }
 
-// eventually polls until ok returns true, and fails the test after a minute.
+// eventually polls until ok returns true. It fails the test if that takes more than a minute.
 func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {

@@ -73,8 +73,8 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
   WHERE id = $1::text AND token = $3::text AND expires_at > clock_timestamp()
     AND (state = $2::smallint OR $2::smallint = 2 AND state = 1 AND lease_until <= clock_timestamp())` + durable
 
-	// sqlUpdate takes the parameters of whereExpected, then the new state, token, lease (ms), TTL
-	// (ms) and data. A NULL lease, TTL or data keeps the stored value.
+	// sqlUpdate takes the parameters of whereExpected, followed by the new state, token, lease
+	// (ms), TTL (ms), and data. If the lease, TTL, or data is NULL, the stored value is kept.
 	sqlUpdate = `WITH changed AS (
   UPDATE {table} SET state = $4::smallint, token = $5::text,
     lease_until = coalesce(clock_timestamp() + $6::bigint * interval '1 ms', lease_until),
@@ -90,8 +90,8 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
 	sqlList = `SELECT false, ` + columns + `, CASE WHEN octet_length(data) <= $3::integer THEN data END
 FROM {table} WHERE id > $1::text AND id < $2::text ORDER BY id LIMIT $4::integer`
 
-	// sqlPurge takes the row limit and the expiration time to start from. It skips locked rows, and
-	// returns the number of rows deleted and their latest expiration time.
+	// sqlPurge deletes expired rows, skipping locked ones. It takes a row limit and the expiration
+	// time to start from. It returns the number of rows deleted and their latest expiration time.
 	sqlPurge = `WITH gone AS (DELETE FROM {table} WHERE id = ANY (ARRAY(
   SELECT id FROM {table} WHERE expires_at <= now() AND expires_at >= $2::timestamptz
   ORDER BY expires_at LIMIT $1::integer FOR UPDATE SKIP LOCKED)) RETURNING expires_at)

@@ -22,7 +22,7 @@ const (
 	// maxBatch is the maximum number of commands in one pipeline.
 	maxBatch = 128
 	// largeArgument is the argument size in bytes at which a command counts as large. Large
-	// commands bypass batching so that they do not delay small ones, and may use up to half of the
+	// commands bypass batching so that they do not delay small ones. They may use up to half of the
 	// connections.
 	largeArgument = 16 << 10
 )
@@ -31,8 +31,8 @@ const (
 var errNotSent = errors.New("timed out before the command was sent to Redis")
 
 // A batcher pipelines concurrent commands into shared round trips. Under load, most of a command's
-// cost is system calls and waiting for a connection. A batcher talks to a single server, so it is
-// not used for a Cluster.
+// cost comes from system calls and from waiting for a connection. A batcher talks to a single
+// server, so it is not used with Redis Cluster.
 type batcher struct {
 	client  *redis.Client
 	timeout time.Duration
@@ -100,7 +100,7 @@ func (b *batcher) next(start time.Time, cmd redis.Cmder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.limit = maxInFlight
-	if cmd.Err() == nil && time.Since(start) > b.timeout/4 { // only slow successes raise the limit; timeouts do not
+	if cmd.Err() == nil && time.Since(start) > b.timeout/4 { // raise the limit after a slow success, but not after a timeout
 		b.limit = maxInFlightSlow
 	}
 	if len(b.waiting) == 0 {

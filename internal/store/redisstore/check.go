@@ -52,8 +52,8 @@ func (s *Store) Evicted() int64 {
 	return s.observed.evicted
 }
 
-// Check implements driver.Checker. It checks each master's eviction policy, persistence and role,
-// and that each master of a Cluster accepts claims.
+// Check implements driver.Checker. It checks each master's eviction policy, persistence, and role.
+// With Redis Cluster, it also verifies that each master accepts claims.
 func (s *Store) Check(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout)
 	defer cancel()

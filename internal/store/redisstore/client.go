@@ -28,7 +28,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 		return nil, nil, err
 	}
 	server.opened = opened
-	redis.SetLogger(&logging.VoidLogger{}) // go-redis would log errors to stderr as well as returning them
+	redis.SetLogger(&logging.VoidLogger{}) // by default, go-redis logs errors to stderr in addition to returning them
 	if c.MasterName != "" {
 		sentinels, err := c.sentinelDialer(server)
 		if err != nil {
@@ -110,8 +110,8 @@ func options(c Config, timeout time.Duration) (*redis.UniversalOptions, dialer, 
 	return opts, d, nil
 }
 
-// sentinelDialer derives the dialer for Sentinels from the one for Redis, applying the overrides in
-// c.Sentinel.
+// sentinelDialer returns the dialer for Sentinel servers. It copies the Redis dialer and applies
+// the overrides in c.Sentinel.
 func (c Config) sentinelDialer(redis dialer) (dialer, error) {
 	d := redis
 	d.sentinel, d.optionalAuth = true, true
@@ -134,8 +134,8 @@ func (c Config) sentinelDialer(redis dialer) (dialer, error) {
 	return d, err
 }
 
-// setEndpoint sets the addresses and database in opts. If they come from a URL, it also copies the
-// URL's credentials and TLS mode.
+// setEndpoint sets the addresses and database in opts. If c specifies them with a URL, setEndpoint
+// also copies the URL's credentials and TLS mode.
 func setEndpoint(opts *redis.UniversalOptions, c Config) error {
 	if len(c.Addresses) > 0 {
 		opts.Addrs, opts.MasterName, opts.DB = c.Addresses, c.MasterName, c.DB

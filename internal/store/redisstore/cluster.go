@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A connection is a client for a single server, a Sentinel group or a Cluster.
+// A connection is a client for a single server, a Sentinel deployment, or a Redis Cluster.
 type connection struct {
 	redis.UniversalClient
 	sender processor // the client itself, or a batcher in front of it

@@ -18,7 +18,7 @@ import (
 // slots is the number of hash slots in a Cluster.
 const slots = 16384
 
-// startNode starts a Cluster node, and returns it with its cluster bus port.
+// startNode starts a Cluster node and returns the node and its cluster bus port.
 func startNode(t *testing.T, args ...string) (node *testenv.RedisServer, bus string) {
 	t.Helper()
 	bus = strconv.Itoa(testenv.FreePort())

@@ -8,36 +8,37 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Config configures the Redis store. URL or URLFile specifies a single server or a Cluster's
-// endpoint. Addresses specifies a single server, Cluster nodes or, with MasterName, Sentinels. The
-// default is redis://127.0.0.1:6379/0.
+// Config configures the Redis store. URL or URLFile specifies a single server or a Redis Cluster
+// endpoint. Addresses specifies a single server or Cluster nodes; if MasterName is set, it
+// specifies Sentinels instead. The default is redis://127.0.0.1:6379/0.
 type Config struct {
-	// URL is redis://[user[:password]@]host[:port][/db], rediss://… for TLS, or
-	// unix://[user[:password]@]/path/to.sock[?db=N].
+	// URL is the connection URL, in the form redis://[user[:password]@]host[:port][/db], rediss://…
+	// for TLS, or unix://[user[:password]@]/path/to.sock[?db=N].
 	URL setting.Secret `yaml:"url"`
 	// URLFile is a file that contains the URL. It is read when the store is opened.
 	URLFile string `yaml:"url_file"`
-	// Addresses lists the host:port of a single server, of Cluster nodes or, with master_name, of
-	// Sentinels.
+	// Addresses lists the host:port addresses of a single server or of Redis Cluster nodes. If
+	// master_name is set, it lists the Sentinel addresses instead.
 	Addresses []string `yaml:"addresses"`
-	// MasterName is the name of the master that the Sentinels in addresses monitor. Setting it
-	// enables Sentinel.
+	// MasterName is the name of the master to look up through the Sentinels listed in addresses.
+	// Setting it enables Sentinel mode.
 	MasterName string `yaml:"master_name"`
-	// DB is the database number to use with addresses. With url, put the number in the URL instead.
+	// DB is the database number. It applies only if addresses is set. If you use url, put the
+	// number in the URL instead.
 	DB int `yaml:"db"`
 	// Cluster specifies whether a single address is the endpoint of a Redis Cluster, as is common
-	// with managed services. The values are auto, true and false. With auto, the proxy asks the
-	// server. Several addresses without master_name always mean a Cluster.
+	// with managed services. Valid values are auto, true, and false. With auto, the proxy asks the
+	// server. Multiple addresses are always treated as a Cluster unless master_name is set.
 	Cluster string `yaml:"cluster"`
 	// Sentinel overrides the credentials and TLS mode for connections to Sentinels. By default,
 	// these connections use the same settings as connections to Redis.
 	Sentinel SentinelConfig `yaml:"sentinel"`
-	// Username is the ACL user. It cannot be combined with a user in url.
+	// Username is the ACL user. It cannot be set if url includes a user.
 	Username string `yaml:"username"`
 	// Password is the user's password. Set it here, in password_file or in url.
 	Password setting.Secret `yaml:"password"`
-	// PasswordFile is a file that contains the password. It is reread for every new connection, so
-	// rotating the password needs no restart.
+	// PasswordFile is a file that contains the password. The file is reread for every new
+	// connection, so you can rotate the password without a restart.
 	PasswordFile string `yaml:"password_file"`
 	// TLS configures TLS, which is enabled by a rediss:// URL or by any setting in this section.
 	TLS TLSConfig `yaml:"tls"`
@@ -50,10 +51,10 @@ type Config struct {
 	// WaitReplicas is the number of Redis replicas that must acknowledge each claim and record.
 	// Waiting makes it less likely, but not impossible, that a failover loses a claim or record.
 	WaitReplicas int `yaml:"wait_replicas"`
-	// RequireNoeviction guards against evicted claims, which cause duplicate executions. If it is
-	// set, the proxy refuses to start when Redis may evict keys. A running proxy rejects new keys
-	// with 503 unless the Redis master reports the noeviction policy or the eviction_policy setting
-	// declares that policy.
+	// RequireNoeviction guards against claim eviction, which causes duplicate executions. If this
+	// setting is enabled, the proxy refuses to start when Redis may evict keys. Once running, the
+	// proxy rejects new keys with 503 unless the master reports the noeviction policy or
+	// eviction_policy is set to noeviction.
 	RequireNoeviction bool `yaml:"require_noeviction"`
 	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report its
 	// policy. Set it to noeviction after confirming the policy in the provider's console. If Redis
@@ -61,8 +62,7 @@ type Config struct {
 	EvictionPolicy string `yaml:"eviction_policy"`
 }
 
-// SentinelConfig holds the settings for connections to Sentinels, where they differ from those for
-// connections to Redis.
+// SentinelConfig overrides the Redis connection settings for connections to Sentinels.
 type SentinelConfig struct {
 	// Username is the ACL user for the Sentinels.
 	Username string `yaml:"username"`
@@ -81,7 +81,7 @@ type TLSConfig struct {
 	// Enabled turns TLS on even if no other TLS setting is present. Set it to false to apply the
 	// other TLS settings only to Sentinels.
 	Enabled *bool `yaml:"enabled"`
-	// CAFile is a PEM file with the CA certificates to trust instead of the system's.
+	// CAFile is a PEM file with the CA certificates to trust instead of the system roots.
 	CAFile string `yaml:"ca_file"`
 	// CertFile is a PEM file with the client certificate. It is reread for every new connection.
 	CertFile string `yaml:"cert_file"`

@@ -188,8 +188,8 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// A URL from a hosting provider is either accepted, or rejected with an error that explains the
-// remedy.
+// A URL from a hosting provider is either accepted or rejected with an error that explains how to
+// fix it.
 func TestProviderURLs(t *testing.T) {
 	for url, name := range map[string]string{
 		"valkeys://default:s3cret@h:6380":                          "",

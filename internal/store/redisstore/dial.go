@@ -17,17 +17,18 @@ import (
 	"time"
 )
 
-// A dialer establishes authenticated connections. go-redis dials in the background and pools a
-// connection even if its caller has timed out, so a slow handshake does not fail every operation.
+// A dialer establishes authenticated connections. go-redis dials in the background and adds the
+// connection to the pool even if the caller has timed out, so a slow handshake does not cause every
+// operation to fail.
 type dialer struct {
 	credentials func(context.Context) (username, password string, err error)
 	tls         *tls.Config // nil disables TLS
 	// certHost is the host name to verify in a Cluster node's certificate if the Cluster advertises
 	// that node by IP address.
 	certHost string
-	// sentinel is true if the dialer connects to Sentinels. optionalAuth is true if it logs in to
-	// them with the Redis credentials. A Sentinel may not recognize those, in which case the dialer
-	// retries without credentials.
+	// sentinel is true if the dialer connects to Sentinels. optionalAuth is true if the dialer
+	// reuses the Redis credentials for Sentinels. In that case, it retries without credentials if a
+	// Sentinel rejects them.
 	sentinel, optionalAuth bool
 	// onHello, if set, is called with the "mode" field of the HELLO reply. A Cluster node reports
 	// the mode "cluster".
@@ -53,8 +54,8 @@ func connect(ctx context.Context, network, addr string) (net.Conn, error) {
 		return nil, dialError{err}
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
-		// Discard unsent data on close. Otherwise the kernel could still deliver a command that the
-		// caller has already treated as timed out.
+		// Discard unsent data on close, so that the kernel cannot deliver a command after the
+		// caller has timed out.
 		if err := tcp.SetLinger(0); err != nil {
 			_ = conn.Close()
 			return nil, dialError{err}
@@ -175,9 +176,9 @@ func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 	return reply, nil
 }
 
-// A helloConn is a connection on which HELLO has already been sent. go-redis sends its own HELLO on
-// first use, and that round trip would count against the first operation's timeout. To avoid it,
-// helloConn discards the command and answers with the saved reply.
+// A helloConn is a connection on which HELLO has already been sent. go-redis sends another HELLO on
+// first use, which would count against the first operation's timeout. To avoid that round trip,
+// helloConn discards the second HELLO and answers with the saved reply.
 type helloConn struct {
 	net.Conn
 	reply   []byte
@@ -206,8 +207,8 @@ func (c *helloConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// A plainConn exposes the socket of a non-TLS connection, so that go-redis can check whether it is
-// still open.
+// A plainConn exposes the socket of a non-TLS connection so that go-redis can check whether the
+// connection is still open.
 type plainConn struct {
 	*helloConn
 	socket syscall.Conn
@@ -216,8 +217,8 @@ type plainConn struct {
 // SyscallConn implements syscall.Conn.
 func (c plainConn) SyscallConn() (syscall.RawConn, error) { return c.socket.SyscallConn() }
 
-// dialError wraps an error that occurred while connecting, including the TLS handshake and
-// authentication.
+// dialError wraps an error that occurred while dialing, performing the TLS handshake, or
+// authenticating.
 type dialError struct{ error }
 
 // Unwrap returns the underlying error.

@@ -10,11 +10,11 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// stateLetters holds the stored letter for each driver.State, indexed by state.
+// stateLetters maps each driver.State to the letter that represents it in Redis.
 const stateLetters = " cur"
 
-// encodeVersion returns the bytes with which a stored entry of version v begins. It returns "" for
-// the zero Version.
+// encodeVersion returns the prefix of a stored entry that has version v. It returns "" for the zero
+// Version.
 func encodeVersion(v driver.Version) string {
 	if v == (driver.Version{}) {
 		return ""

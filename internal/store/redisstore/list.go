@@ -66,8 +66,8 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 }
 
 // getAll fetches the entries for the given Redis keys, skipping keys that do not hold an operation.
-// If a key fails in the pipeline, getAll fetches it again on its own: its slot may be migrating, or
-// the script may not be cached yet.
+// If a pipelined read fails, getAll retries it individually, because the key's slot may be
+// migrating or the script may not be cached yet.
 func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]driver.Entry, error) {
 	const size = headerLength + driver.MaxListedData
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
@@ -95,8 +95,8 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	return page, nil
 }
 
-// isListed reports whether id is an operation's ID. The length check excludes the keys of other
-// applications whose key prefix starts with this store's prefix.
+// isListed reports whether id is an operation's ID. The length check excludes keys that belong to
+// another application whose prefix begins with this store's prefix.
 func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
 
 // globEscape escapes prefix so that it matches literally in a SCAN pattern.

@@ -1,5 +1,5 @@
-// Package redisstore implements a store in Redis or Valkey that all instances share. It supports a
-// single server, Sentinel and Cluster.
+// Package redisstore implements a store backed by Redis or Valkey and shared by all instances. It
+// supports a single server, Redis Sentinel, and Redis Cluster.
 package redisstore
 
 import (
@@ -40,7 +40,7 @@ type Store struct {
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each
-// operation. It succeeds even if the server is down, but fails if a file that c refers to is
+// operation. Open succeeds even if the server is down, but fails if any file named in c is
 // unreadable or invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
@@ -120,8 +120,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return e, nil
 }
 
-// withData returns e unchanged if it includes its Data. If the Data was omitted for being too
-// large, withData fetches the entry again in full.
+// withData returns e unchanged if e.Data is present. If the data was omitted because of its size,
+// withData fetches the full entry.
 func (s *Store) withData(ctx context.Context, id driver.ID, e driver.Entry) (driver.Entry, error) {
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil

@@ -81,7 +81,7 @@ func wantNotApplied(t *testing.T, err error) {
 	}
 }
 
-// wantInDoubt checks that err is an error that does not wrap driver.ErrNotApplied.
+// wantInDoubt checks that err is non-nil and does not wrap driver.ErrNotApplied.
 func wantInDoubt(t *testing.T, err error) {
 	t.Helper()
 	if err == nil || errors.Is(err, driver.ErrNotApplied) {
@@ -89,7 +89,7 @@ func wantInDoubt(t *testing.T, err error) {
 	}
 }
 
-// eventually polls until cond returns true, and fails the test after a minute.
+// eventually polls until cond returns true. It fails the test if that takes more than a minute.
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !cond(); time.Sleep(10 * time.Millisecond) {
@@ -120,8 +120,8 @@ func TestStore(t *testing.T) {
 	runSuite(t, configFor(server.Addr()), server.Client())
 }
 
-// TestExternalServer runs the conformance suite against the URL in TEST_REDIS, such as a Valkey
-// server.
+// TestExternalServer runs the conformance suite against the server at the URL in TEST_REDIS. It can
+// be used to test Valkey, for example.
 func TestExternalServer(t *testing.T) {
 	url := os.Getenv("TEST_REDIS")
 	if url == "" {

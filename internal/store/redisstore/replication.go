@@ -11,9 +11,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// confirm checks that Redis will not lose a change that was just written. Three kinds of change
-// need this: a new claim, the record that completes a claim, and a new TTL for a record. Losing any
-// other change cannot cause a duplicate execution.
+// confirm checks that Redis will not lose a change that was just written. Three kinds of changes
+// need confirmation: a new claim, a record that completes a claim, and a new TTL for a record.
+// Losing any other change cannot cause a duplicate execution.
 func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
 	byHolder := expected.State == driver.Claimed && next.Token == ""
 	switch {
@@ -29,9 +29,9 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 	return nil
 }
 
-// confirmClaim checks that a new claim is on a safely configured master and on enough replicas. If
-// it is not, confirmClaim rolls the claim back and returns an error. The error wraps
-// driver.ErrNotApplied if the rollback succeeded.
+// confirmClaim checks that a new claim is stored on a safely configured master and on enough
+// replicas. If either check fails, confirmClaim rolls back the claim and returns an error. The
+// error wraps driver.ErrNotApplied if the rollback succeeded.
 func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim driver.Version) error {
 	err := s.verifyMaster(ctx, id)
 	if err == nil && s.waitReplicas > 0 {
@@ -47,8 +47,8 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		rollback.State = driver.Unknown // restore the previous state, but keep this claim's token
 	}
 	if _, _, rollbackErr := s.Swap(ctx, id, claim, rollback); rollbackErr != nil {
-		// Format rollbackErr with %v instead of %w. If it wrapped ErrNotApplied, callers would
-		// wrongly conclude that the claim was never written.
+		// Format rollbackErr with %v instead of %w. If the returned error wrapped ErrNotApplied,
+		// callers would wrongly conclude that the claim was never written.
 		return fmt.Errorf("%w; rolling back the claim failed: %v", err, rollbackErr)
 	}
 	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))

@@ -26,7 +26,7 @@ func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 // waitForSync waits until a replica has acknowledged all of master's writes.
 func waitForSync(t *testing.T, master *testenv.RedisServer) {
 	t.Helper()
-	conn := master.Client().Conn() // WAIT covers only its own connection's writes
+	conn := master.Client().Conn() // WAIT covers only writes made on the same connection
 	defer conn.Close()
 	eventually(t, "the replica to catch up", func() bool {
 		must(t, conn.Set(t.Context(), "the last write", "x", 0).Err())
@@ -56,7 +56,7 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 	}
 	replica.Kill()
 	_, _, err := s.Swap(t.Context(), id, c.Version(), newRecord("response"))
-	wantInDoubt(t, err) // the record is not rolled back, and its holder must retry
+	wantInDoubt(t, err) // the record is not rolled back, and the claim's holder must retry
 	wantReplay(t, s, id, "response")
 
 	_, _, err = s.Swap(t.Context(), newID(), driver.Version{}, c)

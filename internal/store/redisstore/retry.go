@@ -35,7 +35,7 @@ type processor interface {
 	Process(ctx context.Context, cmd redis.Cmder) error
 }
 
-// eval runs a script with EVALSHA, and falls back to EVAL if the server has not cached it.
+// eval runs a script with EVALSHA and falls back to EVAL if the server has not cached the script.
 func (s *Store) eval(ctx context.Context, sc *script, key string, args []any) (any, error) {
 	reply, err := s.send(ctx, "evalsha", &sc.sha, key, args)
 	if err != nil && redis.HasErrorPrefix(err, "NOSCRIPT") {
@@ -79,7 +79,7 @@ func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) 
 	}
 }
 
-// storeError maps a go-redis error to the errors of package driver.
+// storeError converts a go-redis error to one of the driver package's errors.
 func storeError(err error, maybeApplied bool) error {
 	reply := serverReply(err)
 	switch {
@@ -105,9 +105,9 @@ func serverReply(err error) string {
 	return ""
 }
 
-// notAppliedCodes lists the error replies that guarantee that Redis changed nothing. Other replies
-// give no such guarantee: a proxy in front of Redis may reply "upstream failure" or "ERR Connection
-// timed out" after it has forwarded the command.
+// notAppliedCodes lists the error replies that prove Redis made no change. Other replies are
+// inconclusive: a proxy in front of Redis may reply "upstream failure" or "ERR Connection timed
+// out" after forwarding the command.
 var notAppliedCodes = []string{
 	"OOM", "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "NOREPLICAS", "MISCONF", "NOPERM", "NOAUTH", "WRONGPASS",
 	"NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "BUSY", "WRONGTYPE", "ERR unknown command", "ERR max number of clients",
@@ -117,8 +117,8 @@ func hasCode(reply string, codes ...string) bool {
 	return slices.ContainsFunc(codes, func(code string) bool { return strings.HasPrefix(reply, code+" ") })
 }
 
-// isNotApplied reports whether an attempt was provably not applied: the server rejected the
-// command, or it was never sent.
+// isNotApplied reports whether an attempt was provably not applied, because the command was either
+// rejected by the server or never sent.
 func isNotApplied(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, notAppliedCodes...)
@@ -146,8 +146,8 @@ func isTransient(err error) bool {
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE))
 }
 
-// dialFailed reports whether no connection could be established. It has to match on text, because
-// go-redis has no error value for unreachable Sentinels.
+// dialFailed reports whether err indicates a failure to connect. It must match on the error text
+// because go-redis has no error value for unreachable Sentinels.
 func dialFailed(err error) bool {
 	return errors.As(err, new(dialError)) || strings.Contains(err.Error(), "all sentinels specified in configuration are unreachable")
 }

@@ -63,8 +63,8 @@ func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 }
 
 // verifyMaster enforces require_noeviction for a claim that was just written. It must run after the
-// write, because the write may have opened a connection to a server that has not been checked. It
-// queries the server only if a connection was opened since the latest check.
+// write, because the write may have opened a connection to an unchecked server. verifyMaster
+// queries the server only if a connection has been opened since the last check.
 func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	if !s.requireNoeviction || isProbe(id) {
 		return nil

@@ -32,8 +32,8 @@ func newScript(source string) *script {
 }
 
 // luaFail is prepended to every script. It defines the Lua function "fail", which converts an error
-// from redis.pcall into a reply for the client. The function strips the script position that Redis
-// 6 puts before the error code, as in "@user_script: 5: -OOM …".
+// from redis.pcall into a reply for the client. Redis 6 prefixes the error code with a script
+// position, as in "@user_script: 5: -OOM …"; the function strips that prefix.
 const luaFail = `
 local key = KEYS[1]
 local function fail(e)
@@ -111,8 +111,9 @@ if left < 1 or redis.call('GETRANGE', KEYS[1], 0, 25) ~= ARGV[1] then return 0 e
 return redis.call('PEXPIRE', KEYS[1], left)
 `
 
-// luaGet returns an entry's remaining TTL in ms, its value and its size. It returns 0 if the entry
-// does not exist. If the size exceeds the script's argument, the value is truncated to the header.
+// luaGet returns an entry's remaining TTL in milliseconds, its value, and its size. The script
+// returns 0 if the entry does not exist. If the size exceeds the script's argument, the value is
+// truncated to the header.
 const luaGet = `
 local size, v = redis.pcall('STRLEN', key), nil
 if type(size) == 'table' then return fail(size) end

@@ -52,7 +52,7 @@ func (masterHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proc
 	return next
 }
 
-// A sentinelConn is a connection to a Sentinel that authenticates before its first write.
+// A sentinelConn is a connection to a Sentinel. It authenticates before the first write.
 type sentinelConn struct {
 	net.Conn
 	addr    string

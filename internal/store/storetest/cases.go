@@ -176,8 +176,8 @@ func testBinaryData(s *tester) {
 	}
 }
 
-// concurrently calls the given function in n goroutines and waits for them to finish. Half of the
-// goroutines use Store, and the other half use Peer.
+// concurrently calls run in n goroutines and waits for them to finish. Half of the goroutines use
+// Store, and the other half use Peer.
 func (s *tester) concurrently(n int, run func(i int, store driver.Store)) {
 	var wg sync.WaitGroup
 	for i := range n {

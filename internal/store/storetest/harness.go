@@ -11,11 +11,12 @@ import (
 
 // A Harness provides an empty store for one test.
 type Harness struct {
-	// Store is the store under test. The function that creates the Harness must arrange to close it
-	// when the test ends, and must tolerate that some tests close it earlier.
+	// Store is the store under test. The function that creates the Harness must arrange to close
+	// the store when the test ends. The cleanup must tolerate a store that the test has already
+	// closed.
 	Store driver.Store
-	// Peer is a second handle to the same store, as another instance would open it. If nil, Store
-	// is used.
+	// Peer is a second handle to the same store, simulating another instance. If nil, Store is
+	// used.
 	Peer driver.Store
 	// Plant writes raw bytes as the entry for id, bypassing the store. If nil, the test of foreign
 	// and corrupt entries is skipped.
@@ -52,8 +53,8 @@ type testCase struct {
 }
 
 // Durations for leases and TTLs. The long duration never elapses during a test. The short one may
-// elapse at any moment on a busy machine, so tests may wait for it to elapse but must not assume
-// that time remains.
+// elapse at any moment on a busy machine, so tests can wait for it to elapse but must not assume
+// that any time remains.
 const (
 	long  = time.Hour
 	short = 20 * time.Millisecond
@@ -72,7 +73,7 @@ func newTester(t *testing.T, h Harness) *tester {
 	return &tester{t, h}
 }
 
-// newID returns a random ID with the format of an operation's ID.
+// newID returns a random ID in the same format as an operation's ID.
 func newID() driver.ID {
 	return driver.ID(driver.NewToken()) + driver.ID(driver.NewToken()[:driver.TokenLength-1])
 }
@@ -122,7 +123,7 @@ func (s *tester) wantStored(id driver.ID, state driver.State, token driver.Token
 	return e
 }
 
-// wantEntry checks e's fields, and that its lease and TTL are consistent with its state.
+// wantEntry checks e's fields and verifies that its lease and TTL are consistent with its state.
 func (s *tester) wantEntry(e driver.Entry, state driver.State, token driver.Token, data string) {
 	s.Helper()
 	if e.State != state || e.Token != token || !bytes.Equal(e.Data, []byte(data)) {
@@ -148,7 +149,7 @@ func (s *tester) waitForState(id driver.ID, state driver.State) driver.Entry {
 	}
 }
 
-// wantRemaining checks that got is at most want, and within 10% of it.
+// wantRemaining checks that got is between 90% and 100% of want.
 func (s *tester) wantRemaining(what string, got, want time.Duration) {
 	s.Helper()
 	if got > want || got < want-want/10 {

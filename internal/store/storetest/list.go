@@ -7,8 +7,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// list calls List until the last page and returns all entries. It fails the test if an entry is
-// listed twice.
+// list pages through List and returns all entries. It fails the test if an entry is listed twice.
 func (s *tester) list(filter driver.State, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
 	all := map[driver.ID]driver.Entry{}
@@ -66,8 +65,8 @@ func testList(s *tester) {
 	}
 }
 
-// testListPagination checks that an entry that exists throughout an iteration is listed, even if
-// other entries are added and deleted between pages.
+// testListPagination checks that List does not skip existing entries when other entries are added
+// and deleted between pages.
 func testListPagination(s *tester) {
 	permanent := map[driver.ID]bool{}
 	var temporary []driver.ID
