@@ -9,15 +9,15 @@ import (
 // A storage is a store configuration under test.
 type storage struct {
 	name, description string
-	noRestarts        bool                  // no instance is killed or drained
+	noRestarts        bool                  // if true, the run never kills or drains an instance
 	section           string                // store settings; SERVER stands for the last server's address and DIR for the instance's directory
-	releases          bool                  // on_unknown_outcome is set to "release"
+	releases          bool                  // if true, on_unknown_outcome is set to "release"
 	setups            []setup               // one for each server
 	healthy           func([]*server) error // health check for a multi-server store
 	allows            []anomaly             // anomalies that are expected with this store; they are counted but don't fail the run
 }
 
-// fails reports whether a run fails if a key has this anomaly.
+// fails reports whether the given anomaly causes the run to fail.
 func (s storage) fails(a anomaly) bool { return !slices.Contains(s.allows, a) }
 
 // atMostOnce reports whether this store must guarantee at-most-once execution.
@@ -26,12 +26,12 @@ func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 // A server is one of a store's processes.
 type server struct {
 	process
-	shim *shim                                      // nil for a single-server store; otherwise the server advertises this shim's address to its peers
+	shim *shim                                      // proxy whose address the server advertises to its peers; nil for a single-server store
 	fill func(context.Context, time.Duration) error // simulates full storage for the given duration; nil for a Sentinel
 }
 
-// A setup prepares the files and command line of the server s. The "first" argument is the store's
-// first server, which is already running unless it is s itself.
+// A setup prepares the files and command line for server s. The store's first server is also passed
+// in, and is already running unless s == first.
 type setup func(s, first *server) error
 
 const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`
@@ -46,7 +46,7 @@ func storages() []storage {
 	)
 	one := func(s setup) []setup { return []setup{s} }
 	group := []setup{replicatedRedis, replicatedRedis, sentinel}
-	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory} // a failover may lose a release, or a record whose instance also exits
+	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory} // a failover may lose a release; it may also lose a record if the instance that wrote the record exits
 	losesClaims := append([]anomaly{executedTwice, changed}, losesOutcomes...)
 	return []storage{
 		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},

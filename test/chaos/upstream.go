@@ -29,7 +29,8 @@ type upstream struct {
 	executed atomic.Int64
 }
 
-// Stages of simulated upstream failures. At stageBefore and stageBusy, the request is not executed.
+// Stages at which the upstream simulates failures. At stageBefore and stageBusy, the request is not
+// executed.
 const (
 	stageDone   = "done"
 	stageBefore = "disconnected-before-executing"
@@ -121,8 +122,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	respond(w, status, stage, id, body)
 }
 
-// nextHop returns a request's position in its redirect chain, and the status and Location of its
-// response. Chains alternate between 307 and 308.
+// nextHop returns the request's position in its redirect chain, along with the status code and
+// Location header to respond with. Chains alternate between 307 and 308.
 func nextHop(u *url.URL) (hop, status int, location string) {
 	hop, _ = strconv.Atoi(u.Query().Get("hop"))
 	redirects, _ := strconv.Atoi(u.Query().Get("redirects"))

@@ -45,7 +45,8 @@ func (r response) String() string {
 	return fmt.Sprintf("%d %q %.300q (SHA-256 %.12s)", r.status, header, r.body, digest(strings.NewReader(r.body)))
 }
 
-// summary returns the status, followed by the proxy's error code or by "replay" where they apply.
+// summary returns the status code, followed by the proxy's error code if there is one, or by
+// "replay" if the response was replayed.
 func (r response) summary() string {
 	var problem struct{ Code string }
 	switch {
@@ -60,7 +61,7 @@ func (r response) summary() string {
 	}
 }
 
-// A client performs one operation. It sends every request to addr, whatever the URL's host is.
+// A client performs one operation. It sends every request to addr, regardless of the URL's host.
 type client struct {
 	t        *testing.T
 	addr     string
@@ -97,7 +98,8 @@ func (l tlsTerminator) RoundTrip(req *http.Request) (*http.Response, error) {
 	return l.next.RoundTrip(req)
 }
 
-// executions returns a line with the method and path of each request that the server has executed for c.
+// executions returns the method and path of each request that the server has executed for c, one
+// request per line.
 func (c *client) executions() string {
 	log, err := os.ReadFile(c.log)
 	must(c.t, err)
@@ -117,7 +119,7 @@ func (c *client) read(res *http.Response, err error) response {
 	return response{res.StatusCode, res.Header, string(body)}
 }
 
-// A step is one call of an HTTP client.
+// A step is a single call made by an HTTP client.
 type step func(*client) response
 
 // sequence runs steps in order and returns the last response.
@@ -179,8 +181,8 @@ func curl(target string, args ...string) step {
 	}
 }
 
-// raw returns a step that writes a request verbatim, for requests that client libraries would
-// normalize. The "rest" argument is written after the default headers.
+// raw returns a step that writes a request verbatim. Use it for requests that a client library
+// would normalize. The text in rest is written after the default headers.
 func raw(requestLine, rest string) step {
 	return func(c *client) response {
 		conn, err := net.Dial("tcp", c.addr)

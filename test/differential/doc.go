@@ -1,8 +1,9 @@
-// Package differential tests that requests that work without the proxy also work through it.
+// Package differential verifies that any request that works without the proxy also works through
+// it.
 //
-// Each scenario runs twice against FastAPI, Flask, Express and net/http: directly, and through a
-// proxy with default settings. Both runs must produce the same responses and the same executions.
-// TestIntendedDifferences asserts the exceptions, which docs/guarantees.md lists.
+// Each scenario runs against FastAPI, Flask, Express, and net/http, once directly and once through
+// a proxy with default settings. Both runs must produce the same responses and the same executions.
+// The exceptions are listed in docs/guarantees.md and covered by TestIntendedDifferences.
 //
-// Run the tests with make test-differential, which also fetches the servers.
+// Run the tests with `make test-differential`, which also downloads the servers.
 package differential

@@ -19,7 +19,7 @@ const (
 	receipt  = "/static/receipt.txt"
 	noKey    = "Idempotency-Key:"
 
-	clientError = -1 // matches any 4xx status; used where the frameworks return different ones
+	clientError = -1 // matches any 4xx status; used when the frameworks disagree on the exact code
 )
 
 // A scenario is an operation that must have the same result with and without the proxy. The direct
@@ -76,14 +76,15 @@ func (s scenario) compare(t *testing.T, d deployment) (*client, response) {
 	return proxied, got
 }
 
-// respond returns a request target for which the server executes the request and responds with the
+// respond returns a request target that makes the server execute the request and respond with the
 // given status and header fields.
 func respond(status int, fields ...string) string {
 	return "/respond?" + url.Values{"status": {strconv.Itoa(status)}, "header": fields}.Encode()
 }
 
-// require returns a request target for which the server executes only requests that have the
-// required header field. Other requests get the given status and header fields.
+// require returns a request target that makes the server execute the request only if the required
+// header field is present. If the field is missing, the server responds with the given status and
+// header fields.
 func require(required string, status int, fields ...string) string {
 	return "/require?" + url.Values{"field": {required}, "status": {strconv.Itoa(status)}, "header": fields}.Encode()
 }
@@ -100,8 +101,8 @@ func chain(location string, statuses ...int) string {
 // moved returns a request target that redirects to location without counting as an execution.
 func moved(location string) string { return require("X-Never:1", 307, "Location:"+location) }
 
-// redirectUnless returns a target that redirects to itself at another origin unless the request has
-// the required header field.
+// redirectUnless returns a request target that redirects to the same target at another origin,
+// unless the request has the required header field.
 func redirectUnless(required string, status int, to string) string {
 	return require(required, status) + "&origin=" + url.QueryEscape(to)
 }
@@ -156,7 +157,8 @@ func redirects() []scenario {
 	return all
 }
 
-// redirectTargets covers the forms of Location, which each client resolves and escapes in its own way.
+// redirectTargets covers the various forms of the Location header, which clients resolve and escape
+// differently.
 func redirectTargets() (all []scenario) {
 	for name, location := range map[string]string{
 		"an absolute URL":       origin + "/payments/",

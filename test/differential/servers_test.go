@@ -17,11 +17,12 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// timeout limits every wait. It is generous so that the tests pass on a busy machine.
+// timeout is the limit for every wait in these tests. It is long enough to allow for a busy
+// machine.
 const timeout = time.Minute
 
-// These are Debian's paths. The interpreter's path is absolute because another python3 on PATH
-// would not find Debian's packages.
+// Installation paths on Debian. The interpreter's path is absolute because a different python3 on
+// PATH would not find Debian's packages.
 const (
 	python        = "/usr/bin/python3"
 	pythonModules = "/usr/lib/python3/dist-packages"

@@ -82,12 +82,12 @@ var untested = []string{
 	"docs/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }
 
-// setupScripts maps a document to a script that creates the state that the document assumes but
-// doesn't show. If a script writes the file key_hash, that file's contents replace the example key
-// hash in the document.
+// setupScripts maps each document to a script that sets up any state the document assumes but
+// doesn't show. If a script creates a file named key_hash, the file's contents replace the example
+// key hash in the document.
 var setupScripts = map[string]string{
-	// This script starts a slow payment that stays in progress, and enables the control API to
-	// inspect it.
+	// This script starts a slow payment that stays in progress. It also enables the control API so
+	// that the payment can be inspected.
 	"docs/control-api.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-control
 cat >idemproxy.yaml <<END
@@ -191,8 +191,8 @@ func runDocument(t *testing.T, name string) {
 	}
 }
 
-// validateFragment validates a partial configuration after adding the required sections that it
-// lacks.
+// validateFragment adds any missing required sections to a partial configuration and validates the
+// result.
 func (s *session) validateFragment(b block) {
 	config := b.text
 	for _, section := range []string{"upstream: {url: \"http://127.0.0.1:3000\"}", "routes: [{name: orders, path: /orders}]"} {
@@ -208,7 +208,7 @@ func (s *session) validateFragment(b block) {
 	s.execute(b, "idemproxy validate "+file, new(strings.Builder))
 }
 
-// programs maps a code block's language to its source file name and the command that runs it.
+// programs maps a code block's language to a source file name and the command that runs the file.
 var programs = map[string]struct{ file, command string }{
 	"go":         {"client.go", "go run"},
 	"python":     {"client.py", "python3"},
@@ -249,8 +249,8 @@ func (s *session) runRedisCommands(b block) {
 	}
 }
 
-// checkElsewhere verifies that a block marked "elsewhere" can't be run by this package, and that
-// the make target that tests it exists.
+// checkElsewhere verifies that this package can't run a block marked "elsewhere" and that the make
+// target named in the mark exists.
 func checkElsewhere(b block) error {
 	if err := checkMakeTarget(strings.TrimPrefix(b.mark, "elsewhere: make ")); err != nil {
 		return err
@@ -286,7 +286,7 @@ var (
 	filePathRE   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|\.ci/)[\w./-]+)`)
 )
 
-// checkReferences verifies that the make targets and files that an untested block mentions exist.
+// checkReferences verifies that every make target and file mentioned in an untested block exists.
 func checkReferences(b block) error {
 	for _, m := range makeTargetRE.FindAllStringSubmatch(b.text, -1) {
 		if err := checkMakeTarget(m[1]); err != nil {
@@ -312,7 +312,8 @@ func checkMakeTarget(target string) error {
 	return nil
 }
 
-// TestBlockMarks verifies that a mark can't exempt a testable block or hide a stale reference.
+// TestBlockMarks verifies that marking a code block can't exempt a testable block from testing or
+// hide a stale reference.
 func TestBlockMarks(t *testing.T) {
 	for _, test := range []struct {
 		mark, text string

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestDemoRequestsMatchReadme verifies that README.md shows the requests that scripts/docker-e2e.sh
-// sends, in the same order.
+// TestDemoRequestsMatchReadme verifies that README.md and scripts/docker-e2e.sh use the same
+// requests in the same order.
 func TestDemoRequestsMatchReadme(t *testing.T) {
 	const file = "scripts/demo-requests.txt"
 	requests, err := os.ReadFile(filepath.Join(root, file))

@@ -28,8 +28,8 @@ const (
 	buildTimeout   = 10 * time.Minute
 )
 
-// A session runs the code blocks of one document, in a temporary directory that contains
-// bin/idemproxy and configs.
+// A session runs the code blocks of one document in a temporary directory. The directory contains
+// bin/idemproxy and the configs directory.
 type session struct {
 	t            *testing.T
 	dir          string
@@ -113,7 +113,7 @@ func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", line)
 	cmd.Dir = s.dir
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "IDEMPROXY_") })
-	// Override the default listen addresses, which are the documented ports.
+	// Override the default listen addresses, which use the documented ports.
 	cmd.Env = append(cmd.Env, "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "NO_COLOR=1", "CURL_HOME="+s.dir,
 		"IDEMPROXY_SERVER_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("8080")),
 		"IDEMPROXY_ADMIN_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("9090")),
@@ -182,7 +182,8 @@ func (s *session) proxyLog() string {
 	return "\nend of the proxy's log:\n" + log[max(0, len(log)-1000):]
 }
 
-// background starts a server command. A server on the proxy's port replaces the previous one.
+// background starts a server command in the background. If the new server uses the proxy's port, it
+// replaces the running proxy.
 func (s *session) background(line string) *process {
 	if m := apiFlagRE.FindStringSubmatch(line); m != nil {
 		port, _ := strconv.Atoi(m[1])
@@ -215,8 +216,8 @@ func (s *session) background(line string) *process {
 	return s.proxy
 }
 
-// configure saves a block as idemproxy.yaml, validates it, and restarts the proxy if it uses that
-// file.
+// configure saves a block as idemproxy.yaml and validates the file. If the running proxy uses
+// idemproxy.yaml, configure also restarts the proxy.
 func (s *session) configure(b block) {
 	file := filepath.Join(s.dir, "idemproxy.yaml")
 	if err := os.WriteFile(file, []byte(s.substitute(b.text)), 0o600); err != nil {

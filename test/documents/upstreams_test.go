@@ -24,7 +24,8 @@ func listen(t *testing.T, port int) net.Listener {
 	return l
 }
 
-// startHTTPUpstream starts an HTTP server that responds to each request with its sequence number.
+// startHTTPUpstream starts an HTTP server that numbers requests sequentially and responds with each
+// request's number.
 func startHTTPUpstream(t *testing.T, port int) {
 	var n atomic.Int32
 	app := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,8 +36,8 @@ func startHTTPUpstream(t *testing.T, port int) {
 	t.Cleanup(func() { app.Close() })
 }
 
-// startGRPCUpstream starts a gRPC server whose method shop.Till/Pay responds to each call with its
-// sequence number.
+// startGRPCUpstream starts a gRPC server that numbers calls to shop.Till/Pay sequentially and
+// responds with each call's number.
 func startGRPCUpstream(t *testing.T, port int) {
 	var n atomic.Int32
 	pay := func(_ any, _ context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {

@@ -59,8 +59,9 @@ func helm(args ...string) (string, error) {
 
 const chartDir = root + "/deploy/helm/idemproxy"
 
-// baseValues holds the chart's required values. Each other file in testdata is applied on top of it
-// and describes one setup. `make kube-e2e` uses the same files.
+// baseValues is the file that holds the chart's required values. Each of the other files in
+// testdata describes one setup and is applied on top of baseValues. `make kube-e2e` uses the same
+// files.
 const baseValues = "testdata/needed.yml"
 
 // render renders the chart with the given values file and decodes the manifests.
@@ -253,7 +254,8 @@ func TestGracePeriod(t *testing.T) {
 	}
 }
 
-// TestConfigChange checks that a configuration change restarts the pods unless it can be reloaded.
+// TestConfigChange checks that a configuration change restarts the pods unless the proxy can apply
+// the change by reloading.
 func TestConfigChange(t *testing.T) {
 	checksum := func(values string) string {
 		for _, o := range render(t, file(t, values)) {

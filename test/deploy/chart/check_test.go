@@ -45,8 +45,8 @@ func checkAll(t *testing.T, found []object) {
 	checkReferences(t, found)
 }
 
-// checkPod checks the restricted Pod Security Standard, both with its official evaluator and field
-// by field, and then checks the proxy's container.
+// checkPod verifies that the pod meets the restricted Pod Security Standard, using both the
+// official evaluator and field-by-field checks. It then checks the proxy's container.
 func checkPod(t *testing.T, o object, pod *core.PodTemplateSpec) {
 	t.Helper()
 	evaluator, err := podpolicy.NewEvaluator(podpolicy.DefaultChecks(), nil)
@@ -137,8 +137,8 @@ func checkConfig(t *testing.T, text string) {
 	}
 }
 
-// checkSelectors checks that each selector matches a pod of the release and never the helm test
-// pod.
+// checkSelectors verifies that each selector matches a pod in the release and that no selector
+// matches the Helm test pod.
 func checkSelectors(t *testing.T, found []object) {
 	t.Helper()
 	selects := func(o object, selector map[string]string, port string) {
@@ -180,7 +180,7 @@ func checkSelectors(t *testing.T, found []object) {
 	}
 }
 
-// checkReferences checks that every object referred to by name exists.
+// checkReferences verifies that every object referenced by name exists.
 func checkReferences(t *testing.T, found []object) {
 	t.Helper()
 	has := func(kind, name string) bool {

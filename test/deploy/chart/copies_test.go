@@ -25,7 +25,7 @@ func read(t *testing.T, name string) []byte {
 	return content
 }
 
-// checkGolden compares a file with want, after rewriting the file if update is set.
+// checkGolden compares the named file with want. If update is set, it rewrites the file first.
 func checkGolden(t *testing.T, name string, want []byte) {
 	t.Helper()
 	if update {
@@ -45,8 +45,8 @@ func TestCopies(t *testing.T) {
 	checkGolden(t, chartDir+"/files/dashboard.json", read(t, root+"/deploy/grafana/idemproxy.json"))
 }
 
-// The chart's schema embeds the configuration schema, so that helm reports errors in `config` at
-// installation.
+// The chart's schema embeds the configuration schema so that Helm reports errors in `config` at
+// install time.
 func TestSchemaEmbedsConfigSchema(t *testing.T) {
 	out, err := exec.Command(program, "schema", "config").Output()
 	if err != nil {

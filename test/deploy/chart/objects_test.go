@@ -26,7 +26,7 @@ type object struct {
 
 func (o object) String() string { return o.Kind + " " + o.Name }
 
-// types are the API types that a manifest may have.
+// types lists the API types allowed in a manifest.
 var types = map[string]func() any{
 	"v1 ConfigMap":                            func() any { return new(core.ConfigMap) },
 	"v1 Service":                              func() any { return new(core.Service) },

@@ -26,8 +26,8 @@ var projects = map[string][]string{
 	"postgres observed": {"compose.postgres.yaml", "compose.observability.yaml"},
 }
 
-// load reads a project as docker compose does. It ignores the environment, so that a variable
-// without a default is noticed.
+// load reads a project the way Docker Compose does, but ignores the environment so that the tests
+// catch any variable that has no default.
 func load(t *testing.T, files []string) *types.Project {
 	t.Helper()
 	var paths []string
@@ -114,7 +114,7 @@ func TestLeastPrivilege(t *testing.T) {
 		if s.Pid != "" || s.Ipc != "" || s.NetworkMode != "" || s.UserNSMode != "" || len(s.Devices) > 0 || s.UseAPISocket {
 			t.Error("the container shares a namespace, device or socket with the host")
 		}
-		// The idemproxy image sets its own user, which the Dockerfile's tests check.
+		// The idemproxy image sets its own user; the Dockerfile tests cover that setting.
 		if own := s.Image == "idemproxy:local"; own != (s.User == "") || s.User == "root" || s.User == "0" {
 			t.Errorf("%s runs as %q", s.Image, s.User)
 		}
@@ -173,8 +173,8 @@ func store(p *types.Project) string {
 	return "redis"
 }
 
-// Clients can reach only the load balancer, which can reach the proxies but not the upstream or
-// store.
+// Clients can reach only the load balancer. The load balancer can reach the proxies, but not the
+// upstream or the store.
 func TestNetworkIsolation(t *testing.T) {
 	ports := map[string]uint32{"entry": 8080, "prometheus": 9090, "grafana": 3000}
 	networks := map[string][]string{
@@ -197,7 +197,7 @@ func TestNetworkIsolation(t *testing.T) {
 	})
 }
 
-// Stateful services keep their data in named volumes, and the others have none.
+// Stateful services keep their data in named volumes. Other services have no named volumes.
 func TestPersistentVolumes(t *testing.T) {
 	want := map[string]string{"redis": "/data", "postgres": "/var/lib/postgresql/data", "prometheus": "/prometheus", "grafana": "/var/lib/grafana"}
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {

@@ -12,8 +12,8 @@ import (
 )
 
 // TestLegacyShop checks the mounts and timeouts of the example in deploy/docker/legacy; test/legacy
-// covers its behavior. Privileges aren't checked, because the example deliberately keeps its
-// images' defaults.
+// covers the example's behavior. Privileges aren't checked because the example deliberately uses
+// the images' default settings.
 func TestLegacyShop(t *testing.T) {
 	p := load(t, []string{"legacy/compose.yaml"})
 	for _, s := range p.Services {

@@ -28,7 +28,7 @@ const (
 	maxImageSize = 26_000_000
 )
 
-// buildContext lists the files that .dockerignore doesn't exclude.
+// buildContext lists the files not excluded by .dockerignore.
 func buildContext(t testing.TB) (files []string) {
 	t.Helper()
 	patterns, err := ignorefile.ReadAll(strings.NewReader(read(t, ".dockerignore")))
@@ -155,8 +155,8 @@ func (b *builder) run(line string) {
 	}
 }
 
-// copy executes a COPY instruction. The "to" argument is the host directory that stands in for the
-// container directory "base".
+// copy executes a COPY instruction. The host directory "to" stands in for the container directory
+// "base".
 func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
 	b.t.Helper()
 	if c.Parents || len(c.ExcludePatterns) > 0 || len(c.SourceContents) > 0 {
@@ -196,7 +196,7 @@ func (b *builder) sources(from, source string) map[string]string {
 	case strings.HasPrefix(source, workdir+"/"):
 		b.collect(filepath.Join(b.src, strings.TrimPrefix(source, workdir)), found)
 	case source == "/etc/ssl/certs/ca-certificates.crt":
-		found["."] = source // the host's bundle stands in for the base image's
+		found["."] = source // use the host's CA bundle in place of the one in the base image
 	default:
 		b.t.Fatalf("COPY --from=%s %s: the test builder only supports sources under %s", from, source, workdir)
 	}

@@ -27,7 +27,8 @@ type confinement struct {
 	// Network is the PID of a process whose network namespace the container joins. If it is 0, the
 	// container keeps its current namespace.
 	Network int
-	// Loopback creates a network namespace and brings up its loopback device.
+	// Loopback, if true, gives the container a new network namespace with the loopback device
+	// enabled.
 	Loopback bool
 	// User is the numeric ID that the container's process uses as both its UID and its GID.
 	User int
@@ -132,7 +133,7 @@ func (c confinement) mount() error {
 func (c confinement) dropPrivileges() error {
 	for capability := uintptr(0); ; capability++ {
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); errors.Is(err, unix.EINVAL) {
-			break // EINVAL means that the kernel has no more capabilities
+			break // we are past the last capability that the kernel supports
 		} else if err != nil {
 			return err
 		}
@@ -140,8 +141,8 @@ func (c confinement) dropPrivileges() error {
 	return errors.Join(
 		syscall.Setgroups(nil), syscall.Setgid(c.User), syscall.Setuid(c.User),
 		unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0),
-		// Have the kernel kill the container when the test process exits. This must be set again,
-		// because changing the user cleared the original Pdeathsig setting.
+		// Have the kernel kill the container when the test process exits. Pdeathsig must be set
+		// again because changing the user cleared it.
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0),
 	)
 }

@@ -17,11 +17,12 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// waitTimeout limits every wait. It is generous, to tolerate a busy machine.
+// waitTimeout is the timeout for every wait in these tests. It is long enough to allow for a busy
+// machine.
 const waitTimeout = time.Minute
 
-// requireRoot stops the test unless it runs as root. The test then fails in CI and is skipped
-// elsewhere.
+// requireRoot ensures that the test is running as root. If it isn't, the test fails in CI and is
+// skipped elsewhere.
 func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -159,7 +160,7 @@ func volume(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Like a container runtime, copy the owner and mode of the mount point in the image.
+	// Copy the owner and mode from the image's mount point, as a container runtime would.
 	info, err := os.Stat(sharedImage(t).image + "/var/lib/idemproxy")
 	if err != nil {
 		t.Fatal(err)

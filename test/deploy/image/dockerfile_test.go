@@ -69,7 +69,7 @@ func commands[C instructions.Command](stage instructions.Stage) (found []C) {
 	return found
 }
 
-// only returns the stage's single instruction of type C.
+// only returns the stage's instruction of type C. The stage must have exactly one.
 func only[C instructions.Command](t testing.TB, stage instructions.Stage) C {
 	t.Helper()
 	found := commands[C](stage)
@@ -133,7 +133,7 @@ func TestLint(t *testing.T) {
 	if rules := lint(t, text); len(rules) > 0 {
 		t.Errorf("the Dockerfile violates %q", rules)
 	}
-	// Verify that the linter detects violations at all.
+	// Verify that the linter rejects a deliberately broken Dockerfile.
 	bad := strings.NewReplacer(
 		`ENTRYPOINT ["/idemproxy"]`, "ENTRYPOINT /idemproxy",
 		"ENV IDEMPROXY_CONFIG=", "ENV STORE_PASSWORD=x IDEMPROXY_CONFIG=",
@@ -259,8 +259,8 @@ func goBuild(t *testing.T, build instructions.Stage) string {
 	return ""
 }
 
-// TestBuildContext checks that the context excludes files that could contain secrets or needlessly
-// invalidate the cache.
+// TestBuildContext verifies that the build context excludes files that could contain secrets or
+// needlessly invalidate the cache.
 func TestBuildContext(t *testing.T) {
 	have := buildContext(t)
 	for _, name := range []string{"go.mod", "go.sum", "cmd/idemproxy/main.go", "internal/config/schema.json", "deploy/image/etc/passwd"} {

@@ -29,7 +29,8 @@ func TestImageHasNoShell(t *testing.T) {
 	}
 }
 
-// TestReadOnly checks that the file store reports a read-only file system when it has no volume.
+// TestReadOnly verifies that the file store reports a read-only file system error when no volume is
+// mounted.
 func TestReadOnly(t *testing.T) {
 	c := start(t, confinement{Env: []string{"IDEMPROXY_UPSTREAM_URL=http://127.0.0.1:3000", "IDEMPROXY_STORE_TYPE=file"}})
 	if code := c.wait(); code != 1 || !strings.Contains(c.output.String(), "read-only file system") {
@@ -74,8 +75,8 @@ func TestDefaults(t *testing.T) {
 	api.stop()
 }
 
-// checkConfined checks in /proc that the container is unprivileged, runs as PID 1 and has a
-// read-only root.
+// checkConfined uses /proc to verify that the container's process is unprivileged, runs as PID 1,
+// and has a read-only root file system.
 func checkConfined(t *testing.T, c *container) {
 	t.Helper()
 	for name, want := range map[string]string{

@@ -21,18 +21,18 @@ import (
 
 const clients = 30
 
-// A load sends requests with idempotency keys to a Service, and sends each key twice. Like
-// kube-proxy, it routes each new connection to one of the Service's current pods. Half of the
-// clients keep their connections alive, even to terminating pods, and the others connect for each
-// request. Automatic retries in net/http are disabled.
+// A load is a traffic generator that sends requests to a Service, using each idempotency key twice.
+// Like kube-proxy, it routes each new connection to one of the Service's current pods. Half of the
+// clients keep their connections alive, even to terminating pods; the rest open a new connection
+// for each request. Automatic retries in net/http are disabled.
 type load struct {
 	service   string
 	selector  string // selects the pods that log each execution
 	container string // the container that writes that log
 	kills     bool   // the step kills pods, so failed requests are expected and retried
 
-	before   int64    // key numbers up to this one belong to earlier loads
-	executed sync.Map // execution count (*atomic.Int64) by key number, which is sent as the payment amount
+	before   int64    // the last key number used by earlier loads
+	executed sync.Map // maps a key number (sent as the payment amount) to its execution count (*atomic.Int64)
 	next     atomic.Int64
 	recorded atomic.Int64 // keys that got two identical 201 responses
 	unknown  atomic.Int64 // keys with an unknown outcome
@@ -44,8 +44,7 @@ type load struct {
 // number generates key numbers that are unique across loads.
 var number atomic.Int64
 
-// underLoad calls the function do while the load l is running, and then verifies the load's
-// results.
+// underLoad calls do while l generates traffic, and then verifies l's results.
 func (in *installation) underLoad(ctx context.Context, l *load, do func() error) error {
 	follow, stopFollowing := context.WithCancel(ctx)
 	defer stopFollowing()
@@ -109,7 +108,8 @@ func (l *load) failf(format string, args ...any) {
 	}
 }
 
-// pay sends a new key until it gets a final response, and then checks that a retry is replayed.
+// pay sends a payment with a new key, retrying until it gets a final response. It then verifies
+// that one more retry gets a replay.
 func (l *load) pay(ctx context.Context, c *http.Client) {
 	n := number.Add(1)
 	l.next.Add(1)
@@ -169,7 +169,7 @@ func post(ctx context.Context, c *http.Client, host string, amount int64, key st
 	if err != nil {
 		return response{}, err
 	}
-	req.GetBody = nil // otherwise net/http retries when the connection closes
+	req.GetBody = nil // prevent net/http from retrying when the connection closes
 	if key != "" {
 		req.Header.Set("Idempotency-Key", key)
 	}
@@ -180,7 +180,7 @@ func post(ctx context.Context, c *http.Client, host string, amount int64, key st
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
 	var problem struct{ Code string }
-	_ = json.Unmarshal(body, &problem) // upstream responses have no code
+	_ = json.Unmarshal(body, &problem) // only the proxy's error responses have a code
 	return response{res.StatusCode, problem.Code, res.Header.Get("X-Idempotent-Replay") == "true", body}, err
 }
 
@@ -194,7 +194,7 @@ func postWithoutKey(ctx context.Context, pod string) int {
 
 var charge = regexp.MustCompile(`charge no\. \d+, \w+, amount (\d+)`)
 
-// count counts executions by following the logs of all upstream pods, including pods that start
+// count tallies executions by following the logs of all upstream pods, including pods that start
 // later.
 func (l *load) count(ctx context.Context, in *installation) {
 	followed := map[string]bool{}

@@ -1,9 +1,9 @@
-// Command kube tests the chart on a real Kubernetes node for `make kube-e2e`. It runs both modes
-// through rolling restarts and pod failures while counting executions. It prints each step and
-// stops at the first failure.
+// Command kube implements `make kube-e2e`, which tests the chart on a real Kubernetes node. It
+// subjects the standalone and sidecar modes to rolling restarts and pod failures while counting
+// executions. It prints each step and stops at the first failure.
 //
-// It also stands in for kube-proxy and CoreDNS: its clients and its DNS server read a Service's
-// addresses from the EndpointSlices.
+// The command also stands in for kube-proxy and CoreDNS: its clients and DNS server read each
+// Service's addresses from EndpointSlices.
 package main
 
 import (
@@ -94,7 +94,7 @@ func (in *installation) prepare(ctx context.Context) error {
 	return in.rolledOut(ctx, "deployment/redis", "deployment/app")
 }
 
-// dryRuns renders each of the chart's test values files and has the API server validate the result.
+// dryRuns renders the chart with each test values file and has the API server validate the result.
 func (in *installation) dryRuns(ctx context.Context) error {
 	dir := filepath.Join(in.root, "test/deploy/chart/testdata")
 	files, err := filepath.Glob(filepath.Join(dir, "*.yaml"))

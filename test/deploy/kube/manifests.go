@@ -1,7 +1,8 @@
 package main
 
-// prerequisites creates Redis and the sample API, an upstream without idempotency support. The
-// Services are headless, because there is no kube-proxy to route cluster IPs.
+// prerequisites holds the manifests for a Redis server and the sample API, an upstream without
+// idempotency support. The Services are headless because there is no kube-proxy to route cluster
+// IPs.
 const prerequisites = `
 apiVersion: v1
 kind: Namespace
@@ -69,8 +70,8 @@ config:
 podDisruptionBudget: {enabled: true}
 `
 
-// sidecarValues configures the example chart. Its Job runs a health check against the sidecar,
-// which proves that the sidecar started first.
+// sidecarValues configures the example chart. The chart's Job runs a health check against the
+// sidecar to prove that the sidecar started first.
 const sidecarValues = `
 image: {repository: localhost/idemproxy, tag: e2e, pullPolicy: Never}
 job: {args: [healthcheck, "--url=http://127.0.0.1:9090/healthz"]}

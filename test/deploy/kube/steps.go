@@ -196,7 +196,7 @@ func (in *installation) pods(ctx context.Context, selector string) ([]string, er
 	return names, nil
 }
 
-// kubectl runs kubectl in the namespace.
+// kubectl runs a kubectl command in the installation's namespace.
 func (in *installation) kubectl(ctx context.Context, stdin string, args ...string) (string, error) {
 	return run(ctx, stdin, "kubectl", append([]string{"--namespace", in.namespace}, args...)...)
 }

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestCORS calls an upstream without CORS support from pages of two origins. The route allows only
-// one of them.
+// TestCORS makes requests from pages on two different origins to an upstream that has no CORS
+// support. The route allows only one of the origins.
 func TestCORS(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)

@@ -15,8 +15,8 @@ func (b *tab) waitState(state string) {
 	b.waitText("#found .pill", state)
 }
 
-// A key can be looked up by its raw value or its hash. Freeing an unknown outcome requires the
-// token, and the next request is then executed exactly once.
+// A key can be looked up by its raw value or its hash. Freeing a key with an unknown outcome
+// requires the control token. Once the key is freed, the next request is executed exactly once.
 func TestLookUpAndFree(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
@@ -72,7 +72,7 @@ func TestLookUpAndFree(t *testing.T) {
 		}
 	}
 
-	// The page asks for the token again after it is rotated, and rejects a wrong one.
+	// After the token is rotated, the page prompts for the new token and rejects an incorrect one.
 	p.setToken(t, "another-"+token)
 	b.until("!document.querySelector('#signin').hidden")
 	b.waitText("#token-error", "The token was rejected")
@@ -87,7 +87,7 @@ func TestLookUpAndFree(t *testing.T) {
 	b.click("#token-form button")
 	b.until("!document.querySelector('#open').hidden")
 
-	b.waitState("unknown") // the lookup result survives signing in again
+	b.waitState("unknown") // the lookup result is still shown after signing in again
 	b.click("#found button.danger")
 	b.click("#confirm-yes")
 	b.waitText("#found .done", "Freed 1 key")
@@ -155,8 +155,8 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 	b.screenshot("read-only")
 }
 
-// A page from another origin in the same browser cannot free keys, read responses or frame the
-// control page, even if it knows the token.
+// A page from another origin cannot free keys, read responses, or frame the control page, even if
+// it runs in the same browser and knows the token.
 func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)

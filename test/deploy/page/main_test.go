@@ -198,7 +198,7 @@ func (p *proxy) kill() {
 
 func (p *proxy) setToken(t *testing.T, token string) {
 	t.Helper()
-	// Write and rename, so that the proxy never reads a partial token.
+	// Write to a temporary file and rename it so that the proxy never reads a partial token.
 	if err := os.WriteFile(p.tokenFile+"~", []byte(token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -207,7 +207,8 @@ func (p *proxy) setToken(t *testing.T, token string) {
 	}
 }
 
-// send sends a request to the proxy, and returns the status and whether it was a replay.
+// send sends a request to the proxy. It returns the status code and reports whether the response
+// was a replay.
 func (p *proxy) send(t *testing.T, path, key, body string) (status int, replayed bool) {
 	t.Helper()
 	r, err := http.NewRequest(http.MethodPost, p.url+path, strings.NewReader(body))
@@ -234,7 +235,8 @@ func (p *proxy) mustSend(t *testing.T, want int, path, key, body string) {
 	}
 }
 
-// sendHanging sends a request that blocks in the upstream, and returns once it has arrived there.
+// sendHanging sends a request that blocks in the upstream. It returns once the upstream has
+// received the request.
 func (p *proxy) sendHanging(t *testing.T, u *upstream, path, key string) {
 	t.Helper()
 	var all sync.WaitGroup

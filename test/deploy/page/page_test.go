@@ -39,8 +39,8 @@ func sendTraffic(t *testing.T, p *proxy, name string) {
 // payments is a JavaScript expression for the first route's card.
 const payments = "document.querySelector('#routes article')"
 
-// legendCell returns a JavaScript expression for a cell of the payments legend. Column 0 is the
-// rate, and column 1 the total.
+// legendCell returns a JavaScript expression for a cell in the payments route's legend. Column 0 is
+// the rate, and column 1 is the total.
 func legendCell(row, column int) string {
 	return fmt.Sprintf("%s.querySelectorAll('.legend tbody tr')[%d].querySelectorAll('td')[%d].innerText", payments, row, column)
 }

@@ -11,7 +11,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// The page reports an unavailable store, draining and an unreachable proxy.
+// The page reports when the store is unavailable, when the proxy is draining, and when the proxy is
+// unreachable.
 func TestHealthConditions(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
@@ -45,7 +46,8 @@ func TestHealthConditions(t *testing.T) {
 	b.resize(375, 812)
 }
 
-// Every control works by keyboard, shows a visible focus and has an accessible name.
+// Every control can be operated with the keyboard, has a visible focus indicator, and has an
+// accessible name.
 func TestKeyboardAndNames(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
@@ -105,8 +107,8 @@ func TestKeyboardAndNames(t *testing.T) {
 	b.checkContrast(t)
 }
 
-// checkNames checks that the accessibility tree names every control and contains the page's
-// sections.
+// checkNames verifies that every control has an accessible name and that the page's sections appear
+// in the accessibility tree.
 func (b *tab) checkNames(t *testing.T) {
 	t.Helper()
 	seen := map[string]bool{}

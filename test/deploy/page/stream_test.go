@@ -41,7 +41,8 @@ const (
 	abort    ending = false
 )
 
-// newModel serves the fake LLM API and a page that calls it with the script from the cookbook.
+// newModel starts a server for the fake LLM API. The server also hosts a page that uses the
+// cookbook's script to call the API.
 func newModel(t *testing.T) *model {
 	t.Helper()
 	if _, err := os.Stat(eventSource); err != nil {
@@ -147,7 +148,7 @@ func TestTabHiddenDuringStream(t *testing.T) {
 	}
 }
 
-// If the upstream aborts a response, the page shows only the text of the retry.
+// If the upstream aborts a response, the page shows only the text from the retry's response.
 func TestUpstreamAbortsStream(t *testing.T) {
 	t.Parallel()
 	m := newModel(t)
@@ -162,8 +163,8 @@ func TestUpstreamAbortsStream(t *testing.T) {
 	}
 }
 
-// The page of `idemproxy demo` shows the whole response once, even after the user breaks the
-// connection.
+// The page served by `idemproxy demo` shows the complete response exactly once, even if the user
+// interrupts the connection.
 func TestDemo(t *testing.T) {
 	t.Parallel()
 	address := testenv.FreeAddr()

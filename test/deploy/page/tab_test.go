@@ -95,7 +95,7 @@ func (b *tab) check() {
 	}
 }
 
-// nonGETRequests returns the requests sent so far with a method other than GET.
+// nonGETRequests returns all non-GET requests that the tab has sent so far.
 func (b *tab) nonGETRequests() (all []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -126,8 +126,7 @@ func callCDP[P, R any](b *tab, command cdp.Command[P, R], params P) R {
 	return r
 }
 
-// js evaluates a JavaScript expression and returns its value. If the value is a promise, js awaits
-// it.
+// js evaluates a JavaScript expression and returns the result, awaiting it if it is a promise.
 func js[T any](b *tab, expression string) T {
 	b.t.Helper()
 	v, err := chromedp.Run(b.context, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))

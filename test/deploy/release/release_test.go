@@ -1,5 +1,5 @@
-// Package release tests that .goreleaser.yaml matches the Makefile's build and refers to existing
-// files. `make check-release` validates it with goreleaser.
+// Package release verifies that .goreleaser.yaml matches the build in the Makefile and refers only
+// to files that exist. `make check-release` also validates the configuration with GoReleaser.
 package release
 
 import (
@@ -65,7 +65,7 @@ func TestInstall(t *testing.T) {
 	if out, err := exec.Command(dir+"/usr/bin/idemproxy", "--version").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
-	// Completions must be installed at the same paths as in the packages.
+	// Completions must be installed at the same paths that the Linux packages use.
 	for _, f := range load(t).Nfpms[0].Contents {
 		if !strings.HasPrefix(f.Src, "dist/completions/") || f.Packager == "deb" {
 			continue

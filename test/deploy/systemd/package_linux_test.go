@@ -41,7 +41,7 @@ container=test exec /lib/systemd/systemd --unit=basic.target
 // A machine is a system started by the boot script.
 type machine struct {
 	t   *testing.T
-	pid string // PID of its systemd, as seen from the host
+	pid string // host PID of the machine's systemd process
 }
 
 func start(t *testing.T, deb string) machine {
@@ -78,7 +78,8 @@ func (m machine) try(commands string) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-// run runs shell commands that must succeed and print each string in want.
+// run runs shell commands on the machine. It fails the test unless they succeed and their output
+// contains every string in want.
 func (m machine) run(commands string, want ...string) string {
 	m.t.Helper()
 	out, err := m.try(commands)
@@ -128,12 +129,12 @@ func makePackage(t *testing.T) string {
 	return deb
 }
 
-// TestPackage installs, configures, upgrades and removes the package under a real systemd.
+// TestPackage installs, configures, upgrades, and removes the package on a machine running systemd.
 func TestPackage(t *testing.T) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
 		t.Skip("testing the package under systemd requires Debian and root")
 	}
-	analyze(t, "--version") // skips the test if systemd is not installed (fails in CI)
+	analyze(t, "--version") // if systemd is not installed, this skips the test locally and fails it in CI
 	const (
 		install = "dpkg -i /idemproxy.deb"
 		file    = "/etc/idemproxy/idemproxy.yaml"

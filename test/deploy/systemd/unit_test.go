@@ -1,4 +1,5 @@
-// Package systemd tests deploy/systemd with systemd's own tools and under a real systemd.
+// Package systemd tests the files in deploy/systemd, both with systemd's analysis tools and on a
+// running systemd instance.
 package systemd
 
 import (
@@ -16,7 +17,7 @@ import (
 
 const root = "../../.."
 
-// exposure is the highest acceptable exposure score from systemd-analyze security, times ten.
+// exposure is the highest acceptable `systemd-analyze security` score, multiplied by 10.
 const exposure = "11"
 
 func read(t *testing.T, name string) string {
@@ -40,7 +41,8 @@ func analyze(t *testing.T, args ...string) string {
 
 func TestVerify(t *testing.T) {
 	unit := filepath.Join(t.TempDir(), "idemproxy.service")
-	// systemd-analyze requires the executable to exist, and idemproxy is not installed.
+	// Substitute another executable: systemd-analyze requires it to exist, but idemproxy is not
+	// installed.
 	text := strings.ReplaceAll(read(t, "deploy/systemd/idemproxy.service"), "/usr/bin/idemproxy", "/bin/true")
 	if err := os.WriteFile(unit, []byte(text), 0o644); err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 // A client can disconnect at any time. An incomplete request has no effect, but a request that the
 // proxy has received in full runs to completion without its client.
 
-// disconnect closes c, with RST if reset is set and with FIN otherwise.
+// disconnect closes c by sending a TCP RST if reset is true, or a FIN otherwise.
 func disconnect(c net.Conn, reset bool) {
 	if reset {
 		_ = c.(*net.TCPConn).SetLinger(0)
@@ -45,7 +45,7 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 			disconnect(c.Conn, reset)
 		}
 	}
-	for i := range 3 { // an HTTP/2 client resets the stream, closes the connection, or resets the connection
+	for i := range 3 { // three ways for an HTTP/2 client to abort: reset the stream, close the connection, or reset the connection
 		key := harness.NewKey()
 		keys = append(keys, key)
 		c := harness.NewFrameClient(t, p)

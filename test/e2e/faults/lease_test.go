@@ -41,8 +41,9 @@ func TestLeaseIsRenewedWhileRequestRuns(t *testing.T) {
 	})
 }
 
-// TestKilledOwnerLeavesUnknownOutcome verifies that once a killed instance's lease expires, its key
-// is either held or taken over and executed again, depending on the rule.
+// TestKilledOwnerLeavesUnknownOutcome kills an instance and waits for its lease to expire.
+// Depending on the rule, the key is then either held or taken over by a retry that executes the
+// request again.
 func TestKilledOwnerLeavesUnknownOutcome(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)
@@ -114,17 +115,17 @@ func TestSuspendedOwnerIsTakenOver(t *testing.T) {
 	})
 }
 
-// TestStaleOwnerCannotEndSuccessorsClaim resumes a suspended instance after another instance has
-// taken over its key and is still running the request. The new claim must survive, no matter how
-// the resumed instance's request ends.
+// TestStaleOwnerCannotEndSuccessorsClaim suspends an instance until a second instance takes over
+// the key. The first instance resumes while the second is still running the request. The new claim
+// must survive no matter how the first instance's request ends.
 func TestStaleOwnerCannotEndSuccessorsClaim(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g, g2 := harness.NewGate(t), harness.NewGate(t)
 		up := harness.NewRawUpstream(t, harness.RawGated(g, harness.RawCreated))
 		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.OutcomeRoutes(harness.RenewedLease)}
 		owner, successor, third := harness.Start(t, cfg), harness.Start(t, cfg), harness.Start(t, cfg)
-		// The three stale requests end with a normal response, an unknown outcome, and a response
-		// that releases the key.
+		// One stale request ends with a normal response, one with an unknown outcome, and one with
+		// a response that releases the key.
 		ends := map[string]harness.RawHandler{"response": harness.RawCreated, "cut": harness.RawResponse(""), "released": harness.RawResponse("HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")}
 		reqs, late := map[string]harness.Request{}, map[string]harness.Pending{}
 		for name, end := range ends {
@@ -173,8 +174,8 @@ func TestStaleOwnerCannotEndSuccessorsClaim(t *testing.T) {
 	})
 }
 
-// TestPartitionOutlastsLease cuts an instance off from the store for longer than its lease while
-// its requests are running.
+// TestPartitionOutlastsLease disconnects an instance from the store while requests are running. The
+// partition lasts longer than the lease.
 func TestPartitionOutlastsLease(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		shim := testenv.StartShim(t, s.Addr)
@@ -219,7 +220,7 @@ func TestLeaseSurvivesLostRenewalReplies(t *testing.T) {
 		for range 3 {
 			harness.Receive(t, "dropped renewal reply", harness.LoseSwapReply(shim, false))
 			const renewals = `store_duration_seconds_count{op="renew"}`
-			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // wait for a renewal, so that no two consecutive replies are dropped
+			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // wait for a successful renewal to avoid dropping two replies in a row
 			direct.Send(t, req).WantRejected(t, 409, "in_progress")
 		}
 		g.Open()

@@ -60,9 +60,9 @@ func TestShutdownWaitsForUnrecordedResponses(t *testing.T) {
 	})
 }
 
-// TestShutdownRollsBackUnforwardedClaims makes the store hang, so that the proxy rejects requests.
-// When the store resumes, it still applies their claims, and the proxy must roll those back before
-// it exits.
+// TestShutdownRollsBackUnforwardedClaims makes the store hang so that the proxy rejects requests.
+// When the store resumes, it still applies the claims for those requests. The proxy must roll back
+// the claims before exiting.
 func TestShutdownRollsBackUnforwardedClaims(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)

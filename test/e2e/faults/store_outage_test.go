@@ -59,9 +59,9 @@ func TestStoreIsDownAtStartup(t *testing.T) {
 	})
 }
 
-// TestReadyWithoutStore verifies that with ready_requires_store disabled, an instance becomes ready
-// without its store, so that it can serve unguarded traffic. The readiness check is implicit:
-// harness.Start waits for it.
+// TestReadyWithoutStore verifies that if ready_requires_store is disabled, an instance becomes
+// ready while the store is unavailable and can therefore serve unguarded traffic. There is no
+// explicit assertion because harness.Start waits for readiness.
 func TestReadyWithoutStore(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

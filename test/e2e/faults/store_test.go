@@ -50,9 +50,9 @@ func TestClaimReplyTimesOut(t *testing.T) {
 	})
 }
 
-// TestLostCompletionReply drops the store's reply to the write that records a response, by closing
-// or stalling the connection. The record must remain valid, and repeating the write must not count
-// as a lost lease.
+// TestLostCompletionReply closes or stalls the store connection so that the proxy never gets the
+// reply to the write that records a response. The record must remain valid, and repeating the write
+// must not count as a lost lease.
 func TestLostCompletionReply(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -118,10 +118,10 @@ func TestLostUnknownOrReleaseReply(t *testing.T) {
 	})
 }
 
-// TestUnresponsiveStore covers a store that accepts connections but doesn't reply for longer than a
-// lease. Requests must be rejected without being forwarded. When the store resumes, it applies the
-// claims that it received, and no key may stay blocked as a result. With a pool size of 1, most
-// requests time out waiting for the connection.
+// TestUnresponsiveStore covers a store that accepts connections but doesn't reply until more than a
+// full lease has passed. Requests must be rejected without being forwarded. When the store resumes,
+// it applies the claims it received, but those late claims must not leave any key blocked. With a
+// pool size of 1, most requests time out waiting for the connection.
 func TestUnresponsiveStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, pool := range []string{"many connections", map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]} {

@@ -45,8 +45,8 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 	})
 }
 
-// TestShutdownLogsUnrecordedResponses verifies that an instance that stops during a store outage
-// logs which responses were lost.
+// TestShutdownLogsUnrecordedResponses stops an instance during a store outage and verifies that the
+// instance logs which responses were lost.
 func TestShutdownLogsUnrecordedResponses(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)

@@ -39,7 +39,7 @@ func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, h
 			t.Fatal("no upstream connection was reused in 10 attempts")
 		}
 		up.SetHandler(harness.RawCreated)
-		for range 10 { // the proxy reuses connections only after it has seen them stay open
+		for range 10 { // the proxy starts reusing connections only after observing that the upstream keeps them open
 			warm, _ := keyedRequest(method, target, header, body)
 			p.Send(t, warm).WantFresh(t, 201)
 		}
@@ -133,8 +133,8 @@ func TestReusedConnFailureDoesNotResendUnguardedRequest(t *testing.T) {
 	}
 }
 
-// TestReusedConnFailureDoesNotResendDuringStoreOutage covers requests that are forwarded because of
-// on_store_failure: pass-through.
+// TestReusedConnFailureDoesNotResendDuringStoreOutage covers requests that are forwarded because
+// on_store_failure is set to "pass-through".
 func TestReusedConnFailureDoesNotResendDuringStoreOutage(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -152,8 +152,9 @@ func TestReusedConnFailureDoesNotResendDuringStoreOutage(t *testing.T) {
 	p.AwaitMetricAtLeast(t, `store_failures_total{op="claim"}`, 8)
 }
 
-// TestHTTP2StreamFailureDoesNotResendRequest guards against the behavior of net/http's Transport,
-// which resends requests after some stream errors whether or not they have a key.
+// TestHTTP2StreamFailureDoesNotResendRequest verifies that the proxy doesn't resend a request after
+// a stream error. By default, net/http's Transport resends requests after some stream errors, with
+// or without a key.
 func TestHTTP2StreamFailureDoesNotResendRequest(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
@@ -196,9 +197,10 @@ func TestHTTP2StreamFailureDoesNotResendRequest(t *testing.T) {
 	})
 }
 
-// TestUnprocessedHTTP2StreamIsResent covers streams that the upstream has provably not processed:
-// it refused them, or excluded them in a GOAWAY frame (RFC 9113, sections 6.8 and 8.7). The proxy
-// resends the request, and releases the key if the upstream keeps refusing it.
+// TestUnprocessedHTTP2StreamIsResent covers streams that the upstream provably did not process
+// because it either refused them or excluded them in a GOAWAY frame (RFC 9113, sections 6.8 and
+// 8.7). The proxy resends the request and releases the key if the upstream keeps refusing the
+// request.
 func TestUnprocessedHTTP2StreamIsResent(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
@@ -227,8 +229,8 @@ func TestUnprocessedHTTP2StreamIsResent(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="connection",route="hold"}`: 0})
 }
 
-// TestUnsentRequestReleasesKey verifies that a request that provably never reached the upstream
-// releases its key immediately, on every instance.
+// TestUnsentRequestReleasesKey verifies that if a request provably never reached the upstream, its
+// key is released immediately and can be reused on any instance.
 func TestUnsentRequestReleasesKey(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
@@ -349,7 +351,7 @@ func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]fai
 			want[`unknown_outcomes_total{cause="`+w.cause+`",route="`+req.Target[1:]+`"}`]++
 		}
 		for _, instance := range []*harness.Proxy{other, p, other} {
-			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // the lease lasts an hour, so its expiry can't be the cause
+			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // the lease lasts an hour, so this unknown outcome isn't due to lease expiration
 		}
 		up.WantKeyExecutions(t, hold.Key, 1)
 

@@ -25,7 +25,7 @@ func ProblemTitles() map[string]string {
 }
 
 // WantRejected checks that r is a well-formed problem response from the proxy with the given status
-// and error code, and returns its body.
+// and error code. It returns the decoded body.
 func (r *Response) WantRejected(t *testing.T, status int, code string) Problem {
 	t.Helper()
 	if r.Status != status {
@@ -80,7 +80,7 @@ func (r *Response) WantRetryHeaders(t *testing.T, code string) {
 	}
 }
 
-// WantNoSecrets checks that r doesn't echo any of its request's secrets.
+// WantNoSecrets checks that r doesn't echo any secrets from the request.
 func (r *Response) WantNoSecrets(t *testing.T) {
 	t.Helper()
 	for _, s := range r.request.Secrets() {
@@ -102,8 +102,8 @@ func (r *Response) WantFresh(t *testing.T, status int) *Response {
 	return r
 }
 
-// WantReplayOf checks that r is marked as a replay and is otherwise identical to the response
-// "first". It returns r.
+// WantReplayOf checks that r is marked as a replay and is otherwise identical to the given original
+// response. It returns r.
 func (r *Response) WantReplayOf(t *testing.T, first *Response) *Response {
 	t.Helper()
 	if got := r.Values(ReplayHeader); len(got) != 1 || got[0] != "true" {

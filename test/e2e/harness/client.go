@@ -67,7 +67,7 @@ func RoundTrip(addr string, r Request) (*Response, error) {
 	return res, nil
 }
 
-// Dial opens a connection to the proxy, which is closed when the test ends.
+// Dial opens a connection to the proxy. The connection is closed when the test ends.
 func (p *Proxy) Dial(t *testing.T) *Conn {
 	t.Helper()
 	c, err := Dial(p.Addr)
@@ -96,7 +96,7 @@ func (p *Proxy) Send(t *testing.T, r Request) *Response {
 // Pending delivers the result of a request that is in flight.
 type Pending chan Result
 
-// Result is the response to a request, or the error that prevented one.
+// Result holds the response to a request, or an error if the request failed.
 type Result struct {
 	Response *Response
 	Err      error
@@ -126,8 +126,8 @@ func (d Pending) Wait(t *testing.T) *Response {
 	return got.Response
 }
 
-// SendAndReplay sends r twice and returns the first response. It checks that the first response is
-// fresh and has the given status, and that the second is its replay.
+// SendAndReplay sends r twice and returns the first response. It checks that the first response has
+// the given status and is not a replay, and that the second response is a replay of the first.
 func (p *Proxy) SendAndReplay(t *testing.T, r Request, status int) *Response {
 	t.Helper()
 	first := p.Send(t, r).WantFresh(t, status)
@@ -147,7 +147,7 @@ func HTTPClients(t *testing.T) map[string]*http.Client {
 	return clients
 }
 
-// PostKey is like Post for a request to /pay with the given key and body.
+// PostKey calls Post to send a request to /pay with the given key and body.
 func (p *Proxy) PostKey(ctx context.Context, t *testing.T, c *http.Client, key, body string) *http.Response {
 	t.Helper()
 	return p.Post(ctx, t, c, Request{Target: "/pay", Key: key, Body: body})
@@ -230,8 +230,8 @@ func H2CClient(t *testing.T) *http.Client {
 	return &http.Client{Transport: transport, Timeout: Timeout}
 }
 
-// StartWaiters sends r n times and returns once all n requests are waiting for the original request
-// on the payments route.
+// StartWaiters sends r to the payments route n times. It returns once all n requests are waiting
+// for the original request to finish.
 func (p *Proxy) StartWaiters(t *testing.T, n int, r Request) []Pending {
 	t.Helper()
 	before := p.Metric(t, `idemproxy_waiting{route="payments"}`)

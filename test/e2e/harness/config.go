@@ -48,7 +48,7 @@ func (s Config) YAML(addr, admin string) string {
 		fmt.Fprintf(&b, "limits: {%s}\n", s.Limits)
 	}
 	if s.Log == "" {
-		s.Log = "level: debug" // lets checkLog check debug messages too
+		s.Log = "level: debug" // so that checkLog also sees debug messages
 	}
 	fmt.Fprintf(&b, "log: {%s}\n", s.Log)
 	if s.Tracing != "" {
@@ -98,9 +98,9 @@ func OutcomeRoutes(lease time.Duration) string {
   - {name: release, path: /release, lease: %v, on_unknown_outcome: release}`, lease, lease)
 }
 
-// Lease durations. ShortLease is for tests that wait for a lease to expire; it is still long enough
-// for a slow claim. RenewedLease is long enough that a renewal can be 5 s late. Other tests use the
-// default of 30 s.
+// Lease durations for tests. ShortLease is for tests that wait for a lease to expire, but is still
+// long enough to allow for a slow claim. RenewedLease is long enough to tolerate a renewal that is
+// 5 seconds late. Other tests use the default of 30 seconds.
 const (
 	ShortLease   = 6 * time.Second
 	RenewedLease = 9 * time.Second

@@ -77,8 +77,8 @@ type KeyInfo struct {
 	Status int    `json:"status"`
 }
 
-// ListKeys returns the keys that match query, from all pages. On a shared Redis server, a page
-// other than the last can be empty.
+// ListKeys returns all keys that match query, following pagination. On a shared Redis server, a
+// page can be empty even if more pages follow.
 func (c *ControlledProxy) ListKeys(t *testing.T, query string) (keys []KeyInfo) {
 	t.Helper()
 	for cursor := ""; ; {
@@ -111,8 +111,8 @@ func (c *ControlledProxy) PurgeKeys(t *testing.T, query string) (removed int) {
 	}
 }
 
-// ResolveNotExecuted resolves k as not executed. The "more" argument is empty, or holds additional
-// members of the JSON request and starts with a comma.
+// ResolveNotExecuted resolves k as not executed. If the "more" argument is not empty, it holds
+// additional fields for the JSON request body and must start with a comma.
 func (c *ControlledProxy) ResolveNotExecuted(t *testing.T, k KeyInfo, more string) *Response {
 	t.Helper()
 	return c.Call(t, "POST", "/api/keys/resolve", fmt.Sprintf(`{"keys": [{"key_hash": %q}], "not_executed": true%s}`, k.Hash, more))

@@ -136,12 +136,12 @@ func ResetStream(code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool { return c.WriteRSTStream(stream, code) == nil }
 }
 
-// GoAway returns a handler that sends GOAWAY and closes the connection. The "before" argument is
-// subtracted from the current stream's ID to get the frame's last stream ID. A nonzero value
-// therefore marks the current stream as unprocessed.
+// GoAway returns a handler that sends GOAWAY and closes the connection. The frame's last stream ID
+// is the current stream ID minus "before", so a nonzero value marks the current stream as
+// unprocessed.
 func GoAway(before uint32, code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool {
-		_ = c.WriteGoAway(stream-before, code, []byte(APIKey)) // APIKey as debug data verifies that the proxy doesn't log it
+		_ = c.WriteGoAway(stream-before, code, []byte(APIKey)) // send a secret as debug data to verify that the proxy doesn't log it
 		return false
 	}
 }

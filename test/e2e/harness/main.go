@@ -30,8 +30,8 @@ func Main(m *testing.M) {
 		return
 	}
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		// Raise the parallelism, because most tests spend their time waiting. CPU-bound tests don't
-		// call t.Parallel, since they would make the others time out.
+		// Raise the parallelism because most tests spend their time waiting. CPU-bound tests don't
+		// call t.Parallel, since running them concurrently would cause other tests to time out.
 		_ = f.Value.Set("16")
 	}
 	os.Exit(run(m))
@@ -59,7 +59,7 @@ type server interface {
 	Close()
 }
 
-// A sharedServer is launched by the first test that needs it.
+// A sharedServer is a server that is shared by a package's tests and started on first use.
 type sharedServer struct {
 	launch func() (server, error)
 	once   sync.Once
@@ -72,8 +72,8 @@ var (
 	sharedPostgres = &sharedServer{launch: func() (server, error) { return testenv.LaunchPostgres("max_connections=500") }}
 )
 
-// sharedURL returns the URL in the named environment variable. If the variable is unset, it starts
-// s if necessary and returns the URL of s.
+// sharedURL returns the URL in the named environment variable. If the variable is unset, sharedURL
+// returns the URL of s, starting the server if necessary.
 func sharedURL(t *testing.T, variable, program string, s *sharedServer) string {
 	t.Helper()
 	if url := os.Getenv(variable); url != "" {
@@ -98,7 +98,8 @@ func fail(err error) int {
 	return 1
 }
 
-// buildRace builds idemproxy with the race detector, or without it if there is no C compiler.
+// buildRace builds idemproxy with the race detector enabled. If no C compiler is available, it
+// falls back to a regular build.
 func buildRace() (string, error) {
 	cc, err := exec.Command("go", "env", "CC").Output()
 	if err != nil {
@@ -111,8 +112,8 @@ func buildRace() (string, error) {
 	return build("idemproxy", "CGO_ENABLED=1", "-race")
 }
 
-// build compiles idemproxy to the named file in Suite.Dir and returns its path. It passes the given
-// environment variable and flags to "go build".
+// build compiles idemproxy to the named file in Suite.Dir and returns the file's path. It passes
+// the given environment variable and flags to "go build".
 func build(name, variable string, flags ...string) (string, error) {
 	binary := filepath.Join(Suite.Dir, name)
 	cmd := exec.Command("go", append(append([]string{"build", "-o", binary}, flags...), "idemproxy/cmd/idemproxy")...)
@@ -123,8 +124,8 @@ func build(name, variable string, flags ...string) (string, error) {
 	return binary, nil
 }
 
-// ReleaseBinary builds idemproxy without the race detector and returns the binary's path. The race
-// detector would multiply memory use.
+// ReleaseBinary builds idemproxy without the race detector, which greatly increases memory use. It
+// returns the binary's path.
 var ReleaseBinary = sync.OnceValues(func() (string, error) {
 	return build("plain", "CGO_ENABLED=0", "-trimpath", "-tags", "grpcnotrace,noman")
 })

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// Metrics scrapes /metrics, checks that it leaks no secret, and returns the values by series.
+// Metrics scrapes /metrics, checks that the output contains no secrets, and returns the values
+// keyed by series.
 func (p *Proxy) Metrics(t *testing.T) map[string]float64 {
 	t.Helper()
 	res, err := RoundTrip(p.AdminAddr, Request{Method: "GET", Target: "/metrics"})
@@ -57,7 +58,8 @@ func (p *Proxy) MemoryKiB(t *testing.T, name string) int {
 	return 0
 }
 
-// AwaitMetrics waits until the series have the wanted values. Names omit the "idemproxy_" prefix.
+// AwaitMetrics waits until each series in want has the expected value. Series names omit the
+// "idemproxy_" prefix.
 func (p *Proxy) AwaitMetrics(t *testing.T, want map[string]float64) {
 	t.Helper()
 	got := maps.Clone(want)
@@ -85,8 +87,8 @@ func (p *Proxy) AwaitInFlight(t *testing.T, n float64) {
 	p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: n})
 }
 
-// AwaitObserved waits until observe mode has counted n requests with the given outcome on the
-// payments route.
+// AwaitObserved waits until the payments route, running in observe mode, has counted n requests
+// with the given outcome.
 func (p *Proxy) AwaitObserved(t *testing.T, outcome string, n float64) {
 	t.Helper()
 	p.AwaitMetrics(t, map[string]float64{`would_total{outcome="` + outcome + `",route="payments"}`: n})

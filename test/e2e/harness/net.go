@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// SilentServer starts a server that accepts connections but never responds, and returns its
+// SilentServer starts a server that accepts connections but never responds. It returns the server's
 // address.
 func SilentServer(t *testing.T) string {
 	t.Helper()

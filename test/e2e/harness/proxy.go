@@ -206,7 +206,8 @@ func (p *Proxy) AddSecrets(s ...string) {
 	p.Secrets = append(p.Secrets, s...)
 }
 
-// checkLog checks that the log of an exited process is JSON and contains no crash report or secret.
+// checkLog verifies that the log of an exited process is valid JSON and contains no crash reports
+// or secrets.
 func (p *Proxy) checkLog() {
 	p.T.Helper()
 	text := p.Log.String()
@@ -262,7 +263,7 @@ func (p *Proxy) AwaitListenerClosed(t *testing.T) {
 	})
 }
 
-// AwaitLog waits for a log line that contains all of the words.
+// AwaitLog waits for a log line that contains all of the given words.
 func (p *Proxy) AwaitLog(t *testing.T, words ...string) {
 	t.Helper()
 	Eventually(t, fmt.Sprintf("logged: %q", words), func() bool {
@@ -286,7 +287,8 @@ func (p *Proxy) AwaitStore() {
 	p.AwaitMetrics(p.T, map[string]float64{"store_unavailable": 0})
 }
 
-// AwaitStoreOutage waits until /readyz mentions the store, and checks that the proxy stays ready.
+// AwaitStoreOutage waits until /readyz reports a problem with the store, and checks that the proxy
+// remains ready.
 func (p *Proxy) AwaitStoreOutage() {
 	p.T.Helper()
 	Eventually(p.T, "reporting the store outage", func() bool {

@@ -42,7 +42,7 @@ func (e *executionLog) add(x Execution) Execution {
 	return x
 }
 
-// Executions returns the executions of key.
+// Executions returns the executed requests that have the given key.
 func (e *executionLog) Executions(key string) []Execution {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -55,7 +55,7 @@ func (e *executionLog) Executions(key string) []Execution {
 	return found
 }
 
-// WantKeyExecutions checks how many times key was executed.
+// WantKeyExecutions checks that the upstream executed exactly want requests with the given key.
 func (e *executionLog) WantKeyExecutions(t *testing.T, key string, want int) {
 	t.Helper()
 	if got := len(e.Executions(key)); got != want {
@@ -131,7 +131,8 @@ func RawResponse(response string) RawHandler {
 	}
 }
 
-// RawReset returns a handler that writes response, which may be empty, and resets the connection.
+// RawReset returns a handler that writes the given response and then resets the connection. The
+// response may be empty.
 func RawReset(response string) RawHandler {
 	return func(c net.Conn, _ Execution) bool {
 		_, _ = io.WriteString(c, response)
@@ -140,8 +141,8 @@ func RawReset(response string) RawHandler {
 	}
 }
 
-// RawStall returns a handler that writes the response, waits for g to open and closes the
-// connection.
+// RawStall returns a handler that writes the given response, waits for g to open, and then closes
+// the connection.
 func RawStall(g *Gate, response string) RawHandler {
 	return func(c net.Conn, _ Execution) bool {
 		_, _ = io.WriteString(c, response)

@@ -12,9 +12,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// DurableRedisArgs configure a Redis server that loses no data when it is killed. "appendfsync
-// everysec" is not enough: while the disk is busy, Redis then acknowledges commands before it has
-// written them.
+// DurableRedisArgs configures a Redis server so that it loses no data when killed. "appendfsync
+// everysec" is not enough: in that mode, Redis acknowledges commands before writing them if the
+// disk is busy.
 var DurableRedisArgs = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
 // Redis is the Redis server that a package's tests share.

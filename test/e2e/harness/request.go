@@ -57,7 +57,7 @@ func (r Request) Secrets() []string {
 		_, value, _ := strings.Cut(line, ":")
 		_, credential, _ := strings.Cut(strings.TrimSpace(value), " ")
 		parts = append(parts, strings.TrimSpace(value), credential)
-		parts = append(parts, pairs(value)...) // catches individual cookie values, for example
+		parts = append(parts, pairs(value)...) // also treat individual values, such as cookie values, as secrets
 	}
 	if _, query, ok := strings.Cut(r.Target, "?"); ok {
 		for _, parameter := range strings.FieldsFunc(query, func(c rune) bool { return c == '&' || c == ';' }) {
@@ -91,8 +91,8 @@ func pairs(header string) []string {
 	return values
 }
 
-// filterByLength drops values that are longer than 4 KiB, or so short that they could appear in a
-// log by coincidence.
+// filterByLength drops values longer than 4 KiB and values short enough to appear in a log by
+// coincidence.
 func filterByLength(parts []string) []string {
 	var secrets []string
 	for _, s := range parts {
@@ -103,7 +103,7 @@ func filterByLength(parts []string) []string {
 	return secrets
 }
 
-// AllBytes returns a string that contains every byte value once.
+// AllBytes returns a string that contains each of the 256 byte values exactly once.
 func AllBytes() string {
 	b := make([]byte, 256)
 	for i := range b {

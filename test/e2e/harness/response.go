@@ -13,8 +13,8 @@ import (
 // A Field is a header or trailer line.
 type Field struct{ Name, Value string }
 
-// Response is an HTTP/1.x response as it was received. Fields keep their order and duplicates, and
-// only the chunked transfer coding is decoded.
+// Response is an HTTP/1.x response as it was received. Field order and duplicate fields are
+// preserved. The chunked transfer coding is the only encoding that is decoded.
 type Response struct {
 	request  Request
 	Interim  []int // status codes of the 1xx responses that preceded this one
@@ -146,7 +146,7 @@ func (w *ResponseReader) chunk(into *bytes.Buffer) (more bool, err error) {
 	return true, nil
 }
 
-// ReadFields reads fields up to an empty line.
+// ReadFields reads header or trailer fields until it reaches an empty line.
 func (w *ResponseReader) ReadFields() ([]Field, error) {
 	var fields []Field
 	for {

@@ -18,8 +18,8 @@ func StartWithShim(t *testing.T, s Store, conf Config, more ...string) (k *teste
 	return k, p, direct
 }
 
-// LoseSwapReply makes shim drop the reply to the next Swap, after Redis or PostgreSQL has
-// applied it. See [testenv.Shim.LoseNextReply].
+// LoseSwapReply makes the shim drop the reply to the next Swap operation after the Redis or
+// PostgreSQL server has applied the operation. See [testenv.Shim.LoseNextReply].
 func LoseSwapReply(shim *testenv.Shim, stall bool) <-chan struct{} {
 	return shim.LoseNextReply(stall, "evalsha", "with changed as")
 }

@@ -23,8 +23,8 @@ type Store struct {
 // MemoryStore returns an in-memory store.
 func MemoryStore() Store { return Store{Kind: "memory", YAML: "type: memory"} }
 
-// StorePathPlaceholder stands for the path of a store file. [WriteFile] replaces it with a separate
-// path for each proxy, because only one process at a time can open the file.
+// StorePathPlaceholder stands for the path of a store file. Only one process can open the file at a
+// time, so [WriteFile] replaces the placeholder with a separate path for each proxy.
 const StorePathPlaceholder = "%OWN FILE%"
 
 // FileStore returns a file store with a separate file for each proxy.
@@ -47,7 +47,8 @@ func PostgresStore(t *testing.T) Store {
 	return newStore("postgres", SharedPostgres(t).URL, 30*time.Second)
 }
 
-// RedisStoreAt returns a store on the Redis server at addr, with additional redis settings.
+// RedisStoreAt returns a store on the Redis server at addr. Any extra arguments are added to the
+// store's "redis" settings.
 func RedisStoreAt(addr string, timeout time.Duration, more ...string) Store {
 	return newStore("redis", "redis://"+addr, timeout, more...)
 }
@@ -121,8 +122,8 @@ type StoreServer interface {
 	Resume()
 }
 
-// ForEachServer runs a test on Redis and on PostgreSQL, each with a dedicated server that keeps its
-// data when it is killed.
+// ForEachServer runs a test against Redis and PostgreSQL. Each run gets a dedicated server whose
+// data survives if the server is killed.
 func ForEachServer(t *testing.T, test func(t *testing.T, s Store, srv StoreServer)) {
 	t.Helper()
 	t.Parallel()
