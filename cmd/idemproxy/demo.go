@@ -61,7 +61,7 @@ func serveSample(ctx context.Context, stdout io.Writer, address string) error {
 func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	upstream, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
-		return fmt.Errorf("start sample upstream: %w", err)
+		return fmt.Errorf("start sample API: %w", err)
 	}
 	api := sampleapi.NewServer(stdout)
 	go api.Serve(upstream) //nolint:errcheck // Serve returns only after Close

@@ -15,7 +15,7 @@ func newDrain() *cobra.Command {
 		Short: "Drain the local instance before shutdown",
 		Long: `Drain the instance that runs in this container or on this host.
 
-The instance reports not ready and asks clients to close their connections, but keeps
+The instance fails its readiness check and asks clients to close their connections, but keeps
 serving until it receives SIGTERM. Use this command as the preStop hook of a Kubernetes
 sidecar, which receives SIGTERM only after the application has exited.
 
@@ -25,7 +25,7 @@ This command requires Linux, and must run as root or as the proxy's user.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return drain(cmd.Context(), listen) },
 	}
-	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if several run on this host")
+	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if this host runs more than one")
 	return cmd
 }
 

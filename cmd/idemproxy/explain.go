@@ -54,8 +54,9 @@ func newExplain() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "explain METHOD PATH",
 		Short: "Show how the configuration applies to a request",
-		Long: `Show how the proxy would handle a request: the matching route and near misses, the
-effective settings and their sources, and the request's scope, fingerprint and store key.
+		Long: `Show how the proxy would handle a request: the matching route, any routes that nearly
+match, the effective settings and their sources, and the request's scope, fingerprint, and
+store key.
 
 The command sends no request, does not connect to the store, and never prints header values.`,
 		Example: `  # Explain a payment request with a body
@@ -238,7 +239,7 @@ func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *htt
 
 func (e *explanation) setStoreKey(cfg *config.Config, rule *policy.Rule, op policy.Operation) {
 	if rule.Identity.JWT.Claim != "" {
-		e.StoreKey = "depends on the client identity in the token, which explain does not verify"
+		e.StoreKey = "depends on the client identity in the token, but this command does not verify tokens"
 		return
 	}
 	e.KeyHash, e.StoreKey = string(op.ID), cfg.Store.KeyPrefix+string(op.ID)

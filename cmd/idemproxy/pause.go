@@ -18,7 +18,8 @@ const pauseHelp = `Restart the upstream without failing requests.
 
 The proxy holds new requests, waits for in-flight requests to finish, and resumes once
 COMMAND has run and the upstream is ready. COMMAND is not run if in-flight requests take
-longer than half of --for. The pause also ends when --for elapses or this process exits.
+longer than half of the --for duration. The pause also ends when that duration elapses or
+this process exits.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 
@@ -26,7 +27,7 @@ On Linux, root and the proxy's user can pause the local instance without any fla
 other instances, pass --control and --token-file.
 
 By default, the upstream is ready when a connection to it stays open for one second. With
---ready, it is ready when the given path returns a status other than 404, 502, 503 or 504.
+--ready, it is ready when the given path returns a status other than 404, 502, 503, or 504.
 
 Exit codes: the exit code of COMMAND, or 1 if COMMAND was not run or the upstream did not
 become ready.`
@@ -63,7 +64,7 @@ func newPause() *cobra.Command {
 		},
 	}
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
-	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if several run on this host")
+	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if this host runs more than one")
 	cmd.Flags().StringVar(&address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
 	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` containing the control API token")
 	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")

@@ -28,7 +28,7 @@ func newValidate() *cobra.Command {
 		Use:   "validate [FILE]",
 		Short: "Validate a configuration file",
 		Long: `Validate a configuration file, including overrides from environment variables, and
-report all errors with their line and column.
+report each error with its line and column.
 
 Settings that are valid but probably unintended produce warnings, which do not affect
 the exit code. The command does not connect to the store or the upstream.

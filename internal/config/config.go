@@ -149,7 +149,7 @@ func (c *Config) Validate() setting.Errors {
 // Validate returns all validation errors in the log section.
 func (c LogConfig) Validate() setting.Errors {
 	var errs setting.Errors
-	errs.Require(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn or error")
+	errs.Require(slices.Contains([]Level{LevelDebug, LevelInfo, LevelWarn, LevelError}, c.Level), "level", "must be debug, info, warn, or error")
 	errs.Require(c.Format == FormatJSON || c.Format == FormatConsole, "format", "must be json or console")
 	return errs
 }
@@ -193,7 +193,7 @@ func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule
 func (c *Config) checkBodies(errs *setting.Errors) {
 	for i, r := range c.Routes {
 		if r.Mode == policy.ModeEnforce && r.MaxRequestBody >= c.Limits.MaxBufferedBytes.OrMemoryShare() {
-			errs.Add("limits.max_buffered_bytes", "must be greater than routes[%d].max_request_body (%d bytes), otherwise a body of that size would always be rejected as overloaded; raise this limit or lower max_request_body", i, int64(r.MaxRequestBody))
+			errs.Add("limits.max_buffered_bytes", "must be greater than routes[%d].max_request_body (%d bytes), or a request body of that size would always be rejected with an overloaded error; raise this limit or lower max_request_body", i, int64(r.MaxRequestBody))
 			return
 		}
 	}
@@ -206,7 +206,7 @@ func (c *Config) checkAddresses(errs *setting.Errors) {
 		port := cmp.Or(u.Port(), map[string]string{"http": "80", "h2c": "80", "https": "443"}[u.Scheme])
 		ours := []string{c.Server.Listen, c.Admin.Listen, c.Control.Listen}
 		own := slices.ContainsFunc(ours, func(listen string) bool { return reaches(u.Hostname(), port, listen) })
-		errs.Require(!own, "upstream.url", "points to this proxy (server.listen, admin.listen or control.listen); set it to the address of the service behind the proxy")
+		errs.Require(!own, "upstream.url", "points to this proxy (server.listen, admin.listen, or control.listen); set it to the address of the service behind the proxy")
 	}
 	const taken = "uses the same port as %s; choose a different port"
 	errs.Require(!overlap(c.Admin.Listen, c.Server.Listen), "admin.listen", taken, "server.listen")

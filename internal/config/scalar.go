@@ -62,9 +62,9 @@ func setDuration(field reflect.Value, text string) error {
 		return nil
 	}
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
-		return errors.New("a duration needs a unit, as in 30s, 15m or 24h")
+		return errors.New("a duration needs a unit, as in 30s, 15m, or 24h")
 	}
-	return errors.New("invalid duration; use the units d, h, m, s or ms, as in 7d, 1m30s or 500ms")
+	return errors.New("invalid duration; use the units d, h, m, s, or ms, as in 7d, 1m30s, or 500ms")
 }
 
 // parseDuration is like time.ParseDuration, but also accepts a leading number of days, as in 1d12h.

@@ -211,7 +211,7 @@ func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decisi
 		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
 		if op.KeyLocation != "" { // the client may not know that keys are derived
-			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "The idempotency key comes from %s, and that value was already used for a different request. Use a new value for each new request.", op.KeyLocation)}
+			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "The idempotency key comes from %s, whose value was already used for a different request. Use a new value for each new request.", op.KeyLocation)}
 		}
 		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key was already used for a different request. Use a new key for each new request.")}
 	case !record.inReplayScope(op.ReplayScope):
@@ -230,7 +230,7 @@ func outcomeUnknown() *policy.Rejection {
 }
 
 func otherCredentials() *policy.Rejection {
-	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with different credentials. Its response is replayed only to requests with the original credentials.")
+	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with different credentials. The recorded response is replayed only to requests with the original credentials.")
 }
 
 // notStoredRejection returns the rejection for a retry whose response was not stored.

@@ -56,9 +56,9 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.Hold + MaxRecordingTime, Data: part}
 	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next); {
 	case err != nil:
-		return fmt.Errorf("store part of response: %w", err)
+		return fmt.Errorf("write response part: %w", err)
 	case !swapped:
-		return fmt.Errorf("store part of response: %w", ErrFenced)
+		return fmt.Errorf("write response part: %w", ErrFenced)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 			return part.Data, nil
 		}
 		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !waitForPoll(ctx) {
-			return nil, fmt.Errorf("load part of response: %w", err)
+			return nil, fmt.Errorf("read response part: %w", err)
 		}
 	}
 }

@@ -33,7 +33,7 @@ const (
 	chainMargin = time.Hour
 )
 
-var errChainChanged = errors.New("an earlier redirect of the operation expired or was removed")
+var errChainChanged = errors.New("an earlier redirect in the chain expired or was removed")
 
 // A redirectLink connects a recorded redirect to the next hop.
 type redirectLink struct {

@@ -42,7 +42,7 @@ func newFamilies(registry *prometheus.Registry) families {
 	f := families{
 		inFlight:   auto.gauge("in_flight", "Requests currently being served.", "route"),
 		waiting:    auto.gauge("waiting", "Requests currently waiting for an in-progress request with the same key.", "route"),
-		unrecorded: auto.gauge("unrecorded", "Request results, such as responses, that this instance holds in memory until it can write them to the store.", "route"),
+		unrecorded: auto.gauge("unrecorded", "Responses and other results held in memory until this instance can write them to the store.", "route"),
 		storeDuration: auto.histogram("store_duration_seconds",
 			"Latency of store operations in seconds, including failed operations.",
 			[]float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5}, "op"),
@@ -50,15 +50,15 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}, "route"),
 		overhead: auto.histogram("overhead_seconds",
-			"Latency in seconds that the proxy and its store add before a guarded response starts. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
+			"Latency added by the proxy and its store before the response to a guarded request starts, in seconds. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
 		storeDown: auto.NewGauge(prometheus.GaugeOpts{
 			Name: "idemproxy_store_unavailable",
-			Help: "1 if the latest probe found the store down, full or unsafe, else 0.",
+			Help: "Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0).",
 		}),
 		fileFailures: auto.NewCounter(prometheus.CounterOpts{
 			Name: "idemproxy_file_reload_failures_total",
-			Help: "Failed reloads of certificate, key and token files. A file that stays invalid is counted once a minute while it is in use.",
+			Help: "Failed reloads of certificate, key, and token files. A file that stays invalid is counted once a minute while it is in use.",
 		}),
 		records: auto.NewHistogram(prometheus.HistogramOpts{
 			Name:    "idemproxy_records_bytes",
@@ -92,9 +92,9 @@ func (f *families) addCounters(auto factory) {
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
 	f.replayAuths = auto.counter("replay_auths_total",
-		"Replay permission checks (replay_auth) by route and result.", "route", "result")
+		"Permission checks made before a replay (replay_auth), by route and result.", "route", "result")
 	f.jwksFetches = auto.counter("jwks_fetches_total",
-		"Attempts to fetch the JWKS that verifies client tokens. After a failure, the cached keys remain in use.", "result")
+		"Attempts to fetch the JWKS used to verify client tokens. After a failure, the cached keys remain in use.", "result")
 	f.storeFailures = auto.counter("store_failures_total",
 		"Failed store operations.", "op")
 	f.evictedKeys = auto.NewCounter(prometheus.CounterOpts{
@@ -114,7 +114,7 @@ func (f *families) addCounters(auto factory) {
 	f.operators = auto.counter("operator_actions_total",
 		"Keys resolved or purged by operators. Every instance counts all actions in the store's audit log.", "action")
 	f.statusQueries = auto.counter("status_requests_total",
-		"Key status queries from clients, by the state returned.", "route", "state")
+		"Client queries for the status of a key, by the state returned.", "route", "state")
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 }

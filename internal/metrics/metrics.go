@@ -57,11 +57,11 @@ func New(version string) *Metrics {
 	}, func() float64 { return float64(m.maxBuffered.Load()) })
 	notReady := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "idemproxy_not_ready",
-		Help: "1 while /readyz responds with 503, else 0.",
+		Help: "Whether /readyz is responding with 503 (1) or not (0).",
 	}, func() float64 { return float64(m.notReady.Load()) })
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name:        "idemproxy_build_info",
-		Help:        "Always 1, labeled with the idemproxy version and the Go version it was built with.",
+		Help:        "A constant 1, labeled with the idemproxy version and the Go version used to build it.",
 		ConstLabels: prometheus.Labels{"version": version, "goversion": runtime.Version()},
 	})
 	build.Set(1)

@@ -64,7 +64,7 @@ func (c ServerConfig) Validate() setting.Errors {
 		"read_header_timeout": c.ReadHeaderTimeout, "body_timeout": c.BodyTimeout, "send_timeout": c.SendTimeout,
 		"idle_timeout": c.IdleTimeout, "shutdown_grace": c.ShutdownGrace,
 	} {
-		errs.Require(d > 0, path, "must be greater than 0, such as 30s")
+		errs.Require(d > 0, path, "must be a positive duration, such as 30s")
 	}
 	errs.Require(c.DrainDelay >= 0, "drain_delay", "must not be negative")
 	errs.Require(c.MaxConnections >= 0, "max_connections", "must not be negative; 0 means no limit")

@@ -331,7 +331,7 @@ func (e *execution) persist(end func(context.Context) error) {
 	rt.metrics.Unrecorded(1)
 	if p.active.unrecorded.Add(1) == 1 {
 		p.options.Log.Warn("store is not acknowledging responses",
-			zap.String("hint", "responses are kept in memory until the store acknowledges them; do not stop this instance while idemproxy_unrecorded is above 0, or retries may get outcome_unknown"))
+			zap.String("hint", "responses are kept in memory until the store acknowledges them; do not stop this instance while idemproxy_unrecorded is above 0, because retries could then get outcome_unknown"))
 	}
 	p.active.background.Go(func(ctx context.Context) {
 		defer memory.Release()

@@ -45,7 +45,7 @@ func trustedRanges(entry string) ([]netip.Prefix, error) {
 			prefix, err = netip.PrefixFrom(addr, addr.BitLen()), nil
 		}
 		if err != nil {
-			return nil, fmt.Errorf(`must be an IP address, a CIDR range (such as 10.0.0.0/8), "loopback" or "private"`)
+			return nil, fmt.Errorf(`must be an IP address, a CIDR range (such as 10.0.0.0/8), "loopback", or "private"`)
 		}
 		prefixes = append(prefixes, prefix.Masked())
 	}

@@ -73,7 +73,7 @@ func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 // log.
 func (p *Proxy) Drain(by string) {
 	p.health.Drain()
-	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance now reports not ready, but keeps serving until it receives SIGTERM"))
+	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance now fails its readiness check but keeps serving until it receives SIGTERM"))
 }
 
 // Serve handles requests until ctx is done and then shuts down gracefully. It marks the instance as

@@ -109,7 +109,7 @@ func (rt *route) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
 	case rt.headers.spoofedIn(r.Header):
 		detail = "A header name uses underscores in place of hyphens, or vice versa. Some servers treat both spellings as the same header, so send only the standard spelling."
 	case guarded && r.Header.Get("Upgrade") != "":
-		detail = "A request that is deduplicated on this route cannot upgrade the connection. Remove the Upgrade header."
+		detail = "Connection upgrades are not supported for idempotent requests on this route. Remove the Upgrade header."
 	case guarded && !r.ProtoAtLeast(1, 1) && r.Header.Get("Content-Length") == "":
 		detail = "An HTTP/1.0 request to this route requires a Content-Length header."
 	default:

@@ -125,7 +125,7 @@ func (c EncryptionConfig) validate() setting.Errors {
 		errs.Require(!seen[k.ID], at+"id", "is already used by another key")
 		seen[k.ID] = true
 		errs.Require(k.Key == "" || k.KeyFile == "", at+"key_file", "conflicts with key; set only one of them")
-		errs.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set; use 32 bytes encoded as base64 or hex (generate them with openssl rand -base64 32)")
+		errs.Require(k.Key != "" || k.KeyFile != "", at+"key", "is required unless key_file is set; use 32 bytes encoded as base64 or hex (generate a key with openssl rand -base64 32)")
 		if _, err := parseKey([]byte(k.Key.Reveal())); k.Key != "" && k.KeyFile == "" {
 			errs.Require(err == nil, at+"key", "%v", err)
 		}
@@ -175,5 +175,5 @@ func parseKey(text []byte) ([]byte, error) {
 			return b, nil
 		}
 	}
-	return nil, errors.New("must be 32 bytes encoded as base64 or hex (generate them with openssl rand -base64 32)")
+	return nil, errors.New("must be 32 bytes encoded as base64 or hex (generate a key with openssl rand -base64 32)")
 }

@@ -112,7 +112,7 @@ func (c Config) Validate() setting.Errors {
 	var errs setting.Errors
 	errs.Require(c.Timeout >= time.Millisecond, "timeout", "must be at least 1ms")
 	notPrintable := func(r rune) bool { return r < 0x21 || r > 0x7e }
-	errs.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be non-empty printable ASCII without spaces")
+	errs.Require(c.KeyPrefix != "" && !strings.ContainsFunc(c.KeyPrefix, notPrintable), "key_prefix", "must be one or more printable ASCII characters without spaces")
 	errs.Require(c.CompressAbove >= 0, "compress_above", "must not be negative; 0 means no compression")
 	errs.Nest("encryption", c.Encryption.validate())
 	sections := []struct {
@@ -129,7 +129,7 @@ func (c Config) Validate() setting.Errors {
 	for _, s := range sections {
 		known = known || s.name == c.Type
 	}
-	errs.Require(known, "type", "unknown store type; use memory, file, redis or postgres")
+	errs.Require(known, "type", "unknown store type; use memory, file, redis, or postgres")
 	for _, s := range sections {
 		errs.Nest(s.name, s.errs)
 		errs.Require(!known || s.name == c.Type || s.isUnset, s.name, "has no effect while type is %q; set type to %q, or remove this section", c.Type, s.name)

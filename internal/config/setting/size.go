@@ -37,7 +37,7 @@ func ParseSize(s string) (Size, error) {
 	}
 	n, err := strconv.ParseUint(digits, 10, 63)
 	if err != nil || Size(n) > math.MaxInt64/unit {
-		return 0, fmt.Errorf("invalid size; use a whole number with an optional unit, as in 65536, 64KiB, 1MiB or 2GiB")
+		return 0, fmt.Errorf("invalid size; use a whole number with an optional unit, as in 65536, 64KiB, 1MiB, or 2GiB")
 	}
 	return Size(n) * unit, nil
 }

@@ -24,7 +24,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass && r.KeyInBody() && hasOpaqueBody(req) {
-			return derivedKey{}, Reject(ReasonInvalidKey, "The request body cannot be parsed to look for the idempotency key. Send valid JSON without a Content-Encoding.")
+			return derivedKey{}, Reject(ReasonInvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON without a Content-Encoding.")
 		}
 		if source.Pass {
 			return derivedKey{}, nil

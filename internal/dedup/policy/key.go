@@ -54,7 +54,7 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 	}
 	if strings.IndexFunc(value, notPrintable) >= 0 {
 		at := strings.IndexFunc(raw, notPrintable) // report the index in the value as sent, including quotes
-		return "", Reject(ReasonInvalidKey, "The idempotency key has a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
+		return "", Reject(ReasonInvalidKey, "The idempotency key contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
 	}
 	return Key(value), nil
 }

@@ -102,7 +102,7 @@ func (r *Rule) principal(header Header, name string, required bool) (*string, *R
 		bad = func(c rune) bool { return c != ' ' && notPrintable(c) }
 	}
 	if at := strings.IndexFunc(values[0], bad); at >= 0 {
-		return nil, Reject(ReasonInvalidIdentity, "The header %s has a byte outside printable ASCII (0x21 to 0x7E) at index %d.", name, at)
+		return nil, Reject(ReasonInvalidIdentity, "The header %s contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", name, at)
 	}
 	return &values[0], nil
 }

@@ -38,7 +38,7 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	for i, m := range r.Methods {
 		at := fmt.Sprintf("methods[%d]", i)
 		if slices.Contains([]string{"*", "ANY", "ALL"}, strings.ToUpper(m)) {
-			errs.Add(at, "wildcards are not supported; omit the methods setting to match POST, PUT, PATCH and DELETE")
+			errs.Add(at, "wildcards are not supported; omit the methods setting to match POST, PUT, PATCH, and DELETE")
 			continue
 		}
 		errs.Require(!slices.Contains([]string{"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}, strings.ToUpper(m)), at,
@@ -76,7 +76,7 @@ func (r *Rule) checkPath(errs *setting.Errors) {
 	for segment := range strings.SplitSeq(r.Path, "/") {
 		valid = valid && (wildcardSegment.MatchString(segment) || !foreignSegment.MatchString(segment))
 	}
-	errs.Require(valid, "path", "must be a single path pattern, such as /orders/{id}/{rest...}; query strings, regular expressions and the wildcards \":name\" and \"*\" are not supported")
+	errs.Require(valid, "path", "must be a single path pattern, such as /orders/{id}/{rest...}; query strings, regular expressions, and the wildcards \":name\" and \"*\" are not supported")
 }
 
 // checkHost rejects values that can never match a Host header.
@@ -88,7 +88,7 @@ func (r *Rule) checkHost(errs *setting.Errors) {
 	ascii, err := httpguts.PunycodeHostPort(r.Host)
 	switch {
 	case strings.ContainsAny(r.Host, "/: \t"):
-		errs.Add("host", "must be a single host name without a scheme, port or path")
+		errs.Add("host", "must be a single host name without a scheme, port, or path")
 	case err == nil && ascii != r.Host:
 		errs.Add("host", "must be in Punycode; use %s", ascii)
 	default:
@@ -101,13 +101,13 @@ var (
 	wildcardSegment = regexp.MustCompile(`^\{([A-Za-z_]\w*(\.\.\.)?|\$)\}$`)
 	// foreignPath matches URLs, lists of paths, queries, fragments and stray trailing punctuation.
 	foreignPath = regexp.MustCompile(`://|[(,\s]/|[^/]\||[?#]|[ \t"',;]$`)
-	// foreignSegment matches regular expressions and the wildcards of other routers.
+	// foreignSegment matches regular expressions, and the wildcards of other routers.
 	foreignSegment = regexp.MustCompile(`^[:(]|[.-]:|[*<>{}\[\]\\^…]|\.\+|\$$|^\+$|^\.\.\.$`)
 )
 
 func (r *Rule) checkLimits(errs *setting.Errors) {
-	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms (for example, 24h)")
-	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms (for example, 30s)")
+	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms; a typical value is 24h")
+	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms; a typical value is 30s")
 	errs.Require(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v); the lease reserves a key while its request runs, and ttl is how long the response is kept", r.TTL)
 	errs.Require(r.ResponseTimeout >= 0, "response_timeout", "must not be negative; omit it to use upstream.response_timeout")
 	errs.Require(r.MaxKeyLength > 0, "max_key_length", "must be at least 1")
@@ -155,7 +155,7 @@ func (r *Rule) checkPolicies(errs *setting.Errors) {
 	checkStatuses(errs, "unknown_statuses", r.UnknownStatuses)
 	for i, p := range r.ReleaseRedirects {
 		u, err := url.Parse(p)
-		errs.Require(err == nil && u.Path == p && path.Clean(p) == "/"+strings.Trim(p, "/") && !strings.ContainsAny(p, "*{"), fmt.Sprintf("release_redirects[%d]", i), "must be a plain path, such as /login, without a host, query or wildcard")
+		errs.Require(err == nil && u.Path == p && path.Clean(p) == "/"+strings.Trim(p, "/") && !strings.ContainsAny(p, "*{"), fmt.Sprintf("release_redirects[%d]", i), "must be a plain path, such as /login, without a host, query, or wildcard")
 	}
 	errs.Require(r.DocsURL == "" || isURL(r.DocsURL), "docs_url", "must be an absolute URL, such as https://example.com/docs/idempotency")
 	errs.Require(r.ReplayAuth.URL == "" || isHTTP(r.ReplayAuth.URL), "replay_auth.url", "must be an http:// or https:// URL without credentials, such as http://auth:9000/check")
@@ -182,7 +182,7 @@ func (r *Rule) checkFingerprint(errs *setting.Errors) {
 			errs.Require(f.Body == BodyJSON || !isPointer(ignored), at, "is a JSON pointer, which has no effect unless fingerprint.body is \"json\"")
 		}
 	}
-	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so these fingerprint settings have no effect: headers, cookies, ignore; remove them")
+	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so the headers, cookies, and ignore settings have no effect; remove them")
 	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
 }
 
@@ -193,7 +193,7 @@ func checkStatuses(errs *setting.Errors, path string, sets []StatusSet) {
 }
 
 const (
-	notAHeader = "not a header name; use only letters, digits and hyphens, as in X-Account"
+	notAHeader = "not a header name; use only letters, digits, and hyphens, as in X-Account"
 	noWildcard = "does not support wildcards; add a route for each exact value"
 )
 
@@ -249,7 +249,7 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 			errs.Require(r.checkSelector(errs, in, place) == 1, in, "set exactly one of these keys: header, json, query, form")
 		}
 		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "\"pass\" must be the last source, because later sources are never tried")
-		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms (for example, 10s)")
+		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms; a typical value is 10s")
 		errs.Require(s.Fingerprint == 0 || r.Fingerprint.Enabled, at+".fingerprint", "requires fingerprint.enabled to be true")
 		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; list the session cookie (such as PHPSESSID) in the route's fingerprint.cookies, or set identity_header")
 		errs.Require(s.Fingerprint == 0 || i == len(r.KeyFrom)-1, at+".fingerprint", "must be the last source, because it matches every request")
@@ -284,7 +284,7 @@ func (r *Rule) checkJWT(errs *setting.Errors) {
 		errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without a claim name; set identity.jwt.claim (for example, to \"sub\")")
 		return
 	}
-	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file or secret_file so that tokens can be verified")
+	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file, or secret_file so that tokens can be verified")
 	errs.Require(t.JWKSURL == "" || isHTTP(t.JWKSURL), "identity.jwt.jwks_url", "must be an http:// or https:// URL without credentials, such as https://id.example.com/.well-known/jwks.json")
 	errs.Require(r.IdentityHeader == "", "identity_header", "cannot be combined with identity.jwt; list the header in identity.headers instead")
 	errs.Require(!hasName(r.Identity.Headers, "Authorization"), "identity.headers", "must not include Authorization when identity.jwt is set, because a refreshed token would count as a different client")
@@ -366,7 +366,7 @@ func (r *Rule) Warnings() setting.Errors {
 	for i, m := range r.Methods {
 		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
 	}
-	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, so any retry after that time executes the operation again; set it well above your clients' longest retry period, such as 24h", r.TTL)
+	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, so any retry after that time executes the operation again; set it well above your clients' longest retry period (24h is typical)", r.TTL)
 	return errs
 }
 

@@ -29,7 +29,7 @@ func (c Config) Validate() setting.Errors {
 		return errs
 	}
 	host, isAddress := errs.RequireListenAddress("listen", c.Listen, `"127.0.0.1:9091"`)
-	errs.Require(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be a loopback address, such as 127.0.0.1:9091, unless control.token_file is set; the API exposes keys and settings")
+	errs.Require(!isAddress || c.TokenFile != "" || isLoopback(host), "listen", "must be a loopback address, such as 127.0.0.1:9091, unless control.token_file is set, because the API exposes keys and settings")
 	return errs
 }
 

@@ -99,7 +99,7 @@ func (s *Server) logLevel(*http.Request) (any, error) {
 // changes log.level.
 func (s *Server) setLogLevel(r *http.Request) (any, error) {
 	var body levelBody
-	const usage = badRequest(`The body must be {"level": "LEVEL"}, where LEVEL is debug, info, warn or error.`)
+	const usage = badRequest(`The body must be {"level": "LEVEL"}, where LEVEL is debug, info, warn, or error.`)
 	if err := readBody(r, &body, usage); err != nil {
 		return nil, err
 	}

@@ -206,7 +206,7 @@ func TestAdmin(t *testing.T) {
 		"HEAD":               {"HEAD", "/readyz", works, unchanged, 200, "ready\n"},
 		"store fails":        {"GET", "/readyz", fails, unchanged, 503, "not ready: the store is unavailable; see the proxy's log for details\n"},
 		"store not required": {"GET", "/readyz", fails, storeless, 200, "ready\n"},
-		"draining":           {"GET", "/readyz", works, draining, 503, "not ready: the instance is draining; it keeps serving, but reports not ready until it is restarted\n"},
+		"draining":           {"GET", "/readyz", works, draining, 503, "not ready: the instance is draining; it keeps serving, but fails its readiness check until it is restarted\n"},
 		"no pprof":           {"GET", "/debug/pprof/", works, unchanged, 404, "404 page not found\n"},
 		"POST not allowed":   {"POST", "/readyz", works, unchanged, 405, "Method Not Allowed\n"},
 	} {

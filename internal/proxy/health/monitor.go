@@ -188,7 +188,7 @@ func (m *Monitor) Conditions() (ready bool, all []Condition) {
 
 // drainingDetail describes the draining condition. It mentions restarting because a drain cannot be
 // undone.
-const drainingDetail = "the instance is draining; it keeps serving, but reports not ready until it is restarted"
+const drainingDetail = "the instance is draining; it keeps serving, but fails its readiness check until it is restarted"
 
 // nonFatalConditions returns the conditions that never affect readiness.
 func (m *Monitor) nonFatalConditions() (all []Condition) {

@@ -24,10 +24,10 @@ type template struct {
 
 // HTML page messages that are shared by several rejection reasons.
 const (
-	pageRetry   = "We couldn't process your request. Please go back, reload the page and try again."
+	pageRetry   = "We couldn't process your request. Please go back, reload the page, and try again."
 	pageLogin   = "We couldn't verify your identity. Please log in and try again."
 	pageLater   = "We can't process your request right now. Please wait a moment and reload this page."
-	pageUnknown = "We couldn't confirm whether your request went through. Your order may have been placed or your changes saved. Please check your account or email, or contact us, before submitting it again."
+	pageUnknown = "We couldn't confirm whether your request went through. Your order may have been placed, or your changes may have been saved. Please check your account or email, or contact us, before submitting it again."
 )
 
 // defaultTemplates returns the template for each reason. The first three titles come from
@@ -35,7 +35,7 @@ const (
 func defaultTemplates() map[policy.Reason]template {
 	return map[policy.Reason]template{
 		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},
-		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "This request has already been submitted with different details. Only the first submission counts. To submit a new request, please open the form again."},
+		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "This request has already been submitted with different details. Only the first submission is processed. To submit a new request, please open the form again."},
 		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "Your request is being processed. Please wait a moment and reload this page."},
 		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageRetry},
 		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageRetry},

@@ -215,7 +215,7 @@ func (s *spool) reload(missed *missedPart) error {
 		return err
 	}
 	if len(part) <= missed.offset || crc32.ChecksumIEEE(part) != missed.checksum {
-		return errors.New("a part of the response is missing or corrupt in the store")
+		return errors.New("part of the stored response is missing or corrupt")
 	}
 	s.loaded = part[missed.offset:]
 	return nil

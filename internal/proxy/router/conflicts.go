@@ -18,7 +18,7 @@ import (
 // ServeMux detects the other conflicts.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
-		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: a request can match both routes, and neither is more specific; add a route with the same path that combines their query and header conditions", rules[other].Name)})
+		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: a request can match both routes, and neither is more specific; add a route that has the same path and combines the query and header conditions of both", rules[other].Name)})
 	}
 	for i := range rules {
 		for j := range i {

@@ -31,7 +31,7 @@ func (c Config) Validate() setting.Errors {
 		errs.Require(err == nil, "otlp_endpoint", "%v", err)
 	}
 	inRange := c.SampleRatio >= 0 && c.SampleRatio <= 1 // false for NaN
-	errs.Require(inRange, "sample_ratio", "must be between 0 and 1, such as 0.1")
+	errs.Require(inRange, "sample_ratio", "must be a number between 0 and 1, such as 0.1")
 	errs.Require(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
 	return errs
 }
@@ -54,7 +54,7 @@ func (c Config) parseEndpoint() (collector, error) {
 	u, err := url.Parse(endpoint)
 	switch {
 	case err != nil:
-		return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://… or grpcs://…")
+		return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://…, or grpcs://…")
 	case u.User != nil:
 		return collector{}, errors.New("must not contain a user name or password; use OTEL_EXPORTER_OTLP_HEADERS to authenticate to the collector")
 	case u.RawQuery != "" || u.Fragment != "":
@@ -77,6 +77,6 @@ func (c Config) parseEndpoint() (collector, error) {
 		}
 		return collector{grpc: true, url: map[string]string{"grpc": "http://", "grpcs": "https://"}[u.Scheme] + u.Host}, nil
 	default:
-		return collector{}, errors.New("must begin with http://, https://, grpc:// or grpcs://, or be host:port")
+		return collector{}, errors.New("must begin with http://, https://, grpc://, or grpcs://, or have the form host:port")
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // Config configures the upstream, the service behind the proxy.
 type Config struct {
-	// URL is http://host:port, https://host:port, h2c://host:port or unix:///path/to.sock.
+	// URL is http://host:port, https://host:port, h2c://host:port, or unix:///path/to.sock.
 	URL string `yaml:"url"`
 	// ConnectTimeout limits the time to connect, including the TLS handshake.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
@@ -64,12 +64,12 @@ func (c Config) Validate() setting.Errors {
 	var errs setting.Errors
 	target, err := c.target()
 	errs.Require(err == nil, "url", "%v", err)
-	errs.Require(c.ConnectTimeout > 0, "connect_timeout", "must be greater than 0, such as 5s")
-	errs.Require(c.ResponseTimeout > 0, "response_timeout", "must be greater than 0, such as 5m")
+	errs.Require(c.ConnectTimeout > 0, "connect_timeout", "must be a positive duration, such as 5s")
+	errs.Require(c.ResponseTimeout > 0, "response_timeout", "must be a positive duration, such as 5m")
 	errs.Require(c.MaxIdleConns > 0, "max_idle_conns", "must be at least 1")
 	errs.Require(c.TLS.CertFile == "" || c.TLS.KeyFile != "", "tls.cert_file", "requires tls.key_file")
 	errs.Require(c.TLS.KeyFile == "" || c.TLS.CertFile != "", "tls.key_file", "requires tls.cert_file")
-	errs.Require(!strings.ContainsAny(c.TLS.ServerName, ":/"), "tls.server_name", "must be a host name without scheme or port, such as api.example.com")
+	errs.Require(!strings.ContainsAny(c.TLS.ServerName, ":/"), "tls.server_name", "must be a host name without a scheme or port, such as api.example.com")
 	errs.Require(c.TLS.CAFile == "" || !c.TLS.InsecureSkipVerify, "tls.ca_file", "has no effect because tls.insecure_skip_verify is set")
 	errs.Require(target == nil || target.Scheme == "https" || c.TLS == TLS{}, "tls", "has no effect unless upstream.url begins with https://")
 	return errs
@@ -80,7 +80,7 @@ func (c Config) target() (*url.URL, error) {
 	u, err := url.Parse(c.URL)
 	switch {
 	case err != nil:
-		return nil, errors.New("is not a valid URL; use http://host:port, https://host:port, h2c://host:port or unix:///path/to.sock")
+		return nil, errors.New("is not a valid URL; use http://host:port, https://host:port, h2c://host:port, or unix:///path/to.sock")
 	case u.User != nil:
 		return nil, errors.New("must not contain a user name or password")
 	case u.RawQuery != "" || u.Fragment != "":
@@ -88,7 +88,7 @@ func (c Config) target() (*url.URL, error) {
 	case u.Scheme == "unix" && u.Host == "" && strings.HasPrefix(u.Path, "/"):
 		return u, nil
 	case u.Scheme != "http" && u.Scheme != "https" && u.Scheme != "h2c":
-		return nil, errors.New("must begin with http://, https://, h2c:// or unix:///")
+		return nil, errors.New("must begin with http://, https://, h2c://, or unix:///")
 	case u.Hostname() == "":
 		return nil, fmt.Errorf("has no host; use %s://host:port", u.Scheme)
 	case u.Path != "" && u.Path != "/":

@@ -15,14 +15,14 @@ func TestConfig(t *testing.T) {
 		change         func(*Config)
 		path, fragment string
 	}{
-		{func(c *Config) { c.ConnectTimeout = 0 }, "connect_timeout", "greater than 0"},
-		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "greater than 0"},
+		{func(c *Config) { c.ConnectTimeout = 0 }, "connect_timeout", "a positive duration"},
+		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "a positive duration"},
 		{func(c *Config) { c.MaxIdleConns = 0 }, "max_idle_conns", "at least 1"},
 		{func(c *Config) { c.TLS.CAFile = "a" }, "tls", "unless upstream.url begins with https://"},
 		{func(c *Config) { c.URL = "h2c://up:1"; c.TLS.CertFile, c.TLS.KeyFile = "c", "k" }, "tls", "unless upstream.url begins with https://"},
 		{func(c *Config) { c.URL = "https://up"; c.TLS.CertFile = "c" }, "tls.cert_file", "requires tls.key_file"},
 		{func(c *Config) { c.URL = "https://up"; c.TLS.KeyFile = "k" }, "tls.key_file", "requires tls.cert_file"},
-		{func(c *Config) { c.URL = "https://up"; c.TLS.ServerName = "up:443" }, "tls.server_name", "a host name without scheme or port"},
+		{func(c *Config) { c.URL = "https://up"; c.TLS.ServerName = "up:443" }, "tls.server_name", "a host name without a scheme or port"},
 		{func(c *Config) { c.URL = "https://up"; c.TLS.CAFile, c.TLS.InsecureSkipVerify = "a", true }, "tls.ca_file", "no effect"},
 	} {
 		c := DefaultConfig()

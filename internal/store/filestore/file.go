@@ -64,7 +64,7 @@ func openFile(path string, before *file) (f *file, err error) {
 	case errors.Is(err, boltErrors.ErrTimeout):
 		err = fmt.Errorf("%s is in use by another process; only one process can open it at a time", path)
 	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
-		err = fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside and accept that the requests recorded in it may be executed again: %w", path, err)
+		err = fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside (the requests recorded in it may then be executed again): %w", path, err)
 	default:
 		err = fmt.Errorf("open %s: %w", path, err)
 	}

@@ -59,12 +59,12 @@ func (c Config) Validate(used bool) setting.Errors {
 		errs.Require(err == nil || errors.As(err, new(*fs.PathError)), "url", "%v", err) // files named in the URL may exist only on the production host
 		user, password, _ := splitURL(c.URL.Reveal())
 		errs.Require(user == "" || c.Username == "", "username", "conflicts with the user in url; set only one of them")
-		errs.Require(password == "" || c.Password == "" && c.PasswordFile == "", "password", "is already given in url; set the password in only one place (url, password or password_file)")
+		errs.Require(password == "" || c.Password == "" && c.PasswordFile == "", "password", "is already given in url; set the password in only one place (url, password, or password_file)")
 	}
 	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password; set only one of them")
 	errs.Require(c.ConnectTimeout > 0, "connect_timeout", "must be greater than 0")
 	errs.Require(c.URL != "" || c.URLFile != "" || !used, "url", "is required unless url_file is set; use %s", urlForm)
-	errs.Require(tableName.MatchString(c.Table), "table", "must have the form <schema>.<name>, where each part has at most 48 lowercase letters, digits or underscores and does not start with a digit")
+	errs.Require(tableName.MatchString(c.Table), "table", "must have the form <schema>.<name>, where each part has at most 48 lowercase letters, digits, or underscores and does not start with a digit")
 	errs.Require(c.PurgeInterval > 0, "purge_interval", "must be greater than 0")
 	errs.Require(c.MaxConns >= 1 && c.MaxConns <= 10_000, "max_conns", "must be between 1 and 10000")
 	return errs

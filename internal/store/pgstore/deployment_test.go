@@ -87,7 +87,7 @@ func testWarnings(t *testing.T, server *testenv.PostgresServer) {
 	}
 	server.Exec("CREATE PUBLICATION ours FOR TABLE copied.keys")
 	server.Exec("CREATE SUBSCRIPTION theirs CONNECTION 'host=other' PUBLICATION theirs WITH (connect = false)")
-	waitForWarning(t, open(t, server.URL(), "", table), "BOTH WAYS")
+	waitForWarning(t, open(t, server.URL(), "", table), "bidirectional")
 
 	server.Exec("CREATE ROLE hoarder LOGIN; GRANT USAGE ON SCHEMA copied TO hoarder; GRANT SELECT, INSERT, UPDATE ON copied.keys TO hoarder")
 	waitForWarning(t, open(t, strings.Replace(server.URL(), "postgres@", "hoarder@", 1), "", func(c *pgstore.Config) {

@@ -66,10 +66,10 @@ func (s *Store) checkServer(ctx context.Context) *[]string {
 	err := s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional)
 	var warnings []string
 	if !fsync {
-		warnings = append(warnings, "PostgreSQL MAY LOSE CLAIMS if its host crashes, because fsync is off. Lost claims cause duplicate executions; turn fsync on")
+		warnings = append(warnings, "PostgreSQL may lose claims if its host crashes, because fsync is off. Lost claims cause duplicate executions; turn fsync on")
 	}
 	if bidirectional {
-		warnings = append(warnings, "PostgreSQL REPLICATES BOTH WAYS, so a request whose key is claimed on two servers concurrently is executed twice; connect all idemproxy instances to the same server, or exclude the table from replication")
+		warnings = append(warnings, "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication")
 	}
 	if s.tableSeen.Load() && (err == nil || sqlState(err) != "" && !isTransient(err)) {
 		s.health.server.Store(&warnings)

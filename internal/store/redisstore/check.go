@@ -21,11 +21,11 @@ const noeviction = "noeviction"
 
 // Messages reported by Check.
 const (
-	msgEvictionPolicy  = "REDIS MAY EVICT CLAIMS because its maxmemory-policy is %s. Evicted claims cause duplicate executions; set the policy to noeviction"
+	msgEvictionPolicy  = "Redis may evict claims because its maxmemory-policy is %s. Evicted claims cause duplicate executions; set the policy to noeviction"
 	msgPolicyUnknown   = "Redis does not report its maxmemory-policy (%s). Any policy other than noeviction can evict claims, which causes duplicate executions. Allow the Redis user to run INFO, or confirm in your provider's console that the policy is noeviction and then set store.redis.eviction_policy to noeviction"
 	msgEvicted         = "Redis has evicted keys, which can cause duplicate executions; set its maxmemory-policy to noeviction, then restart idemproxy"
-	msgMultiMaster     = "Redis is one of several masters (its role is %s). Each master can accept a claim for the same key, which causes duplicate executions; use a deployment with a single master"
-	msgWritableReplica = "Redis is a replica that accepts writes. The next synchronization with its master deletes all claims, which causes duplicate executions; connect to the master instead"
+	msgMultiMaster     = "the Redis server is one of several masters (its role is %s). Each master can accept a claim for the same key, which causes duplicate executions; use a deployment with a single master"
+	msgWritableReplica = "the Redis server is a replica that accepts writes. The next synchronization with its master deletes all claims, which causes duplicate executions; connect to the master instead"
 	msgNoPersistence   = "Redis writes nothing to disk, so a restart loses all keys and retries are executed again; set appendonly to yes in the Redis configuration"
 )
 

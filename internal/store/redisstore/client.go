@@ -55,7 +55,7 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	} else {
 		server.onHello = func(mode string) error {
 			if mode == "cluster" && opts.DB != 0 {
-				return fmt.Errorf("the server is part of a Cluster, which supports only database 0; remove database %d from the configuration", opts.DB)
+				return fmt.Errorf("the server is part of a Redis Cluster deployment, which supports only database 0; remove database %d from the configuration", opts.DB)
 			}
 			if mode == "cluster" {
 				onCluster()

@@ -129,7 +129,7 @@ func (c Config) Validate() setting.Errors {
 		} else {
 			errs.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
 			errs.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
-			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password and password_file; set them in only one place")
+			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password, and password_file; set credentials in only one place")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
@@ -147,14 +147,14 @@ func (c Config) validateCluster() setting.Errors {
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
-		errs.Require(c.MasterName == "", "cluster", "conflicts with master_name, because a Cluster has no Sentinels")
-		errs.Require(c.DB == 0, "db", "must be 0, because a Cluster supports only database 0")
+		errs.Require(c.MasterName == "", "cluster", "conflicts with master_name, because Redis Cluster does not use Sentinels")
+		errs.Require(c.DB == 0, "db", "must be 0, because Redis Cluster supports only database 0")
 	case "false":
-		errs.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "is false, but several addresses imply a Cluster; list only one address, or remove this setting")
+		errs.Require(len(c.Addresses) < 2 || c.MasterName != "", "cluster", "is false, but several addresses imply Redis Cluster; list only one address, or remove this setting")
 	default:
-		errs.Add("cluster", "must be auto, true or false")
+		errs.Add("cluster", "must be auto, true, or false")
 	}
-	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0, because several addresses imply a Cluster, which supports only database 0")
+	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0, because several addresses imply Redis Cluster, which supports only database 0")
 	return errs
 }
 
@@ -176,6 +176,6 @@ func (c TLSConfig) enabled(byURL bool) bool {
 func (c TLSConfig) validate() setting.Errors {
 	var errs setting.Errors
 	errs.Require((c.CertFile == "") == (c.KeyFile == ""), "cert_file", "cert_file and key_file must be set together")
-	errs.Require(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect with insecure_skip_verify")
+	errs.Require(!c.InsecureSkipVerify || c.CAFile == "", "ca_file", "has no effect because insecure_skip_verify is set")
 	return errs
 }

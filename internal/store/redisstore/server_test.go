@@ -130,7 +130,7 @@ func TestCheck(t *testing.T) {
 	withUser(t, server, "+info")
 	check("noeviction", nil, true, true)
 	set("maxmemory-policy", "volatile-lru")
-	check("volatile-lru", []string{"EVICT"}, false, false)
+	check("volatile-lru", []string{"may evict claims"}, false, false)
 	set("maxmemory-policy", "noeviction")
 	withUser(t, server, "+info", "+config|get")
 	check("no persistence", []string{"writes nothing to disk"}, true, true)

@@ -24,7 +24,7 @@ func parseURL(secret setting.Secret) (*redis.Options, error) {
 	if scheme != "unix" {
 		end := strings.IndexAny(rest+"/", "/?#")
 		if strings.Contains(rest[end:], "@") {
-			return nil, errors.New("has \"/\", \"?\" or \"#\" in its credentials; encode them as %2F, %3F and %23, or use the password or password_file setting instead")
+			return nil, errors.New("has \"/\", \"?\", or \"#\" in its credentials; encode them as %2F, %3F, and %23, or use the password or password_file setting instead")
 		}
 		if strings.Contains(rest[strings.LastIndex(rest[:end], "@")+1:end], ",") {
 			return nil, errors.New("cannot specify several servers; list them in the addresses setting")
@@ -34,7 +34,7 @@ func parseURL(secret setting.Secret) (*redis.Options, error) {
 	if u, err := url.Parse(address); err == nil {
 		for name := range u.Query() {
 			if name != "db" {
-				return nil, errors.New("has an unsupported query parameter (only db is allowed); remove it and use the corresponding store.redis setting, such as tls, password or pool_size")
+				return nil, errors.New("has an unsupported query parameter (only db is allowed); remove it and use the corresponding store.redis setting, such as tls, password, or pool_size")
 			}
 		}
 	}

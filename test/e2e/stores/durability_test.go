@@ -105,12 +105,12 @@ func TestEvictionPolicyLogsWarning(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-ttl")
 	_, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
-	p.AwaitLog(t, `"level":"warn"`, "REDIS MAY EVICT CLAIMS", "volatile-ttl")
+	p.AwaitLog(t, `"level":"warn"`, "Redis may evict claims", "volatile-ttl")
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201) // the proxy still serves requests
 
 	server.Do("config", "set", "maxmemory-policy", "noeviction")
 	p.Restart()
-	if log := p.Log.String(); strings.Contains(log, "EVICT") || strings.Contains(log, "Redis evicted keys") {
+	if log := p.Log.String(); strings.Contains(log, "may evict claims") || strings.Contains(log, "Redis evicted keys") {
 		t.Errorf("got an eviction warning although the policy is noeviction:\n%s", log)
 	}
 }

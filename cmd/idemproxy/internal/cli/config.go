@@ -35,8 +35,8 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 	}
 	add("upstream.url", "upstream", "`URL` of the upstream (upstream.url)")
 	add("server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
-	add("admin.listen", "admin-listen", "`address` for health checks and metrics; empty disables them (admin.listen, default :9090)")
-	add("log.level", "log-level", "log `level`: debug, info, warn or error (log.level, default info)")
+	add("admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")
+	add("log.level", "log-level", "log `level`: debug, info, warn, or error (log.level, default info)")
 	add("log.format", "log-format", "log `format`: json or console (log.format, default json)")
 }
 

@@ -34,17 +34,17 @@ func NewServeCommand(version string) *cobra.Command {
 		Long: `Run the proxy in the foreground.
 
 With --upstream and no configuration file, the proxy uses the in-memory store and
-guards every POST, PUT, PATCH and DELETE request that has an Idempotency-Key header.
+guards every POST, PUT, PATCH, and DELETE request that has an Idempotency-Key header.
 
 Every setting also has an environment variable, such as IDEMPROXY_UPSTREAM_URL for
 upstream.url. Flags override the environment, which overrides the file.
 
-On SIGHUP, or when the file changes, the proxy reloads routes, limits, log.level and
+On SIGHUP, or when the file changes, the proxy reloads routes, limits, log.level, and
 log.access. Changes to other settings are logged and require a restart. If the new
 file is invalid, the previous configuration stays active.
 
-On SIGTERM or SIGINT, the proxy reports not ready, finishes and records in-flight
-requests, and exits with status 0. A second signal terminates it immediately.`,
+On SIGTERM or SIGINT, the proxy fails its readiness check, finishes in-flight requests,
+records their responses, and exits with status 0. A second signal terminates it immediately.`,
 		Example: `  # Run with a configuration file
   idemproxy serve --config /etc/idemproxy.yaml
 

@@ -37,16 +37,16 @@ type keysAPI interface {
 func NewCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "keys",
-		Short: "Inspect, resolve and purge idempotency keys",
-		Long: `Inspect, resolve and purge idempotency keys.
+		Short: "Inspect, resolve, and purge idempotency keys",
+		Long: `Inspect, resolve, and purge idempotency keys.
 
 With Redis and PostgreSQL, these commands connect directly to the configured store.
 With the memory and file stores, they call the control listener of the running proxy,
 using control.listen and control.token_file from the configuration, or --control and
 --token-file.
 
-Every change is written to the store's audit log. Each running instance reports it in
-its own log and metrics.`,
+Every change is written to the store's audit log. Each running instance also logs the
+change and counts it in its metrics.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -163,7 +163,7 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 		return "", cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
 	}
 	if k.control != "" && k.Path() == "" { // without a configuration file, the hash would be computed from the built-in route and be wrong
-		return "", cli.Usagef("--key requires the proxy's routes to compute the key's hash; add --config FILE, or use --hash")
+		return "", cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)
 	if err != nil {

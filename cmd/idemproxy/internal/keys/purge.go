@@ -47,7 +47,7 @@ func newPurgeCommand() *cobra.Command {
 			case !single && len(k.headers) > 0:
 				return cli.Usagef("--header requires --key")
 			case !single && !all && filter == (keyadmin.Filter{}):
-				return cli.Usagef("no keys selected; pass --key, --hash, --state, --route, --cause, --older-than, --since or --all")
+				return cli.Usagef("no keys selected; pass --key, --hash, --state, --route, --cause, --older-than, --since, or --all")
 			case !yes && !canPrompt(cmd):
 				return errNoTerminal
 			}

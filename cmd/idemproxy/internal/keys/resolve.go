@@ -32,12 +32,12 @@ func newResolveCommand() *cobra.Command {
 		Short: "Resolve unknown outcomes manually",
 		Long: `Resolve unknown outcomes after checking whether the upstream executed the request.
 
-If it did not, use --not-executed to release the key, so that the next retry is executed.
-If it did, use --as STATUS to record the response that the client should have received.
+If the request was not executed, use --not-executed to release the key for the next retry.
+If it was executed, use --as STATUS to record the response the client should have received.
 Retries then get that response until the route's TTL expires.
 
 Select one key with --key or --hash. To release several unknown outcomes, use --route,
---cause, --older-than or --since instead. The command lists the matching keys and prompts
+--cause, --older-than, or --since instead. The command lists the matching keys and prompts
 for confirmation; without a terminal, --yes is required. Keys that change in the meantime
 are skipped.
 
@@ -108,7 +108,7 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 	case single && filtered:
 		return filter, cli.Usagef("specify either a single key or filters, not both")
 	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
-		return filter, cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than or --since")
+		return filter, cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than, or --since")
 	case !single && !f.notExecuted:
 		return filter, cli.Usagef("--as applies only to a single key; pass --key or --hash")
 	case !single && !f.yes && !canPrompt(cmd):

@@ -27,7 +27,7 @@ func newShowCommand() *cobra.Command {
 and the status and size of its recorded response.
 
 The response headers and body are printed only with --body.`,
-		Example: `  # Show a key as the client sent it
+		Example: `  # Show a key by the value that the client sent
   idemproxy keys show -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'
 
   # Show a key by the key_hash from a log entry
