@@ -30,7 +30,7 @@ type keyModel struct {
 	op      dedup.Operation
 	claims  [2]*dedup.Claim
 
-	state   string    // "free", "claimed", "unknown" or "recorded"
+	state   string    // "free", "claimed", "unknown", or "recorded"
 	holder  int       // index of the ledger that holds the claim
 	since   time.Time // time of the claim
 	dead    bool      // the holder has stopped renewing
@@ -40,7 +40,7 @@ type keyModel struct {
 
 const maxEvents = 6
 
-// leaseEnd returns when the lease expires if renewals stop now.
+// leaseEnd returns the time at which the lease would expire if renewals stopped now.
 func (l *keyModel) leaseEnd() time.Time {
 	return l.since.Add(time.Since(l.since).Truncate(lease / 3)).Add(lease)
 }
@@ -77,7 +77,7 @@ func (l *keyModel) events() []string {
 	return all
 }
 
-// play applies an event, and returns the ledger's result and the model's expectation.
+// play applies an event and returns the ledger's result and the result that the model expects.
 func (l *keyModel) play(ctx context.Context, event string) (got, want string) {
 	var i int
 	verb, number, _ := strings.Cut(event, " ")
@@ -183,8 +183,8 @@ func TestKeyLifecycle(t *testing.T) {
 // A faultyStore injects failures into a store.
 type faultyStore struct {
 	driver.Store
-	// lose is the number of upcoming swaps that are applied but lose their reply. fail is the
-	// number of upcoming swaps that fail without being applied.
+	// lose is the number of upcoming swaps that are applied but return an error, as if the reply
+	// were lost. fail is the number of upcoming swaps that fail without being applied.
 	lose, fail  atomic.Int64
 	calls       atomic.Int64
 	applyLate   func() // applies the most recent failed swap
@@ -204,8 +204,8 @@ func (f *faultyStore) Get(ctx context.Context, id driver.ID) (driver.Entry, erro
 	return f.Store.Get(ctx, id)
 }
 
-// hang starts or stops a simulated hang. When the hang stops, the store applies its backlog, and
-// every other swap is delayed by 500ms.
+// hang starts or stops a simulated hang. When the hang stops, the store applies half of the swaps
+// in its backlog immediately and the other half 500ms later.
 func (f *faultyStore) hang(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -216,8 +216,8 @@ func (f *faultyStore) hang(on bool) {
 	f.backlog = nil
 }
 
-// enqueueIfHanging reports whether the store is hanging, and if so adds the function to the
-// backlog.
+// enqueueIfHanging adds the function to the backlog if the store is hanging, and reports whether it
+// was added.
 func (f *faultyStore) enqueueIfHanging(do func()) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -247,9 +247,9 @@ func (f *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Versio
 	return found, swapped, err
 }
 
-// A store that resumes after a hang applies its backlog of claims, some of them after their first
-// rollback. All keys must become free, except those that overflowed the rollback queue and were
-// reported as stuck.
+// When a store resumes after a hang, it applies its backlog of claims. Some claims are applied
+// after the first attempt to roll them back. All keys must become free, except those that
+// overflowed the rollback queue and were reported as stuck.
 func TestClaimsInDoubtAreRolledBack(t *testing.T) {
 	const keys, capacity = 1100, 1000
 	withStore(t, func(t *testing.T, store driver.Store) {
@@ -304,7 +304,8 @@ func TestDelayedClaimIsRolledBack(t *testing.T) {
 	})
 }
 
-// A claim that reaches the store up to a minute late is rolled back. A much later one is not.
+// A claim that reaches the store up to a minute late is rolled back. A claim that arrives much
+// later is not.
 func TestRollbackPeriod(t *testing.T) {
 	for late, want := range map[time.Duration]string{
 		2 * time.Second: "claimed", 25 * time.Second: "claimed", 32 * time.Second: "claimed", time.Minute: "claimed",
@@ -339,8 +340,8 @@ func (s *releaseFailingStore) Swap(ctx context.Context, id driver.ID, seen drive
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
-// A claim that awaits rollback stays in progress after its lease expires, because its instance
-// knows that the request was never forwarded.
+// A claim that is waiting to be rolled back stays in progress after its lease expires, because the
+// instance that made the claim knows that the request was never forwarded.
 func TestKeyIsInProgressDuringRollback(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := &faultyStore{Store: store}
@@ -407,8 +408,8 @@ func TestPersistRecord(t *testing.T) {
 	})
 }
 
-// While Persist runs, the key is in progress even though its lease has expired. Once the write
-// succeeds, the outcome is unknown immediately.
+// While Persist runs, the key is in progress even though its lease has expired. As soon as the
+// write succeeds, the outcome is reported as unknown.
 func TestPersistUnknownOutcome(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
@@ -464,8 +465,8 @@ func TestLargeResponseIsDroppedWhenStoreIsFull(t *testing.T) {
 	})
 }
 
-// Regardless of their number, waiters poll the store only a few times per second in total, and all
-// of them get the response.
+// No matter how many waiters there are, together they poll the store only a few times per second,
+// and all of them get the response.
 func TestWait(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := &faultyStore{Store: store}
@@ -557,8 +558,8 @@ func TestCanceledWaiterRollsBackClaim(t *testing.T) {
 	})
 }
 
-// A lease that is far longer than its holder requested is shortened, so that the key of a crashed
-// instance does not stay in progress for an hour.
+// If the store's clock jumps back, a lease can become far longer than its holder requested. Such a
+// lease is shortened so that a crashed instance's key does not stay in progress for an hour.
 func TestStoreClockJumpsBack(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
@@ -581,8 +582,8 @@ func TestStoreClockJumpsBack(t *testing.T) {
 	})
 }
 
-// TestStoreClockJumpsForward checks the exceptions that docs/guarantees.md lists for a forward jump
-// of the store's clock.
+// TestStoreClockJumpsForward checks that a forward jump of the store's clock has the effects
+// described in docs/guarantees.md.
 func TestStoreClockJumpsForward(t *testing.T) {
 	for _, tc := range []struct {
 		policy   policy.UnknownOutcome

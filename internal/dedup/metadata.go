@@ -12,8 +12,9 @@ import (
 // written by version 0.1.0.
 //
 // Version 0.1.0 rejects any change to the record layout, so each item is encoded as a header field
-// that is named ":key=value" and has no values. No real field name starts with a colon, and
-// net/http writes nothing for a field without values, so 0.1.0 replays such a record unchanged.
+// with the name ":key=value" and no values. No real field name starts with a colon, and net/http
+// writes nothing for a field without values, so the metadata does not affect replays by version
+// 0.1.0.
 type metadata struct {
 	hold     time.Duration // copy of Operation.Hold; set only in claims
 	slot     quotaSlot

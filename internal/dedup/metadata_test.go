@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Version 0.1.0 may share a store with this version, and rejects any change to the record layout. A
-// record with metadata must therefore have the same encoding as a plain record with additional
-// header fields that have no values.
+// Version 0.1.0 rejects any change to the record layout and may share a store with this version. A
+// record with metadata must therefore be encoded like a plain record with extra header fields that
+// have no values.
 func TestMetadataIsEncodedAsEmptyHeaderFields(t *testing.T) {
 	meta := metadata{hold: time.Minute, slot: quotaSlot{".live.q", 7}, redirect: redirectLink{"a", "b"}}
 	got := (&Record{Status: 307, Header: Fields{"Location": {"/b"}}, metadata: meta}).Encode()

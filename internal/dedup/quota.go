@@ -17,7 +17,8 @@ import (
 // TTL/bucketsPerTTL after it has expired.
 const bucketsPerTTL = 64
 
-// quotaUsage is the Data of a quota entry, sorted by expiry.
+// quotaUsage lists a quota's buckets in order of expiration. It is stored as the Data of the quota
+// entry.
 type quotaUsage []quotaBucket
 
 // A quotaBucket counts the keys that expire within one fixed time interval.
@@ -43,8 +44,8 @@ func newSlot(op *Operation) quotaSlot {
 	return quotaSlot{op.QuotaID, (expiry + width - 1) / width * width}
 }
 
-// prune removes empty and expired buckets. It also removes buckets that end well after the entry's
-// own TTL, so that an instance with a skewed clock cannot lock clients out.
+// prune removes empty and expired buckets. It also removes buckets that end well after the quota
+// entry expires, so that an instance with a skewed clock cannot lock clients out.
 func (u quotaUsage) prune(now time.Time, ttl time.Duration) quotaUsage {
 	last := now.Add(ttl + time.Minute).UnixMilli()
 	return slices.DeleteFunc(u, func(b quotaBucket) bool { return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0 })
@@ -58,7 +59,7 @@ func (u quotaUsage) count() int {
 	return n
 }
 
-// A quotaChange adds a key to a bucket or removes one.
+// A quotaChange adds a key to, or removes a key from, a bucket.
 type quotaChange struct {
 	bucket int64
 	remove bool
@@ -78,8 +79,8 @@ func (c *quotaChange) apply(u quotaUsage) quotaUsage {
 			u[i].Keys--
 		}
 	case u.count() >= c.limit:
-		// Cap the delay at a minute. A key may be released before it expires, and client SDKs
-		// ignore longer delays.
+		// Cap the delay at one minute, because a key may be released before it expires and because
+		// client SDKs ignore longer delays.
 		c.retryAfter = min(max(time.Until(time.UnixMilli(u[0].Until)), time.Second), time.Minute)
 	case found:
 		u[i].Keys++
@@ -156,10 +157,10 @@ func (w *quotaWriter) flush(quota driver.ID) {
 	}
 }
 
-// acquireSlot counts a new claim against its scope's quota, if there is one. It runs only after the
-// key was claimed, so that replays do not need an extra round trip.
+// acquireSlot counts a new claim against its scope's quota, if any. It runs only after the key has
+// been claimed, so that replays do not need an extra round trip.
 func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
-	if c.slot.quota == "" || c.takenOver { // a takeover inherits its predecessor's slot
+	if c.slot.quota == "" || c.takenOver { // a claim that takes over a key inherits the previous claim's slot
 		return nil
 	}
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
@@ -184,8 +185,8 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 	return r
 }
 
-// releaseSlot stops counting the key. If the store fails, the key is counted until
-// it would have expired.
+// releaseSlot stops counting the key against the quota. If the store fails, the key is still
+// counted until its original expiration time.
 func (c *Claim) releaseSlot(ctx context.Context) {
 	if c.slot.quota != "" {
 		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})

@@ -15,7 +15,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// quotaRule returns a rule with a quota of the given number of keys.
+// quotaRule returns a rule whose quota allows the given number of keys.
 func quotaRule(t *testing.T, keys int) *policy.Rule {
 	return newRule(t, func(r *policy.Rule) { r.Lease, r.TTL, r.MaxLiveKeysPerScope = lease, ttl, keys })
 }
@@ -149,7 +149,7 @@ func TestLostQuotaReply(t *testing.T) {
 	})
 }
 
-// The reply to a release is lost, and a retry claims the key before the release is repeated. The
+// If the reply to a release is lost and a retry claims the key before the release is repeated, the
 // first claim must no longer count against the quota.
 func TestLostReleaseReplyFreesQuotaSlot(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {

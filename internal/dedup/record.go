@@ -13,15 +13,16 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Record is the stored form of an operation: its claim while it runs, and its response after it
-// completes. An encoded Record is the Data of a driver.Entry, whose State distinguishes the two.
+// A Record is the stored form of an operation. It holds the claim while the operation runs and the
+// response afterward. An encoded Record is stored as the Data of a driver.Entry, and the entry's
+// State indicates whether it is a claim or a response.
 type Record struct {
 	Fingerprint policy.Fingerprint
 	ReplayScope policy.ReplayScope
 	Route       string // the rule's name
 	Instance    string // name of the executing instance; may be empty
-	// Time is when the key was claimed or, for a response, when it was completed. It comes from the
-	// executing instance's clock and has millisecond precision.
+	// Time is when the key was claimed or, in a response record, when the request completed. It
+	// comes from the executing instance's clock and has millisecond precision.
 	Time  time.Time
 	Lease time.Duration // lease duration; set only in claims
 	Cause string        // why the outcome is unknown or the response was not stored
@@ -29,7 +30,8 @@ type Record struct {
 
 	// The remaining fields describe the response. Status is 0 in a claim.
 	Status int
-	// NotStored reports that the response was not stored. Header, Trailer and Body are then empty.
+	// NotStored reports that the response was not stored. If it is true, Header, Trailer, and Body
+	// are empty.
 	NotStored bool
 	Trace     TraceID
 	Header    Fields // end-to-end headers only
@@ -267,7 +269,7 @@ func updateChecksum(sum uint32, b []byte) uint32 {
 	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b)
 }
 
-// notStored returns a copy of r without its headers, trailers and body, marked as not stored.
+// notStored returns a copy of r that is marked as not stored and has no headers, trailers, or body.
 func (r *Record) notStored(cause string) *Record {
 	small := *r
 	small.NotStored, small.Cause = true, cause
@@ -275,8 +277,8 @@ func (r *Record) notStored(cause string) *Record {
 	return &small
 }
 
-// Matches reports whether f is the fingerprint of the recorded request. The zero fingerprint, from
-// a rule that disables fingerprinting, matches any other.
+// Matches reports whether f is the fingerprint of the recorded request. A zero fingerprint, which
+// means that fingerprinting is disabled, matches any fingerprint.
 func (r *Record) Matches(f policy.Fingerprint) bool {
 	return f == r.Fingerprint || f == policy.Fingerprint{} || r.Fingerprint == policy.Fingerprint{}
 }

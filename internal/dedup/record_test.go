@@ -66,7 +66,7 @@ func golden(t testing.TB, name string) []byte {
 	return b
 }
 
-// equalRecords reports whether two records are equivalent. Nil and empty slices are equal.
+// equalRecords reports whether two records are equivalent. It treats nil and empty slices as equal.
 func equalRecords(a, b *dedup.Record) bool {
 	fields := func(a, b dedup.Fields) bool { return maps.EqualFunc(a, b, slices.Equal) }
 	return a.NotStored == b.NotStored && a.Fingerprint == b.Fingerprint && a.ReplayScope == b.ReplayScope &&
@@ -191,8 +191,8 @@ func TestDecodeRecordLimitsAllocations(t *testing.T) {
 	}
 }
 
-// The decoded body shares memory with the input, so appending to it must not overwrite the bytes
-// that follow.
+// The decoded body shares memory with the input. Appending to the body must not overwrite the input
+// bytes that follow it.
 func TestAppendToDecodedBodyIsSafe(t *testing.T) {
 	b := golden(t, "record-full.bin")
 	r, err := dedup.DecodeRecord(b)

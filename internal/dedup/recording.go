@@ -22,7 +22,7 @@ import (
 
 const (
 	// PartSize is the maximum size of a part. It is slightly below 256 KiB because Redis would use
-	// 25% more memory for parts of that size.
+	// 25% more memory for 256 KiB parts.
 	PartSize = 240 << 10
 	// partConcurrency is the number of parts that are read or removed concurrently.
 	partConcurrency = 4
@@ -40,7 +40,7 @@ type Parts struct {
 	Sum    uint32 // CRC-32C
 }
 
-// Add updates the count, length and checksum with the next part.
+// Add updates the count, length, and checksum to include the next part.
 func (p *Parts) Add(part []byte) {
 	p.Count++
 	p.Length += int64(len(part))
@@ -63,8 +63,8 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	return nil
 }
 
-// FirstPart encodes r as part 0. Retries that follow the response while it is being recorded read
-// the status and headers from this part.
+// FirstPart encodes r as part 0. A retry that arrives while the response is still being recorded
+// reads the status and headers from this part.
 func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 
 // RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, the removal
@@ -119,9 +119,9 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 	}
 }
 
-// KeepRecordAlive periodically restarts the TTL of the claim's record until ctx is done. When a
-// response is not stored, its claim is completed early, and the key must not expire while the
-// upstream is still sending the response.
+// KeepRecordAlive periodically resets the TTL of the claim's record until ctx is done. It is needed
+// when a response is not stored: the claim is completed early, but the key must not expire while
+// the upstream is still sending the response.
 func (c *Claim) KeepRecordAlive(ctx context.Context) {
 	ticker := time.NewTicker(c.rule.Lease / 3)
 	defer ticker.Stop()
@@ -135,8 +135,8 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 	}
 }
 
-// Reopen undoes a successful Complete for a response that was not stored and was later cut off.
-// The caller must then end the claim with MarkUnknown.
+// Reopen undoes a successful Complete. It is used when a response that was not stored is later cut
+// off. The caller must then end the claim with MarkUnknown.
 func (c *Claim) Reopen(ctx context.Context) error {
 	next := c.lease()
 	next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")
@@ -164,8 +164,8 @@ func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last 
 	}
 }
 
-// A Recording reads a body that is stored in parts, even while it is still being recorded.
-// It is not safe for concurrent use.
+// A Recording reads a body that is stored in parts, even while the body is still being recorded. A
+// Recording is not safe for concurrent use.
 type Recording struct {
 	Live   bool    // the response is still being recorded
 	Record *Record // part 0 while Live, then the final record
@@ -186,7 +186,7 @@ const (
 	causeMissing   = "part missing from the store"
 )
 
-// ErrTruncated reports that a response was truncated or cannot be replayed to its end.
+// ErrTruncated reports that a response was truncated or cannot be replayed in full.
 var ErrTruncated = errors.New("recorded response is truncated")
 
 func (l *Ledger) recording(id driver.ID, holder driver.Token, r *Record) *Recording {
@@ -225,8 +225,9 @@ func (r *Recording) Clone() *Recording {
 	return &other
 }
 
-// Next returns the next part of the body. While the recording is live, it may return no data and no error.
-// At the end it returns io.EOF, unwrapped. After any other error the caller must abort the response.
+// Next returns the next part of the body. While the recording is live, Next may return no data and
+// no error. At the end of the body, it returns an unwrapped io.EOF. After any other error, the
+// caller must abort the response.
 func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	for len(r.ready) == 0 {
 		if r.isDamaged() {
@@ -248,14 +249,15 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	return next, nil
 }
 
-// isDamaged reports whether all parts have been read and their length or checksum differs from the record.
+// isDamaged reports whether all parts have been read and their total length or checksum does not
+// match the record.
 func (r *Recording) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// readAhead prefetches the next parts. If there are none and the recording is live, it checks
-// whether the recording has ended. If there are none and the recording is complete, a part is
-// missing, so it invalidates the response.
+// readAhead prefetches the next parts. If it finds none in a live recording, it checks whether the
+// recording has ended. If it finds none in a complete recording, a part is missing, and readAhead
+// invalidates the response.
 func (r *Recording) readAhead(ctx context.Context) error {
 	if !r.Live && !r.caughtUp {
 		r.ahead = min(partConcurrency, r.complete.Count-r.read.Count)

@@ -15,21 +15,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A client follows a 307 or 308 by repeating its request, key included, at a new
-// target (RFC 9110, section 15.4.8). The upstream may have acted before it
-// redirected, so the redirect is recorded like any other response, and the
-// follow-up request gets an entry of its own. The entries form a chain: the root
-// is stored under the key's ID, and each hop under hopID(root, target).
+// A client follows a 307 or 308 by repeating its request, including the key, at a new target (RFC
+// 9110, section 15.4.8). The upstream may have acted before it redirected, so the redirect is
+// recorded like any other response, and the follow-up request (a hop) gets a separate entry. The
+// entries form a chain: the root is stored under the key's ID, and each hop under hopID(root,
+// target).
 //
-// A hop is reachable only through its ancestors, so they must outlive it.
-// Otherwise a client that has cached a 308 would find the key free and execute
-// the hop again as a new root.
+// A hop is reachable only through its ancestors, so they must outlive it. If they expired first, a
+// client that had cached a 308 would find the key free and execute the hop again as a new root.
 
 const (
-	// maxHops is the number of redirects that one operation may follow.
+	// maxHops is the maximum number of redirects that one operation may follow.
 	maxHops = 5
 	// chainMargin is how long a hop can run before the TTL of its ancestors must be extended again.
-	// A running hop repeats the extension after half of this time.
+	// A running hop extends the TTL every chainMargin/2.
 	chainMargin = time.Hour
 )
 
@@ -49,8 +48,8 @@ func PreservesRequest(status int) bool { return status == 307 || status == 308 }
 // in percent-encoding.
 func SameTarget(a, b string) bool { return normalizeTarget(a) == normalizeTarget(b) }
 
-// normalizeTarget removes the differences that clients introduce when they
-// re-encode a Location.
+// normalizeTarget removes the differences that clients introduce when they re-encode the URL in a
+// Location header.
 func normalizeTarget(target string) string {
 	path, query, _ := strings.Cut(target, "?")
 	segments := strings.Split(path, "/")
@@ -77,8 +76,8 @@ func (c *Claim) SetRedirect(target string) {
 	root := c.op.root().ID
 	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
 	to := hopID(root, target)
-	// The first request may be redirected to another encoding of its own target, such as from
-	// /%7Euser to /~user. That does not count as a loop.
+	// The first request may be redirected to a different encoding of the same target, such as from
+	// /%7Euser to /~user. Such a redirect does not count as a loop.
 	respelled := !c.op.isHop() && target != c.op.Target
 	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e driver.Entry) bool { return e.ID == to }) {
 		c.redirect.to = to
@@ -126,8 +125,8 @@ func ReadChain(ctx context.Context, store driver.Store, first driver.Entry) ([]d
 	return chain, nil
 }
 
-// LastHop returns the entry that holds the current state of the operation at id:
-// the end of its redirect chain, or else the entry at id itself.
+// LastHop returns the entry that holds the current state of the operation with the given ID. This
+// is the last entry of its redirect chain or, if there was no redirect, the entry stored under id.
 func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entry, error) {
 	first, err := store.Get(ctx, id)
 	if err != nil {
@@ -201,8 +200,8 @@ func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 	return op
 }
 
-// root returns a copy of op that is positioned at the start of its redirect chain, under the key's
-// own ID.
+// root returns a copy of op that is positioned at the start of its redirect chain and has the key's
+// ID.
 func (op Operation) root() Operation {
 	if op.isHop() {
 		op.ID, op.ancestors = op.ancestors[0].ID, nil
@@ -212,9 +211,8 @@ func (op Operation) root() Operation {
 
 func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
 
-// ancestorTTL is the TTL that lets a hop's ancestors outlive it. In the worst
-// case the hop's lease expires, and an operator records a response just before
-// the hold time ends.
+// ancestorTTL returns the TTL that a hop's ancestors need in order to outlive the hop. In the worst
+// case, the hop's lease expires and an operator records a response just before the hold time ends.
 func (c *Claim) ancestorTTL() time.Duration { return chainMargin + c.rule.Lease + 2*c.op.Hold }
 
 // extendAncestors raises the TTL of a hop's ancestors to ancestorTTL, unless this
@@ -223,7 +221,7 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	if !c.op.isHop() || time.Since(c.extended) < chainMargin/2 {
 		return nil
 	}
-	for _, e := range slices.Backward(c.op.ancestors) { // the root expires last
+	for _, e := range slices.Backward(c.op.ancestors) { // extend the root last so that it expires last
 		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: max(e.TTL, c.ancestorTTL())})
 		if err != nil {
 			return fmt.Errorf("extend redirect chain: %w", err)
@@ -243,10 +241,10 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
-// ReleaseUnauthenticated is like Release, for a request whose credentials the upstream rejected.
-// Frameworks often redirect before they authenticate, so the earlier redirects of a hop are bound
-// to the rejected credentials. ReleaseUnauthenticated allows other credentials to follow those
-// redirects, so that the client can retry with a refreshed token.
+// ReleaseUnauthenticated is like Release, but for a request whose credentials were rejected by the
+// upstream. Frameworks often redirect before they authenticate, so the redirects that led to a hop
+// are bound to the rejected credentials. ReleaseUnauthenticated lets requests with other
+// credentials follow those redirects, so that the client can retry with a refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]
@@ -270,9 +268,9 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 	return nil
 }
 
-// replayRedirect is like Ledger.replay, for a recorded redirect. If the upstream has rejected the
-// original credentials, a request with different credentials also receives the redirect, but
-// without its cookies and body.
+// replayRedirect is like Ledger.replay, but for a recorded redirect. If the upstream has rejected
+// the original credentials, the redirect is also replayed to requests with different credentials,
+// with its cookies and body removed.
 func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
 	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonReplayScope || record.NotStored {

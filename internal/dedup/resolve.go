@@ -7,10 +7,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// ResolvedEntry returns the entry that replaces an unknown outcome once its response is known. It
-// copies the fields that identify the operation into response, so that the client's retry matches
-// the record and receives a replay.
-// The caller must set response.Time to the current time.
+// ResolvedEntry returns the entry that replaces an unknown outcome once the response is known. It
+// copies the operation's identifying fields into response so that the client's retry matches the
+// record and receives a replay. The caller must set response.Time to the current time.
 func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error) {
 	claim, err := DecodeRecord(unknown.Data)
 	if err != nil {
@@ -21,8 +20,8 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	// Claims written by version 0.1.0 do not store their hold time. Reconstruct it from the
 	// remaining TTL and the age of the claim.
 	ttl := cmp.Or(claim.hold, unknown.TTL+max(0, response.Time.Sub(claim.Time)))
-	// Use a new token, so that the original holder cannot mistake this record for its own if it
-	// resumes.
+	// Use a new token so that the original holder, if it resumes, cannot mistake this record for
+	// one that it wrote.
 	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}, nil
 }
 

@@ -13,15 +13,16 @@ import (
 const (
 	maxRollbacks       = 1 << 16 // each pending rollback uses about 300 bytes
 	maxRollbackWorkers = 8
-	// rollbackPeriod is how late a claim can reach the store and still be rolled back.
+	// rollbackPeriod is the longest that a claim can be delayed on its way to the store and still
+	// be rolled back.
 	rollbackPeriod = time.Minute
 	// maxRollbackDelay is the longest interval between rollback attempts. It is shorter than the
 	// default lease, so that a late claim is removed before it turns into an unknown outcome.
 	maxRollbackDelay = 16 * time.Second
 )
 
-// rollbacks tracks claims that the store may hold even though their requests were never forwarded.
-// Unless they are rolled back, they turn into unknown outcomes.
+// rollbacks tracks claims that may exist in the store even though their requests were never
+// forwarded. Unless these claims are rolled back, they turn into unknown outcomes.
 //
 // A claim can reach the store long after its sender has timed out, for example when a hung store
 // resumes and applies its backlog. The release of each claim is therefore retried until the store
@@ -43,8 +44,8 @@ type rollback struct {
 	age   time.Duration // sum of the delays so far
 }
 
-// AwaitRollbacks waits until every claim whose request was never forwarded has been rolled back, or
-// until ctx is done. It returns the number of rollbacks still pending.
+// AwaitRollbacks waits until all claims for requests that were never forwarded have been rolled
+// back, or until ctx is done. It returns the number of rollbacks still pending.
 func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
 	for l.rollbacks.unconfirmed.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
@@ -108,7 +109,7 @@ func (l *Ledger) runRollbacks() {
 	r.queue = nil
 }
 
-// attemptRollback releases a claim once. It returns false if the attempt must be
+// attemptRollback makes one attempt to release a claim. It returns false if the attempt must be
 // retried.
 func (l *Ledger) attemptRollback(r rollback) bool {
 	_, _, err := l.store.Swap(context.Background(), r.id, driver.Version{Token: r.token, State: driver.Claimed}, driver.Entry{})
@@ -117,8 +118,9 @@ func (l *Ledger) attemptRollback(r rollback) bool {
 		return false
 	}
 	l.waiters.wake(r.id)
-	// Only a repeated release confirms the rollback. The first one may reach the store before the
-	// claim does, and a concurrent request may have read the claim just before it was released.
+	// A rollback is confirmed only after the release has been repeated. The first release may reach
+	// the store before the claim does, and a concurrent request may have read the claim just before
+	// it was released.
 	if r.age > 0 {
 		if _, pending := l.ending.LoadAndDelete(r.token); pending {
 			l.rollbacks.unconfirmed.Add(-1)

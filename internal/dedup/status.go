@@ -12,7 +12,7 @@ import (
 // A KeyState is the state of a key as shown to clients and operators.
 type KeyState string
 
-// The states of a key.
+// Possible states of a key.
 const (
 	KeyFree       KeyState = "free"
 	KeyInProgress KeyState = "in-progress"
@@ -23,7 +23,7 @@ const (
 	KeyUnreadable KeyState = "unreadable"
 )
 
-// KeyStates returns the states by which a key listing can be filtered.
+// KeyStates returns the states that can be used to filter a list of keys.
 func KeyStates() []KeyState {
 	return []KeyState{KeyInProgress, KeyUnknown, KeyCompleted, KeyUnreadable}
 }
@@ -51,7 +51,7 @@ func KeyStateOf(s driver.State) KeyState {
 // A KeyStatus is the information that a client can query about one of its keys without repeating
 // the request.
 type KeyStatus struct {
-	State     KeyState  `json:"state"`                         // KeyFree, KeyInProgress, KeyUnknown or KeyCompleted
+	State     KeyState  `json:"state"`                         // KeyFree, KeyInProgress, KeyUnknown, or KeyCompleted
 	Status    int       `json:"status,omitempty"`              // status code of the recorded response
 	Completed time.Time `json:"completed_at,omitzero"`         // completion time, according to the executing instance's clock
 	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored and cannot be replayed
@@ -60,10 +60,11 @@ type KeyStatus struct {
 // Status returns the state of a key. If the key's request was redirected, it returns the state of
 // the last hop.
 //
-// The rule that recorded the response decides what the client may see. Status looks that rule up
-// with ruleNamed, and falls back to the rule argument if it is not found (for example, after a
-// route was renamed). A key whose response belongs to other credentials is reported as free. Status
-// never calls the replay_auth service, so for a rule that uses one it reveals only the state.
+// The rule that recorded the response determines what the client may see. Status finds that rule by
+// calling ruleNamed. If the rule no longer exists (for example, because the route was renamed),
+// Status uses the rule argument instead. A key whose response was recorded for other credentials is
+// reported as free. Status never calls the replay_auth service, so it reveals only the state if the
+// rule uses that service.
 func (l *Ledger) Status(ctx context.Context, rule *policy.Rule, ruleNamed func(string) *policy.Rule, scope policy.Scope, key policy.Key, header policy.Header) (driver.ID, KeyStatus, *policy.Rejection) {
 	id := scope.ID(key)
 	e, err := LastHop(ctx, l.store, id)

@@ -10,7 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Waiting requests poll the store with exponential backoff between these intervals.
+// Minimum and maximum intervals at which waiting requests poll the store. The interval grows
+// exponentially.
 const (
 	minWaitInterval = 25 * time.Millisecond
 	maxWaitInterval = 250 * time.Millisecond
@@ -35,9 +36,9 @@ type waitQueue struct {
 }
 
 // Wait handles an operation that Claim reported as in progress. It blocks until the running request
-// finishes or starts streaming a response that op can follow. It then replays the response, claims
-// the key if the key is free, or rejects the request. If ctx is done first, it returns an
-// in_progress rejection.
+// finishes or starts streaming a response that can be replayed to op. Wait then replays the
+// response, claims the key if it is free, or rejects the request. If ctx is done first, Wait
+// returns an in_progress rejection.
 func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	for queueID := op.ID; ; {
 		q, c := l.waiters.join(queueID), l.newClaim(rule, op)
@@ -49,14 +50,14 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 		if d.Operation.ID != op.ID { // the request was redirected, so wait for the hop that is running
 			op, queueID = d.Operation, d.Operation.ID
 		}
-		if d.cannotFollow { // this request may not see the partial response, so wait for the final one
+		if d.cannotFollow { // this request is not allowed to see the partial response, so wait for the final one
 			queueID = op.ID + endQueueSuffix
 		}
 	}
 }
 
-// endQueueSuffix is appended to an ID to name the queue of requests that cannot follow the running
-// response and must wait for it to finish.
+// endQueueSuffix is appended to an ID to name a second queue. Requests in that queue cannot read a
+// response while it is being recorded and must wait for it to finish.
 const endQueueSuffix = ".end"
 
 // wait blocks until the key's state changes, and returns the decision for c. It polls the store
@@ -130,7 +131,8 @@ func (w *waiters) share(id driver.ID, q *waitQueue, found driver.Entry, err erro
 	delete(w.queues, id)
 }
 
-// wake triggers an immediate poll for id, whose request has just finished in this process.
+// wake triggers an immediate poll for id. It is called when the request that held id finishes in
+// this process.
 func (w *waiters) wake(id driver.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -52,9 +52,9 @@ func read(t *testing.T, file string) string {
 	return string(content)
 }
 
-// TestAlertsHaveRunbooks checks that every alert describes its impact and first step, and links to
-// an existing heading of docs/operations.md. deploy/prometheus/rules_test.yaml tests that the
-// alerts fire (make check-deploy).
+// TestAlertsHaveRunbooks checks that every alert describes its impact, suggests a first step, and
+// links to an existing heading in docs/operations.md. Whether the alerts fire is tested by
+// deploy/prometheus/rules_test.yaml (run "make check-deploy").
 func TestAlertsHaveRunbooks(t *testing.T) {
 	page := read(t, "../../docs/operations.md")
 	anchors := headingAnchors(page)
@@ -109,7 +109,7 @@ type panel struct {
 }
 
 // TestDashboard checks that the Grafana dashboard is well formed and shows every metric. It also
-// keeps a copy of the queries in testdata, where make check-deploy parses them with promtool.
+// keeps a copy of the queries in testdata so that "make check-deploy" can parse them with promtool.
 func TestDashboard(t *testing.T) {
 	var board struct {
 		UID        string
@@ -165,7 +165,7 @@ func quote(t *testing.T, s string) string {
 }
 
 // TestQueriesUseExistingMetrics checks that the alerts and the dashboard refer only to existing
-// metrics, labels and label values.
+// metrics, labels, and label values.
 func TestQueriesUseExistingMetrics(t *testing.T) {
 	texts := []string{read(t, "testdata/dashboard_queries.yaml"), read(t, "../../deploy/prometheus/rules_test.yaml")}
 	for _, a := range alerts(t) {
@@ -198,7 +198,7 @@ func TestQueriesUseExistingMetrics(t *testing.T) {
 	}
 }
 
-// knownSeries returns the set of label values by metric name and label name.
+// knownSeries returns the sets of label values, keyed by metric name and then by label name.
 func knownSeries(t *testing.T) map[string]map[string]map[string]bool {
 	t.Helper()
 	known := make(map[string]map[string]map[string]bool)

@@ -12,7 +12,7 @@ const (
 	outcomeFailed        = "failed"
 )
 
-// StateRejected is the "state" label value of a key status query that was rejected.
+// StateRejected is the "state" label value for rejected key status queries.
 const StateRejected = "rejected"
 
 // Values of the "cause" label of idemproxy_unknown_outcomes_total.
@@ -21,8 +21,8 @@ const (
 	CauseTimeout = "timeout"
 	// CauseReset means that the upstream reset the connection before sending response headers.
 	CauseReset = "reset"
-	// CauseConnection means that the connection failed in another way, or the response was
-	// malformed.
+	// CauseConnection means that the response was malformed or that the connection failed for a
+	// reason other than a timeout or reset.
 	CauseConnection = "connection"
 	// CauseGateway means that the response status is listed in unknown_statuses.
 	CauseGateway = "gateway"
@@ -46,8 +46,8 @@ const (
 	ReplayUnavailable = "unavailable"
 )
 
-// ReasonReplayDenied is the rejection reason for a replay that the replay_auth service denied with
-// its own response.
+// ReasonReplayDenied is the rejection reason used when the replay_auth service denies a replay and
+// the service's response is sent to the client.
 const ReasonReplayDenied = "replay_refused"
 
 // Values of the "result" label of idemproxy_waits_total.
@@ -56,7 +56,8 @@ const (
 	WaitReplayed = "replayed"
 	// WaitTookOver means that the key became free and the waiting request was executed.
 	WaitTookOver = "took_over"
-	// WaitRejected means that the wait ended in a rejection, which is also counted by its reason.
+	// WaitRejected means that the wait ended in a rejection. The rejection is also counted
+	// separately, by reason.
 	WaitRejected = "rejected"
 	// WaitTimedOut means that wait_timeout elapsed.
 	WaitTimedOut = "timed_out"
@@ -97,8 +98,8 @@ const (
 const other = "other"
 
 // Reasons returns the "reason" label values of idemproxy_conflicts_total and
-// idemproxy_rejects_total. They are the proxy's error codes, plus ReasonReplayDenied. A new code
-// must be added here, or it is counted as "other".
+// idemproxy_rejects_total. The values are the proxy's error codes, plus ReasonReplayDenied. Any
+// code not listed here is counted as "other", so new codes must be added.
 func Reasons() (conflicts, rejects []string) {
 	conflicts = []string{"in_progress", "key_reuse", "replay_scope", "outcome_unknown", "response_not_stored"}
 	rejects = []string{

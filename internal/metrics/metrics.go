@@ -85,9 +85,9 @@ func (m *Metrics) Handler() http.Handler {
 	})
 }
 
-// Route returns the metrics of the named rule, creating them on first use. Their series are never
-// removed, so name must come from the configuration and never from a request. Route takes a lock;
-// call it when building routes, not per request.
+// Route returns the metrics of the named rule, creating them on first use. A route's series are
+// never removed, so name must come from the configuration and never from a request. Route takes a
+// lock; call it when building routes, not for each request.
 func (m *Metrics) Route(name string) *Route {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -109,7 +109,7 @@ func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) 
 	}
 }
 
-// Buffered adds delta to the number of buffered body bytes. delta is negative when a buffer is
+// Buffered adds delta to the number of buffered body bytes. Pass a negative delta when a buffer is
 // released.
 func (m *Metrics) Buffered(delta int64) { m.buffered.Add(delta) }
 
@@ -137,7 +137,7 @@ func (m *Metrics) StoreAvailable(available bool) {
 // RecordSize records the size in bytes of a record written to the store.
 func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(bytes)) }
 
-// Evicted counts keys that the store's server has evicted.
+// Evicted counts keys evicted by the store server.
 func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)) }
 
 // LogDropped counts dropped log lines.
@@ -146,16 +146,16 @@ func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(line
 // UnmatchedKey counts a request that has a key and matches no rule.
 func (m *Metrics) UnmatchedKey() { m.families.unmatchedKeys.Inc() }
 
-// ConfigReload counts a configuration reload. The result must be ReloadOK, ReloadRejected or
+// ConfigReload counts a configuration reload. The result must be ReloadOK, ReloadRejected, or
 // ReloadUnchanged.
 func (m *Metrics) ConfigReload(result string) {
 	m.reloads.get(result).Inc()
 }
 
-// FileReloadFailed counts a failed reload of a certificate, key or token file.
+// FileReloadFailed counts a failed reload of a certificate, key, or token file.
 func (m *Metrics) FileReloadFailed() { m.families.fileFailures.Inc() }
 
-// JWKSFetch counts an attempt to fetch the keys that verify client tokens.
+// JWKSFetch counts an attempt to fetch the keys used to verify client tokens.
 func (m *Metrics) JWKSFetch(ok bool) {
 	result := "failure"
 	if ok {

@@ -15,8 +15,9 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// entries returns the metrics in the order of docs/metrics.md, each with advice on when to check
-// it. The other columns come from the registry. An entry that starts with # is a heading.
+// entries returns the metrics in the order in which they appear in docs/metrics.md, each with
+// advice on when to check it. The other table columns come from the registry. An entry that starts
+// with # is a heading.
 func entries() [][2]string {
 	return [][2]string{
 		{"# Requests"},
@@ -110,7 +111,8 @@ func labelValues(family *dto.MetricFamily) map[string]map[string]bool {
 	return values
 }
 
-// labels formats the label names of family, with their values if they come from a fixed list.
+// labels formats the label names of family. For labels with a fixed list of values, it includes the
+// values.
 func labels(family *dto.MetricFamily) string {
 	values := labelValues(family)
 	var names []string
@@ -150,7 +152,7 @@ func TestMetricsReference(t *testing.T) {
 	golden(t, "../../docs/metrics.md", b.String())
 }
 
-// golden compares the contents of file with want. UPDATE_GOLDEN=1 rewrites the file.
+// golden compares the contents of file with want. Set UPDATE_GOLDEN=1 to rewrite the file.
 func golden(t *testing.T, file, want string) {
 	t.Helper()
 	if os.Getenv("UPDATE_GOLDEN") != "" {

@@ -7,11 +7,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Route holds the metrics of one rule. Report each request with exactly one of Executed, Replayed,
-// PassedThrough, Rejected, Released and Failed; the other methods record additional detail. Series
-// are resolved in advance to avoid label lookups per request.
+// Route holds the metrics of one rule. Report each request by calling exactly one of Executed,
+// Replayed, PassedThrough, Rejected, Released, or Failed; the other methods record additional
+// detail. Series are resolved in advance to avoid label lookups on each request.
 //
-// Obtain a Route from Metrics.Route. It is safe for concurrent use.
+// Obtain a Route from Metrics.Route. A Route is safe for concurrent use.
 type Route struct {
 	executed      outcome
 	replayed      outcome
@@ -106,8 +106,8 @@ func (r *Route) Rejected(reason string, overhead time.Duration) {
 	r.rejects.get(reason).Inc()
 }
 
-// Released counts a guarded request whose key was released because of its response, for example
-// because the status is listed in release_statuses.
+// Released counts a guarded request whose response caused its key to be released, such as a
+// response with a status listed in release_statuses.
 func (r *Route) Released(overhead, upstream time.Duration) {
 	r.released.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
@@ -121,8 +121,7 @@ func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
 // The cause must be one of the values returned by Causes.
 func (r *Route) UnknownOutcome(cause string) { r.causes.get(cause).Inc() }
 
-// LostLease counts a request that had lost its claim by the time it tried to renew or complete the
-// claim.
+// LostLease counts a request whose claim was lost before it could be renewed or completed.
 func (r *Route) LostLease() { r.lostLeases.Inc() }
 
 // StuckKey counts a key that may stay blocked until it expires, even though its request was never
@@ -132,8 +131,8 @@ func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 // Unrecorded adds delta to the number of results waiting to be written to the store.
 func (r *Route) Unrecorded(delta int) { r.unrecorded.Add(float64(delta)) }
 
-// ReplayAuth counts a replay authorization check. The result must be ReplayAllowed, ReplayDenied or
-// ReplayUnavailable.
+// ReplayAuth counts a replay authorization check. The result must be ReplayAllowed, ReplayDenied,
+// or ReplayUnavailable.
 func (r *Route) ReplayAuth(result string) { r.auths.get(result).Inc() }
 
 // WaitStarted increments the gauge of requests waiting for another request with the same key. It

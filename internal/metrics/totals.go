@@ -7,7 +7,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Totals is a snapshot of the counters, for the control API.
+// Totals is a snapshot of the counters. It is used by the control API.
 type Totals struct {
 	Routes        map[string]Counts // by rule name; "" holds requests that match no rule
 	Store         map[string]Timing // by store operation
@@ -27,7 +27,7 @@ type Counts struct {
 	Upstream        Timing           `json:"upstream"`        // upstream latency
 }
 
-// A Timing is a number of events and their total duration.
+// A Timing holds an event count and the total duration of those events.
 type Timing struct {
 	Count   uint64  `json:"count"`
 	Seconds float64 `json:"seconds"`

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// ChangesKeys checks whether replacing r with the next rule would give a request a different ID, so
-// that its retry would be executed again. It returns the name of the responsible setting, or "" if
-// there is none. It also returns "" if the route's version changed, because that discards the keys
-// on purpose.
+// ChangesKeys checks whether replacing r with the next rule would change a request's ID, causing a
+// retry to be executed again. It returns the name of the setting responsible, or "" if there is
+// none. It also returns "" if the route's version changed, because a version change is meant to
+// discard the keys.
 func (r *Rule) ChangesKeys(next *Rule) string {
 	route := func(r *Rule) string {
 		if r.ScopeByRoute {
@@ -37,7 +37,7 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return ""
 	case r.Version != next.Version:
 		return "version"
-	case removed && (added || next.MissingHeader != MissingReject), added && derives: // merely removing a header is safe if its retries are then rejected
+	case removed && (added || next.MissingHeader != MissingReject), added && derives: // removing a header is safe if none is added and requests without a key are rejected
 		return "header_name"
 	case r.TenantHeader != next.TenantHeader:
 		return "tenant_header"
@@ -58,9 +58,9 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 	}
 }
 
-// BreaksReplay checks whether the next rule would reject the retry of a request that was recorded
-// under r. It returns the name of the responsible setting, or "" if there is none. Changes that
-// give the retry a different ID are reported by ChangesKeys instead.
+// BreaksReplay checks whether the next rule would reject a retry of a request recorded under r. It
+// returns the name of the setting responsible, or "" if there is none. Changes that give the retry
+// a different ID are reported by ChangesKeys instead.
 func (r *Rule) BreaksReplay(next *Rule) string {
 	switch {
 	case r.Version != next.Version: // the new version uses different IDs, so the old record is never read

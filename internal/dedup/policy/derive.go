@@ -18,8 +18,8 @@ type derivedKey struct {
 	TTL time.Duration
 }
 
-// derive tries the key_from sources in order. A zero derivedKey without a rejection means that the
-// request passes through unguarded.
+// derive tries the key_from sources in order and returns the first key it finds. If it returns a
+// zero derivedKey and no rejection, the request passes through unguarded.
 func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
@@ -49,8 +49,8 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key in %s.", strings.Join(tried, ", "))
 }
 
-// hasOpaqueBody reports whether the body could hide a key, because it has a content encoding or is
-// invalid JSON.
+// hasOpaqueBody reports whether the body cannot be searched for a key because it has a content
+// encoding or is invalid JSON.
 func hasOpaqueBody(req Request) bool {
 	has := func(name, text string) bool {
 		return strings.Contains(strings.ToLower(strings.Join(req.Header(name), ",")), text)
@@ -118,8 +118,8 @@ func (s *KeySource) find(req Request) keyMatch {
 	return all
 }
 
-// find looks up the selector in req. A value that is absent, empty, or JSON other than a string or
-// number does not count as a key.
+// find looks up the selector in req. Missing and empty values do not count as keys, nor do JSON
+// values other than strings and numbers.
 func (s Selector) find(req Request) keyMatch {
 	switch {
 	case s.Header != "":
@@ -157,7 +157,8 @@ func (f keyMatch) withValues(values []string) keyMatch {
 	return f
 }
 
-// fromQuery returns f with the value of the named parameter in a URL-encoded query.
+// fromQuery returns a copy of f with its value taken from the named parameter of a URL-encoded
+// query.
 func (f keyMatch) fromQuery(query, name string) keyMatch {
 	var values []string
 	for piece := range strings.SplitSeq(query, "&") {

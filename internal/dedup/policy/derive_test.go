@@ -214,8 +214,8 @@ func TestPassRejectsMalformedJSON(t *testing.T) {
 	}
 }
 
-// A fingerprint is not used as a key for unidentified clients, because two of them may send
-// identical requests.
+// A fingerprint is not used as a key for unidentified clients, because two different clients may
+// send identical requests.
 func TestFingerprintKeyRequiresIdentifiedClient(t *testing.T) {
 	r := derivingRule(t, byHeader, byWindow)
 	r.Fingerprint.Headers = []string{"X-User"}

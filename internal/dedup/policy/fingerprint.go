@@ -11,19 +11,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Fingerprint is a digest that shows whether two requests with the same key are the same request.
-// It is zero if the rule disables fingerprinting.
+// A Fingerprint is a digest used to determine whether two requests with the same key are the same
+// request. It is zero if the rule disables fingerprinting.
 type Fingerprint [sha256.Size]byte
 
-// FingerprintVersion identifies the fingerprint algorithm. It is stored in records, so that a later
-// algorithm does not mistake retries for key reuse.
+// FingerprintVersion identifies the fingerprint algorithm. It is stored in records so that retries
+// are not mistaken for key reuse after the algorithm changes.
 const FingerprintVersion = 1
 
-// MethodOverrides lists the headers that many frameworks use to override the request method, in
-// canonical form.
+// MethodOverrides lists the canonical names of the headers that many frameworks use to override the
+// request method.
 var MethodOverrides = []string{"X-Http-Method-Override", "X-Http-Method", "X-Method-Override"}
 
-// semanticHeaders lists other headers that select the action or the target of a request.
+// semanticHeaders lists the headers, other than MethodOverrides, that select a request's action or
+// target.
 var semanticHeaders = []string{
 	"Soapaction", "Content-Range", "Upload-Offset", "Destination", "X-Amz-Copy-Source",
 	"X-Amz-Copy-Source-Range", "X-Goog-Copy-Source", "X-Ms-Copy-Source",
@@ -143,7 +144,7 @@ func writeBytes(h hash.Hash, tag byte, b []byte) {
 	h.Write(b)
 }
 
-// appendHeader appends a header's lowercased name and its values in order.
+// appendHeader appends a header's lowercase name, followed by its values in order.
 func appendHeader(b []byte, name string, values []string) []byte {
 	return appendValues(appendPart(b, strings.ToLower(name)), values)
 }
@@ -157,8 +158,8 @@ func appendValues(b []byte, values []string) []byte {
 }
 
 // appendQuery appends the normalized query. Parameters are stably sorted by name and otherwise
-// unchanged. A query with a semicolon or an invalid escape is appended verbatim, because the
-// upstream's interpretation of it is unknown.
+// unchanged. A query with a semicolon or an invalid escape is appended verbatim, because there is
+// no way to know how the upstream will parse it.
 func appendQuery(b []byte, query string) []byte {
 	if strings.IndexByte(query, '&') < 0 { // a single parameter needs no sorting
 		return appendPart(append(b, tagQuery, 1), query)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// maxFields is the maximum number of fields for which a URL-encoded form is compared field by
-// field. A field can be as short as two bytes, but takes much more memory once parsed.
+// maxFields limits the size, in fields, of URL-encoded forms that are compared field by field. A
+// field can be as short as two bytes but takes much more memory once parsed.
 const maxFields = 10_000
 
 // maxDisposition limits the length of a part's Content-Disposition header, which is much slower to
@@ -26,8 +26,8 @@ const (
 )
 
 // writeForm hashes the fields and files of a form, stably sorted by name, and skips the ignored
-// ones. It returns false and writes nothing if the body is not a form, or if different parsers
-// could interpret it differently.
+// ones. It returns false and writes nothing if the body is not a form or if parsers could disagree
+// about its contents.
 func (f *FingerprintRule) writeForm(h hash.Hash, req Request) bool {
 	switch media, boundary := formType(req.Header); media {
 	case typeURLEncoded:
@@ -76,7 +76,7 @@ func (f *FingerprintRule) ignores(field string) bool {
 func isField(ignored string) bool { return !strings.HasPrefix(ignored, "/") }
 
 // formType returns the request's media type and multipart boundary. Both are empty if Content-Type
-// is missing, repeated or malformed.
+// is missing, repeated, or malformed.
 func formType(header Header) (media, boundary string) {
 	values := header("Content-Type")
 	if len(values) != 1 {

@@ -80,8 +80,7 @@ func TestFingerprintIgnoresFormFields(t *testing.T) {
 	}
 }
 
-// A field is one part of a multipart form. Its "file" is the optional file name, and its "kind" is
-// the content type.
+// A field is one part of a multipart form. The file name is optional, and kind is the content type.
 type field struct{ name, file, kind, content string }
 
 // form encodes fields with mime/multipart.

@@ -126,8 +126,8 @@ func sameQuery(a, b string) bool {
 	return maps.EqualFunc(namesA, namesB, slices.Equal)
 }
 
-// referenceQuery groups raw parameters by decoded name. It returns false for an ambiguous query,
-// which has a semicolon or an invalid escape.
+// referenceQuery groups raw parameters by decoded name. It returns false if the query is ambiguous
+// because it has a semicolon or an invalid escape.
 func referenceQuery(query string) (pieces map[string][]string, plain bool) {
 	pieces = map[string][]string{}
 	for _, piece := range strings.Split(query, "&") {
@@ -216,7 +216,7 @@ func FuzzFingerprintJSON(f *testing.F) {
 
 var pairs, halves = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..`), regexp.MustCompile(`(?i)\\ud[89a-f]`)
 
-// referenceJSON decodes text with encoding/json. It returns false if text is invalid, ambiguous or
+// referenceJSON decodes text with encoding/json. It returns false if text is invalid, ambiguous, or
 // nested too deeply.
 func referenceJSON(text string) (value any, plain bool) {
 	text = strings.TrimPrefix(text, "\ufeff")
@@ -268,7 +268,8 @@ func isUnambiguous(text string) bool {
 	}
 }
 
-// reformat encodes value with reversed member order, extra whitespace and unnecessary escapes.
+// reformat encodes value as JSON with reversed member order, extra whitespace, and unnecessary
+// escapes.
 func reformat(value any) string {
 	switch v := value.(type) {
 	case map[string]any:
@@ -382,7 +383,7 @@ func referenceForm(body string) (map[string][]string, error) {
 }
 
 // FuzzDerivedKey checks that every request deterministically yields either a key or a rejection,
-// and that a JSON pointer selects the same value as encoding/json.
+// and that the value selected by a JSON pointer matches the one decoded by encoding/json.
 func FuzzDerivedKey(f *testing.F) {
 	for _, seed := range []string{
 		`{"event":{"id":"abc"}}`, `{"event":{"id":12}}`, `{"event":{"id":""}}`, `{"event":{"id":"a","id":"b"}}`, `{"event":[1]}`,

@@ -33,8 +33,8 @@ func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	return &r
 }
 
-// wantRejection checks that the rejection has the given reason and that its detail contains the
-// given fragment. If the reason is empty, it checks that there is no rejection.
+// wantRejection checks that the rejection has the given reason and that its detail contains
+// fragment. If reason is empty, wantRejection expects no rejection.
 func wantRejection(t testing.TB, got *policy.Rejection, reason policy.Reason, fragment string) {
 	t.Helper()
 	switch {

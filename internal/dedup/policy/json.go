@@ -12,9 +12,10 @@ import (
 // copies their contents, so the cost grows with the depth.
 const maxJSONDepth = 200
 
-// canonicalJSON returns text with sorted object members, without whitespace, and without the values
-// at the JSON pointers in ignore. Numbers keep their original digits. It returns false if text is
-// invalid, nested too deeply, or ambiguous because of duplicate names or invalid UTF-8.
+// canonicalJSON returns the canonical form of text: object members are sorted, whitespace is
+// removed, and values at the JSON pointers in ignore are omitted. Numbers keep their original
+// digits. It returns false if text is invalid, nested too deeply, or ambiguous because of duplicate
+// names or invalid UTF-8.
 func canonicalJSON(text []byte, ignore []string) ([]byte, bool) {
 	if tooDeep(text) {
 		return nil, false

@@ -59,8 +59,8 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 	return Key(value), nil
 }
 
-// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, the
-// "at" result is the index of the first invalid byte.
+// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, it
+// returns the index of the first invalid byte.
 func unquote(s string) (inner string, at int, ok bool) {
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {
@@ -82,8 +82,8 @@ func unquote(s string) (inner string, at int, ok bool) {
 	return "", len(s), false
 }
 
-// notPrintable reports whether c is a space or outside printable ASCII. That includes U+FFFD, which
-// stands in for invalid UTF-8.
+// notPrintable reports whether c is a space or is outside printable ASCII. It returns true for
+// U+FFFD, which stands in for invalid UTF-8.
 func notPrintable(c rune) bool { return c < 0x21 || c > 0x7E }
 
 // IsHopByHop reports whether a header applies only to a single connection (RFC 9110, section 7.6.1).

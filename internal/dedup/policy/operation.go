@@ -12,20 +12,20 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An Operation identifies the action that a guarded request performs, and holds the values that its
-// retries are compared against.
+// An Operation identifies the action that a guarded request performs. It holds the values used to
+// compare retries with the original request.
 type Operation struct {
 	ID          driver.ID // empty if the request passes through unguarded
 	Unguarded   string    // human-readable reason why ID is empty
 	Fingerprint Fingerprint
 	ReplayScope ReplayScope
-	// TTL is how long a record lives after its completion.
+	// TTL is how long a record is kept after the request completes.
 	TTL time.Duration
 	// Hold is how long the key is kept if its outcome is unknown or its response has not been
 	// delivered. It exceeds TTL only for a key derived from a fingerprint.
 	Hold time.Duration
 
-	QuotaID     driver.ID // the entry that counts the scope's keys; empty without a quota
+	QuotaID     driver.ID // ID of the entry that counts the scope's keys; empty if there is no quota
 	KeyLocation string    // describes where a derived key was found; empty for a client-supplied key
 	Target      string    // path and query
 }
@@ -33,9 +33,9 @@ type Operation struct {
 // minFingerprintHold is the minimum Hold of a key derived from a fingerprint.
 const minFingerprintHold = 10 * time.Minute
 
-// Operation returns the operation of a request. If key is empty, it derives one from the rule's
-// key_from sources. It rejects the request with missing_key if no source has a value, and with
-// invalid_key if the value is too long, repeated or malformed.
+// Operation returns the operation that a request performs. If key is empty, Operation derives a key
+// from the rule's key_from sources. It rejects the request with missing_key if no source has a
+// value, and with invalid_key if the value is too long, repeated, or malformed.
 //
 // The request passes through unguarded in two cases: when a "pass" source is reached, and when a
 // "fingerprint" source is reached but the client cannot be identified. The returned operation then
@@ -73,7 +73,8 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 }
 
 // FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query
-// and header conditions, because two rules with the same path may differ only in those.
+// and header conditions, because they may be the only difference between two rules with the same
+// path.
 func (r *Rule) FingerprintOf(req Request) Fingerprint {
 	f := r.Fingerprint.Of(req)
 	if len(r.Query)+len(r.Headers) == 0 || f == (Fingerprint{}) {
@@ -97,9 +98,9 @@ func (r *Rule) ID(scope Scope, key Key) driver.ID {
 	return scope.ID(key)
 }
 
-// LookupID returns the store ID for a key as its client sent it, given the client's identity
-// headers. Operators use it to find a key. It fails for rules that derive keys or identify clients
-// by JWT.
+// LookupID returns the store ID of a key, given the key and the identity headers as the client sent
+// them. It lets operators look up a key. It fails for rules that derive keys or identify clients by
+// JWT.
 func (r *Rule) LookupID(key string, header Header) (driver.ID, *Rejection) {
 	if r.MissingHeader == MissingDerive {
 		return "", Reject(ReasonInvalidKey, "This route derives its keys from requests, so a key can be looked up only by its key_hash.")
@@ -118,8 +119,8 @@ func (r *Rule) LookupID(key string, header Header) (driver.ID, *Rejection) {
 	return r.ID(scope, parsed), nil
 }
 
-// observed maps id into the namespace of observe mode, so that its entries never collide with those
-// of the same rule in enforce mode.
+// observed maps id into the observe mode namespace, so that a rule's observe mode entries never
+// collide with its enforce mode entries.
 func observed(id driver.ID) driver.ID {
 	sum := sha256.Sum256(appendPart(appendPart(nil, "idemproxy observed 1"), string(id)))
 	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))

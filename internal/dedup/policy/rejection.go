@@ -9,7 +9,7 @@ import (
 // a stable public interface.
 type Reason string
 
-// The reasons for rejecting a request.
+// Reasons for rejecting a request.
 const (
 	ReasonMissingKey          Reason = "missing_key"
 	ReasonInvalidKey          Reason = "invalid_key"
@@ -36,7 +36,7 @@ const (
 	ReasonUpstreamFailed      Reason = "upstream_failed"
 )
 
-// Reasons returns all reasons, in the order in which the proxy checks for them.
+// Reasons returns all rejection reasons in the order in which the proxy checks for them.
 func Reasons() []Reason {
 	return []Reason{
 		ReasonMissingKey, ReasonInvalidKey, ReasonBadRequest, ReasonInvalidToken, ReasonIdentityUnavailable,

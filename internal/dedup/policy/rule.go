@@ -1,5 +1,5 @@
-// Package policy defines the rules of routes, and computes the key, scope and fingerprint of a request.
-// It performs no I/O.
+// Package policy defines route rules and computes the key, scope, and fingerprint of a request. It
+// performs no I/O.
 package policy
 
 import (
@@ -14,7 +14,7 @@ import (
 // A Rule is the idempotency policy of a route: which requests it guards, when two requests are the
 // same operation, and how their responses are recorded and replayed.
 type Rule struct {
-	// Name identifies the route in metrics, logs and `explain`.
+	// Name identifies the route in metrics, logs, and `explain` output.
 	Name string `yaml:"name"`
 	// Methods lists the request methods that the route matches.
 	Methods []string `yaml:"methods"`
@@ -36,9 +36,9 @@ type Rule struct {
 	// TTL is how long a response is kept after the request completes, and how long a key is held
 	// after its outcome becomes unknown.
 	TTL time.Duration `yaml:"ttl"`
-	// Lease is how long a claim lasts without renewal before its outcome becomes unknown. While the
-	// request runs, the proxy renews the lease three times per lease period. If ttl is below 1m,
-	// the default is half of ttl.
+	// Lease is how long a claim lasts without renewal. If the lease expires, the outcome becomes
+	// unknown. While the request runs, the proxy renews the lease three times per lease period. If
+	// ttl is less than 1m, the default lease is half of ttl.
 	Lease time.Duration `yaml:"lease"`
 	// ResponseTimeout overrides upstream.response_timeout for this route; 0 means no override.
 	ResponseTimeout time.Duration `yaml:"response_timeout"`
@@ -66,17 +66,17 @@ type Rule struct {
 	Identity Identity `yaml:"identity"`
 	// ScopeByRoute gives the route its own key namespace instead of sharing one with other routes.
 	ScopeByRoute bool `yaml:"scope_by_route"`
-	// MaxLiveKeysPerScope is the key quota: the maximum number of unexpired keys in one scope. 0
-	// means no limit.
+	// MaxLiveKeysPerScope is the key quota: the maximum number of unexpired keys in one scope. A
+	// value of 0 means no limit.
 	MaxLiveKeysPerScope int `yaml:"max_live_keys_per_scope"`
 
 	// Fingerprint configures how requests with the same key are compared to detect key reuse.
 	Fingerprint FingerprintRule `yaml:"fingerprint"`
-	// MismatchStatus is the response status, 422 or 409, for a key that is reused with a different
+	// MismatchStatus is the status code (422 or 409) returned when a key is reused with a different
 	// request.
 	MismatchStatus int `yaml:"mismatch_status"`
-	// ReplayScopeHeaders lists the request headers that must match the original request for its
-	// response to be replayed.
+	// ReplayScopeHeaders lists the request headers whose values must match those of the original
+	// request before the response is replayed.
 	ReplayScopeHeaders []string `yaml:"replay_scope_headers"`
 	// ReplayAuth configures an external authorization check before each replay.
 	ReplayAuth ReplayAuth `yaml:"replay_auth"`
@@ -87,16 +87,18 @@ type Rule struct {
 	WaitTimeout time.Duration `yaml:"wait_timeout"`
 	// OnUnknownOutcome selects how to handle a key whose request may or may not have been executed.
 	OnUnknownOutcome UnknownOutcome `yaml:"on_unknown_outcome"`
-	// ReleaseStatuses lists the response statuses that mean the request was not processed. They
-	// release the key.
+	// ReleaseStatuses lists the response statuses that mean the request was not processed. A
+	// response with one of these statuses releases the key.
 	ReleaseStatuses []StatusSet `yaml:"release_statuses"`
-	// ReleaseRedirects lists paths such as /login. A redirect to exactly one of them, on any host
-	// and with any query, means that the request was not processed, and releases the key. Don't
-	// list a path that the upstream also redirects to after a successful action, such as a
-	// registration, a password reset or a guest checkout: that action could run twice.
+	// ReleaseRedirects lists redirect paths, such as /login, that mean the request was not
+	// processed. A redirect to one of these paths releases the key. The path must match exactly;
+	// the host and query are ignored. Don't list a path that the upstream also redirects to after a
+	// successful action, such as a registration, password reset, or guest checkout, because that
+	// action could then run twice.
 	ReleaseRedirects []string `yaml:"release_redirects"`
-	// UnknownStatuses lists the statuses that a gateway returns when its backend did not respond.
-	// Such a response is delivered to the client and leaves the outcome unknown.
+	// UnknownStatuses lists the statuses that a gateway returns when its backend does not respond.
+	// A response with one of these statuses is delivered to the client and leaves the outcome
+	// unknown.
 	UnknownStatuses []StatusSet `yaml:"unknown_statuses"`
 	// OnStoreFailure selects how to handle a request while the store is unavailable.
 	OnStoreFailure StoreFailure `yaml:"on_store_failure"`
@@ -115,13 +117,13 @@ type Rule struct {
 	ReplayHeader string `yaml:"replay_header"`
 	// ForwardKey forwards the idempotency key header to the upstream.
 	ForwardKey bool `yaml:"forward_key"`
-	// EventIDs adds an id to Server-Sent Events (SSE) that have none, so that a browser that
-	// reconnects resumes after the last event it received.
+	// EventIDs adds an id field to Server-Sent Events (SSE) that lack one, so that a reconnecting
+	// browser resumes after the last event it received.
 	EventIDs bool `yaml:"event_ids"`
 	// MaxRequestBody is the maximum body size of a guarded request.
 	MaxRequestBody setting.Size `yaml:"max_request_body"`
 	// MaxResponseBody is the maximum size of a recorded response body. A larger response is
-	// delivered but not stored. Responses above 1MiB are recorded while they are delivered, and use
+	// delivered but not stored. Responses over 1MiB are recorded as they are delivered, so they use
 	// little memory.
 	MaxResponseBody setting.Size `yaml:"max_response_body"`
 	// DropResponseHeaders lists response headers that are sent in the original response but are not
@@ -159,8 +161,8 @@ func DefaultRule() Rule {
 	}
 }
 
-// Excludes returns the settings that the given setting replaces or disables. A route that specifies
-// the given setting does not inherit the returned ones from the defaults section.
+// Excludes returns the settings that are replaced or disabled by the given setting. If a route
+// specifies the given setting, it does not inherit the excluded settings from the defaults section.
 func (r *Rule) Excludes(setting string) []string {
 	const jwt = "identity.jwt."
 	keys := []string{jwt + "jwks_url", jwt + "jwks_file", jwt + "secret_file"}

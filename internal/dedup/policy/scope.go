@@ -27,8 +27,8 @@ type Subject struct {
 	Value  string
 }
 
-// principal encodes s as an identity value. It starts with a NUL byte, which identity headers
-// cannot contain, so that a client cannot impersonate a subject through a header.
+// principal encodes s as an identity value. The value starts with a NUL byte. Identity headers
+// cannot contain that byte, so a client cannot impersonate a subject through a header.
 func (s *Subject) principal() *string {
 	b := []byte("\x00token")
 	b = appendPart(b, s.Issuer)
@@ -82,8 +82,9 @@ func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 	return s.principal(), nil
 }
 
-// principal reads one identity header, and returns nil if it is optional and missing. Rejections
-// mention the header's name, which comes from the configuration, but never its value.
+// principal reads one identity header. It returns nil if the header is optional and missing.
+// Rejections include the header's name, which comes from the configuration, but never the header's
+// value.
 func (r *Rule) principal(header Header, name string, required bool) (*string, *Rejection) {
 	values := header(name)
 	switch {
@@ -118,7 +119,7 @@ func (s Scope) derivedID(key derivedKey) driver.ID {
 	return driver.ID(s.hash("idemproxy derived id 1", key.kind, key.name, key.value))
 }
 
-// quotaPrefix starts the ID of the entry that counts a scope's keys.
+// quotaPrefix is the ID prefix of the entries that count each scope's keys.
 const quotaPrefix = ".live."
 
 // quotaID returns the ID of the entry that counts this scope's keys.

@@ -192,7 +192,7 @@ func TestScopeOfSubjects(t *testing.T) {
 		}
 		seen[id] = i
 	}
-	// With 40-byte fields, even the length prefixes are printable. Only the leading NUL byte then
+	// With 40-byte fields, even the length prefixes are printable, so only the leading NUL byte
 	// prevents a client from impersonating this subject through an identity header.
 	long := strings.Repeat("x", 40)
 	scope, rejection := newRule(t, token).Scope(headers(), subject(long, long, long))

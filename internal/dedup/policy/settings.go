@@ -21,7 +21,7 @@ type JWT struct {
 	// Claim is the name of the JWT claim that identifies the client, such as "sub". If empty,
 	// tokens are not read.
 	Claim string `yaml:"claim"`
-	// JWKSURL is the URL of the issuer's public keys, as a JWK Set (RFC 7517).
+	// JWKSURL is the URL of a JWK Set (RFC 7517) that contains the issuer's public keys.
 	JWKSURL URL `yaml:"jwks_url"`
 	// JWKSFile is the path of a file that contains a JWK Set.
 	JWKSFile string `yaml:"jwks_file"`
@@ -47,8 +47,8 @@ type KeySource struct {
 	Form string `yaml:"form"`
 	// All combines several values into one key. The source matches only if all of them are present.
 	All []Selector `yaml:"all"`
-	// Fingerprint uses the request's fingerprint as the key, so that identical requests within this
-	// time window are duplicates.
+	// Fingerprint uses the request's fingerprint as the key. The value is the time window in which
+	// identical requests are treated as duplicates.
 	Fingerprint time.Duration `yaml:"fingerprint"`
 	// Pass forwards the request unguarded if no earlier source matched. It can be written as the
 	// plain string "pass".
@@ -101,13 +101,13 @@ type FingerprintRule struct {
 	// Enabled turns on fingerprint comparison. If false, all requests with the same key count as
 	// the same request.
 	Enabled bool `yaml:"enabled"`
-	// Parts lists the request parts to compare: method, path, query and body. Headers that change
+	// Parts lists the request parts to compare: method, path, query, and body. Headers that change
 	// the meaning of a request, such as Content-Range and X-HTTP-Method-Override, are always
-	// compared; docs/rules.md lists them.
+	// compared; see docs/rules.md for the full list.
 	Parts []Part `yaml:"parts"`
 	// Body selects how bodies are compared. "auto" compares forms by their fields and files, and
-	// other bodies byte by byte. "json" additionally compares JSON by value. "exact" compares all
-	// bodies byte by byte.
+	// other bodies byte by byte. "json" is like "auto" but compares JSON by value. "exact" compares
+	// all bodies byte by byte.
 	Body BodyMode `yaml:"body"`
 	// Headers lists additional request headers to compare.
 	Headers []string `yaml:"headers"`
@@ -121,10 +121,10 @@ type FingerprintRule struct {
 // Mode selects what a rule does with matching requests.
 type Mode string
 
-// The modes of a rule.
+// Modes in which a rule can operate.
 const (
 	ModeEnforce Mode = "enforce" // guard requests
-	ModeObserve Mode = "observe" // pass requests through, and report what ModeEnforce would have done
+	ModeObserve Mode = "observe" // pass requests through and report what ModeEnforce would have done
 	ModeOff     Mode = "off"     // pass requests through, even if a less specific rule matches
 )
 
@@ -141,7 +141,7 @@ func (m *Mode) UnmarshalText(text []byte) error {
 // MissingHeader selects how to handle a matching request that has no key.
 type MissingHeader string
 
-// The policies for a missing key.
+// Policies for handling requests without a key.
 const (
 	MissingReject      MissingHeader = "reject"       // respond with 400 missing_key
 	MissingPassThrough MissingHeader = "pass-through" // forward the request unguarded
@@ -151,7 +151,7 @@ const (
 // MissingIdentity selects how to handle a request without a client identity.
 type MissingIdentity string
 
-// The policies for a missing identity.
+// Policies for handling requests without a client identity.
 const (
 	IdentityReject    MissingIdentity = "reject"    // respond with 400 missing_identity
 	IdentityAnonymous MissingIdentity = "anonymous" // all unidentified clients share one scope
@@ -160,7 +160,7 @@ const (
 // UnknownOutcome selects how to handle a key whose request may or may not have been executed.
 type UnknownOutcome string
 
-// The policies for an unknown outcome.
+// Policies for handling unknown outcomes.
 const (
 	UnknownHold    UnknownOutcome = "hold"    // at most once: reject retries until the key expires or is resolved
 	UnknownRelease UnknownOutcome = "release" // at least once: execute the next retry
@@ -169,7 +169,7 @@ const (
 // StoreFailure selects how to handle a request while the store is unavailable.
 type StoreFailure string
 
-// The policies for a store failure.
+// Policies for handling store failures.
 const (
 	StoreReject      StoreFailure = "reject"       // respond with 503 store_unavailable
 	StorePassThrough StoreFailure = "pass-through" // forward the request unguarded
@@ -178,7 +178,7 @@ const (
 // A Part is a component of a request that a fingerprint can cover.
 type Part string
 
-// The parts of a fingerprint.
+// Request parts that a fingerprint can cover.
 const (
 	PartMethod Part = "method"
 	PartPath   Part = "path"
@@ -189,7 +189,7 @@ const (
 // BodyMode selects how request bodies are compared.
 type BodyMode string
 
-// The body comparison modes.
+// Modes for comparing request bodies.
 const (
 	BodyAuto  BodyMode = "auto"  // compare forms by field, and other bodies byte by byte
 	BodyExact BodyMode = "exact" // compare byte by byte
@@ -199,7 +199,7 @@ const (
 // InFlight selects how to handle a request whose key is in progress.
 type InFlight string
 
-// The policies for a key in progress.
+// Policies for handling requests whose key is in progress.
 const (
 	InFlightReject InFlight = "reject" // respond with 409 in_progress
 	InFlightWait   InFlight = "wait"   // wait for the original request's response
@@ -208,7 +208,7 @@ const (
 // InvalidToken selects how to handle a request with an invalid token.
 type InvalidToken string
 
-// The policies for an invalid token.
+// Policies for handling invalid tokens.
 const (
 	InvalidReject  InvalidToken = "reject"  // respond with 401 invalid_token
 	InvalidMissing InvalidToken = "missing" // treat the token as missing; see Identity.OnMissing
@@ -217,14 +217,14 @@ const (
 // ErrorFormat selects the body format of the proxy's error responses.
 type ErrorFormat string
 
-// The error response formats.
+// Supported formats for error responses.
 const (
 	ErrorsProblem ErrorFormat = "problem" // application/problem+json, RFC 9457
 	ErrorsSimple  ErrorFormat = "simple"  // {"error": …, "code": …} as application/json
 )
 
-// A URL is the address of an external service. Its query may contain a secret, and is redacted when
-// the URL is printed or marshaled.
+// A URL is the address of an external service. Because the query may contain a secret, it is
+// redacted when the URL is printed or marshaled.
 type URL string
 
 // String returns the URL with its query replaced by [hidden].
@@ -241,7 +241,7 @@ func (u URL) MarshalText() ([]byte, error) { return []byte(u.String()), nil }
 // Names is a list of names that can also be written as a single string.
 type Names []string
 
-// A StatusSet is one status code ("429") or a class of them ("5xx").
+// A StatusSet is a single status code ("429") or a class of status codes ("5xx").
 type StatusSet string
 
 // Has reports whether the set contains status.

@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// Validate returns all validation errors of the rule, with paths relative to it.
+// Validate returns all of the rule's validation errors. Error paths are relative to the rule.
 func (r *Rule) Validate() setting.Errors {
 	var errs setting.Errors
 	r.checkMatch(&errs)
@@ -31,7 +31,7 @@ func (r *Rule) Validate() setting.Errors {
 	return errs
 }
 
-// checkMatch validates the settings that select requests.
+// checkMatch validates the settings that determine which requests the rule matches.
 func (r *Rule) checkMatch(errs *setting.Errors) {
 	errs.Require(r.Name != "", "name", "is required; it identifies the route in metrics and logs")
 	errs.Require(len(r.Methods) > 0, "methods", "must list at least one method, such as [POST]")
@@ -64,8 +64,8 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	}
 }
 
-// checkPath rejects paths that look like another router's patterns, because net/http would match
-// them literally. The router checks the rest of the pattern syntax and detects conflicts between
+// checkPath rejects paths that use another router's pattern syntax, because net/http would match
+// them literally. The proxy's router checks the rest of the syntax and detects conflicts between
 // routes.
 func (r *Rule) checkPath(errs *setting.Errors) {
 	if r.Path == "" {
@@ -99,7 +99,7 @@ func (r *Rule) checkHost(errs *setting.Errors) {
 var (
 	hostName        = regexp.MustCompile(`^[A-Za-z0-9][\w.-]*$`)
 	wildcardSegment = regexp.MustCompile(`^\{([A-Za-z_]\w*(\.\.\.)?|\$)\}$`)
-	// foreignPath matches URLs, lists of paths, queries, fragments and stray trailing punctuation.
+	// foreignPath matches URLs, lists of paths, queries, fragments, and stray trailing punctuation.
 	foreignPath = regexp.MustCompile(`://|[(,\s]/|[^/]\||[?#]|[ \t"',;]$`)
 	// foreignSegment matches regular expressions, and the wildcards of other routers.
 	foreignSegment = regexp.MustCompile(`^[:(]|[.-]:|[*<>{}\[\]\\^…]|\.\+|\$$|^\+$|^\.\.\.$`)
@@ -119,7 +119,7 @@ func (r *Rule) checkLimits(errs *setting.Errors) {
 	errs.Require(r.MaxResponseBody >= 0, "max_response_body", "must not be negative")
 }
 
-// checkHeaders validates all header names, and checks that no header is used for two purposes.
+// checkHeaders validates all header names and checks that no header is used for two purposes.
 func (r *Rule) checkHeaders(errs *setting.Errors) {
 	errs.Require(len(r.HeaderName) > 0 || r.MissingHeader == MissingDerive, "header_name", "is required unless missing_header is \"derive\"; use a header name such as Idempotency-Key")
 	checkNames(errs, "header_name", r.HeaderName)
@@ -256,7 +256,7 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 	}
 }
 
-// checkSelector validates p and returns the number of its fields that are set.
+// checkSelector validates p and returns the number of fields set in p.
 func (r *Rule) checkSelector(errs *setting.Errors, at string, p Selector) int {
 	checkHeader(errs, at+".header", p.Header)
 	errs.Require(p.Header == "" || !hasName(r.HeaderName, p.Header), at+".header", "must differ from header_name, because key_from applies only to requests without that header")
@@ -311,8 +311,8 @@ func (r *Rule) checkCORS(errs *setting.Errors) {
 	}
 }
 
-// originOf returns the origin of the URL s as browsers serialize it, or "" if s has none. The
-// scheme defaults to https.
+// originOf returns the origin of the URL s, serialized as a browser would send it, or "" if s has
+// no origin. The scheme defaults to https.
 func originOf(s string) string {
 	if !strings.Contains(s, "://") {
 		s = "https://" + s
@@ -351,7 +351,7 @@ func isHTTP(s URL) bool {
 	return err == nil && u.Host != "" && u.User == nil && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// Warnings returns the settings that are valid but probably unintended, with paths relative to the
+// Warnings returns the settings that are valid but probably unintended. Paths are relative to the
 // rule.
 func (r *Rule) Warnings() setting.Errors {
 	var errs setting.Errors
@@ -370,13 +370,13 @@ func (r *Rule) Warnings() setting.Errors {
 	return errs
 }
 
-// knownMethods lists the state-changing methods of HTTP, WebDAV and CalDAV.
+// knownMethods lists the state-changing methods of HTTP, WebDAV, and CalDAV.
 var knownMethods = []string{
 	"POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE", "MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
 }
 
-// IneffectiveSettings returns the non-default settings that have no effect because a setting they
-// depend on is not enabled. Paths are relative to the rule.
+// IneffectiveSettings returns the non-default settings that have no effect because they depend on a
+// disabled setting. Paths are relative to the rule.
 func (r *Rule) IneffectiveSettings() setting.Errors {
 	var errs setting.Errors
 	defaults := DefaultRule()

@@ -205,7 +205,8 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	}
 }
 
-// Each case causes at most one validation error, at the given path.
+// Each case must produce either one validation error at the given path or, if the path is empty,
+// none.
 func TestValidateNestedSettings(t *testing.T) {
 	derive := func(sources ...policy.KeySource) func(*policy.Rule) {
 		return func(r *policy.Rule) { r.MissingHeader, r.KeyFrom = policy.MissingDerive, sources }

@@ -24,15 +24,16 @@ const (
 	maxToken = 16 << 10         // maximum token size in bytes; needed because a token is decoded before its signature is checked
 )
 
-// Verifiers holds the token verifiers of all routes. Routes with equal settings share a Verifier,
-// and verifiers with the same JWKS URL share its keys. It is safe for concurrent use.
+// Verifiers holds the token verifiers of all routes. Routes with identical settings share a
+// Verifier, and verifiers with the same JWKS URL share one key set. Verifiers is safe for
+// concurrent use.
 type Verifiers struct {
 	bySettings map[policy.JWT]*Verifier
 	remote     map[string]*remoteKeys // by URL
 }
 
 // New returns the verifiers for the given rules. It reads key files but makes no network requests.
-// If the "previous" argument is not nil, the keys that it has already fetched are reused.
+// If previous is not nil, New reuses the keys that previous has already fetched.
 func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
 	vs := &Verifiers{bySettings: map[policy.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
 	report := livefile.LogAndCount(log, m.FileReloadFailed)
@@ -85,8 +86,8 @@ type Verifier struct {
 }
 
 // newParser returns a parser whose allowed algorithms depend on the configured key type, never on
-// the token. Otherwise an attacker could use a public key as an HMAC secret. Tokens without an
-// "exp" claim are accepted.
+// the token. If the token could choose the algorithm, an attacker could use a public key as an HMAC
+// secret. Tokens without an "exp" claim are accepted.
 func newParser(settings policy.JWT) *jwt.Parser {
 	methods := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	if settings.SecretFile != "" {
@@ -105,8 +106,8 @@ func newParser(settings policy.JWT) *jwt.Parser {
 	return jwt.NewParser(options...)
 }
 
-// An invalidToken describes why a token was rejected. It replaces the JWT libraries' errors, which
-// quote parts of the token.
+// An invalidToken describes why a token was rejected. It is used instead of the errors from the JWT
+// libraries because those errors quote parts of the token.
 type invalidToken string
 
 // Error implements error.
@@ -133,8 +134,8 @@ func (v *Verifier) Verify(r *http.Request) (*policy.Subject, *policy.Rejection) 
 	}
 }
 
-// subject verifies the token and extracts its subject. The error is an invalidToken unless the keys
-// are unavailable.
+// subject verifies the token and extracts its subject. Any error it returns is an invalidToken,
+// except when the keys are unavailable.
 func (v *Verifier) subject(ctx context.Context, authorization []string) (*policy.Subject, error) {
 	token, err := extractToken(authorization)
 	if token == "" || err != nil {
@@ -206,8 +207,8 @@ func (v *Verifier) claims(ctx context.Context, token string) (jwt.MapClaims, err
 	return claims, nil
 }
 
-// parse verifies token against keys. unknownKey reports whether the token may have been signed by a
-// key outside that set.
+// parse verifies token against keys. The unknownKey result reports whether the token may have been
+// signed by a key that is not in the set.
 func (v *Verifier) parse(token string, keys *keySet) (_ jwt.MapClaims, unknownKey bool, _ error) {
 	claims, hasKID := jwt.MapClaims{}, true
 	_, err := v.parser.ParseWithClaims(token, claims, func(t *jwt.Token) (any, error) {
