@@ -24,7 +24,7 @@ var runClients = flag.Bool("clients", false, "run the third-party clients and re
 const clientDir = "testdata/clients"
 
 // clients lists the third-party clients, which run in clientDir. For each request, a client prints
-// the status and whether the response is a replay.
+// the status and indicates whether the response is a replay.
 var clients = []struct{ name, file, version, command string }{
 	{"curl with `--retry`", "curl.sh", "curl --version", "bash curl.sh --http1.1"},
 	{"curl with `--retry`, HTTP/2", "curl.sh", "curl --version", "bash curl.sh --http2-prior-knowledge"},
@@ -39,7 +39,7 @@ var clients = []struct{ name, file, version, command string }{
 	{"grpc-go with `retryPolicy`", "grpc.go", "go list -m google.golang.org/grpc", "go run grpc.go"},
 }
 
-// respondOK responds with 200, in gRPC or JSON depending on the request.
+// respondOK sends a 200 response. The body is gRPC or JSON, depending on the request.
 func respondOK(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	if r.Header.Get("Content-Type") != "application/grpc" {
 		w.Header().Set("Content-Type", "application/json")
@@ -136,7 +136,7 @@ func checkBasics(t *testing.T, name, command string) {
 	got := harness.Receive(t, "client output", c.send(t, "a-key", "tea", "a-key", "tea", "a-key", "cake", "another", large, "another", large))
 	want := []string{"200", "200 true", "422", "200", "200 true"}
 	if strings.HasPrefix(name, "grpc") {
-		want[2] = "InvalidArgument" // key_reuse
+		want[2] = "InvalidArgument" // the gRPC status for key_reuse
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("the client got %q, want %q", got, want)
@@ -194,10 +194,10 @@ func onConnectionCut(t *testing.T, command string) string {
 	return c.outcome(t, got, 2)
 }
 
-// outcome waits for the client to exit and returns its cell in the results table. The cell is
-// "retries" if the last request succeeded, and otherwise the status or error that the client
-// printed. If the "executed" argument is positive, outcome also checks that it equals the number of
-// executions.
+// outcome waits for the client to exit and returns the text for its cell in the results table. If
+// the last request succeeded, the text is "retries". If it failed, the text is the status or error
+// that the client printed. If the "executed" argument is positive, outcome also checks that the
+// upstream executed that many requests.
 func (c *clientFixture) outcome(t *testing.T, results <-chan []string, executed int) string {
 	t.Helper()
 	got := harness.Receive(t, "client output", results)

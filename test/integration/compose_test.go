@@ -44,8 +44,8 @@ type composeStack struct {
 // startCompose starts all services in dependency order.
 func startCompose(t *testing.T) *composeStack { return startComposeWithUpstream(t, "") }
 
-// startComposeWithUpstream is like startCompose, but uses an existing upstream whose address is the
-// "legacy" argument. If that argument is empty, it starts the demo upstream.
+// startComposeWithUpstream is like startCompose, but uses the existing upstream at the "legacy"
+// address. If the address is empty, the demo upstream is started instead.
 func startComposeWithUpstream(t *testing.T, legacy string) *composeStack {
 	t.Helper()
 	c := &composeStack{t: t, legacy: legacy}
@@ -72,7 +72,8 @@ func startComposeWithUpstream(t *testing.T, legacy string) *composeStack {
 	return c
 }
 
-// service returns the named service, and fails the test unless its command starts with program.
+// service returns the named service. It fails the test if the service's command doesn't start with
+// the given program.
 func (c *composeStack) service(name, program string) composeService {
 	c.t.Helper()
 	s, ok := c.services[name]
@@ -203,7 +204,8 @@ func (c *composeStack) wantCharges(times int) {
 	}
 }
 
-// A loadBalancer is the HAProxy in front of the proxies, named "entry" in compose.yaml.
+// A loadBalancer is the HAProxy instance in front of the proxies. Its service name in compose.yaml
+// is "entry".
 type loadBalancer struct {
 	addr, health string
 	log          *harness.SyncBuffer
@@ -277,7 +279,7 @@ func TestComposeExecutesOncePerKey(t *testing.T) {
 	c := startCompose(t)
 	req := paymentRequest(harness.NewKey())
 	first := c.send(req).WantFresh(t, 201)
-	for range 4 { // round robin reaches both proxies
+	for range 4 { // round-robin balancing sends requests to both proxies
 		c.send(req).WantReplayOf(t, first)
 	}
 	for i, p := range c.proxies {
@@ -353,7 +355,8 @@ func TestComposeRedisCrash(t *testing.T) {
 	c.wantCharges(2)
 }
 
-// When a proxy crashes, the load balancer immediately retries failed connections on the other one.
+// When a proxy crashes, the load balancer immediately retries failed connections on the other
+// proxy.
 func TestComposeProxyCrash(t *testing.T) {
 	t.Parallel()
 	c := startCompose(t)

@@ -13,8 +13,8 @@ type exchange struct {
 	first *harness.Response
 }
 
-// While the disk is failing, new requests are rejected. After it is repaired, the proxy recovers
-// without a restart and has lost no record.
+// While the disk is failing, new requests are rejected. After the disk is repaired, the proxy
+// recovers without restarting or losing any records.
 func TestFileStoreRecoversFromDiskFailure(t *testing.T) {
 	t.Parallel()
 	d := newFaultyDisk(t)

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A faultyDisk is a file system on a loop device that can be made to fail. During a failure, writes
-// still reach the page cache, and only fsync returns an error.
+// A faultyDisk is a file system backed by a loop device. A test can make the device fail. During a
+// failure, writes still reach the page cache, and only fsync returns an error.
 type faultyDisk struct {
 	t      *testing.T
 	dir    string

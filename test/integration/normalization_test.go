@@ -210,8 +210,8 @@ func randomHead(random *rand.Rand) string {
 	return "POST " + target + " HTTP/1.1\r\nHost: pay.example"
 }
 
-// nodeScript runs two servers. One parses the target like Express, which ignores case, and the
-// other as a WHATWG URL.
+// nodeScript runs two servers. One parses the request target as Express does, ignoring case. The
+// other parses it as a WHATWG URL.
 const nodeScript = `
 const http = require('http'), url = require('url')
 const decode = p => { try { return decodeURIComponent(p) } catch { return p } }

@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// startPgBouncer starts a PgBouncer and returns its URL. It sets search_path to the given value on
-// all three pooled connections, as another application might have done.
+// startPgBouncer starts a PgBouncer instance and returns its URL. It sets search_path to the given
+// value on all three pooled connections, as another application might have done.
 func startPgBouncer(t *testing.T, server *testenv.PostgresServer, path string) (url string) {
 	t.Helper()
 	url = testenv.StartPgBouncer(t, server)
@@ -36,9 +36,9 @@ func startPgBouncer(t *testing.T, server *testenv.PostgresServer, path string) (
 	return url
 }
 
-// All instances must use the same table, regardless of search_path. In this test, two users each
-// have their own schema first in search_path, and PgBouncer's connections have another
-// application's schema.
+// All instances must use the same table, regardless of search_path. In this test, each of two users
+// has a personal schema at the front of its search_path. On PgBouncer's connections, search_path is
+// set to another application's schema.
 func TestPostgresIgnoresSearchPath(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)

@@ -15,8 +15,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// An otherProxy is a third-party proxy. In args and config, DIR, FROM and TO are placeholders for
-// its working directory, listen address and backend address.
+// An otherProxy is a third-party proxy. The args and config fields may contain the placeholders DIR
+// (working directory), FROM (listen address), and TO (backend address).
 type otherProxy struct {
 	name, program string
 	args, config  string // command-line arguments, and the contents of the file DIR/config
@@ -87,8 +87,8 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	return stop
 }
 
-// TestThirdPartyProxies runs each proxy in front of idemproxy, and between idemproxy and the
-// upstream.
+// TestThirdPartyProxies runs each proxy in two positions: in front of idemproxy, and between
+// idemproxy and the upstream.
 func TestThirdPartyProxies(t *testing.T) {
 	t.Parallel()
 	for _, o := range otherProxies {
@@ -149,7 +149,7 @@ func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 		t.Errorf("upstream got chunked body %q, want hello", got)
 	}
 
-	// A rejection reaches the client even if it is sent before the body has been read.
+	// A rejection reaches the client even if the proxy hasn't read the request body.
 	for range 5 {
 		p.Send(t, harness.Request{Body: strings.Repeat("x", 100_000)}).WantRejected(t, 400, "missing_key")
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1_800_000)}).WantRejected(t, 413, "request_too_large")
@@ -186,7 +186,7 @@ func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherP
 	g := harness.NewGate(t)
 	up.SetHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "text/event-stream")
-		w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
+		w.Header().Set("X-Accel-Buffering", "no") // keep nginx from buffering the events
 		_, _ = io.WriteString(w, "data: one\n\n")
 		_ = http.NewResponseController(w).Flush()
 		g.Wait()
@@ -227,7 +227,7 @@ func checkRestart(t *testing.T, p *harness.Proxy, stop func(), start func() *har
 	for range 4 {
 		all = append(all, p.SendAsync(harness.Request{Key: harness.NewKey(), Body: body}), p.SendAsync(harness.Request{Target: "/free", Body: body}))
 	}
-	time.Sleep(time.Second) // the outage
+	time.Sleep(time.Second) // simulate a one-second outage
 	up := start()
 	for _, one := range all {
 		one.Wait(t).WantFresh(t, 201)

@@ -87,8 +87,8 @@ func sendTwice(send func(string, harness.Request) (*harness.Response, error), ad
 	return nil
 }
 
-// A keepAliveClient reuses its connection until a request fails or a response has "Connection:
-// close".
+// A keepAliveClient reuses its connection until a request fails or a response asks it to close the
+// connection.
 type keepAliveClient struct{ c *harness.Conn }
 
 func (k *keepAliveClient) roundTrip(addr string, req harness.Request) (*harness.Response, error) {
@@ -112,7 +112,7 @@ func (k *keepAliveClient) roundTrip(addr string, req harness.Request) (*harness.
 	return res, err
 }
 
-// awaitKeys waits until n more keys have been executed and replayed, or one has failed.
+// awaitKeys waits until n more keys have been executed and replayed, or until a request fails.
 func (l *load) awaitKeys(n int64) {
 	l.t.Helper()
 	want := l.keys.Load() + n
@@ -152,7 +152,7 @@ func TestComposeRollingRestart(t *testing.T) {
 	l.awaitKeys(200)
 	for i, p := range c.proxies {
 		p.Stop()
-		l.awaitKeys(50) // the other proxy serves these keys alone
+		l.awaitKeys(50) // only the other proxy is running to serve these keys
 		c.relaunch(i)
 		harness.Eventually(t, "back in rotation", func() bool { return strings.Contains(p.Log.String(), `"payments"`) })
 		l.awaitKeys(50)

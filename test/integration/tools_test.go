@@ -75,8 +75,8 @@ func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// NTLM authenticates a connection, so the proxy must never share that upstream connection with
-// another client.
+// NTLM authenticates the connection rather than the request, so the proxy must never share an
+// authenticated upstream connection with another client.
 func TestNTLMConnectionIsNotShared(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "curl")

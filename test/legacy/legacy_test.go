@@ -38,8 +38,8 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// TestServers verifies that, in normal operation, every payment succeeds on the first attempt and
-// is executed once, and that its retry gets the same response.
+// TestServers verifies that in normal operation, every payment succeeds on the first attempt and is
+// executed once. A retry must get the same response.
 func TestServers(t *testing.T) {
 	for _, server := range servers {
 		t.Run(server.name, func(t *testing.T) {

@@ -32,8 +32,8 @@ func newLoadGenerator(t *testing.T, s *upstream, keepAlive bool) *loadGenerator 
 type result struct {
 	paid    int
 	retried int // paid, but only after a retry
-	unknown int // the key is rejected, and the payment was executed
-	blocked int // the key is rejected, although the payment was never executed
+	unknown int // retries are rejected, and the payment was executed
+	blocked int // retries are rejected, although the payment was never executed
 }
 
 // pay makes n payments with the given concurrency.
@@ -43,8 +43,8 @@ func (g *loadGenerator) pay(concurrency, n int) result {
 	return g.payWhile(concurrency, func() bool { return remaining.Add(-1) >= 0 })
 }
 
-// payDuring makes payments while the function do runs. That function receives a "wait" function,
-// which blocks until 200 more payments have started.
+// payDuring calls the provided function and makes payments until it returns. The function can call
+// wait to block until 200 more payments have started.
 func (g *loadGenerator) payDuring(do func(wait func())) result {
 	var done atomic.Bool
 	wait := func() {

@@ -19,7 +19,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// timeout limits every wait. It is generous so that the tests pass on a busy machine.
+// timeout is the maximum duration of any wait. It is generous so that the tests pass on a busy
+// machine.
 const timeout = time.Minute
 
 func eventually(t *testing.T, what string, condition func() bool) {
@@ -54,7 +55,7 @@ func start(t *testing.T, command string, environment ...string) *child {
 	return c
 }
 
-// stop signals the process and waits for it to exit, and then kills its process group.
+// stop signals the process, waits for it to exit, and then kills its process group.
 func (c *child) stop(signal syscall.Signal) {
 	_ = c.Process.Signal(signal)
 	select {
@@ -167,7 +168,7 @@ func (u *upstream) executions() map[string]int {
 	return count
 }
 
-// startProxy starts idemproxy in front of the upstream and returns its address.
+// startProxy starts idemproxy in front of the upstream and returns the proxy's address.
 func (u *upstream) startProxy(t *testing.T, keepAlive bool) (addr string) {
 	t.Helper()
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()

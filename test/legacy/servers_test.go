@@ -4,15 +4,15 @@ package legacy
 
 import "syscall"
 
-// A server describes an application server, configured with Debian's defaults or those in its own
-// documentation. Each application reads the request body, appends the query string to the file
-// "executed", and responds with 201.
+// A server describes an application server. Its settings are Debian's defaults or come from the
+// server's documentation. Each application reads the request body, appends the query string to the
+// file "executed", and responds with 201.
 type server struct {
 	name      string
 	always    bool              // tested even without -all
 	requires  string            // program that must be installed
-	files     map[string]string // contents by file name; {dir}, {port} and {root} are expanded here and in commands
-	processes []process         // the last one accepts the connections
+	files     map[string]string // contents by file name; {dir}, {port}, and {root} are expanded in files and commands
+	processes []process         // the last process accepts client connections
 	path      string            // URL path of the application
 	graceful  bool              // with keep-alive off, no request fails during a graceful restart
 }

@@ -50,7 +50,7 @@ function payments() {}
 `
 )
 
-// A shop runs the example in deploy/docker/legacy without Docker: nginx, idemproxy and Apache.
+// A shop runs the example in deploy/docker/legacy (nginx, idemproxy, and Apache) without Docker.
 type shop struct {
 	*upstream
 	url   string
@@ -105,8 +105,8 @@ func (s *shop) startProxy() {
 	eventually(s.t, "the proxy to be ready", func() bool { return isListening(s.addr) })
 }
 
-// stopProxy sends SIGTERM, as docker stop does, and calls whileDraining while the proxy waits for
-// in-flight requests.
+// stopProxy sends SIGTERM, as "docker stop" does. It calls the whileDraining callback while the
+// proxy waits for in-flight requests.
 func (s *shop) stopProxy(whileDraining func()) {
 	s.t.Helper()
 	_ = s.proxy.Process.Signal(syscall.SIGTERM)
@@ -194,8 +194,8 @@ func (c *customer) wantPaidOnce(page string) {
 	}
 }
 
-// buyWhile makes a purchase. While the payment is in progress, it calls the function do with the
-// PID of the PHP process.
+// buyWhile makes a purchase. While the payment is in progress, it calls the provided function with
+// the PID of the PHP process.
 func (c *customer) buyWhile(do func(php int)) (page string) {
 	c.t.Helper()
 	_ = os.Remove(c.dir + "/paying")
@@ -215,7 +215,7 @@ func (c *customer) buyWhile(do func(php int)) (page string) {
 }
 
 // TestShop verifies that a PHP shop without idempotency keys charges each customer once, despite
-// repeated clicks, a proxy restart and a PHP crash.
+// repeated clicks, a proxy restart, and a PHP crash.
 func TestShop(t *testing.T) {
 	t.Parallel()
 	s := startShop(t)

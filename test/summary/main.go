@@ -18,13 +18,13 @@ import (
 // skipReason matches a t.Skip message, or the skip command in a testscript log.
 var skipReason = regexp.MustCompile(`(?m)^\s+(?:\S+\.go:\d+: (.+)|> .*\bskip '(.+)')$`)
 
-// An event is a line of go test -json; see go doc test2json.
+// An event is one line of "go test -json" output; see "go doc test2json".
 type event struct{ Action, Package, Test, Output string }
 
 func main() { summarize(os.Stdout, os.Stdin) }
 
 func summarize(w io.Writer, r io.Reader) {
-	output := map[string]map[string][]string{} // output lines by package and test; the test "" holds the package's own output
+	output := map[string]map[string][]string{} // output lines by package and test; package-level output has an empty test name
 	skipped, total := map[string]int{}, 0
 	for in := bufio.NewReader(r); ; {
 		line, err := in.ReadBytes('\n')

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// maxReservations limits the file descriptors that FreePort keeps open.
+// maxReservations limits the number of file descriptors that FreePort keeps open.
 const maxReservations = 500
 
 var ports = struct {
@@ -40,8 +40,8 @@ func FreeAddr() string { return loopback(FreePort()) }
 // Port returns the port of an IP:port address. It panics if addr is malformed.
 func Port(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 
-// reserve reports whether a TCP port is free. If so, it binds the UDP port with the same
-// number, which keeps FreePort in other test processes from choosing it.
+// reserve reports whether a TCP port is free. If it is, reserve binds the UDP port with the same
+// number so that FreePort in other test processes won't choose that port.
 func reserve(port int) bool {
 	udp, err := net.ListenPacket("udp", loopback(port))
 	if err != nil {

@@ -16,12 +16,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Postgres is a PostgreSQL server whose superuser, postgres, needs no password. Settings
-// have the form "max_connections=20". Methods that start or stop the server are not safe
-// for concurrent use.
+// Postgres is a PostgreSQL server. Its superuser, postgres, needs no password. Server settings are
+// passed as strings such as "max_connections=20". Methods that start or stop the server are not
+// safe for concurrent use.
 type Postgres struct {
 	process
-	bin string // directory of initdb and postgres
+	bin string // directory that contains the initdb and postgres programs
 }
 
 // NewPostgres creates a database cluster in dir, without starting its server. PostgreSQL can't run
@@ -77,8 +77,8 @@ func (s *Postgres) initdb() error {
 	return s.run(filepath.Join(s.bin, "initdb"), "-D", s.DataDir(), "-U", "postgres", "-A", "trust", "-N", "-E", "UTF8", "--locale=C")
 }
 
-// unprivilegedUser returns a user to run PostgreSQL as if the current user is root, and nil
-// otherwise.
+// unprivilegedUser returns the credentials under which to run PostgreSQL. It returns nil if the
+// current user is not root.
 func unprivilegedUser() (*syscall.Credential, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // nil means the current user
@@ -106,8 +106,8 @@ func (s *Postgres) Owner() *syscall.Credential { return s.owner }
 // DataDir returns the cluster's data directory.
 func (s *Postgres) DataDir() string { return filepath.Join(s.dir, "data") }
 
-// Command returns the server's command line, for callers that supervise the process.
-// Unlike Start, it keeps PostgreSQL's durable defaults and opens no Unix socket.
+// Command returns the server's command line, for callers that supervise the process. Unlike Start,
+// the command keeps PostgreSQL's default durability settings and opens no Unix socket.
 func (s *Postgres) Command(settings ...string) []string {
 	argv := []string{filepath.Join(s.bin, "postgres"), "-D", s.DataDir(), "-p", strconv.Itoa(s.port), "-h", "127.0.0.1", "-c", "unix_socket_directories="}
 	for _, setting := range settings {
@@ -136,7 +136,7 @@ func (s *Postgres) Close() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// URL returns the server's postgres:// URL for TCP.
+// URL returns the postgres:// URL for connecting to the server over TCP.
 func (s *Postgres) URL() string { return s.URLAt(s.Addr()) }
 
 // URLAt is like URL, but uses the given host:port, such as that of a Shim or a connection pooler.
@@ -144,7 +144,7 @@ func (s *Postgres) URLAt(addr string) string {
 	return "postgres://postgres@" + addr + "/postgres?sslmode=disable"
 }
 
-// SocketURL returns the server's URL for its Unix socket.
+// SocketURL returns the URL for connecting to the server over its Unix socket.
 func (s *Postgres) SocketURL() string {
 	return fmt.Sprintf("postgres:///postgres?user=postgres&port=%d&host=%s", s.port, url.QueryEscape(s.dir))
 }
@@ -166,15 +166,15 @@ func WithConn(url string, f func(context.Context, *pgx.Conn) error) error {
 	return f(ctx, conn)
 }
 
-// PostgresServer is a Postgres that belongs to one test. The methods that it adds to Postgres fail
-// the test instead of returning errors.
+// PostgresServer wraps a Postgres server for use by a single test. Methods defined on
+// PostgresServer fail the test instead of returning errors.
 type PostgresServer struct {
 	*Postgres
 	t testing.TB
 }
 
-// StartPostgres starts a server with the given settings and removes it when the test
-// ends. See RequireProgram for when the test is skipped.
+// StartPostgres starts a server with the given settings and removes it when the test ends. It skips
+// the test under the same conditions as RequireProgram.
 func StartPostgres(t testing.TB, settings ...string) *PostgresServer {
 	t.Helper()
 	RequireProgram(t, "initdb")
@@ -184,8 +184,8 @@ func StartPostgres(t testing.TB, settings ...string) *PostgresServer {
 	return &PostgresServer{s, t}
 }
 
-// StartStandby starts an asynchronous streaming replica of primary. It stops the primary to copy
-// its files, and then restarts the primary with default settings.
+// StartStandby starts an asynchronous streaming replica of primary. It stops the primary, copies
+// the data files, and then restarts the primary with default settings.
 func StartStandby(t testing.TB, primary *PostgresServer) *PostgresServer {
 	t.Helper()
 	primary.Stop()
@@ -201,8 +201,9 @@ func StartStandby(t testing.TB, primary *PostgresServer) *PostgresServer {
 	return &PostgresServer{s, t}
 }
 
-// StartPgBouncer starts PgBouncer in front of server, in transaction mode with a pool of
-// three connections, and returns its URL. See RequireProgram for when the test is skipped.
+// StartPgBouncer starts PgBouncer in front of server and returns PgBouncer's URL. PgBouncer runs in
+// transaction mode with a pool of three connections. StartPgBouncer skips the test under the same
+// conditions as RequireProgram.
 func StartPgBouncer(t testing.TB, server *PostgresServer) string {
 	t.Helper()
 	program := RequireProgram(t, "pgbouncer")
@@ -223,7 +224,7 @@ func (s *PostgresServer) Restart(settings ...string) {
 	must(s.t, s.Start(settings...))
 }
 
-// Own makes the server's user the owner of path.
+// Own changes the owner of path to the user that runs the server.
 func (s *PostgresServer) Own(path string) {
 	s.t.Helper()
 	must(s.t, s.chown(path))

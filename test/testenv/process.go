@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// timeout limits how long a server may take to start, exit or answer on a busy machine.
+// timeout limits how long a server may take to start, exit, or respond. It allows for a busy
+// machine.
 const timeout = time.Minute
 
 // A process is a restartable server with a fixed port and directory.
@@ -39,10 +40,10 @@ func (p *process) Log() string {
 	return string(text)
 }
 
-// Pause suspends the server. The kernel still accepts connections, but they get no reply.
+// Pause suspends the server. The kernel still accepts connections, but clients get no reply.
 func (p *process) Pause() { p.signalAll(syscall.SIGSTOP) }
 
-// Resume continues a paused server.
+// Resume resumes a paused server.
 func (p *process) Resume() { p.signalAll(syscall.SIGCONT) }
 
 func (p *process) command(argv ...string) *exec.Cmd {
@@ -113,8 +114,8 @@ func (p *process) stop(sig syscall.Signal) {
 	}
 }
 
-// signalAll signals the server and, on Linux, its children. PostgreSQL runs each backend
-// in its own session, so signaling the process group would miss them.
+// signalAll signals the server and, on Linux, its children. PostgreSQL runs each backend in a
+// separate session, so signaling the process group would miss the backends.
 func (p *process) signalAll(sig syscall.Signal) {
 	if p.cmd == nil || p.cmd.Process.Signal(sig) != nil {
 		return

@@ -15,8 +15,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Redis is a redis-server process. It persists nothing unless its arguments enable that.
-// Methods that start or stop it are not safe for concurrent use.
+// Redis is a redis-server process. Persistence is disabled unless the server's arguments enable it.
+// Methods that start or stop the server are not safe for concurrent use.
 type Redis struct {
 	process
 	argv []string
@@ -73,8 +73,8 @@ func (s *Redis) Command() []string { return s.argv }
 // URL returns the server's redis:// URL.
 func (s *Redis) URL() string { return "redis://" + s.Addr() }
 
-// Start starts a stopped server, with extra arguments for this run only. It returns as
-// soon as the server replies, which can be before it has loaded its data.
+// Start starts a stopped server. The extra arguments apply to this run only. Start returns as soon
+// as the server replies, even if the server is still loading its data.
 func (s *Redis) Start(args ...string) error { return s.start(slices.Concat(s.argv, args), s.ping) }
 
 // Kill simulates a crash. It does nothing if the server isn't running.
@@ -103,15 +103,15 @@ func (s *Redis) ping() error {
 	return err
 }
 
-// RedisServer is a Redis that belongs to one test.
+// RedisServer wraps a Redis server for use by a single test.
 type RedisServer struct {
 	*Redis
 	t      testing.TB
 	client *redis.Client
 }
 
-// StartRedis starts a server with the given redis-server options and kills it when the
-// test ends. See RequireProgram for when the test is skipped.
+// StartRedis starts a server with the given redis-server options and kills it when the test ends.
+// It skips the test under the same conditions as RequireProgram.
 func StartRedis(t testing.TB, args ...string) *RedisServer {
 	t.Helper()
 	s := newRedisServer(t, args...)

@@ -19,9 +19,9 @@ const (
 // Shim is a TCP proxy that injects network faults. It doesn't parse any protocol: a
 // request or reply is the data from one read. Its methods are safe for concurrent use.
 type Shim struct {
-	// OnRequest and OnReply, if set, are called before data is relayed, and may sleep to
-	// delay it. Returning false discards the data and everything that follows it in that
-	// direction, and leaves the connection open. Set them before calling Listen.
+	// OnRequest and OnReply, if set, are called before data is relayed, and may sleep to delay it.
+	// If a callback returns false, the shim discards that data and all later data in the same
+	// direction, but leaves the connection open. Set both fields before calling Listen.
 	OnRequest, OnReply func(data []byte) bool
 
 	accepted, trips, lost, held atomic.Int64
@@ -39,7 +39,7 @@ type Shim struct {
 	sent     []byte
 }
 
-// A loss describes the replies that a Shim is going to drop.
+// A loss specifies which replies a Shim should drop.
 type loss struct {
 	matches   func(request []byte) bool
 	remaining int
@@ -135,10 +135,10 @@ func (s *Shim) LoseReplies(text string, n int) {
 	s.locked(func() { s.loss = &loss{matches: matches, remaining: n, notify: func() {}} })
 }
 
-// LoseNextReply drops the reply to the next request that contains any of the given texts. The texts
-// must be lowercase, and match regardless of the request's case. The shim then closes the
-// connection or, if stall is true, leaves it open without sending anything. The returned channel is
-// closed once the reply has been dropped.
+// LoseNextReply drops the reply to the next request that contains any of the given strings.
+// Matching is case-insensitive, but the strings must be given in lowercase. The shim then closes
+// the connection or, if stall is true, leaves it open without sending anything. The returned
+// channel is closed once the reply has been dropped.
 func (s *Shim) LoseNextReply(stall bool, texts ...string) <-chan struct{} {
 	done := make(chan struct{})
 	matches := func(request []byte) bool {
@@ -152,8 +152,8 @@ func (s *Shim) LoseNextReply(stall bool, texts ...string) <-chan struct{} {
 // DelayScripts delays each Redis EVALSHA request by d.
 func (s *Shim) DelayScripts(d time.Duration) { s.scriptDelay.Store(int64(d)) }
 
-// HoldLarge stalls replies of 32 KiB or more. The returned function stops the stalling and closes
-// all connections.
+// HoldLarge stalls replies of 32 KiB or more. The returned function restores normal relaying and
+// closes all connections.
 func (s *Shim) HoldLarge() (release func()) {
 	s.holdLarge.Store(true)
 	return func() {
@@ -175,7 +175,7 @@ func (s *Shim) Accepted() int { return int(s.accepted.Load()) }
 // if they fit in one read (32 KiB).
 func (s *Shim) Trips() int { return int(s.trips.Load()) }
 
-// Sent returns roughly the first 64 KiB that clients have sent.
+// Sent returns approximately the first 64 KiB of data sent by clients.
 func (s *Shim) Sent() (data []byte) {
 	s.locked(func() { data = bytes.Clone(s.sent) })
 	return data
@@ -258,7 +258,7 @@ func (s *Shim) relayReplies(client, server net.Conn, pending *atomic.Pointer[los
 	_, _ = io.Copy(io.Discard, server)
 }
 
-// read reads from conn, and withholds the result while the shim is paused.
+// read reads from conn. If the shim is paused, read doesn't return until the shim resumes.
 func (s *Shim) read(conn net.Conn, buf []byte) ([]byte, error) {
 	n, err := conn.Read(buf)
 	s.locked(func() {

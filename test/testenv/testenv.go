@@ -1,10 +1,9 @@
-// Package testenv provides the servers and network tools that the tests, the chaos
-// harness and the benchmark share: Redis, PostgreSQL, free ports and a TCP proxy for
-// fault injection.
+// Package testenv provides the servers and network tools shared by the tests, the chaos harness,
+// and the benchmark: Redis and PostgreSQL servers, free ports, and a TCP proxy for fault injection.
 //
-// The Start and Require functions take a testing.TB, report errors through it and clean
-// up when the test ends. The other functions return errors, for use in TestMain and in
-// programs.
+// The Start and Require functions take a testing.TB, report errors through it, and clean up when
+// the test ends. The other functions return errors, so they can be used in TestMain and in
+// standalone programs.
 package testenv
 
 import (
@@ -16,8 +15,8 @@ import (
 	"testing"
 )
 
-// InCI reports whether the environment has CI=true. In CI, a test with a missing dependency fails
-// instead of being skipped.
+// InCI reports whether the CI environment variable is set to "true". In CI, a test with a missing
+// dependency fails instead of being skipped.
 func InCI() bool { return os.Getenv("CI") == "true" }
 
 // FindProgram returns the path of a program. It searches PATH and then the directories

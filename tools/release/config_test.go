@@ -1,5 +1,6 @@
 // Package release validates .goreleaser.yaml with GoReleaser's configuration loader. This avoids
-// building GoReleaser itself, which takes minutes; `make release-snapshot` does that.
+// building GoReleaser itself, which takes minutes. To build and run GoReleaser, use "make
+// release-snapshot".
 package release
 
 import (

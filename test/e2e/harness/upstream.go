@@ -97,7 +97,7 @@ func (u *Upstream) Requests() []UpstreamRequest {
 	return all
 }
 
-// Last returns the most recent request, and fails the test if there is none.
+// Last returns the most recent request. It fails the test if there have been no requests.
 func (u *Upstream) Last(t *testing.T) UpstreamRequest {
 	t.Helper()
 	all := u.Requests()
@@ -142,7 +142,7 @@ func Hijack(raw string) Handler {
 // DropConnection returns a handler that closes the connection without responding.
 func DropConnection() Handler { return Hijack("") }
 
-// Gated returns a handler that waits for g to open and then calls the given handler.
+// Gated returns a handler that waits for g to open and then calls the provided handler.
 func Gated(g *Gate, then Handler) Handler {
 	return func(w http.ResponseWriter, r *UpstreamRequest) {
 		g.Wait()
@@ -150,7 +150,7 @@ func Gated(g *Gate, then Handler) Handler {
 	}
 }
 
-// Text returns a handler that responds with status and body, and sets no headers.
+// Text returns a handler that responds with the given status and body. The handler sets no headers.
 func Text(status int, body string) Handler {
 	return func(w http.ResponseWriter, _ *UpstreamRequest) {
 		w.WriteHeader(status)

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Timeout is the longest that a test waits for anything. It is generous so that tests pass on a
-// busy machine.
+// Timeout is the maximum time that a test waits for any one event. It is generous so that tests
+// pass on a busy machine.
 const Timeout = time.Minute
 
 // Poll calls condition repeatedly until it returns true or [Timeout] elapses. Poll reports whether
@@ -52,7 +52,7 @@ type Gate struct {
 	Open     func()
 }
 
-// NewGate returns a closed gate. It opens automatically when the test ends.
+// NewGate returns a closed gate that opens automatically when the test ends.
 func NewGate(t *testing.T) *Gate {
 	opened := make(chan struct{})
 	g := &Gate{Arrivals: make(chan struct{}, 1000), opened: opened, Open: sync.OnceFunc(func() { close(opened) })}

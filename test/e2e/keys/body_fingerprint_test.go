@@ -8,7 +8,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// This file tests the fingerprinting of JSON and form bodies by value rather than byte for byte.
+// This file tests that JSON and form bodies are fingerprinted by value rather than byte for byte.
 
 const bodyRoutes = `
   - {name: json, path: "/json", fingerprint: {body: json}}

@@ -100,7 +100,7 @@ func TestDerivedKeySources(t *testing.T) {
 			up.WantExecutions(t, executions)
 		})
 	}
-	// A different form with the same token derives the same key, so it is rejected as key reuse.
+	// A different form with the same token yields the same key, so it is rejected with key_reuse.
 	p.Send(t, multi("a=c", "token=3")).WantRejected(t, 422, "key_reuse")
 
 	long := strings.Repeat("secret-", 3)
@@ -181,8 +181,8 @@ func TestDerivedKeysForSpecialClients(t *testing.T) {
 	up.WantExecutions(t, 6)
 }
 
-// TestDerivedKeyDiagnostics verifies two diagnostics. If requests lack a configured cookie, the log
-// names that cookie. A key_reuse rejection names the source of the derived key.
+// TestDerivedKeyDiagnostics verifies that the log names a configured cookie that is missing from
+// the request, and that a key_reuse rejection names the source of the derived key.
 func TestDerivedKeyDiagnostics(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `

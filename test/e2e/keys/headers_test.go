@@ -43,8 +43,8 @@ func TestForwardKey(t *testing.T) {
 	}
 }
 
-// TestConnectionHeaderCannotStripRuleHeaders verifies that a client can't hide the key, identity or
-// tenant from the upstream by listing their headers in Connection.
+// TestConnectionHeaderCannotStripRuleHeaders verifies that a client can't hide the key, identity,
+// or tenant header from the upstream by listing it in the Connection header.
 func TestConnectionHeaderCannotStripRuleHeaders(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `

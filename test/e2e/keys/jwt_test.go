@@ -23,7 +23,7 @@ import (
 
 // This file tests client identities that are taken from JWTs.
 
-// An issuer signs tokens with a rotatable key, and serves the public key as a JWK Set.
+// An issuer signs tokens and serves its public key as a JWK Set. The signing key can be rotated.
 type issuer struct {
 	*harness.Upstream
 	name string
@@ -60,8 +60,8 @@ func (i *issuer) jwks(t *testing.T) string {
 	return fmt.Sprintf(`{"keys":[{"kty":"EC","crv":"P-256","use":"sig","alg":"ES256","kid":%q,"x":%q,"y":%q}]}`, i.kid, b64(point[1:33]), b64(point[33:]))
 }
 
-// token returns a signed token for the subject, valid for an hour. The claims in "more" extend or
-// override the default claims.
+// token returns a signed token for the subject. The token is valid for an hour. The claims in
+// "more" extend or override the default claims.
 func (i *issuer) token(t *testing.T, subject string, more ...jwt.MapClaims) string {
 	t.Helper()
 	claims := jwt.MapClaims{"iss": i.name, "sub": subject, "jti": harness.Unique("jti"), "exp": time.Now().Add(time.Hour).Unix()}
@@ -183,8 +183,8 @@ func TestInvalidTokenTreatedAsMissing(t *testing.T) {
 	k := harness.NewKey()
 	alice := p.Send(t, bearerRequest(iss.token(t, "alice"), k)).WantFresh(t, 201)
 	anonymous := p.Send(t, harness.Request{Key: k, Body: "amount=1"}).WantFresh(t, 201)
-	// A request with an expired token doesn't get alice's response. It doesn't get the anonymous
-	// client's response either, because its credentials differ.
+	// A request with an expired token doesn't get Alice's response. It doesn't get the anonymous
+	// client's response either, because the credentials differ.
 	p.Send(t, bearerRequest(iss.token(t, "alice", jwt.MapClaims{"exp": 1}), k)).WantRejected(t, 409, "replay_scope")
 	p.Send(t, bearerRequest(iss.token(t, "alice"), k)).WantReplayOf(t, alice)
 	p.Send(t, harness.Request{Key: k, Body: "amount=1"}).WantReplayOf(t, anonymous)
@@ -297,7 +297,7 @@ func TestJWTKeyFilesAreReloaded(t *testing.T) {
 	})
 	send("/hmac", hmac("second secret of at least thirty-two bytes", 1)).WantReplayOf(t, first)
 	wantUnauthorized(t, send("/hmac", hmac("first secret of at least thirty-two bytes", 1)))
-	harness.WriteFile(t, secret, "short") // a partially written file leaves the last valid secret active
+	harness.WriteFile(t, secret, "short") // if the file is partially written, the last valid secret stays active
 	send("/hmac", hmac("second secret of at least thirty-two bytes", 1)).WantReplayOf(t, first)
 	up.WantExecutions(t, 2)
 

@@ -1,5 +1,5 @@
-// Package keys tests how requests are identified: route matching, key derivation,
-// fingerprints, client scopes and quotas.
+// Package keys tests how requests are identified: route matching, key derivation, fingerprints,
+// client scopes, and quotas.
 package keys
 
 import (

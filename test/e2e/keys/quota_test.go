@@ -153,8 +153,8 @@ func TestQuotaWithConcurrentRequests(t *testing.T) {
 	})
 }
 
-// TestQuotaAcrossInstances verifies that instances share the quota. The keys of a crashed instance
-// get an unknown outcome and still count toward the quota.
+// TestQuotaAcrossInstances verifies that instances share the quota. If an instance crashes, its
+// in-progress keys have an unknown outcome and still count toward the quota.
 func TestQuotaAcrossInstances(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)

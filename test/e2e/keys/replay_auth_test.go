@@ -36,7 +36,7 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
 	auth.WantExecutions(t, 1)
 
-	// A denial is relayed to the client, whatever its status.
+	// The auth server's denial is relayed to the client, regardless of the status code.
 	for _, response := range []harness.Handler{
 		func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 			w.Header().Add("Set-Cookie", "a=1")
@@ -81,7 +81,7 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 	p.AwaitLog(t, `"replay_auth":"denied"`)
 }
 
-// TestReplayAuthRequest verifies that the request to the auth server describes the client's request
+// TestReplayAuthRequest verifies that the proxy describes the client's request to the auth server
 // in forward-auth headers, and that the client can't spoof those headers.
 func TestReplayAuthRequest(t *testing.T) {
 	t.Parallel()
@@ -151,9 +151,9 @@ func upgradeAndStall(g *harness.Gate) harness.Handler {
 	}
 }
 
-// TestReplayAuthCoverage verifies which rejections require authorization. A response_not_stored
-// rejection does, because it reveals information about the original response. The key_reuse and
-// replay_scope rejections don't.
+// TestReplayAuthCoverage verifies that a response_not_stored rejection requires authorization,
+// because it reveals information about the original response. The key_reuse and replay_scope
+// rejections don't require authorization.
 func TestReplayAuthCoverage(t *testing.T) {
 	t.Parallel()
 	up, auth := harness.NewUpstream(t, harness.Text(200, strings.Repeat("x", 2000))), harness.NewUpstream(t, harness.Text(403, "no"))

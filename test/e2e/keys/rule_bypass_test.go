@@ -54,7 +54,7 @@ func TestFormSearchFindsLateFields(t *testing.T) {
 }
 
 // TestFormSearchPassesUnguardedUploads verifies that unguarded forms are forwarded intact even if
-// they exceed every limit, and hold no memory once they are forwarded.
+// they exceed every limit, and that their buffers are released after forwarding.
 func TestFormSearchPassesUnguardedUploads(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)

@@ -20,7 +20,7 @@ func TestClientsDoNotShareKeys(t *testing.T) {
   - {name: long, path: /long, identity_header: X-Account, max_scope_length: 10}`)
 	k := harness.NewKey()
 	executions := 0
-	// Each case is a distinct operation, although its scope and key resemble another case's.
+	// Each case is a distinct operation, even though some have similar scopes and keys.
 	for _, tc := range []struct {
 		target, key string
 		header      []string
@@ -111,8 +111,8 @@ func TestRuleVersionsDoNotShareKeys(t *testing.T) {
 	})
 }
 
-// TestStoreContainsNoSecrets verifies that the tenant, identity, credentials, request body and key
-// are not stored in plain text.
+// TestStoreContainsNoSecrets verifies that the tenant, identity, credentials, request body, and key
+// are not stored in plaintext.
 func TestStoreContainsNoSecrets(t *testing.T) {
 	t.Parallel()
 	server := harness.SharedRedis(t)

@@ -8,7 +8,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// This file tests the features for upstreams that serve browsers.
+// This file tests features intended for upstreams that serve browsers.
 
 // redirectTo returns a handler that responds with a 302 redirect to location.
 func redirectTo(location string) harness.Handler {
@@ -56,8 +56,8 @@ func TestLoginRedirectReleasesKey(t *testing.T) {
 	p.AwaitObserved(t, "released", 1)
 }
 
-// TestFrontControllerRouting verifies that routes can match on a query parameter, form field or
-// header, for applications that serve every action from a single path.
+// TestFrontControllerRouting verifies that routes can match on a query parameter, form field, or
+// header. Applications that serve every action from a single path need such routes.
 func TestFrontControllerRouting(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
@@ -122,8 +122,9 @@ func TestFrontControllerRouting(t *testing.T) {
 	}
 }
 
-// TestBrowsersGetHTMLErrors verifies that a browser navigation gets an HTML error page where an API
-// client gets JSON, with the same status and otherwise the same headers.
+// TestBrowsersGetHTMLErrors verifies that browser navigations get errors as HTML and API clients
+// get them as JSON. The status and headers are the same, except for Content-Type and
+// Content-Length.
 func TestBrowsersGetHTMLErrors(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -136,8 +137,8 @@ func TestBrowsersGetHTMLErrors(t *testing.T) {
 	for accept, isPage := range map[string]bool{
 		"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8": true, // a browser on a plain-HTTP origin
 		"text/html\r\nSec-Fetch-Mode: navigate":                           true,
-		"text/html,application/xhtml+xml\r\nSec-Fetch-Mode: cors":         false, // fetch()
-		"text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2":            false, // HttpURLConnection
+		"text/html,application/xhtml+xml\r\nSec-Fetch-Mode: cors":         false, // sent by a browser's fetch API
+		"text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2":            false, // sent by Java's HttpURLConnection
 		"application/json, text/html":                                     false,
 		"*/*":                                                             false,
 	} {

@@ -13,7 +13,7 @@ import (
 
 const notForwardedHeader = "Idempotency-Not-Forwarded"
 
-// startProxyBefore starts a proxy with its own store in front of the server at addr.
+// startProxyBefore starts a proxy in front of the server at addr. The proxy has its own store.
 func startProxyBefore(t *testing.T, addr string) *harness.Proxy {
 	t.Helper()
 	return harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})

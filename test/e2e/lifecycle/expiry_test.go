@@ -72,7 +72,7 @@ func TestExposeExpiry(t *testing.T) {
 		harness.Eventually(t, "the clock to reach the next second", func() bool { return time.Now().Unix() > after.Unix() })
 		replayStart := time.Now()
 		replay := p.Send(t, req)
-		slack := after.Sub(before) + time.Since(replayStart) // store clock readings can be off by up to the requests' duration
+		slack := after.Sub(before) + time.Since(replayStart) // the store's timestamps can be off by as much as the two requests took
 		replay.WantEqual(t, first, harness.ReplayHeader, expiresHeader, originalDateHeader)
 		wantTimeBetween(t, "expiry of the replay", headerDate(t, replay, expiresHeader), expiry.Add(-slack), expiry.Add(slack))
 		wantTimeBetween(t, "original date", headerDate(t, replay, originalDateHeader), before, after)

@@ -188,8 +188,8 @@ func TestObserveAndEnforceAreIsolated(t *testing.T) {
 	up.WantExecutions(t, 5)
 }
 
-// TestObserveIsFullDuplex verifies that the request and response bodies stream concurrently,
-// without being held back.
+// TestObserveIsFullDuplex verifies that the request and response bodies stream concurrently and
+// that the proxy delays neither.
 func TestObserveIsFullDuplex(t *testing.T) {
 	t.Parallel()
 	up := newEchoServer(t)

@@ -33,7 +33,7 @@ func launchWithEnv(p *harness.Proxy, env ...string) *harness.Proxy {
 	p.T.Helper()
 	p.Env = append(env,
 		"IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr, "IDEMPROXY_SERVER_SHUTDOWN_GRACE=5s",
-		"IDEMPROXY_STORE_TIMEOUT=5s") // generous, for busy machines
+		"IDEMPROXY_STORE_TIMEOUT=5s") // allow extra time on busy machines
 	return p.Launch("serve", "--config", p.ConfigFile)
 }
 
@@ -56,7 +56,7 @@ func TestActorTSPreset(t *testing.T) {
 		return harness.Request{Target: "/api/payments" + target, Key: key, Body: body, Header: header}
 	}
 
-	// A retry is replayed regardless of the response's status.
+	// The response is replayed regardless of its status.
 	p.SendAndReplay(t, pay(harness.NewKey(), "", "100"), 201)
 	for _, status := range []int{400, 401, 429, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))
@@ -74,7 +74,7 @@ func TestActorTSPreset(t *testing.T) {
 	wantSimpleMessage(t, p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "y")), 422)
 	up.WantExecutions(t, 7)
 
-	// The key and the identity are validated, and rejections echo neither.
+	// The key and the identity are validated. Rejections don't echo either value.
 	wantSimpleMessage(t, p.Send(t, pay("", "", "x")), 400)
 	wantSimpleMessage(t, p.Send(t, pay(strings.Repeat("k", 256), "", "x")), 400)
 	wantSimpleMessage(t, p.Send(t, pay("spaced out key", "", "x")), 400)
@@ -165,8 +165,8 @@ func TestCQRSDDDPreset(t *testing.T) {
 	p.SendAndReplay(t, charge(k, "100", alice), 201)
 	up.WantExecutions(t, 11)
 
-	// Unlike the library that it imitates, idemproxy keeps the key blocked if the response is lost,
-	// because the charge may have gone through.
+	// Unlike the original library, idemproxy keeps the key blocked if the response is lost, because
+	// the charge may have gone through.
 	up.SetHandler(harness.DropConnection())
 	k = harness.NewKey()
 	p.Send(t, charge(k, "100", alice)).WantRejected(t, 502, "upstream_failed")
@@ -189,7 +189,7 @@ func TestCaptainDNSPreset(t *testing.T) {
 	first := p.SendAndReplay(t, score(k, body, key1), 201)
 	up.WantExecutions(t, 1)
 
-	// A body that differs by one character is a conflict, but a different path is not.
+	// Changing one character of the body causes a conflict, but changing the path does not.
 	conflict := p.Send(t, score(k, body+" ", key1))
 	var problem struct{ Code string }
 	if err := json.Unmarshal(conflict.Body, &problem); err != nil || conflict.Status != http.StatusConflict || problem.Code != "IDEMPOTENCY_CONFLICT" {
@@ -252,8 +252,8 @@ func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harnes
 	return launchWithEnv(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
 }
 
-// wantReplay sends r and checks that the response is a replay of the response "first" and is marked
-// with replayHeader. Headers listed in "ignore" are not compared.
+// wantReplay sends r and checks that the response is a replay of "first", marked with replayHeader.
+// Headers listed in "ignore" are not compared.
 func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
 	t.Helper()
 	res := p.Send(t, r)

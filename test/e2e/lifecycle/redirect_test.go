@@ -239,10 +239,10 @@ func TestRedirectToCanonicalSpelling(t *testing.T) {
 	}
 }
 
-// TestHopAfterUnrecordedHop covers a client that follows a redirect that the proxy has not
-// recorded. This can happen if the redirect is streamed or the store fails. The client's next
-// request must get in_progress or outcome_unknown, depending on the state of the unrecorded hop. A
-// key_reuse rejection would prompt the client to retry with a new key.
+// TestHopAfterUnrecordedHop covers a client that follows an unrecorded redirect. A redirect may be
+// unrecorded because it is streamed or because the store failed. The client's next request must get
+// in_progress or outcome_unknown, depending on the state of the unrecorded hop. A key_reuse
+// rejection would prompt the client to retry with a new key.
 func TestHopAfterUnrecordedHop(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)

@@ -127,8 +127,8 @@ func identityRejections() []rejectionTest {
 	}
 }
 
-// precedenceRejections returns requests that fail several checks, to verify the order in which the
-// checks run.
+// precedenceRejections returns test cases that verify the order of the checks. Each request fails
+// more than one check.
 func precedenceRejections() []rejectionTest {
 	large := strings.Repeat("x", 2000)
 	return []rejectionTest{
@@ -244,7 +244,7 @@ func TestRejectionsDoNotWaitForBody(t *testing.T) {
 }
 
 // TestSlowRequestBodies verifies that an upload may take any amount of time if it sustains the
-// minimum rate. An upload that stalls or is slower than that is rejected after body_timeout, and
+// minimum rate. An upload that stalls or falls below that rate is rejected after body_timeout, and
 // its key is not claimed.
 func TestSlowRequestBodies(t *testing.T) {
 	t.Parallel()

@@ -43,7 +43,7 @@ func TestRetryIsRejectedWhileInProgress(t *testing.T) {
 		p.Send(t, req).WantRejected(t, 409, "in_progress")
 		other := req
 		other.Body, other.Header = `{"amount":999}`, []string{"Authorization: Bearer somebody-else-entirely"}
-		p.Send(t, other).WantRejected(t, 409, "in_progress") // in_progress takes precedence over a different body or credentials
+		p.Send(t, other).WantRejected(t, 409, "in_progress") // in_progress takes precedence over body and credential mismatches
 
 		g.Open()
 		first := running.Wait(t).WantFresh(t, 201)

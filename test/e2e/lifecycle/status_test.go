@@ -18,7 +18,7 @@ type keyStatus struct {
 	NotStored bool      `json:"response_not_stored"`
 }
 
-// queryStatus queries the state of req's key, sending req's headers.
+// queryStatus queries the state of req's key. The query includes req's headers.
 func queryStatus(t *testing.T, p *harness.Proxy, req harness.Request) keyStatus {
 	t.Helper()
 	res := p.Send(t, harness.Request{Method: "GET", Target: "/.idempotency?route=payments", Key: req.Key, Header: req.Header})
@@ -84,7 +84,7 @@ func TestStatusReportsKeyState(t *testing.T) {
 }
 
 // TestStatusQueryValidation verifies that a status query is validated like a guarded request, and
-// that requests with another method or path are forwarded to the upstream.
+// that requests with any other method or path are forwarded to the upstream.
 func TestStatusQueryValidation(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

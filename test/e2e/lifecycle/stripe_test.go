@@ -93,8 +93,8 @@ func (s *shopper) attempts() []int {
 	return slices.Clone(s.statuses)
 }
 
-// newShopper returns a client for addr that retries automatically. If onStatus is not nil, it is
-// called with the status of each attempt before stripe-go sees the response.
+// newShopper returns an automatically retrying client that connects to addr. If onStatus is not
+// nil, it is called with the status of each attempt before stripe-go sees the response.
 func newShopper(addr string, timeout time.Duration, onStatus func(status int)) *shopper {
 	s := &shopper{onStatus: onStatus}
 	s.client = paymentintent.Client{Key: harness.APIKey, B: stripe.GetBackendWithConfig(stripe.APIBackend, &stripe.BackendConfig{
@@ -138,7 +138,7 @@ func TestStripePayment(t *testing.T) {
 	c := newShopper(p.Addr, harness.Timeout, nil)
 	payment, err := c.buy("a book", "")
 	wantPayment(t, payment, err, "pi_1")
-	payment, err = c.buy("a book", "") // a new generated key makes this a second purchase
+	payment, err = c.buy("a book", "") // stripe-go generates a new key, so this is a second purchase
 	wantPayment(t, payment, err, "pi_2")
 	k := harness.NewKey()
 	payment, err = c.buy("a pen", k)
@@ -151,8 +151,8 @@ func TestStripePayment(t *testing.T) {
 	up.WantExecutions(t, 3)
 }
 
-// TestStripeRetriesWhileInProgress verifies that a client whose key is in progress retries
-// automatically until it gets the replay.
+// TestStripeRetriesWhileInProgress verifies that a client that gets an in_progress rejection
+// retries automatically until it gets the replay.
 func TestStripeRetriesWhileInProgress(t *testing.T) {
 	t.Parallel()
 	l, g := &ledger{}, harness.NewGate(t)
@@ -219,8 +219,8 @@ func TestStripeRetriesLostResponse(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// TestStripeUnknownOutcome has the upstream drop the connection after executing a payment. By
-// default the client gets an error, and its retries don't repeat the payment.
+// TestStripeUnknownOutcome covers an upstream that drops the connection after executing a payment.
+// By default, the client gets an error, and its retries don't repeat the payment.
 func TestStripeUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	l := &ledger{}

@@ -160,7 +160,7 @@ func TestOneWaiterTakesOverReleasedKey(t *testing.T) {
 }
 
 // TestWaitersAfterOwnerCrash verifies that if the instance that owns a key crashes, duplicates stop
-// waiting when its lease expires.
+// waiting when the lease expires.
 func TestWaitersAfterOwnerCrash(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, policy := range []string{"hold", "release"} {
@@ -202,8 +202,8 @@ func TestWaitersAfterOwnerCrash(t *testing.T) {
 	})
 }
 
-// TestWaitersDisconnectOrTimeOut verifies that a waiter that disconnects leaves no state behind,
-// and that a waiter that times out is rejected with in_progress.
+// TestWaitersDisconnectOrTimeOut verifies that a disconnected waiter leaves no state behind, and
+// that a timed-out waiter is rejected with in_progress.
 func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -329,8 +329,8 @@ func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
-// TestWaitersReleaseMemory verifies that finished waiters no longer count toward the waiters'
-// memory limit. Together, the two rounds of waiters would exceed it.
+// TestWaitersReleaseMemory verifies that finished waiters no longer count toward the memory limit
+// for waiters. The test runs two rounds of waiters that together would exceed the limit.
 func TestWaitersReleaseMemory(t *testing.T) {
 	t.Parallel()
 	gates := map[byte]*harness.Gate{'a': harness.NewGate(t), 'b': harness.NewGate(t)}
@@ -361,7 +361,7 @@ func TestBodyTimeoutDoesNotLimitWaiting(t *testing.T) {
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "body_timeout: 1s", Routes: harness.WaitingRoute + harness.UploadsRoute})
-	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)} // large enough that reading it resets the read deadline
+	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)} // large enough that the proxy resets the read deadline while reading the body
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
 	waiter := p.StartWaiters(t, 1, req)[0]

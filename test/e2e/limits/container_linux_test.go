@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// startInCgroup is like harness.StartReleaseBuild, but runs the proxy in a cgroup with the given
-// memory limit in bytes, like a container.
+// startInCgroup is like harness.StartReleaseBuild, but simulates a container by running the proxy
+// in a cgroup with the given memory limit in bytes.
 func startInCgroup(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	t.Helper()
 	cgroup, err := newCgroup(t, memory)

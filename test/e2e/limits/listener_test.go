@@ -29,8 +29,8 @@ func TestHeaderSizeLimit(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// TestSendTimeout verifies that a client that stops reading is disconnected after send_timeout. The
-// timeout doesn't affect a client that reads slowly, or one whose upstream pauses.
+// TestSendTimeout verifies that a client is disconnected after send_timeout if it stops reading.
+// The timeout is not triggered by a slow reader or by a pause in the upstream's response.
 func TestSendTimeout(t *testing.T) {
 	t.Parallel()
 	writeErr, endlessErr, pause := make(chan error, 1), make(chan error, 1), harness.NewGate(t)
@@ -75,7 +75,7 @@ func TestSendTimeout(t *testing.T) {
 	}
 	for _, req := range []harness.Request{{Method: "GET", Target: "/large"}, {Key: harness.NewKey(), Body: "x"}} {
 		c, guarded := p.Open(t, req), req.Key != ""
-		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // the proxy reads a guarded response to its end even without a client
+		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // the proxy reads a guarded response to the end even if the client is gone
 			t.Errorf("guarded=%v: upstream write returned %v, want an error only if unguarded", guarded, err)
 		}
 		if n, err := io.Copy(io.Discard, c); n >= 60<<20 {
@@ -94,8 +94,8 @@ func TestSendTimeout(t *testing.T) {
 }
 
 // TestSendTimeoutWithZeroHTTP2Window covers an HTTP/2 client that keeps its flow-control window at
-// zero. After send_timeout, the proxy must free the memory of the blocked responses, and they must
-// remain replayable.
+// zero. After send_timeout, the proxy must free the memory held by the blocked responses. The
+// responses must remain replayable.
 func TestSendTimeoutWithZeroHTTP2Window(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 50<<10)

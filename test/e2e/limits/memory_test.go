@@ -25,8 +25,8 @@ func wantMemoryBelow(t *testing.T, p *harness.Proxy, limitKiB int, scenario stri
 	}
 }
 
-// TestBoundedMemoryOfLargeResponses records 24 concurrent 30 MB responses that have a
-// Content-Length, and then replays them concurrently.
+// TestBoundedMemoryOfLargeResponses records 24 responses concurrently and then replays them
+// concurrently. Each response is 30 MB and has a Content-Length header.
 func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 	const responses, size = 24, 30_000_000
 	g, body := harness.NewGate(t), harness.RandomBody(1, size)
@@ -73,8 +73,8 @@ func TestBoundedMemoryOfLargeResponses(t *testing.T) {
 	}
 }
 
-// TestBoundedMemoryOfSlowUploads has 200 clients each declare a body of 1 MiB and send only part of
-// it.
+// TestBoundedMemoryOfSlowUploads runs 200 clients, each of which declares a 1 MiB body but sends
+// only part of it.
 func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 	const clients, size = 200, harness.MiB
 	up := harness.NewUpstream(t, harness.Created)
@@ -97,14 +97,14 @@ func TestBoundedMemoryOfSlowUploads(t *testing.T) {
 	wantMemoryBelow(t, p, 100*harness.MiB/1024, "200 slow uploads")
 }
 
-// TestBoundedMemoryOfConnections opens 1,000 connections of each of three kinds: stalled in the
-// request headers, idle HTTP/1.1, and idle HTTP/2. The connections must use little memory and not
-// affect other clients.
+// TestBoundedMemoryOfConnections opens three kinds of connections, 1,000 of each: connections
+// stalled in the request headers, idle HTTP/1.1 connections, and idle HTTP/2 connections. They must
+// use little memory and must not affect other clients.
 func TestBoundedMemoryOfConnections(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartReleaseBuild(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute,
-		Env: []string{"GOGC=100"}, // by default, up to 16 MiB of garbage would count toward the connections
+		Env: []string{"GOGC=100"}, // with the proxy's default GC settings, up to 16 MiB of garbage would skew the measurement
 	})
 	const perKind = 1000
 	before := p.MemoryKiB(t, "VmRSS")

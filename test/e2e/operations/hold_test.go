@@ -88,8 +88,9 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 				}
 				up.WantBodyExecutions(t, req.Body, 1)
 
-				// The deduplication window starts when the response is first delivered, which was
-				// the replay above. Later replays do not extend it.
+				// The deduplication window starts when the response is first delivered. In this
+				// test, the first delivery is the replay above. Later replays do not extend the
+				// window.
 				harness.Eventually(t, "a deliberate repeat", func() bool { return p.Send(t, req).Get(harness.ReplayHeader) == "" })
 				up.WantBodyExecutions(t, req.Body, 2)
 			})
@@ -120,7 +121,7 @@ func TestWindowStartsWhenSlowDownloadEnds(t *testing.T) {
 	}
 }
 
-// beginPause starts a pause without waiting for the running requests.
+// beginPause starts a pause without waiting for in-flight requests to finish.
 func beginPause(t *testing.T, c *harness.ControlledProxy) {
 	t.Helper()
 	go harness.RoundTrip(c.ControlAddr, harness.Request{Raw: "POST /pause?for=4m HTTP/1.1\r\nHost: " + c.ControlAddr + "\r\nAuthorization: Bearer " + harness.ControlToken + "\r\n\r\n"})

@@ -11,8 +11,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A log pipe that is not being read must not block requests or shutdown, and closing the pipe must
-// not kill the process.
+// An unread log pipe must not block requests or shutdown, and closing the pipe must not kill the
+// process.
 func TestStalledLogReaderDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	for name, readerResumes := range map[string]bool{"reader resumes": true, "never read": false} {

@@ -56,7 +56,7 @@ func TestMetricsCountEveryOutcome(t *testing.T) {
 	})
 }
 
-// triggerAllOutcomes sends requests that produce every outcome that the metrics count. Most
+// triggerAllOutcomes sends requests that produce every outcome counted by the metrics. Most
 // outcomes occur exactly once.
 func triggerAllOutcomes(t *testing.T, p *harness.Proxy, up *harness.Upstream, g *harness.Gate) {
 	t.Helper()
@@ -190,7 +190,7 @@ func TestOneLogLinePerRequest(t *testing.T) {
 	}
 }
 
-// Errors from an unreachable store must not leak its password into the log.
+// Errors from an unreachable store must not leak the store's password into the log.
 func TestDebugLogOmitsStorePasswords(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

@@ -21,8 +21,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// upstreamMain runs an upstream in its own process. It responds with 503 while starting up, and
-// afterward prints the body of each POST request to standard output.
+// upstreamMain runs an upstream in a separate process. The upstream responds with 503 while
+// starting up. Once started, it prints the body of each POST request to standard output.
 func upstreamMain(addr string) {
 	time.AfterFunc(2*harness.Timeout, func() { os.Exit(1) }) // in case the test dies without killing this process
 	started := time.Now()
@@ -39,8 +39,8 @@ func upstreamMain(addr string) {
 	})))
 }
 
-// parallelOnLinux marks a test as parallel on Linux and skips it on other systems. "idemproxy
-// pause" finds the proxy through an abstract socket, which only Linux supports.
+// parallelOnLinux marks a test as parallel on Linux and skips it on other systems. The pause
+// command finds the proxy through an abstract socket, which only Linux supports.
 func parallelOnLinux(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
@@ -178,7 +178,7 @@ func TestPauseExitCodes(t *testing.T) {
 	up.SetHandler(harness.RawGated(g, harness.RawCreated))
 	conn := c.Open(t, req)
 	g.AwaitArrival(t)
-	conn.Close() // disconnect only now: any earlier, and the request might not be executed
+	conn.Close() // disconnecting any earlier might keep the request from being executed
 	exit, stderr := pause("--for", "1s", "touch", ran)
 	if _, err := os.Stat(ran); exit != 1 || err == nil || !strings.Contains(stderr, "1 in-flight requests did not finish within 500ms") {
 		t.Errorf("got exit code %d, stat error %v; want a timeout without running the command: %s", exit, err, stderr)
@@ -197,7 +197,7 @@ func TestPauseExitCodes(t *testing.T) {
 	c.SendUntilFinal(t, req)
 	up.WantKeyExecutions(t, req.Key, 1)
 
-	// The control API can pause and resume too.
+	// The control API can also start and end a pause.
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/resume", ""), 409, "pause_failed")
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/pause?for=4m", ""), 200, "")
 	harness.DecodeControl[harness.Object](t, c.Call(t, "POST", "/pause", ""), 409, "pause_failed")

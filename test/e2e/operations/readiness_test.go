@@ -32,8 +32,8 @@ func TestStoreOutageDoesNotAffectReadiness(t *testing.T) {
 	})
 }
 
-// An instance that is waiting for its store becomes ready as soon as a reload leaves no route that
-// fails closed. It stays ready when that change is reverted.
+// An instance that is waiting for its store becomes ready as soon as a reload removes the last
+// fail-closed route. The instance stays ready when the change is reverted.
 func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
 	t.Parallel()
 	for _, setting := range []string{"mode: observe", "mode: off", "on_store_failure: pass-through"} {

@@ -91,8 +91,8 @@ func TestReloadFromConfigMap(t *testing.T) {
 	}
 }
 
-// An in-flight request completes under the rule that it started with, and still counts toward the
-// reloaded limits.
+// An in-flight request completes under its original rule, but still counts toward the reloaded
+// limits.
 func TestReloadWithRequestInFlight(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -151,7 +151,7 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
 	check(p.ConfigFile+":1:", "invalid YAML")
 
-	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // a file without routes may have been truncated
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // the proxy treats a file without routes as possibly truncated
 	check("the new configuration has no routes")
 
 	harness.WriteFile(t, p.ConfigFile, "")
@@ -172,8 +172,8 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
 }
 
-// A change to how keys are built requires a restart, because retries of earlier requests would be
-// executed again.
+// A change to how keys are built requires a restart, because the change would cause retries of
+// earlier requests to be executed again.
 func TestReloadRejectsKeyScopeChange(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
@@ -334,7 +334,7 @@ func TestRemovedControlTokenIsRevoked(t *testing.T) {
 		harness.Eventually(t, "status "+strconv.Itoa(status), func() bool { return c.Call(t, "GET", "/api/status", "").Status == status })
 	}
 	expect(401, os.Rename(file, file+".old"))
-	expect(200, os.Rename(file+".old", file)) // the file returns with its original modification time
+	expect(200, os.Rename(file+".old", file)) // restore the file with its original modification time
 	expect(401, os.Truncate(file, 0))
 	c.AwaitLog(t, `"level":"error"`, "file reload failed", file)
 	c.AwaitMetrics(t, map[string]float64{"file_reload_failures_total": 2})

@@ -93,7 +93,8 @@ func TestResolveWhileHolderIsSuspended(t *testing.T) {
 	})
 }
 
-// One call resolves several keys, but skips a key that has been reused since the operator read it.
+// A single call resolves several keys, but skips any key that has been reused since the operator
+// looked it up.
 func TestResolveBatch(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())

@@ -28,8 +28,8 @@ func TestListenAddressInUse(t *testing.T) {
 	}
 }
 
-// While the proxy drains, its responses tell clients to close their keep-alive connections.
-// Otherwise, shutdown could close a connection just as a client sends a request on it.
+// While the proxy drains, its responses tell clients to close their keep-alive connections. If
+// those connections stayed open, shutdown could close one just as a client sent a request on it.
 func TestDrainingClosesKeepAliveConnections(t *testing.T) {
 	t.Parallel()
 	for name, version := range map[string]func(*http.Protocols, bool){"HTTP/1.1": (*http.Protocols).SetHTTP1, "HTTP/2": (*http.Protocols).SetUnencryptedHTTP2} {

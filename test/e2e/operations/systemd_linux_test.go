@@ -10,8 +10,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestSystemdNotifications verifies the sd_notify messages, including those that Type=notify-reload
-// requires. test/deploy/systemd runs the unit under a real systemd.
+// TestSystemdNotifications verifies the sd_notify messages, including those required by
+// Type=notify-reload. The tests in test/deploy/systemd run the unit under systemd itself.
 func TestSystemdNotifications(t *testing.T) {
 	t.Parallel()
 	name := "@idemproxy-" + harness.NewKey() // some systemd versions use an abstract socket like this one

@@ -19,7 +19,7 @@ const (
 	unsampled     = "traceparent: 00-" + clientTraceID + "-00f067aa0ba902b7-00"
 )
 
-// forEachCollector runs a test with an HTTP and a gRPC collector.
+// forEachCollector runs a test once with an HTTP collector and once with a gRPC collector.
 func forEachCollector(t *testing.T, test func(t *testing.T, c *collector)) {
 	t.Parallel()
 	for name, newCollector := range map[string]func(*testing.T) *collector{"http": newHTTPCollector, "grpc": newGRPCCollector} {
@@ -156,7 +156,7 @@ func TestSpans(t *testing.T) {
 }
 
 // The client's sampling decision overrides sample_ratio. The ratio applies only if the traceparent
-// header is missing, invalid or repeated.
+// header is missing, invalid, or repeated.
 func TestTraceSampling(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {

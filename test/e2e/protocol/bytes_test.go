@@ -20,7 +20,7 @@ func gzipString(s string) string {
 	return b.String()
 }
 
-// A sample is a raw upstream response, and the status and body that the client should get.
+// A sample pairs a raw upstream response with the status and body that the client should get.
 type sample struct {
 	raw    string
 	status int
@@ -79,8 +79,8 @@ func TestResponsesArePreservedByteForByte(t *testing.T) {
 }
 
 // checkFields checks that the client's response has the header fields of the raw upstream response,
-// with each field's values in order. It ignores connection and framing fields, and a Date header
-// that the proxy added.
+// with each field's values in order. It ignores connection fields, framing fields, and any Date
+// header added by the proxy.
 func checkFields(t *testing.T, got *harness.Response, raw string) {
 	t.Helper()
 	sent, err := harness.NewResponseReader(strings.NewReader(raw)).ReadHead(harness.Request{})

@@ -31,7 +31,7 @@ func TestStrayUpstreamBytesAreDiscarded(t *testing.T) {
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	var clients sync.WaitGroup
-	for range 16 { // the race is rare: an unprotected proxy fails one request in a few hundred
+	for range 16 { // the race is rare: without the safeguard, one request in a few hundred fails
 		c := p.Dial(t)
 		clients.Go(func() {
 			for i := range 250 {
@@ -160,7 +160,7 @@ func TestRedundantTransferEncodings(t *testing.T) {
 }
 
 // If a reused connection closes without a response, the proxy retries once, but only if the request
-// has a safe method, no key and no method override.
+// has a safe method, no key, and no method override.
 func TestOnlySafeRequestsAreRetried(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -179,7 +179,7 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		var res *harness.Response
 		var sent, nth atomic.Int32
-		harness.Eventually(t, "sent on a reused connection", func() bool { // idle connections expire quickly
+		harness.Eventually(t, "sent on a reused connection", func() bool { // retry, because idle connections expire quickly
 			up.SetHandler(harness.RawCreated)
 			p.Send(t, harness.Request{Method: "GET", Target: "/free"}).WantFresh(t, 201)
 			if all := up.Executions(""); all[len(all)-1].ConnSeq == 1 {

@@ -46,7 +46,7 @@ func TestGRPCUnauthenticatedReleasesTheKey(t *testing.T) {
 	})).Stop)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	conn, key := dialGRPC(t, p), harness.NewKey()
-	for range 200 { // repeated because an early flush would lose the status only occasionally
+	for range 200 { // repeat, because an early flush would only occasionally lose the status
 		callPay(t, conn, "tea", codes.Unauthenticated, "", "idempotency-key", key, "authorization", "expired")
 	}
 	for range 2 {

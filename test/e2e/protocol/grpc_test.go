@@ -28,7 +28,7 @@ import (
 // bidirectional stream.
 type shopServer struct {
 	paid, counted    atomic.Int32
-	started, release chan struct{} // a call with the argument "slow" signals started, then waits for release
+	started, release chan struct{} // a call with the argument "slow" signals on started, then blocks on release
 }
 
 //nolint:revive // grpc.MethodHandler dictates the parameter order
@@ -136,9 +136,10 @@ func TestGRPCUnaryCallIsReplayed(t *testing.T) {
 	}
 }
 
-// Canceling a call only stops the client from waiting, so a retry gets the response. In contrast, a
-// deadline is propagated to the upstream and aborts the call there too. An aborted call is not
-// executed again: a retry gets DeadlineExceeded or outcome_unknown. See docs/cookbook.md.
+// Canceling a call stops the client from waiting but doesn't abort the upstream call, so a retry
+// gets the response. In contrast, a deadline is propagated to the upstream and aborts the call
+// there too. An aborted call is not executed again: a retry gets DeadlineExceeded or
+// outcome_unknown. See docs/cookbook.md.
 func TestGRPCCancellationAndDeadline(t *testing.T) {
 	t.Parallel()
 	shop, addr := newShopServer(t)
@@ -176,7 +177,8 @@ func TestGRPCCancellationAndDeadline(t *testing.T) {
 	}
 }
 
-// An operator resolves a call with an error status, and the client's retry gets that status.
+// An operator resolves a call's key by supplying an error status, and the client's retry gets that
+// status.
 func TestGRPCCallResolvedWithError(t *testing.T) {
 	t.Parallel()
 	shop, addr := newShopServer(t)

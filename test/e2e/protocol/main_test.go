@@ -1,5 +1,5 @@
-// Package protocol tests that HTTP/1.1, HTTP/2, gRPC and TLS traffic is forwarded and
-// replayed unchanged.
+// Package protocol tests that HTTP/1.1, HTTP/2, gRPC, and TLS traffic is forwarded and replayed
+// unchanged.
 package protocol
 
 import (

@@ -134,10 +134,10 @@ func TestUpgradedConnectionSurvivesDrain(t *testing.T) {
 	p.AwaitExit()
 }
 
-// The body and response timeouts don't apply to unguarded requests: they keep running after guarded
-// requests that started later have timed out.
+// The body and response timeouts don't apply to unguarded requests. The unguarded requests in this
+// test keep running even after later guarded requests have timed out.
 //
-// Many clients run concurrently to expose a race in net/http. It may close the upstream connection
+// Many clients run concurrently to expose a race in which net/http closes the upstream connection
 // if the response starts just as the end of the request body is forwarded.
 func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Resetting an HTTP/2 stream does not cancel a guarded request, and shutdown waits until its
+// Resetting an HTTP/2 stream does not cancel a guarded request, and shutdown waits until the
 // response is recorded.
 func TestHTTP2StreamResetDoesNotCancelRequest(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
@@ -82,8 +82,8 @@ func TestExpectContinue(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// A request whose target is an absolute URL is guarded like a request with only the path (RFC 9112,
-// section 3.2).
+// A request whose target is an absolute URL (RFC 9112, section 3.2) is guarded in the same way as
+// one whose target is a path.
 func TestAbsoluteFormTarget(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
@@ -98,7 +98,7 @@ func TestAbsoluteFormTarget(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// The proxy forwards "OPTIONS *" instead of answering it itself.
+// The proxy forwards "OPTIONS *" instead of responding to it directly.
 func TestOptionsAsteriskIsForwarded(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)

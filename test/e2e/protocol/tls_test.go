@@ -79,7 +79,7 @@ func TestTLSListener(t *testing.T) {
 	}
 }
 
-// With client_ca_file, clients need a certificate issued by that CA.
+// If client_ca_file is set, clients must present a certificate issued by a CA in that file.
 func TestTLSClientCertificates(t *testing.T) {
 	t.Parallel()
 	a, untrusted, up := harness.NewCA(t), harness.NewCA(t), harness.NewUpstream(t, harness.Created)

@@ -15,9 +15,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// CHANGELOG.md promises that every version can read the data of all earlier versions. Otherwise a
-// retry after an upgrade would be executed again. testdata/released holds a snapshot of each store
-// as written by each released version.
+// CHANGELOG.md promises that every version can read the data of all earlier versions. If a version
+// couldn't, a retry after an upgrade would be executed again. The testdata/released directory holds
+// a snapshot of each store as written by each released version.
 
 var newVersion = flag.String("release", "", "save store snapshots for this version in testdata/released")
 
@@ -124,7 +124,8 @@ func (s snapshot) create(t *testing.T, file string) {
 	harness.WriteFile(t, file, string(content))
 }
 
-// verify loads the snapshot in file and checks that retrying its requests executes none of them.
+// verify loads the snapshot from file, retries the saved requests, and checks that none is executed
+// again.
 func (s snapshot) verify(t *testing.T, file string) {
 	t.Helper()
 	content, err := os.ReadFile(file)

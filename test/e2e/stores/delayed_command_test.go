@@ -53,7 +53,7 @@ func newDelayer(t *testing.T, redis string) *delayer {
 	return d
 }
 
-// hold holds back the next command that matches the regular expression.
+// hold delays the next command that matches the regular expression.
 func (d *delayer) hold(command string) { d.pattern.Store(regexp.MustCompile(command)) }
 
 // deliver sends command to Redis and waits for the reply.
@@ -85,9 +85,10 @@ func TestDelayedClaimIsRolledBack(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 1)
 }
 
-// TestDelayedReleaseDoesNotFreeNewClaim has a waiting request claim a key that was just released.
-// No Redis replica acknowledges the claim, so the proxy rolls it back. That release is delayed
-// until the request has claimed the key again and is running, and must then have no effect.
+// TestDelayedReleaseDoesNotFreeNewClaim covers a waiting request that claims a newly released key.
+// No Redis replica acknowledges the claim, so the proxy sends a release command to roll it back.
+// The test delays that command until the request has claimed the key again and is running. The late
+// command must have no effect.
 func TestDelayedReleaseDoesNotFreeNewClaim(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
@@ -117,5 +118,5 @@ func TestDelayedReleaseDoesNotFreeNewClaim(t *testing.T) {
 	direct.Send(t, req).WantRejected(t, 409, "in_progress")
 	g.Open()
 	waiter.Wait(t).WantFresh(t, 201)
-	up.WantKeyExecutions(t, req.Key, 2) // the 429 and the waiter's execution
+	up.WantKeyExecutions(t, req.Key, 2) // one execution that returned 429 and one for the waiter
 }

@@ -81,8 +81,8 @@ func TestReplicatedClaimSurvivesFailover(t *testing.T) {
 	}
 }
 
-// TestRedisMinReplicasToWrite verifies that while Redis rejects writes for lack of replicas, new
-// claims fail, and that a request in flight is recorded once a replica connects.
+// TestRedisMinReplicasToWrite verifies that new claims fail while Redis has too few replicas to
+// accept writes. The response to an in-flight request is recorded once a replica connects.
 func TestRedisMinReplicasToWrite(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
@@ -136,8 +136,8 @@ func TestRequireNoeviction(t *testing.T) {
 	p.AwaitStoreOutage()
 }
 
-// TestEvictionPolicyIsUnreadable covers a Redis user who may not run INFO. The proxy logs a warning
-// and, with require_noeviction, doesn't become ready.
+// TestEvictionPolicyIsUnreadable covers a Redis user that lacks permission to run INFO. The proxy
+// logs a warning and, with require_noeviction, doesn't become ready.
 func TestEvictionPolicyIsUnreadable(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)

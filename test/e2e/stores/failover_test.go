@@ -27,8 +27,8 @@ func TestRecordSurvivesRedisFailover(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 1)
 }
 
-// TestReplicaWaitsDoNotExhaustPool verifies that completions waiting for an unresponsive Redis
-// replica leave connections available for replays.
+// TestReplicaWaitsDoNotExhaustPool verifies that connections remain available for replays while
+// record writes are waiting for an unresponsive Redis replica.
 func TestReplicaWaitsDoNotExhaustPool(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
@@ -80,7 +80,7 @@ func TestStoreCrashBeforeCompletion(t *testing.T) {
 		up.WantKeyExecutions(t, old.Key, 1)
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="complete"}`, 1)
 		p.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="store",route="payments"}`: 0})
-		p.AwaitStore() // recovers without a restart
+		p.AwaitStore() // the proxy recovers without a restart
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "y"}, 201)
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// executed is a request and its original response.
+// The executed type pairs a request with its original response.
 type executed struct {
 	harness.Request
 	first *harness.Response
@@ -97,8 +97,8 @@ func TestFileStoreSurvivesRepeatedKills(t *testing.T) {
 	}
 }
 
-// TestFileStoreRejectsSecondProcess verifies that a second process exits with an error that names
-// the file, and that the first process is unaffected.
+// TestFileStoreRejectsSecondProcess verifies that a second process using the same store file exits
+// with an error that names the file. The first process must be unaffected.
 func TestFileStoreRejectsSecondProcess(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "one.db")

@@ -1,5 +1,5 @@
-// Package stores tests the behavior specific to the file, Redis and PostgreSQL stores,
-// including crashes and failovers.
+// Package stores tests behavior specific to the file, Redis, and PostgreSQL stores, including
+// crashes and failovers.
 package stores
 
 import (

@@ -148,8 +148,8 @@ func TestPostgresWithoutSynchronousCommit(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// TestPostgresPurgeFailureIsCounted verifies that failed purges show up in the metrics, because
-// expired entries would otherwise fill the disk unnoticed.
+// TestPostgresPurgeFailureIsCounted verifies that failed purges show up in the metrics, so that
+// expired entries can't fill the disk unnoticed.
 func TestPostgresPurgeFailureIsCounted(t *testing.T) {
 	t.Parallel()
 	server, schema := harness.SharedPostgres(t), strings.ReplaceAll(harness.Unique("kept"), "-", "_")

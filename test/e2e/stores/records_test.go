@@ -106,9 +106,9 @@ func TestEnvelopeRoundTrip(t *testing.T) {
 }
 
 // TestForgedResponsesAreNotReplayed simulates an attacker who can write to the store but has no
-// encryption key. A record that is unencrypted, or copied from another idempotency key, must be
-// neither replayed nor treated as a free key. The accept_plain setting permits unencrypted records
-// during a migration.
+// encryption key. If a record is unencrypted or was copied from another idempotency key, the proxy
+// must neither replay it nor treat the key as free. The accept_plain setting permits unencrypted
+// records during a migration.
 func TestForgedResponsesAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)

@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// startSlowRelay starts a TCP relay to target that delays each new connection, and returns its
-// address.
+// startSlowRelay starts a TCP relay to target and returns the relay's address. The relay delays
+// each new connection.
 func startSlowRelay(t *testing.T, target string, delay time.Duration) string {
 	t.Helper()
 	l := harness.Listen(t)
@@ -34,8 +34,9 @@ func startSlowRelay(t *testing.T, target string, delay time.Duration) string {
 	return l.Addr().String()
 }
 
-// TestRedisSlowToConnect verifies that connecting may take longer than store.timeout, because it
-// happens in the background. That must also hold when all connections are cut under load.
+// TestRedisSlowToConnect verifies that connecting to Redis may take longer than store.timeout,
+// because the proxy connects in the background. The test also covers reconnecting after all
+// connections are cut under load.
 func TestRedisSlowToConnect(t *testing.T) {
 	t.Parallel()
 	redis := harness.SharedRedis(t)
@@ -68,9 +69,9 @@ func TestRedisSlowToConnect(t *testing.T) {
 	}
 }
 
-// TestRedisClusterBehindOneAddress configures a single address for a Redis Cluster, which is all
-// that managed services provide. Keys in every slot must work, and the proxy must report an outage
-// if any master is down.
+// TestRedisClusterBehindOneAddress configures a Redis Cluster with a single address, because
+// managed services provide only one. Keys in every slot must work, and the proxy must report an
+// outage if any master is down.
 func TestRedisClusterBehindOneAddress(t *testing.T) {
 	t.Parallel()
 	const slots = 16384

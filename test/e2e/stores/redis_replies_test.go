@@ -43,8 +43,8 @@ func startRewritingRelay(t *testing.T, redis string, change func(request, reply 
 	return l.Addr().String()
 }
 
-// relayChunks passes each chunk that it reads from the connection to the callback, until a read or
-// the callback fails.
+// relayChunks reads chunks from the connection and passes each one to the callback. It stops when a
+// read or the callback fails.
 func relayChunks(from net.Conn, to func([]byte) error) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -55,9 +55,9 @@ func relayChunks(from net.Conn, to func([]byte) error) {
 	}
 }
 
-// TestErrorFromRedisProxyRollsBackClaim simulates a proxy such as Envoy or twemproxy that reports
-// an error for a command that Redis has executed. The claim must be rolled back so that the key
-// stays usable.
+// TestErrorFromRedisProxyRollsBackClaim simulates a Redis proxy, such as Envoy or twemproxy, that
+// reports an error even though Redis executed the command. The claim must be rolled back so that
+// the key stays usable.
 func TestErrorFromRedisProxyRollsBackClaim(t *testing.T) {
 	t.Parallel()
 	for _, reply := range []string{"-upstream failure\r\n", "-ERR Connection timed out\r\n"} {
@@ -151,8 +151,8 @@ func TestWaitReplicasWithoutWait(t *testing.T) {
 	up.WantKeyExecutions(t, req.Key, 0)
 }
 
-// TestReadinessDetectsMissingRedisPermissions revokes one command at a time. Whenever the instance
-// still reports ready, it must be able to execute, record and replay requests.
+// TestReadinessDetectsMissingRedisPermissions revokes permission for one command at a time. If the
+// instance still reports that it is ready, it must be able to execute, record, and replay requests.
 func TestReadinessDetectsMissingRedisPermissions(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)

@@ -39,8 +39,9 @@ func TestRedisIsLoading(t *testing.T) {
 	p.AwaitStore()
 }
 
-// TestRedisFailoverLeavesReadOnlyMaster demotes the master, which then replies READONLY on its open
-// connections. The proxy must reconnect to the new master, including for requests in flight.
+// TestRedisFailoverLeavesReadOnlyMaster demotes the master, which then replies with READONLY on its
+// open connections. The proxy must switch to the new master, even for requests that are already in
+// flight.
 func TestRedisFailoverLeavesReadOnlyMaster(t *testing.T) {
 	t.Parallel()
 	old := testenv.StartRedis(t)
@@ -66,8 +67,9 @@ func TestRedisFailoverLeavesReadOnlyMaster(t *testing.T) {
 	up.WantKeyExecutions(t, done.Key, 1)
 }
 
-// TestRedisAtMaxmemory fills a Redis server that doesn't evict. New claims are rejected, requests
-// in flight are either recorded or marked as not stored, and existing records are replayed.
+// TestRedisAtMaxmemory fills a Redis server that has eviction disabled. New claims are rejected,
+// responses to in-flight requests are either recorded or marked as not stored, and existing records
+// are replayed.
 func TestRedisAtMaxmemory(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "noeviction")
@@ -135,8 +137,8 @@ func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 	return res
 }
 
-// TestKeysLostByStoreAreExecutedAgain demonstrates a limit described in docs/guarantees.md: the
-// proxy can't distinguish a key that the store has lost from a new one.
+// TestKeysLostByStoreAreExecutedAgain demonstrates a limitation described in docs/guarantees.md: if
+// the store loses a key, the proxy can't distinguish that key from a new one.
 func TestKeysLostByStoreAreExecutedAgain(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
@@ -165,8 +167,8 @@ func TestKeysLostByStoreAreExecutedAgain(t *testing.T) {
 		up.WantKeyExecutions(t, done.Key, 2)
 	}
 
-	// A request whose claim is lost while it runs is still recorded, unless another request has
-	// claimed the key.
+	// If a claim is lost while its request is running, the response is still recorded, unless
+	// another request has claimed the key.
 	running := harness.Request{Key: harness.NewKey(), Body: "y"}
 	d, g := harness.StartInFlight(t, p, up, running)
 	server.Kill()

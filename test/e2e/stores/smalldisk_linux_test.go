@@ -11,8 +11,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A smallDisk is a directory whose disk a test can fill. It is a small tmpfs if mounting is
-// permitted. Otherwise a file size limit on the proxy process simulates a full disk.
+// A smallDisk is a directory on a disk that a test can fill. If mounting is permitted, the disk is
+// a small tmpfs. If not, a file size limit on the proxy process simulates a full disk.
 type smallDisk struct {
 	t       *testing.T
 	dir     string

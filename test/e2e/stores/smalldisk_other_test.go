@@ -8,7 +8,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A smallDisk is a directory whose disk a test can fill. It is implemented only on Linux.
+// A smallDisk is a directory on a disk that a test can fill. It is implemented only on Linux.
 type smallDisk struct{ dir string }
 
 func newSmallDisk(t *testing.T) *smallDisk {

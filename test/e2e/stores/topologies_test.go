@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// startSentinel starts a password-protected Sentinel that monitors master under the name "m", and
-// waits until it has discovered the replica.
+// startSentinel starts a password-protected Sentinel that monitors master under the name "m". It
+// waits until the Sentinel has discovered the replica.
 func startSentinel(t *testing.T, master *testenv.RedisServer, password string) (addr string) {
 	t.Helper()
 	port, file := testenv.FreePort(), filepath.Join(t.TempDir(), "sentinel.conf")

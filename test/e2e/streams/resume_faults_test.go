@@ -31,12 +31,12 @@ const (
   - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
 )
 
-// twoHalves returns a handler that sends a large response in two halves. In between, the nth
-// execution waits for the nth gate, if there is one.
+// twoHalves returns a handler that sends a large response in two halves. Between the halves, the
+// nth execution waits for the nth gate, if there is one.
 //
-// The request body specifies the response's Content-Type and may have prefixes. With "broken ", the
-// handler aborts the response after the gate. With "nearly ", it holds back only lastBytes bytes
-// instead of half.
+// The request body specifies the response's Content-Type and may include prefixes. The prefix
+// "broken " makes the handler abort the response after the gate opens. The prefix "nearly " makes
+// it hold back only the final lastBytes bytes instead of the second half.
 func twoHalves(size int, gates ...*harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		contentType, breaks := strings.CutPrefix(string(r.Body), "broken ")
@@ -77,8 +77,8 @@ func beginResponse(t *testing.T, p *harness.Proxy, client *http.Client, req harn
 	return res
 }
 
-// wantTruncated checks that reading the body of res yields only the beginning of the expected
-// bytes, followed by an error.
+// wantTruncated checks that reading the body of res yields only a prefix of the expected bytes,
+// followed by an error.
 func wantTruncated(t *testing.T, res *http.Response, whole []byte) {
 	t.Helper()
 	if got, err := io.ReadAll(res.Body); err == nil || !bytes.HasPrefix(whole, got) {
@@ -87,8 +87,8 @@ func wantTruncated(t *testing.T, res *http.Response, whole []byte) {
 }
 
 // TestTruncatedResponseNeverLooksComplete aborts the upstream's response or kills the instance that
-// is recording it. Every client must get a read error. Depending on the rule, a retry is rejected
-// or executed again, and never gets bytes from the first response.
+// is recording it. Every client must get a read error. Depending on the rule, a retry is either
+// rejected or executed again. It never gets bytes from the first response.
 func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		for _, killed := range []bool{false, true} {
@@ -140,8 +140,9 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 }
 
 // TestStoreFailsMidResponse makes the store fail while a response is being recorded. The client
-// must receive the whole response, with at most one pause. A retry gets a replay if the store
-// recovers in time. Otherwise, it gets a rejection that explains why the response was not stored.
+// must receive the whole response, with at most one pause. If the store recovers in time, a retry
+// gets a replay. If it doesn't, the retry gets a rejection that explains why the response was not
+// stored.
 func TestStoreFailsMidResponse(t *testing.T) {
 	const size, shortTimeout = 2_500_000, 5 * time.Second
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
@@ -201,8 +202,8 @@ func wantRejectedFor(t *testing.T, r *harness.Response, reason string) {
 	}
 }
 
-// TestResponseExceedsStoreCapacity verifies that a response that doesn't fit in the store is still
-// delivered, and that the space it used is freed afterward.
+// TestResponseExceedsStoreCapacity verifies that a response too large for the store is still
+// delivered, and that its space in the store is freed afterward.
 func TestResponseExceedsStoreCapacity(t *testing.T) {
 	t.Parallel()
 	const size = 3_000_000
@@ -234,8 +235,8 @@ func TestResponseExceedsStoreCapacity(t *testing.T) {
 }
 
 // TestShutdownDuringLargeResponse verifies that a graceful shutdown waits for responses that the
-// instance is recording or serving to followers. A response that outlasts shutdown_grace is
-// aborted, including for followers on other instances.
+// instance is recording or serving to followers. A response that outlasts shutdown_grace is aborted
+// for all clients, including followers on other instances.
 func TestShutdownDuringLargeResponse(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, inTime := range []bool{true, false} {
@@ -277,8 +278,8 @@ func TestShutdownDuringLargeResponse(t *testing.T) {
 }
 
 // TestLargeResponsesWithFlakyStoreConnection repeatedly cuts the store connections while a large
-// response is recorded and followed, and one client disconnects. Any response that ends without an
-// error must be the complete body of the single execution.
+// response is being recorded and served to followers. One client also disconnects. The request must
+// execute once, and any response that ends without an error must be complete.
 func TestLargeResponsesWithFlakyStoreConnection(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, twoHalves(size))
@@ -318,8 +319,8 @@ func TestLargeResponsesWithFlakyStoreConnection(t *testing.T) {
 	})
 }
 
-// TestFollowerLosesStore makes the store unreachable for a follower's instance, behind a relay that
-// still accepts connections and then closes them. The resulting EOF must not be mistaken for the
+// TestFollowerLosesStore cuts off a follower's instance from the store. The relay between them
+// still accepts connections, but then closes them. The resulting EOF must not be mistaken for the
 // end of the response.
 func TestFollowerLosesStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {

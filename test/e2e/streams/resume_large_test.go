@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestFollowersJoinLargeResponse verifies that retries that reach another instance in the middle of
-// a large response receive all of it.
+// TestFollowersJoinLargeResponse sends retries to another instance in the middle of a large
+// response. Each retry must receive the whole response.
 func TestFollowersJoinLargeResponse(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, contentType := range []string{stream, download} {
@@ -43,8 +43,8 @@ func TestFollowersJoinLargeResponse(t *testing.T) {
 	})
 }
 
-// TestLargeResponseVariants records and replays compressed, encrypted responses with various sizes,
-// framings and status codes.
+// TestLargeResponseVariants records and replays compressed, encrypted responses that vary in size,
+// framing, and status code.
 func TestLargeResponseVariants(t *testing.T) {
 	const maxBody = 2 * harness.MiB
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {

@@ -15,8 +15,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// randomResponse returns a handler that responds with size bytes, which differ for each execution.
-// Only SSE responses omit Content-Length.
+// randomResponse returns a handler that responds with a body of the given size. The body differs
+// for each execution. Only SSE responses omit Content-Length.
 func randomResponse(contentType string, size int) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", contentType)
@@ -70,9 +70,9 @@ func TestRetryAfterDisconnectGetsFullResponse(t *testing.T) {
 	})
 }
 
-// TestLastByteIsSentAfterRecording covers responses with a Content-Length, which a client considers
-// complete as soon as the last byte arrives. The proxy must hold that byte back until every
-// instance can replay the response, even if the upstream ends its stream slightly later.
+// TestLastByteIsSentAfterRecording covers responses with a Content-Length. A client considers such
+// a response complete as soon as the last byte arrives. The proxy must hold that byte back until
+// every instance can replay the response, even if the upstream ends its stream slightly later.
 func TestLastByteIsSentAfterRecording(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		const size = 1_100_000

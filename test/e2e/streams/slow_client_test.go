@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// stalledSize is more than socket buffers and HTTP/2 windows can absorb.
+	// stalledSize is larger than the socket buffers and HTTP/2 flow-control windows can hold.
 	stalledSize = 10 * harness.MiB
 	largeRoute  = `  - {name: payments, path: /pay, max_response_body: 64MiB}`
 )

@@ -75,8 +75,8 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 }
 
 // TestUnstoredResponseHoldsKeyUntilItEnds covers a response larger than max_response_body. The
-// proxy marks it as not stored as soon as it exceeds the limit, but the key must not expire while
-// the upstream is still sending.
+// proxy marks the response as not stored as soon as the limit is exceeded, but the key must not
+// expire while the upstream is still sending.
 func TestUnstoredResponseHoldsKeyUntilItEnds(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)

@@ -56,8 +56,8 @@ func TestStreamIsReplayed(t *testing.T) {
 	}
 }
 
-// TestUnrecordableStreams verifies that when a stream can't be recorded completely, a retry gets a
-// rejection that explains why, and is not executed.
+// TestUnrecordableStreams verifies that if a stream can't be recorded completely, a retry is not
+// executed. Instead, it gets a rejection that explains why the stream was not recorded.
 func TestUnrecordableStreams(t *testing.T) {
 	t.Parallel()
 	for protocol, client := range harness.HTTPClients(t) {

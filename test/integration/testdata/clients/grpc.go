@@ -1,4 +1,4 @@
-// Command grpc sends unary calls with grpc-go and its retry policy.
+// Command grpc sends unary calls using grpc-go with a retry policy.
 package main
 
 import (
