@@ -135,7 +135,7 @@ func (b *bench) stop() {
 	_ = os.RemoveAll(b.dir)
 }
 
-// build builds idemproxy with the same flags as `make build`, and returns its path.
+// build builds idemproxy with the same flags as `make build` and returns its path.
 func build(ctx context.Context, dir string) (string, error) {
 	program := filepath.Join(dir, "idemproxy")
 	command := exec.CommandContext(ctx, "go", "build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program, "idemproxy/cmd/idemproxy")

@@ -21,7 +21,7 @@ const (
 	plain   = "/api/invoices"
 )
 
-// A subject is a proxy configuration under test, and corresponds to one row of the results. Each
+// A subject is a proxy configuration under test and corresponds to one row of the results. Each
 // subject runs in its own process, so that no subject benefits from another's heap.
 type subject struct {
 	name    string // name for the -only flag

@@ -93,7 +93,7 @@ The command sends no request, does not connect to the store, and never prints he
 }
 
 // buildRequest builds an HTTP request from the command-line arguments. It reads the request body
-// from the file named by body, and returns both the request and the file's contents.
+// from the file named by body and returns both the request and the file's contents.
 func buildRequest(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
 	content, err := cli.ReadBody(body)
 	if err != nil {
@@ -207,7 +207,7 @@ func formatValue(v any) string {
 	return string(text)
 }
 
-// setOperation fills in the key, scope, fingerprint and result of a request that matches a rule.
+// setOperation fills in the key, scope, fingerprint, and result of a request that matches a rule.
 func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
 	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
 	e.Scope = scopeParts(rule, r)

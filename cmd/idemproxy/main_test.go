@@ -77,7 +77,7 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 			for name, value := range variables {
 				env.Setenv(name, os.Expand(value, env.Getenv))
 			}
-			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // the scripts use sh, cat and env
+			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // the scripts use sh, cat, and env
 			env.Setenv("GORACE", "atexit_sleep_ms=0")               // skip the race detector's one-second delay at exit
 			return nil
 		},
@@ -139,7 +139,7 @@ func untilMain() {
 }
 
 // requestMain implements "request METHOD URL [KEY [BODY [HEADER...]]]", which
-// prints the response status, replay header and body. It retries until the
+// prints the response status, replay header, and body. It retries until the
 // server accepts the connection.
 func requestMain() {
 	args := slices.Concat(os.Args[1:], []string{"", ""})

@@ -27,7 +27,7 @@ type Config struct {
 	Server proxy.ServerConfig `yaml:"server"`
 	// Admin configures the read-only listener for health probes and metrics.
 	Admin health.Config `yaml:"admin"`
-	// Control configures the operator API for keys, status, draining, reloading and the log level.
+	// Control configures the operator API for keys, status, draining, reloading, and the log level.
 	// It is disabled unless control.listen is set.
 	Control control.Config `yaml:"control"`
 	// Upstream is the service behind the proxy.
@@ -42,7 +42,7 @@ type Config struct {
 	// Tracing exports OpenTelemetry spans over OTLP.
 	Tracing tracing.Config `yaml:"tracing"`
 	// Defaults are the settings that every route inherits. Any route setting is allowed except
-	// name, methods, host, path, query, headers and release_redirects. Values are validated in the
+	// name, methods, host, path, query, headers, and release_redirects. Values are validated in the
 	// routes that inherit them. A route's own setting also overrides inherited settings that
 	// conflict with it; for example, identity overrides identity_header.
 	Defaults policy.Rule `yaml:"defaults"`

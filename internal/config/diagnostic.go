@@ -9,7 +9,7 @@ import (
 
 // An Origin is the position at which a setting was defined.
 type Origin struct {
-	// Source is a file name, "environment NAME" or "flag --name".
+	// Source is a file name, "environment NAME", or "flag --name".
 	Source string `json:"source"`
 	// Line and Column are 1-based. Both are 0 if Source is not a file.
 	Line   int `json:"line,omitempty"`

@@ -79,7 +79,7 @@ func Load(from Sources) (*Config, error) {
 	return &cfg, nil
 }
 
-// decodeAll applies the file, the environment and the flags to cfg. It decodes the "defaults"
+// decodeAll applies the file, the environment, and the flags to cfg. It decodes the "defaults"
 // section first, because each route starts as a copy of it.
 func (d *decoder) decodeAll(root *node, cfg *Config, flags map[string]*pflag.Flag) {
 	defaults := reflect.ValueOf(&cfg.Defaults).Elem()

@@ -117,7 +117,7 @@ func textNode(t reflect.Type, text string, origin Origin) *node {
 	return n
 }
 
-// walkLeaves calls visit for every setting at or under path that is a scalar, a list of scalars or
+// walkLeaves calls visit for every setting at or under path that is a scalar, a list of scalars, or
 // a map.
 func walkLeaves(value reflect.Value, path string, visit func(string, reflect.Value)) {
 	switch {

@@ -36,7 +36,7 @@ const (
 )
 
 // TestSchema checks that the schema and the configuration reference are up to date with the Go
-// types, their comments and their defaults. UPDATE_GOLDEN=1 regenerates both.
+// types, their comments, and their defaults. UPDATE_GOLDEN=1 regenerates both.
 func TestSchema(t *testing.T) {
 	s := newSchema(t)
 	text, err := json.MarshalIndent(s, "", " ")

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// example returns a short YAML example of a list, map or section of type t, for error messages.
+// example returns a short YAML example of a list, map, or section of type t, for error messages.
 func example(t reflect.Type) string {
 	switch {
 	case t.Kind() == reflect.Map:

@@ -13,7 +13,7 @@ import (
 )
 
 // A Claim is the exclusive right to execute an operation. It renews its lease in the background
-// until Complete, MarkUnknown, Release or RollBack ends it. Complete, MarkUnknown and Release may be
+// until Complete, MarkUnknown, Release, or RollBack ends it. Complete, MarkUnknown, and Release may be
 // retried after an error.
 type Claim struct {
 	ledger    *Ledger
@@ -92,7 +92,7 @@ func (c *Claim) encodeClaim(cause string) []byte {
 	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold}})
 }
 
-// encode fills in the fields of r that identify the operation, and returns the encoded record.
+// encode fills in the fields of r that identify the operation and returns the encoded record.
 func (c *Claim) encode(r *Record) []byte {
 	r.Fingerprint, r.ReplayScope, r.Route, r.Instance = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
 	r.slot, r.redirect = c.slot, c.redirect
@@ -146,9 +146,9 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	return e.State
 }
 
-// shortenLease resets the lease on another holder's claim if the remaining time clearly exceeds the
-// duration that the holder requested. A lease can grow this way when the store's clock is set back.
-// If the holder then crashed, the key would stay in progress for too long.
+// shortenLease resets the lease on another holder's claim if the remaining time exceeds the
+// requested duration by more than a second, which can happen if the store's clock is set back. If
+// the lease were not reset and the holder crashed, the key would stay in progress for too long.
 func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
@@ -163,17 +163,17 @@ func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.En
 // can be retried while the store is full. Most API responses are smaller.
 const maxRetriedBody = 64 << 10
 
-// Complete records the operation's response and ends the claim. It first runs the "before"
-// callbacks, which store the final parts, and stops at the first error.
+// Complete records the operation's response and ends the claim. It first runs the given steps,
+// which store the final parts, and stops at the first error.
 //
 // If the store is too full for a large response, Complete writes a record without the response and
 // sets r.NotStored, so that the operation is not executed again. If the store is too full for a
 // small response, Complete returns driver.ErrFull, and the caller can retry with Persist. Complete
 // returns ErrFenced if the claim was lost.
-func (c *Claim) Complete(ctx context.Context, r *Record, before ...func(context.Context) error) error {
+func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.Context) error) error {
 	var err error
-	for i := 0; i < len(before) && err == nil; i++ {
-		err = before[i](ctx)
+	for i := 0; i < len(steps) && err == nil; i++ {
+		err = steps[i](ctx)
 	}
 	c.completed.Store(true)
 	if err == nil {
@@ -304,10 +304,10 @@ func (c *Claim) stopRenewing() {
 	}
 }
 
-// Persist retries the "end" callback with exponential backoff, and returns its last error. The
-// callback must call Complete, MarkUnknown or Release. Persist stops when the callback succeeds or
-// returns ErrFenced, when the entry would have expired, or when ctx is done. While Persist runs,
-// this instance reports the key as in progress.
+// Persist calls end, retrying with exponential backoff, and returns the last error. The callback
+// must call Complete, MarkUnknown, or Release. Persist stops when the callback succeeds or returns
+// ErrFenced, when the entry would have expired, or when ctx is done. While Persist runs, this
+// instance reports the key as in progress.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
 	defer cancel()

@@ -75,7 +75,7 @@ type readKey struct {
 	id     driver.ID
 }
 
-// pollForEnd checks whether the followed request has finished, and sleeps for one interval if it
+// pollForEnd checks whether the followed request has finished and sleeps for one interval if it
 // has not.
 func (r *Recording) pollForEnd(ctx context.Context) error {
 	e, err := r.load(r.id)

@@ -14,7 +14,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A countingStore counts calls. Reading the ID in its "unreadable" field fails with ErrUnreadable.
+// A countingStore counts calls. Reading the ID designated as unreadable fails with ErrUnreadable.
 type countingStore struct {
 	driver.Store
 	calls      atomic.Int64

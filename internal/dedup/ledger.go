@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Ledger decides whether a guarded request is executed, replayed or rejected. It is safe for
+// A Ledger decides whether a guarded request is executed, replayed, or rejected. It is safe for
 // concurrent use.
 //
 // Each transition in a key's lifecycle is a single Store.Swap:
@@ -43,7 +43,7 @@ func NewLedger(store driver.Store, instance string) *Ledger {
 	}
 }
 
-// A Decision tells the caller how to handle an operation. Exactly one of Claim, Replay and
+// A Decision tells the caller how to handle an operation. Exactly one of Claim, Replay, and
 // Rejection is set.
 type Decision struct {
 	Claim     *Claim            // execute the request, then end the claim
@@ -66,11 +66,11 @@ type Decision struct {
 	cannotFollow bool // the request is not allowed to see the partial response and must wait for the final one
 }
 
-// Claim atomically reserves op's key, normally in one store round trip. Takeovers, redirect hops
+// Claim atomically reserves op's key, normally in one store round trip. Takeovers, redirect hops,
 // and quotas need additional round trips.
 //
 // A store error is returned as a Rejection. The caller must end a returned claim with Complete,
-// Release, MarkUnknown or RollBack. Claim is safe for concurrent use.
+// Release, MarkUnknown, or RollBack. Claim is safe for concurrent use.
 func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Decision {
 	c := l.newClaim(rule, op)
 	found, err := c.acquire(ctx)
@@ -146,7 +146,7 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 // claimable reports whether the caller of decideExisting should go on to claim the key.
 func (d *Decision) claimable() bool { return d.Replay == nil && d.Rejection == nil }
 
-// mayTakeOver reports whether a request under the given rule may replace an unknown outcome, and
+// mayTakeOver reports whether a request under the given rule may replace an unknown outcome and
 // returns the old claim's record. Only the route that made the claim may replace it. This prevents
 // a route with on_unknown_outcome set to "release" from freeing a key held by another route.
 func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
@@ -258,7 +258,7 @@ func (d *Decision) Err() error {
 
 var errProbeLost = errors.New("the store lost or modified the entry")
 
-// Probe checks that the store works by claiming, completing, reading and removing a temporary
+// Probe checks that the store works by claiming, completing, reading, and removing a temporary
 // entry, as a request would.
 func (l *Ledger) Probe(ctx context.Context) error {
 	const ttl = 10 * time.Second

@@ -216,7 +216,7 @@ func (f *faultyStore) hang(on bool) {
 	f.backlog = nil
 }
 
-// enqueueIfHanging adds the function to the backlog if the store is hanging, and reports whether it
+// enqueueIfHanging adds the function to the backlog if the store is hanging and reports whether it
 // was added.
 func (f *faultyStore) enqueueIfHanging(do func()) bool {
 	f.mu.Lock()
@@ -327,7 +327,7 @@ func TestRollbackPeriod(t *testing.T) {
 	}
 }
 
-// A releaseFailingStore fails every release while its "failing" flag is set.
+// A releaseFailingStore fails every release while its failing field is set.
 type releaseFailingStore struct {
 	driver.Store
 	failing atomic.Bool

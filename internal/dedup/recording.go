@@ -226,8 +226,8 @@ func (r *Recording) Clone() *Recording {
 }
 
 // Next returns the next part of the body. While the recording is live, Next may return no data and
-// no error. At the end of the body, it returns an unwrapped io.EOF. After any other error, the
-// caller must abort the response.
+// no error. At the end of the body, it returns io.EOF itself, never an error that wraps it. After
+// any other error, the caller must abort the response.
 func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	for len(r.ready) == 0 {
 		if r.isDamaged() {

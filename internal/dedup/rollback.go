@@ -34,7 +34,7 @@ type rollbacks struct {
 
 	mu      sync.Mutex
 	queue   []rollback
-	count   int // number of rollbacks that are queued, running or delayed
+	count   int // number of rollbacks that are queued, running, or delayed
 	workers int
 }
 

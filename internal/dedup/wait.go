@@ -30,7 +30,7 @@ type waitQueue struct {
 	length  int           // guarded by waiters.mu
 	turn    chan struct{} // semaphore held by the polling request
 	ended   chan struct{} // signaled when the running request finishes in this process
-	decided chan struct{} // closed once the "found" and "err" fields hold the poll result
+	decided chan struct{} // closed once the found and err fields hold the poll result
 	found   driver.Entry
 	err     error
 }
@@ -60,7 +60,7 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 // response while it is being recorded and must wait for it to finish.
 const endQueueSuffix = ".end"
 
-// wait blocks until the key's state changes, and returns the decision for c. It polls the store
+// wait blocks until the key's state changes and returns the decision for c. It polls the store
 // only while it holds q.turn.
 func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID driver.ID) Decision {
 	select {

@@ -112,7 +112,7 @@ func (f *families) addCounters(auto factory) {
 	f.configReloads = auto.counter("config_reloads_total",
 		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")
 	f.operators = auto.counter("operator_actions_total",
-		"Keys resolved or purged by operators. Every instance counts all actions in the store's audit log.", "action")
+		"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.", "action")
 	f.statusQueries = auto.counter("status_requests_total",
 		"Client queries for the status of a key, by the state returned.", "route", "state")
 	f.waits = auto.counter("waits_total",

@@ -110,8 +110,8 @@ func Reasons() (conflicts, rejects []string) {
 	return conflicts, rejects
 }
 
-// observedOutcomes returns the "outcome" label values of idemproxy_would_total. Rejections are
-// listed by reason.
+// observedOutcomes returns the "outcome" label values of idemproxy_would_total. For a rejection,
+// the label value is the reason.
 func observedOutcomes() []string {
 	conflicts, rejects := Reasons()
 	return slices.Concat(

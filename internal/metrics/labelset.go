@@ -26,8 +26,8 @@ func (s labelSet[T]) get(value string) T {
 	return s.create(other)
 }
 
-// counters returns a labelSet of counters. The "labels" argument holds the fixed values of the
-// leading labels, and "values" lists the allowed values of the last label.
+// counters returns a labelSet of counters. The labels slice holds the fixed values of the leading
+// labels, and the values slice lists the allowed values of the last label.
 func counters(family *prometheus.CounterVec, labels, values []string) labelSet[prometheus.Counter] {
 	return newLabelSet(func(value string) prometheus.Counter {
 		return family.WithLabelValues(append(labels[:len(labels):len(labels)], value)...)

@@ -35,8 +35,8 @@ type ServerConfig struct {
 	// StatusPath is a path at which clients can query the state of their own keys. Empty disables
 	// the endpoint.
 	StatusPath string `yaml:"status_path"`
-	// TrustedProxies lists the peers whose X-Forwarded-*, X-Real-IP and Forwarded headers are kept.
-	// Entries are CIDRs, IP addresses, "loopback" or "private".
+	// TrustedProxies lists the peers whose X-Forwarded-*, X-Real-IP, and Forwarded headers are kept.
+	// Entries are CIDRs, IP addresses, "loopback", or "private".
 	TrustedProxies []string `yaml:"trusted_proxies"`
 }
 

@@ -22,7 +22,7 @@ func newCORS(rule *policy.Rule) *cors.Cors {
 	})
 }
 
-// preflight answers a CORS preflight request if its host, path and method match a route that
+// preflight answers a CORS preflight request if its host, path, and method match a route that
 // handles CORS. It reports whether it responded.
 func (t *routeTable) preflight(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method != http.MethodOptions || r.Header.Get("Origin") == "" {

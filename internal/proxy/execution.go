@@ -57,7 +57,7 @@ type execution struct {
 }
 
 // execute forwards a claimed request, records the response, and then delivers it. The upstream
-// request has its own timeout, and continues if the client disconnects.
+// request has its own timeout and continues if the client disconnects.
 func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, memory *limits.Reservation) (ended outcome) {
 	// The context must be cancelable, or ReverseProxy would cancel the request itself when the
 	// client disconnects.
@@ -112,7 +112,7 @@ func (e *execution) rewrite(pr *httputil.ProxyRequest) {
 }
 
 // modifyResponse runs before any part of the response reaches the client. It ends the claim or
-// starts a recording, and sets res.Body to the body that the client will receive.
+// starts a recording and sets res.Body to the body that the client will receive.
 func (e *execution) modifyResponse(res *http.Response) error {
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		return errors.New("the upstream switched protocols without an upgrade request")
@@ -226,10 +226,9 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	}
 }
 
-// complete runs the "before" functions, stores record, and reports whether the store acknowledged
-// the write. If the status is one of unknown_statuses, complete marks the outcome as unknown
-// instead.
-func (e *execution) complete(record *dedup.Record, before ...func(context.Context) error) bool {
+// complete runs the given steps, stores record, and reports whether the store acknowledged the
+// write. If the status is one of unknown_statuses, complete marks the outcome as unknown instead.
+func (e *execution) complete(record *dedup.Record, steps ...func(context.Context) error) bool {
 	if e.route.rule.IsUnknownOutcome(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
@@ -238,8 +237,8 @@ func (e *execution) complete(record *dedup.Record, before ...func(context.Contex
 	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // sending a large body may stall
 		e.undelivered()
 	}
-	claim := e.claim // the closure may be retried for a long time, and must not retain the request
-	return e.end(tracing.SpanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, before...) })
+	claim := e.claim // the closure may be retried for a long time and must not retain the request
+	return e.end(tracing.SpanComplete, record.Status, func(ctx context.Context) error { return claim.Complete(ctx, record, steps...) })
 }
 
 // setLength sets the Content-Length of a buffered response. A response with trailers gets none,
@@ -295,7 +294,7 @@ func (e *execution) close() {
 	}
 }
 
-// end writes the claim's result by calling the given function, and reports whether the store
+// end writes the claim's result by calling the given function and reports whether the store
 // acknowledged the write. A failed write is retried in the background, so that the client does not
 // have to wait; see persist.
 func (e *execution) end(spanName string, status int, end func(context.Context) error) bool {
@@ -349,7 +348,7 @@ func (e *execution) persist(end func(context.Context) error) {
 			if o.unknown == "" {
 				rt.metrics.UnknownOutcome(metrics.CauseStore)
 			}
-			log.Error("result was never stored", zap.String("hint", "retries may get outcome_unknown; check with the upstream whether the request was executed"), zap.Error(err))
+			log.Error("gave up storing the result", zap.String("hint", "retries may get outcome_unknown; check whether the upstream executed the request"), zap.Error(err))
 		}
 	})
 }

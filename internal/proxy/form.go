@@ -116,8 +116,8 @@ func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Re
 	}
 }
 
-// readUpTo appends data from source to prefix until the result is size bytes long. It returns
-// io.EOF if source ends first.
+// readUpTo appends data from source to prefix until the slice is size bytes long. It returns io.EOF
+// if source ends first.
 func readUpTo(source io.Reader, prefix string, size int64) (string, error) {
 	var text strings.Builder
 	text.Grow(int(size))

@@ -22,7 +22,7 @@ type exchange struct {
 	proof *proof        // nil unless the request came from an outer proxy
 }
 
-// serve handles a request that matches a route, and reports its outcome.
+// serve handles a request that matches a route and reports its outcome.
 func (p *Proxy) serve(x exchange) {
 	began := time.Now()
 	x.route.metrics.RequestStarted()

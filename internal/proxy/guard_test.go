@@ -21,12 +21,12 @@ import (
 )
 
 // panicsOnce returns a store that wraps s and panics once, with client data in the panic value. The
-// "at" argument selects when it panics: before a write ("claim", "record") or after one ("claimed",
-// "recorded").
-func panicsOnce(s driver.Store, at string) driver.Store {
+// stage argument selects when it panics: before a write ("claim", "record") or after one
+// ("claimed", "recorded").
+func panicsOnce(s driver.Store, stage string) driver.Store {
 	var done atomic.Bool
 	check := func(now string) {
-		if at != "" && now == at && !done.Swap(true) {
+		if stage != "" && now == stage && !done.Swap(true) {
 			panic("failed on SEKRIT")
 		}
 	}

@@ -120,7 +120,7 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 	return outcome{id: op.ID, would: would, err: err}
 }
 
-// endClaim ends the claim as enforcement would, and returns the simulated outcome.
+// endClaim ends the claim as enforcement would and returns the simulated outcome.
 func (s *simulation) endClaim(ctx context.Context, claim *dedup.Claim, end observedEnd) (string, error) {
 	if s.location != nil {
 		claim.SetRedirect(s.location.RequestURI())
@@ -148,7 +148,7 @@ func (s *simulation) endClaim(ctx context.Context, claim *dedup.Claim, end obser
 	return would, err
 }
 
-// forward proxies the request, and reports its body and result to the simulation.
+// forward proxies the request and reports its body and result to the simulation.
 func (s *simulation) forward(x exchange) outcome {
 	o := outcome{result: passedThrough}
 	if x.r.ContentLength == 0 {
@@ -195,7 +195,7 @@ func (s *simulation) end(e observedEnd) {
 	}
 }
 
-// A teeBody copies a request body while the transport reads it, subject to the size, rate and
+// A teeBody copies a request body while the transport reads it, subject to the size, rate, and
 // memory limits that enforcement would apply.
 type teeBody struct {
 	io.ReadCloser

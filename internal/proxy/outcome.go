@@ -33,7 +33,7 @@ type outcome struct {
 	aborted    bool          // the connection must be aborted to signal an incomplete response
 }
 
-// A result is the one-word summary of an outcome in logs, spans and metrics.
+// A result is the one-word summary of an outcome in logs, spans, and metrics.
 type result string
 
 const (
@@ -46,7 +46,7 @@ const (
 	abandoned     result = "abandoned" // the client disconnected before a claim was made
 )
 
-// report logs a request, updates its metrics and ends its span. It is called exactly once for each
+// report logs a request, updates its metrics, and ends its span. It is called exactly once for each
 // request that matches a route.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)

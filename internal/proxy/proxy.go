@@ -27,7 +27,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Options configures a Proxy. All fields except Tracing, Version, AccessLog and Instance are
+// Options configures a Proxy. All fields except Tracing, Version, AccessLog, and Instance are
 // required.
 type Options struct {
 	Server    ServerConfig

@@ -85,7 +85,7 @@ func (f *testProxy) dial(request string) *net.TCPConn {
 	return c.(*net.TCPConn)
 }
 
-// send sends a raw request, and returns the response and its body.
+// send sends a raw request and returns the response and its body.
 func (f *testProxy) send(request string) (*http.Response, string) {
 	f.Helper()
 	c := f.dial(request)
@@ -107,7 +107,7 @@ func post(path, key string, header ...string) string {
 		path, key, strings.Join(append(header, ""), "\r\n"), len(key), key)
 }
 
-// postOverHTTP2 sends a request with a key on a new HTTP/2 connection, and returns the response
+// postOverHTTP2 sends a request with a key on a new HTTP/2 connection and returns the response
 // status.
 func (f *testProxy) postOverHTTP2(path, key, body string) int {
 	f.Helper()
@@ -127,7 +127,7 @@ func (f *testProxy) postOverHTTP2(path, key, body string) int {
 	return res.StatusCode
 }
 
-// serve starts an upstream for the duration of the test, and returns its URL.
+// serve starts an upstream for the duration of the test and returns its URL.
 func serve(t *testing.T, handle http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(handle)

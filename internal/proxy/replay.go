@@ -64,7 +64,7 @@ func setTrailers(h http.Header, trailer dedup.Fields, announced []string) {
 	}
 }
 
-// reserveReplay reserves the memory that a replay needs, and reports whether it was available.
+// reserveReplay reserves the memory that a replay needs and reports whether it was available.
 func reserveReplay(memory *limits.Reservation, d dedup.Decision) bool {
 	memory.Release() // the request body is no longer needed
 	switch {
@@ -77,14 +77,14 @@ func reserveReplay(memory *limits.Reservation, d dedup.Decision) bool {
 	}
 }
 
-// replayParts sends a body that is stored in parts and may still be growing. If the "last" argument
-// is not empty, the replay starts after the SSE event with that ID. replayParts returns the latest
-// version of the record. The response is incomplete if the client is gone or there is an error.
-func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, last string, memory *limits.Reservation) (record *dedup.Record, gone bool, err error) {
+// replayParts sends a body that is stored in parts and may still be growing. If lastID is not
+// empty, the replay starts after the SSE event with that ID. replayParts returns the latest version
+// of the record. The response is incomplete if the client is gone or there is an error.
+func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, lastID string, memory *limits.Reservation) (record *dedup.Record, gone bool, err error) {
 	control, ctx := http.NewResponseController(x.w), x.r.Context()
 	var part []byte
-	if last != "" {
-		part, recording = resume(ctx, recording, last)
+	if lastID != "" {
+		part, recording = resume(ctx, recording, lastID)
 	}
 	for {
 		_, err = x.w.Write(part) // if part is empty, the first write sends only the headers
@@ -165,16 +165,16 @@ func (x exchange) lastEventID(h http.Header) string {
 	return last
 }
 
-// resume skips past the SSE event whose ID is the "last" argument. It returns the rest of the part
-// that contains the event, and a recording positioned at the next part. If there is no such event,
-// nothing is skipped.
-func resume(ctx context.Context, recording *dedup.Recording, last string) (rest []byte, from *dedup.Recording) {
+// resume skips past the SSE event whose ID is lastID. It returns the rest of the part that contains
+// the event, and a recording positioned at the next part. If there is no such event, nothing is
+// skipped.
+func resume(ctx context.Context, recording *dedup.Recording, lastID string) (rest []byte, from *dedup.Recording) {
 	if recording.Live {
 		limited, cancel := context.WithTimeout(ctx, resumeTimeout)
 		defer cancel()
 		ctx = limited
 	}
-	probe, finder := recording.Clone(), sse.Finder{ID: last}
+	probe, finder := recording.Clone(), sse.Finder{ID: lastID}
 	for {
 		piece, err := probe.Next(ctx)
 		if err != nil {

@@ -40,7 +40,7 @@ func newAuthClient() *http.Client {
 	}
 }
 
-// authorizeReplay calls the rule's replay_auth endpoint, and reports whether the client may receive
+// authorizeReplay calls the rule's replay_auth endpoint and reports whether the client may receive
 // the recorded response. If it returns false, it has already handled the request, normally by
 // relaying the endpoint's denial. A client disconnect cancels the call.
 func (p *Proxy) authorizeReplay(x exchange, o outcome, memory *limits.Reservation) (outcome, bool) {

@@ -15,7 +15,7 @@ import (
 	"idemproxy/internal/proxy/problem"
 )
 
-// A responseWriter tracks the state of a response, and enforces send_timeout for HTTP/2.
+// A responseWriter tracks the state of a response and enforces send_timeout for HTTP/2.
 type responseWriter struct {
 	http.ResponseWriter
 	client  context.Context // canceled when the client disconnects

@@ -61,19 +61,18 @@ func (p *Proxy) Conditions() (ready bool, all []health.Condition) { return p.hea
 func (p *Proxy) WatchStore() { p.health.WatchStore() }
 
 // Pause holds new requests back; see [pause.Gate.Pause].
-func (p *Proxy) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
-	return p.gate.Pause(ctx, limit, by)
+func (p *Proxy) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
+	return p.gate.Pause(ctx, limit, requester)
 }
 
 // Resume ends a pause; see [pause.Gate.Resume].
 func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 
 // Drain marks the instance as not ready and asks clients to close their connections. The proxy
-// keeps serving until Serve's context is done. The "by" argument identifies the requester in the
-// log.
-func (p *Proxy) Drain(by string) {
+// keeps serving until Serve's context is done. Drain logs the requester.
+func (p *Proxy) Drain(requester string) {
 	p.health.Drain()
-	p.options.Log.Warn("drain requested", zap.String("by", by), zap.String("hint", "the instance now fails its readiness check but keeps serving until it receives SIGTERM"))
+	p.options.Log.Warn("drain requested", zap.String("by", requester), zap.String("hint", "the instance now fails its readiness check but keeps serving until it receives SIGTERM"))
 }
 
 // Serve handles requests until ctx is done and then shuts down gracefully. It marks the instance as

@@ -73,9 +73,9 @@ func (e *recordedExecution) Abandon(cause string, before ...func(context.Context
 	e.abandoned, e.reopenable = true, e.completeUnstored(e.response, cause, before...) && e.stream
 }
 
-// Fail records an incomplete response as an unknown outcome. If the recording was abandoned, the
-// request is already stored as executed. In that case, Fail changes the result only if the proxy
-// itself canceled a stream, because canceling interrupts the upstream's work.
+// Fail records an incomplete response as an unknown outcome. If the proxy had already stopped
+// recording the response, the key is marked completed. Fail then changes it to an unknown outcome
+// only if the proxy canceled the stream, interrupting the upstream.
 func (e *recordedExecution) Fail(err error) {
 	cut, cause := context.Cause(e.ctx), metrics.CauseBody
 	if cut != nil {

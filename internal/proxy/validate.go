@@ -17,7 +17,7 @@ import (
 type validator struct {
 	route  *route
 	verify func(*http.Request) (*policy.Subject, *policy.Rejection)
-	// readBody returns the whole body, and is called only if the headers are valid. It is nil for a
+	// readBody returns the whole body and is called only if the headers are valid. It is nil for a
 	// status query, which has a key but no body to check.
 	readBody func() ([]byte, *policy.Rejection)
 	parsers  parsers

@@ -118,7 +118,7 @@ func (c *encoding) encode(id driver.ID, data []byte) []byte {
 }
 
 // compress returns compressedMagic followed by the compressed data. If the compression ratio is too
-// high for maxDecompressed, it appends padding so that the result can be read back.
+// high for maxDecompressed, it appends padding so that the compressed data can be read back.
 func (c *encoding) compress(data []byte) []byte {
 	b := c.compressor.EncodeAll(data, []byte(compressedMagic))
 	if uint64(len(data)) <= maxDecompressed(len(b)-len(compressedMagic)) {

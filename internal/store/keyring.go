@@ -107,7 +107,7 @@ type EncryptionKey struct {
 	ID string `yaml:"id"`
 	// Key is the 32-byte key, encoded as base64 or hex.
 	Key setting.Secret `yaml:"key"`
-	// KeyFile is a file that contains the 32-byte key as base64, hex or raw bytes.
+	// KeyFile is a file that contains the 32-byte key as base64, hex, or raw bytes.
 	KeyFile string `yaml:"key_file"`
 }
 

@@ -100,7 +100,7 @@ func (r *run) newResult(events []event) *result {
 	return v
 }
 
-// add checks one key's history and adds it to the result.
+// add checks one key's history and adds the findings to the run's result.
 func (v *result) add(key int, h *history) error {
 	v.keyCount++
 	v.requests += len(h.attempts)

@@ -37,7 +37,7 @@ func (c *clients) convergeAll(ctx context.Context, events []event) {
 	_ = all.Wait()
 }
 
-// converge retries one hop until the response is a replay or a permanent rejection, and returns the
+// converge retries one hop until the response is a replay or a permanent rejection and returns the
 // last attempt. Because converge cannot see the upstream's log, the checker may still find an
 // anomaly later.
 func (c *clients) converge(ctx context.Context, key, hop int, events []event, deadline time.Time) (a attempt) {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A fault breaks a component, waits, and then repairs the component. Its "do" function receives a
-// random instance, which some faults ignore.
+// A fault breaks a component, waits, and then repairs the component. Its function receives a random
+// instance, which some faults ignore.
 type fault struct {
 	name   string
 	effect effect
@@ -110,13 +110,13 @@ func (r *run) upstreamFaults() []fault {
 		}})
 }
 
-// restartUpstream stops the upstream by calling the "end" function, and then starts it again.
-// Connections to the upstream are refused in the meantime.
-func (r *run) restartUpstream(end func() error) error {
+// restartUpstream stops the upstream by calling stopFn and then starts it again. Connections to the
+// upstream are refused in the meantime.
+func (r *run) restartUpstream(stopFn func() error) error {
 	for _, p := range r.instances {
 		p.upstream.Refuse()
 	}
-	err := errors.Join(end(), r.upstream.start())
+	err := errors.Join(stopFn(), r.upstream.start())
 	for _, p := range r.instances {
 		err = errors.Join(err, p.upstream.Listen())
 	}

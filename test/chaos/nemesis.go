@@ -24,7 +24,7 @@ type event struct {
 	from, to int64
 }
 
-// inject injects faults until ctx is canceled, and returns once all are repaired.
+// inject injects faults until ctx is canceled and returns once all are repaired.
 func (n *nemesis) inject(ctx context.Context) {
 	var all sync.WaitGroup
 	for i, faults := range [][]fault{n.instanceFaults(), n.storeFaults(), n.upstreamFaults()} {

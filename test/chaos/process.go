@@ -19,7 +19,7 @@ import (
 // processTimeout is how long a process may take to start or exit on a busy machine.
 const processTimeout = 60 * time.Second
 
-// A process is a child process that can be killed, paused and restarted. Its output is appended to
+// A process is a child process that can be killed, paused, and restarted. Its output is appended to
 // a log in its directory.
 type process struct {
 	name    string

@@ -39,7 +39,7 @@ type run struct {
 	servers   []*server // the store's servers
 	upstream  process
 	instances []*instance
-	processes []*process // the servers, the upstream and the instances
+	processes []*process // the servers, the upstream, and the instances
 	shims     []*shim
 }
 
@@ -88,7 +88,7 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 
 func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }
 
-// start starts the upstream, the store's servers and the instances.
+// start starts the upstream, the store's servers, and the instances.
 func (r *run) start() (err error) {
 	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
 		return err
@@ -146,7 +146,7 @@ func (r *run) startStore() (err error) {
 	return r.awaitStore()
 }
 
-// register assigns a name, a directory and an address to p, and arranges for p to be stopped when
+// register assigns a name, a directory, and an address to p, and arranges for p to be stopped when
 // the run ends.
 func (r *run) register(p *process, name string) error {
 	p.name, p.dir, p.addr, p.failed = name, filepath.Join(r.dir, name), testenv.FreeAddr(), r.fail
@@ -170,7 +170,7 @@ func (r *run) awaitInstances() (err error) {
 	return err
 }
 
-// stop kills all processes, closes the shims and removes the run's files.
+// stop kills all processes, closes the shims, and removes the run's files.
 func (r *run) stop() {
 	for _, p := range slices.Backward(r.processes) {
 		p.kill()

@@ -13,7 +13,7 @@ import (
 type impairment struct {
 	oneIn         int           // affects one in every oneIn chunks of data; 0 disables the impairment
 	delay         time.Duration // delays requests and replies
-	late          time.Duration // delays requests, and delivers them even if the sender has disconnected
+	late          time.Duration // delays requests and delivers them even if the sender has disconnected
 	losesRequests bool          // drops a request and all later ones on its connection
 	losesReplies  bool          // drops a reply and all later ones on its connection
 }

@@ -31,7 +31,7 @@ type server struct {
 }
 
 // A setup prepares the files and command line for server s. The store's first server is also passed
-// in, and is already running unless s == first.
+// in and is already running unless s == first.
 type setup func(s, first *server) error
 
 const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`

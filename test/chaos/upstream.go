@@ -69,7 +69,7 @@ func stageOf(seed, attempt string) string {
 	}
 }
 
-// serveUpstream serves HTTP/1.1 and h2c until ctx is canceled, and then shuts down gracefully.
+// serveUpstream serves HTTP/1.1 and h2c until ctx is canceled and then shuts down gracefully.
 func serveUpstream(ctx context.Context, addr, log, seed string) error {
 	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // unbuffered, so that every line survives SIGKILL
 	if err != nil {
@@ -167,7 +167,7 @@ func respond(w http.ResponseWriter, status int, stage, id, body string) {
 	_, _ = io.WriteString(w, body)
 }
 
-// digest hashes a response's status, execution ID and body.
+// digest hashes a response's status, execution ID, and body.
 func digest(status int, execution string, body []byte) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write(binary.BigEndian.AppendUint64(nil, uint64(status)))

@@ -15,8 +15,8 @@ type outcome struct {
 	executions int
 }
 
-// A difference is a scenario in which the proxy intentionally changes the result. Each one must be
-// listed in docs/guarantees.md.
+// A difference is a scenario in which the proxy intentionally changes the observable behavior. Each
+// one must be listed in docs/guarantees.md.
 type difference struct {
 	name            string
 	direct, proxied outcome

@@ -32,7 +32,7 @@ type scenario struct {
 	run        step
 }
 
-// TestRecordedOperations compares the direct and proxied runs of each scenario, and then repeats
+// TestRecordedOperations compares the direct and proxied runs of each scenario and then repeats
 // the proxied run with the same key. The retry must return the same response and execute nothing.
 func TestRecordedOperations(t *testing.T) {
 	scenarios := slices.Concat(redirects(), redirectTargets(), authentication(), retries(), uploads(), requests(), responses())

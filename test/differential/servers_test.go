@@ -110,7 +110,7 @@ func startProxy(t *testing.T, program, upstream string) (addr string) {
 	return addr
 }
 
-// startProcess runs cmd until the test ends, and waits for readyURL to return 200.
+// startProcess runs cmd until the test ends and waits for readyURL to return 200.
 func startProcess(t *testing.T, cmd *exec.Cmd, readyURL string) {
 	var log bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &log, &log

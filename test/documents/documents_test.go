@@ -128,7 +128,7 @@ idemproxy serve -c idemproxy.yaml
 }
 
 // TestDocuments follows each document from top to bottom, as a reader would. It runs the commands,
-// applies the configurations and compares the output.
+// applies the configurations, and compares the output.
 func TestDocuments(t *testing.T) {
 	testenv.RequireProgram(t, "curl")
 	var skipped []string
@@ -192,7 +192,7 @@ func runDocument(t *testing.T, name string) {
 }
 
 // validateFragment adds any missing required sections to a partial configuration and validates the
-// result.
+// completed configuration.
 func (s *session) validateFragment(b block) {
 	config := b.text
 	for _, section := range []string{"upstream: {url: \"http://127.0.0.1:3000\"}", "routes: [{name: orders, path: /orders}]"} {
@@ -215,7 +215,7 @@ var programs = map[string]struct{ file, command string }{
 	"javascript": {"client.mjs", "node"},
 }
 
-// runProgram runs a block that holds a complete program, and saves its output in s.output.
+// runProgram runs a block that holds a complete program and saves its output in s.output.
 func (s *session) runProgram(b block) {
 	p := programs[b.info]
 	tool, _, _ := strings.Cut(p.command, " ")
@@ -278,7 +278,7 @@ func checkElsewhere(b block) error {
 }
 
 // externalTools lists the commands that these tests can't run, because they need a container
-// engine, a cluster or systemd.
+// engine, a cluster, or systemd.
 var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
 
 var (

@@ -18,7 +18,7 @@ import (
 )
 
 // These tests run the services of deploy/docker/compose.yaml as local processes on loopback. They
-// use that file's commands, environment variables and mounted files, and replace only addresses and
+// use that file's commands, environment variables, and mounted files, and replace only addresses and
 // directories.
 
 const composeDir = "../../deploy/docker"
@@ -44,7 +44,7 @@ type composeStack struct {
 // startCompose starts all services in dependency order.
 func startCompose(t *testing.T) *composeStack { return startComposeWithUpstream(t, "") }
 
-// startComposeWithUpstream is like startCompose, but uses the existing upstream at the "legacy"
+// startComposeWithUpstream is like startCompose, but uses the existing upstream at the given
 // address. If the address is empty, the demo upstream is started instead.
 func startComposeWithUpstream(t *testing.T, legacy string) *composeStack {
 	t.Helper()

@@ -226,7 +226,7 @@ serve(process.argv[1], req => url.parse(req.url).pathname.toLowerCase())
 serve(process.argv[2], req => new URL(req.url, 'http://' + (req.headers.host || 'none')).pathname)
 `
 
-// startEchoServers starts nginx, lighttpd, Node and Go servers, and waits until they respond.
+// startEchoServers starts nginx, lighttpd, Node, and Go servers, and waits until they respond.
 func startEchoServers(t *testing.T) []echoServer {
 	t.Helper()
 	dir, all := t.TempDir(), []echoServer{}

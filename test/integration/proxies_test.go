@@ -126,7 +126,7 @@ func TestThirdPartyProxies(t *testing.T) {
 	}
 }
 
-// checkPayments checks that guarded requests are executed once, replayed and rejected as usual.
+// checkPayments checks that guarded requests are executed once, replayed, and rejected as usual.
 func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 	t.Helper()
 	for _, req := range []harness.Request{
@@ -155,7 +155,7 @@ func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1_800_000)}).WantRejected(t, 413, "request_too_large")
 	}
 
-	// An in-flight request is not executed again, and completes after its client disconnects.
+	// An in-flight request is not executed again and completes even if its client disconnects.
 	g := harness.NewGate(t)
 	up.SetHandler(harness.Gated(g, harness.Created))
 	req := harness.Request{Key: harness.NewKey()}
@@ -170,7 +170,7 @@ func checkPayments(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 	up.WantExecutions(t, 4)
 }
 
-// checkStreams checks that 103 responses, SSE streams and WebSockets pass through both proxies.
+// checkStreams checks that 103 responses, SSE streams, and WebSockets pass through both proxies.
 func checkStreams(t *testing.T, p *harness.Proxy, up *harness.Upstream, o otherProxy) {
 	t.Helper()
 	if !o.noHints {

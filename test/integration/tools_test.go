@@ -48,7 +48,7 @@ func TestConfigFromPipe(t *testing.T) {
 // ntlmChallenge is an NTLM challenge (type 2) message.
 const ntlmChallenge = "NTLM TlRMTVNTUAACAAAADAAMADAAAAABAoEAASNFZ4mrze8AAAAAAAAAAGIAYgA8AAAARABPAE0AQQBJAE4AAgAMAEQATwBNAEEASQBOAAEADABTAEUAUgBWAEUAUgAEABQAZABvAG0AYQBpAG4ALgBjAG8AbQADACIAcwBlAHIAdgBlAHIALgBkAG8AbQBhAGkAbgAuAGMAbwBtAAAAAAA="
 
-// An ntlmServer accepts any completed NTLM handshake, and treats later requests on the same
+// An ntlmServer accepts any completed NTLM handshake and treats later requests on the same
 // connection as authenticated.
 type ntlmServer struct {
 	logins   sync.Map // keyed by remote address

@@ -1,4 +1,4 @@
-// Package legacy tests idemproxy in front of widely used application servers, and counts the
+// Package legacy tests idemproxy in front of widely used application servers and counts the
 // requests that each server executes. The servers come from Debian's packages and use their default
 // settings.
 //

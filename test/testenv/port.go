@@ -18,9 +18,9 @@ var ports = struct {
 	reservations []net.PacketConn // oldest first
 }{used: map[int]bool{}}
 
-// FreePort returns an unused TCP port on 127.0.0.1, and never returns the same port twice. The port
+// FreePort returns an unused TCP port on 127.0.0.1 and never returns the same port twice. The port
 // is below the ephemeral range, so no outgoing connection can take it while a server is starting or
-// restarting. FreePort is safe for concurrent use, and panics if it finds no port.
+// restarting. FreePort is safe for concurrent use and panics if it finds no port.
 func FreePort() int {
 	ports.Lock()
 	defer ports.Unlock()

@@ -61,7 +61,7 @@ func (p *process) run(argv ...string) error {
 	return nil
 }
 
-// start starts the server and polls the "ready" function until it returns nil.
+// start starts the server and polls the ready function until it returns nil.
 func (p *process) start(argv []string, ready func() error) error {
 	log, err := os.OpenFile(filepath.Join(p.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {

@@ -36,7 +36,7 @@ func FindProgram(name string) (string, error) {
 	return "", fmt.Errorf("%s is not installed: %w", name, exec.ErrNotFound)
 }
 
-// RequireProgram returns the path of a program. It skips the test under -short, and
+// RequireProgram returns the path of a program. It skips the test under -short and
 // calls Unavailable if the program is missing.
 func RequireProgram(t testing.TB, name string) string {
 	t.Helper()

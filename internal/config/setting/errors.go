@@ -1,5 +1,5 @@
 // Package setting provides the types and helpers that configuration sections share: validation
-// errors, sizes, secrets and TLS files.
+// errors, sizes, secrets, and TLS files.
 package setting
 
 import (
@@ -11,7 +11,7 @@ import (
 )
 
 // An Error is a validation error in one setting. Each package checks its own section in a
-// side-effect-free Validate method, and package config adds the file, line and column.
+// side-effect-free Validate method, and package config adds the file, line, and column.
 type Error struct {
 	// Path is the YAML path of the setting, relative to the section being validated. Examples are
 	// "lease", "redis.url", and "routes[2].path".

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// A Secret is a string that is redacted when formatted, logged or marshaled: it prints as [hidden]
+// A Secret is a string that is redacted when formatted, logged, or marshaled: it prints as [hidden]
 // unless it is empty. Use Reveal to get its value.
 type Secret string
 

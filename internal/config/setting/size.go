@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Size is a number of bytes, written as plain digits or with a unit: B, KiB, MiB or
+// Size is a number of bytes, written as plain digits or with a unit: B, KiB, MiB, or
 // GiB (powers of 1024).
 type Size int64
 
@@ -25,7 +25,7 @@ var sizeUnits = []struct {
 	bytes  Size
 }{{"KiB", KiB}, {"MiB", MiB}, {"GiB", GiB}, {"B", 1}}
 
-// ParseSize parses a Size. It rejects negative numbers, fractions, unknown units and values that
+// ParseSize parses a Size. It rejects negative numbers, fractions, unknown units, and values that
 // overflow int64.
 func ParseSize(s string) (Size, error) {
 	digits, unit := s, Size(1)

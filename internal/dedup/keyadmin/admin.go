@@ -1,4 +1,4 @@
-// Package keyadmin lists, resolves and purges keys on behalf of operators, and keeps an audit log of
+// Package keyadmin lists, resolves, and purges keys on behalf of operators, and keeps an audit log of
 // their changes.
 package keyadmin
 
@@ -14,7 +14,7 @@ import (
 )
 
 // An Admin inspects and changes keys on behalf of an operator. It backs both the command line and
-// the control API, and records its changes in the audit log. It is safe for concurrent use.
+// the control API and records its changes in the audit log. It is safe for concurrent use.
 //
 // If an ID holds a recorded redirect, methods act on the last hop of its chain.
 type Admin struct {
@@ -128,7 +128,7 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 }
 
 // Resolve applies r to keys with unknown outcomes. The caller must have validated r. Keys that
-// cannot be resolved are listed in the result. If r names only one key and that key cannot be
+// cannot be resolved are listed in the return value. If r names only one key and that key cannot be
 // resolved, Resolve also returns the KeyError as its error.
 func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error) {
 	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve}
@@ -191,7 +191,7 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 	return old, k.appendAudit(ctx, action)
 }
 
-// replace replaces the entry at id with the one that the callback returns, and returns the details
+// replace replaces the entry at id with the one that the callback returns and returns the details
 // of the old entry. It returns ErrKeyChanged if the entry changes concurrently.
 func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
@@ -239,7 +239,7 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 }
 
 // purgeChain removes the redirect chain that starts at the given entry, last hop first, and adds
-// the IDs to the "removed" set. If a hop must be kept, purgeChain also keeps all earlier hops,
+// the IDs to the set of removed IDs. If a hop must be kept, purgeChain also keeps all earlier hops,
 // because a hop is reachable only through its ancestors.
 func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, removed map[driver.ID]bool) error {
 	chain, err := dedup.ReadChain(ctx, k.Store, first)

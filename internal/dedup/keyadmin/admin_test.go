@@ -203,8 +203,8 @@ func TestResolutionValidate(t *testing.T) {
 	}
 }
 
-// If the store fails partway through a batch, the result counts only the keys that were changed,
-// and the error does not suggest success.
+// If the store fails partway through a batch, the returned count includes only the keys that were
+// changed, and the error does not suggest success.
 func TestStoreFailureDuringBatch(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), newRule("payments")

@@ -72,7 +72,7 @@ func removePointers(value jsontext.Value, pointers []string) jsontext.Value {
 }
 
 // descend advances JSON pointers (RFC 6901) past one member name or array index, given as step. It
-// reports whether any pointer ends there, and returns the remainders of the pointers that continue
+// reports whether any pointer ends there and returns the remainders of the pointers that continue
 // into that value.
 func descend(pointers []string, step string) (named bool, below []string) {
 	for _, p := range pointers {
@@ -117,9 +117,9 @@ func isJSON(text []byte) bool {
 }
 
 // jsonAt returns the string or number at a JSON pointer. A number is returned as written. A string
-// is unescaped and prefixed with a quote, so that it cannot be confused with a number. The result
-// is ambiguous if a name along the path is duplicated or the string is not valid Unicode. Such
-// problems elsewhere in the document are ignored.
+// is unescaped and prefixed with a quote, so that it cannot be confused with a number. The value is
+// reported as ambiguous if a name along the path is duplicated or the string is not valid Unicode.
+// Such problems elsewhere in the document are ignored.
 func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
 	value := jsontext.Value(trimBOM(text))
 	if !isJSON(text) {

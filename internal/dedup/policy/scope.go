@@ -38,7 +38,7 @@ func (s *Subject) principal() *string {
 }
 
 // Scope builds the scope of a request from the rule's tenant and identity headers and from the
-// token's subject. The subject must already be verified, and is nil if the request has no token.
+// token's subject. The subject must already be verified and is nil if the request has no token.
 // Scope rejects the request with missing_identity if a required value is absent, and with
 // invalid_identity if a value is repeated, too long, or not printable ASCII.
 func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {

@@ -328,7 +328,7 @@ func originOf(s string) string {
 	return u.Scheme + "://" + host
 }
 
-const notAPointer = "not a JSON pointer (RFC 6901); use a path such as /event/id or /items/0/id (the wildcard \"*\" is not supported)"
+const notAPointer = "must be a JSON pointer (RFC 6901), such as /event/id; wildcards are not supported"
 
 // isPointer reports whether s is a nonempty JSON pointer without * segments.
 func isPointer(s string) bool {

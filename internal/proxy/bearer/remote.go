@@ -111,7 +111,7 @@ func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result)
 
 // start joins the fetch in progress or starts a new one. A new fetch does nothing if the rate limit
 // has been reached. The fetch outlives the request that triggered it, because other requests may be
-// waiting for the result.
+// waiting for the same keys.
 //
 // To avoid repeating a fetch that has just finished, callers must hold k.mu from the time they
 // check k.keys until start returns.

@@ -20,7 +20,7 @@ import (
 )
 
 // A Program is the running instance that operators inspect and control. Its methods are called
-// concurrently. The "by" arguments identify the operator in logs.
+// concurrently. The requester arguments identify the operator in logs.
 type Program interface {
 	// Routes returns the active routes.
 	Routes() []Route
@@ -29,17 +29,17 @@ type Program interface {
 	Conditions() (ready bool, all []health.Condition)
 	// Drain marks the instance as not ready, so that load balancers stop sending it requests. The
 	// instance keeps serving until it is shut down.
-	Drain(by string)
+	Drain(requester string)
 	// Pause holds back new requests and returns once the requests in flight have completed. The
 	// pause lasts until the returned function or Resume is called, or until the time limit has
 	// elapsed.
-	Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error)
+	Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error)
 	// Resume ends the pause once the upstream is ready. If the path argument is not empty, Resume
 	// polls that path on the upstream to check readiness.
 	Resume(path string) error
 	// Reload reloads the configuration. If the configuration is rejected, errs lists the validation
 	// errors.
-	Reload(by string) (result string, errs []string)
+	Reload(requester string) (result string, errs []string)
 }
 
 // A Route is a rule with its effective settings. Settings is encoded as JSON and must not contain

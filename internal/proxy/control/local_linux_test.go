@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// The local socket rejects connections from other users, and allows draining but not reloading.
+// The local socket rejects connections from other users and allows draining but not reloading.
 func TestLocalCommands(t *testing.T) {
 	requests, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

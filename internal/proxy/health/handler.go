@@ -46,7 +46,7 @@ func writeLine(w http.ResponseWriter, status int, line string) {
 }
 
 // advisoryWait limits how long /readyz waits for a store probe when readiness does not depend on
-// the result. A hung store must not make the load balancer's check time out.
+// the probe's result. A hung store must not make the load balancer's check time out.
 const advisoryWait = 200 * time.Millisecond
 
 // storeError probes the store for /readyz. If readiness does not depend on the store and the

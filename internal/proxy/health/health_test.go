@@ -65,7 +65,7 @@ func probe(t *testing.T, change func(*Monitor), replace func(driver.Store) drive
 	return w.Code, w.Body.String(), time.Since(start)
 }
 
-// A slowStore delays every Swap, and returns an error while fails is set.
+// A slowStore delays every Swap and returns an error while fails is set.
 type slowStore struct {
 	driver.Store
 	latency time.Duration

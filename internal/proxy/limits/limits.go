@@ -181,7 +181,7 @@ func (r *Reservation) shrink(n int64) {
 // fits reports whether n more bytes are available. l.mu must be held.
 func (l *Limits) fits(n int64) bool { return l.reserved+n <= int64(l.config.MaxBufferedBytes) }
 
-// grant serves queued waiters in FIFO order until memory runs out, and denies those that can never
+// grant serves queued waiters in FIFO order until memory runs out and denies those that can never
 // fit. l.mu must be held.
 func (l *Limits) grant() {
 	for elem := l.queue.Front(); elem != nil; elem = l.queue.Front() {

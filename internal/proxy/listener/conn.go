@@ -66,8 +66,8 @@ func (c minRateConn) Write(p []byte) (int, error) {
 // assertion.
 func (c minRateConn) CloseWrite() error { return c.Conn.(*net.TCPConn).CloseWrite() }
 
-// LocalAddr implements net.Conn. net/http stores the result in each request's context, which is how
-// ResetOnAbort finds the connection.
+// LocalAddr implements net.Conn. net/http stores the returned address in each request's context,
+// which is how ResetOnAbort finds the connection.
 func (c minRateConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c.Conn.(*net.TCPConn)} }
 
 type connAddr struct {

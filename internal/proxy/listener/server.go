@@ -38,7 +38,7 @@ type Options struct {
 	Log          *zap.Logger
 }
 
-// A Server owns the main and admin listeners. Call Listen, Serve, Main.Shutdown and Close in that order.
+// A Server owns the main and admin listeners. Call Listen, Serve, Main.Shutdown, and Close in that order.
 type Server struct {
 	Main *http.Server // serves clients; stop it with Main.Shutdown and Server.Close, never with Main.Close
 

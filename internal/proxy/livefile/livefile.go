@@ -1,4 +1,4 @@
-// Package livefile loads certificates, keys and tokens from files, and reloads them when the files
+// Package livefile loads certificates, keys, and tokens from files, and reloads them when the files
 // change.
 package livefile
 

@@ -40,9 +40,9 @@ func (g *Gate) Current() *Pause { return g.current.Load() }
 
 // Pause closes the gate and waits for the requests in flight to finish. If the wait takes more than
 // half of limit, or if ctx is done first, Pause reopens the gate and returns an error. The pause
-// lasts until the returned function or Resume is called, or until limit has elapsed. The "by"
-// argument identifies the requester in the log.
-func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end func(), err error) {
+// lasts until the returned function or Resume is called, or until limit has elapsed. Pause logs the
+// requester.
+func (g *Gate) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
 	p.end = sync.OnceFunc(func() {
@@ -54,7 +54,7 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end f
 		cancel()
 		return nil, errors.New("a pause is already in progress")
 	}
-	g.log.Info("pause started", zap.Duration("for", limit), zap.String("by", by))
+	g.log.Info("pause started", zap.Duration("for", limit), zap.String("by", requester))
 	context.AfterFunc(active, func() { g.log.Info("pause ended") })
 	time.AfterFunc(limit, p.end)
 
@@ -71,7 +71,7 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, by string) (end f
 	return p.end, nil
 }
 
-// Resume waits until the upstream is ready, and then ends the pause. See
+// Resume waits until the upstream is ready and then ends the pause. See
 // [upstream.Upstream.WaitReady] for the meaning of the path argument.
 func (g *Gate) Resume(path string) error {
 	p := g.Current()

@@ -18,7 +18,7 @@ type template struct {
 	status  int
 	title   string
 	summary string // one-line summary for the JSON field "error"
-	retry   string // value of X-Should-Retry, a header that some API SDKs obey: "true", "false" or ""
+	retry   string // value of X-Should-Retry, a header that some API SDKs obey: "true", "false", or ""
 	page    string // HTML page text: one sentence for the heading, followed by advice
 }
 

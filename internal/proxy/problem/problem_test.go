@@ -14,7 +14,7 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// Every reason must have a response and a metric. Add new reasons to defaultTemplates, statuses and
+// Every reason must have a response and a metric. Add new reasons to defaultTemplates, statuses, and
 // metrics.Reasons.
 func TestEveryReason(t *testing.T) {
 	table, seen := defaultTemplates(), map[string]bool{}

@@ -22,13 +22,13 @@ import (
 )
 
 // An Execution is the claimed request whose response is recorded. The recorder ends it by calling
-// Complete, Fail or Abandon. Fail may also be called after Abandon. Calls are never concurrent, and
+// Complete, Fail, or Abandon. Fail may also be called after Abandon. Calls are never concurrent, and
 // none is made after Body.Close has returned.
 type Execution interface {
 	// Head returns a record with the response's status and headers. The record also includes the
 	// trailers if they have arrived.
 	Head() *dedup.Record
-	// Complete runs the "before" functions and, if they succeed, stores the record.
+	// Complete runs the given functions and, if they succeed, stores the record.
 	Complete(record *dedup.Record, before ...func(context.Context) error)
 	// Abandon records that the operation was executed, but that its response is not stored.
 	Abandon(cause string, before ...func(context.Context) error)

@@ -114,7 +114,7 @@ func (w *partWrite) run(ctx context.Context) {
 	}
 }
 
-// wait allows retries for another retryWindow, and returns the result of the write.
+// wait allows retries for another retryWindow and returns the result of the write.
 func (w *partWrite) wait() error {
 	deadline := time.Now().Add(retryWindow)
 	w.deadline.Store(&deadline)

@@ -13,7 +13,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Reasons why a response was not stored. They appear in records, logs and rejections.
+// Reasons why a response was not stored. They appear in records, logs, and rejections.
 const (
 	CauseTooLarge  = "too large"
 	CauseNoMemory  = "buffer memory exhausted"
@@ -52,7 +52,7 @@ const (
 	stateRelaying
 )
 
-// A recorder reads a streamed or large response at the upstream's pace, records it and ends the
+// A recorder reads a streamed or large response at the upstream's pace, records it, and ends the
 // claim.
 //
 // The goroutine that calls recorder.run owns the recorder and its execution until that call

@@ -34,7 +34,7 @@ type spool struct {
 	missing  int64    // bytes remaining until Content-Length is reached; negative if the length is unknown
 	closed   bool
 
-	// The client's read position, guarded by mu. The client first reads the missed parts, and then
+	// The client's read position, guarded by mu. The client first reads the missed parts and then
 	// continues at parts[index][offset:].
 	missed        []missedPart
 	index, offset int
@@ -158,7 +158,7 @@ func (s *spool) drain() {
 	s.parts, s.resident, s.missed, s.index, s.offset = [][]byte{nil}, 0, nil, 0, 0
 }
 
-// Read implements io.Reader. It blocks until there is data, and returns io.EOF only after drain is called.
+// Read implements io.Reader. It blocks until there is data and returns io.EOF only after drain is called.
 func (s *spool) Read(p []byte) (int, error) {
 	for len(s.loaded) == 0 {
 		s.loaded = nil
@@ -199,8 +199,8 @@ func (s *spool) next(p []byte) (n int, missed *missedPart, closed bool) {
 		s.index, s.offset = s.index+1, 0
 	}
 	unread := s.parts[s.index][s.offset:]
-	// With a Content-Length, the last byte tells the client that the response is complete.
-	// Hold it back until the result is recorded.
+	// With a Content-Length, the last byte tells the client that the response is complete. Hold it
+	// back until the request's result is recorded.
 	if s.missing == 0 && !s.closed && s.index == last && len(unread) > 0 {
 		unread = unread[:len(unread)-1]
 	}

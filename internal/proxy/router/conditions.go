@@ -38,8 +38,8 @@ func withoutConditions(rule policy.Rule) policy.Rule {
 	return rule
 }
 
-// findConditional returns the most specific route for r. The result is either rt, which may be nil,
-// or a route whose conditions r meets. If servers would disagree on whether r meets the conditions,
+// findConditional returns the most specific route for r. It returns either rt, which may be nil, or
+// a route whose conditions r meets. If servers would disagree on whether r meets the conditions,
 // the stricter of the two routes wins.
 func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
@@ -96,7 +96,7 @@ type field struct {
 var separators = strings.NewReplacer("-", "_", ".", "_", " ", "_", "[", "_")
 
 // sameName reports whether any common server treats a and b as the same name. Many ignore case. PHP
-// replaces dots, spaces and brackets in parameter names with underscores, and CGI does the same to
+// replaces dots, spaces, and brackets in parameter names with underscores, and CGI does the same to
 // hyphens in header names.
 func sameName(a, b string) bool {
 	plain := func(name string) string {
@@ -128,7 +128,7 @@ func headerFields(h http.Header, name string) (fields []field) {
 		}
 		for _, value := range values {
 			fields = append(fields, field{key, unquote(value), false})
-			if strings.ContainsAny(value, ",;") { // the value is a list, or has parameters such as charset=utf-8
+			if strings.ContainsAny(value, ",;") { // the value is a list or has parameters such as charset=utf-8
 				for element := range strings.FieldsFuncSeq(value, func(c rune) bool { return c == ',' || c == ';' }) {
 					fields = append(fields, field{key, unquote(element), true})
 				}
@@ -157,7 +157,7 @@ func (s fieldMatch) with(found, wanted field) fieldMatch {
 // depends only on the rules, and it retains no request data.
 type Fields map[field]fieldMatch
 
-// queryFields scans the query string and merges the result with the fields found in the body.
+// queryFields scans the query string and merges its fields with those found in the body.
 func (rs *Router) queryFields(r request) Fields {
 	seen := Fields{}
 	maps.Copy(seen, r.form)

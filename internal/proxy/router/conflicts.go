@@ -53,7 +53,7 @@ func isRefinedBy(other, rule *policy.Rule) bool {
 	return same && n == conditionCount(other) && n < conditionCount(rule) && cleanHost(other.Host) == cleanHost(rule.Host) && !slices.ContainsFunc(other.Methods, lacks)
 }
 
-// sharedConditions counts the conditions that a and b have in common, and reports whether they
+// sharedConditions counts the conditions that a and b have in common and reports whether they
 // require different values for any field.
 func sharedConditions(a, b *policy.Rule) (n int, differ bool) {
 	for _, pair := range [][2]map[string]string{{a.Query, b.Query}, {a.Headers, b.Headers}} {

@@ -101,7 +101,7 @@ func withoutParameters(p string) string {
 }
 
 // scriptPattern matches route paths that name a script. Servers also run a script for every path
-// under it, and pass the remainder as PATH_INFO.
+// under it and pass the remainder as PATH_INFO.
 var scriptPattern = regexp.MustCompile(`(?i)(\.(php\d?|phtml|f?cgi|pl|py|rb|sh|wsgi|aspx?|as[hm]x|svc|jsp|cf[mc]|dll|exe)|/cgi-bin/(.*/)?[^/{}]+)$`)
 
 // scriptDepth returns the number of segments in a route path if the path names a script, and 0

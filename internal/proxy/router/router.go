@@ -36,7 +36,7 @@ type request struct {
 }
 
 // patterns maps ServeMux patterns to routes. The mux is used only for matching; its own responses
-// (redirects, 404 and 405) are never sent.
+// (redirects, 404, and 405) are never sent.
 type patterns struct {
 	mux       *http.ServeMux
 	byPattern map[string]*Route
@@ -48,7 +48,7 @@ type Router struct {
 	conditional []*Route            // routes with conditions, least specific first
 	parameters  map[string][]string // values of all query conditions, by parameter name
 	forms       []formRoute         // routes with query conditions
-	byPath      *Router             // matches the same routes, but ignores their conditions
+	byPath      *Router             // matches the same routes but ignores their conditions
 	all         []*Route            // in configuration order
 	hasHosts    bool                // at least one rule is limited to a host
 	methods     map[string]bool     // methods of all rules; used to skip unrelated requests quickly

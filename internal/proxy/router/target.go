@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Normalize prepares r for matching. It removes protocol upgrades that would bypass the rules, and
+// Normalize prepares r for matching. It removes protocol upgrades that would bypass the rules and
 // returns a rejection if the request target or Host is invalid or ambiguous.
 func Normalize(r *http.Request) *policy.Rejection {
 	removeHTTPUpgrades(r.Header)

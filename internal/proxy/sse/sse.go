@@ -58,7 +58,7 @@ func (r *lineReader) read(b byte) (line []byte, ended bool) {
 	return line, true
 }
 
-// parseID reports whether line is an id field, and returns its value.
+// parseID reports whether line is an id field and returns its value.
 func parseID(line []byte) (id []byte, found bool) {
 	name, value, _ := bytes.Cut(line, []byte(":"))
 	return bytes.TrimPrefix(value, []byte(" ")), string(name) == "id"

@@ -1,4 +1,4 @@
-// Package task tracks running work so that a shutdown or a pause can wait for it, and recovers from
+// Package task tracks running work so that a shutdown or a pause can wait for it and recovers from
 // panics in that work.
 package task
 
@@ -56,7 +56,7 @@ func (g *Group) Shutdown(ctx context.Context) {
 // Wait, and Wait can be canceled.
 type Counter struct{ atomic.Int64 }
 
-// Wait blocks until the count is zero or ctx is done, and reports whether the count reached zero.
+// Wait blocks until the count is zero or ctx is done and reports whether the count reached zero.
 func (c *Counter) Wait(ctx context.Context) bool {
 	for c.Load() > 0 {
 		select {

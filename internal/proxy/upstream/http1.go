@@ -179,7 +179,7 @@ func (h *http1) expire(c *conn) {
 	}
 }
 
-// recordTrial records whether a connection stayed open during its trial (see http1.put), and
+// recordTrial records whether a connection stayed open during its trial (see http1.put) and
 // reports whether enough trials have passed for connections to be reused.
 func (h *http1) recordTrial(stayed bool) bool {
 	h.mu.Lock()

@@ -170,7 +170,7 @@ func wantNotSent(t *testing.T, err error) {
 	}
 }
 
-// eventually polls ok until it returns true, and fails the test after 20 seconds.
+// eventually polls ok until it returns true and fails the test after 20 seconds.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {

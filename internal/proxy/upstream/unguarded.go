@@ -15,7 +15,7 @@ import (
 const maxSmallBody = 16 << 10
 
 // unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. It retries a safe request once
-// if a keep-alive connection was closed, and makes httputil.ReverseProxy flush responses
+// if a keep-alive connection was closed and makes httputil.ReverseProxy flush responses
 // incrementally.
 type unguardedHTTP1 struct{ *http1 }
 
@@ -53,7 +53,7 @@ func (u unguardedHTTP2) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 // withSmallBody returns req with its body buffered in memory, if the body is small. Buffering keeps
-// a slow client from tying up the upstream, and allows a retry on a second connection if nothing
+// a slow client from tying up the upstream and allows a retry on a second connection if nothing
 // was written to the first.
 func withSmallBody(req *http.Request) (*http.Request, error) {
 	if noBody(req) || req.GetBody != nil || req.ContentLength <= 0 || req.ContentLength > maxSmallBody || req.Header.Get("Expect") != "" || len(req.Trailer) > 0 {

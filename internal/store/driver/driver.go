@@ -33,16 +33,16 @@ import (
 // shared between the caller and the store, so neither may modify one after passing or receiving it.
 type Store interface {
 	// Swap is an atomic compare-and-swap, normally in one round trip. If the entry for id has the
-	// expected version, Swap updates it with the fields of the "next" argument. The zero Version
-	// matches only if no entry exists. Fields that are zero in "next" keep their stored values, and
-	// passing the zero Entry deletes the entry.
+	// expected version, Swap updates it with the fields of next. The zero Version matches only if
+	// no entry exists. Fields that are zero in next keep their stored values, and passing the zero
+	// Entry deletes the entry.
 	//
 	// If the version does not match, Swap changes nothing and returns the current entry, with
 	// swapped set to false. Swap is idempotent, so it can be retried after a lost reply. It reports
 	// success if the entry already has the requested token and state, or if the entry to be deleted
 	// does not exist.
 	//
-	// A full store rejects new IDs with ErrFull, but accepts changes to existing entries. An error
+	// A full store rejects new IDs with ErrFull but accepts changes to existing entries. An error
 	// that wraps ErrNotApplied guarantees that nothing changed. After any other error, the change
 	// may have been applied or may still be applied later.
 	Swap(ctx context.Context, id ID, expected Version, next Entry) (found Entry, swapped bool, err error)
@@ -120,7 +120,7 @@ func (e Entry) Version() Version { return Version{e.Token, e.State} }
 
 // A Version is the part of an entry that Swap compares. The zero Version matches a free ID.
 //
-// A claim whose lease has expired is returned as Unknown, but matches both Claimed and Unknown. The
+// A claim whose lease has expired is returned as Unknown but matches both Claimed and Unknown. The
 // holder can therefore still renew or complete the claim until another caller takes it over.
 type Version struct {
 	Token Token

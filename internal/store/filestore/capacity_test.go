@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// fill adds claims until the store is full, and returns them.
+// fill adds claims until the store is full and returns them.
 func fill(t *testing.T, s driver.Store) map[driver.ID]driver.Entry {
 	t.Helper()
 	claimed := map[driver.ID]driver.Entry{}

@@ -42,21 +42,21 @@ type file struct {
 	committing chan struct{}
 }
 
-// openFile opens the database at path. On the first open, the "before" argument is nil and a
-// missing file is created. When reopening, "before" is the previous handle, and the file must still
-// contain every transaction that was committed with that handle.
-func openFile(path string, before *file) (f *file, err error) {
+// openFile opens the database at path. On the first open, prev is nil and a missing file is
+// created. When reopening, prev is the previous handle, and the file must still contain every
+// transaction that was committed with that handle.
+func openFile(path string, prev *file) (f *file, err error) {
 	f = &file{committing: make(chan struct{}, 1)}
 	err = recoverPanics(func() error {
 		err := f.loadIndex(path)
 		f.isNew = errors.Is(err, fs.ErrNotExist)
-		if err != nil && (before != nil || !f.isNew) {
+		if err != nil && (prev != nil || !f.isNew) {
 			return err
 		}
-		if before != nil && f.txID < before.txID {
+		if prev != nil && f.txID < prev.txID {
 			return fmt.Errorf("committed changes are missing: %w", driver.ErrUnreadable)
 		}
-		return f.open(path, before == nil)
+		return f.open(path, prev == nil)
 	})
 	switch {
 	case err == nil:
@@ -179,7 +179,7 @@ func (f *file) close() error {
 	return f.db.Close()
 }
 
-// lock waits for the current commit to finish, and blocks new commits until unlock is called.
+// lock waits for the current commit to finish and blocks new commits until unlock is called.
 func (f *file) lock(ctx context.Context) error {
 	select {
 	case f.committing <- struct{}{}:
@@ -216,20 +216,20 @@ func (f *file) isUnchanged() bool {
 	})
 }
 
-// extend allocates disk space so that the file is at least "end" bytes long. The size argument is
+// extend allocates disk space so that the file is at least minSize bytes long. The size argument is
 // the number of bytes that the database currently uses. If possible, extend preallocates extra
 // space, up to maxSize.
-func (f *file) extend(size, end, maxSize int64) error {
-	if end <= f.allocated {
+func (f *file) extend(size, minSize, maxSize int64) error {
+	if minSize <= f.allocated {
 		return nil
 	}
-	more := end + growth
-	if end <= maxSize {
+	more := minSize + growth
+	if minSize <= maxSize {
 		more = min(more, maxSize)
 	}
 	err := f.writeZeros(max(f.allocated, size), more)
 	if isFull(err) {
-		err = f.writeZeros(max(f.allocated, size), end)
+		err = f.writeZeros(max(f.allocated, size), minSize)
 	}
 	if isFull(err) {
 		return fmt.Errorf("%w: %w", driver.ErrFull, err)

@@ -147,7 +147,7 @@ func (s *Store) begin(ctx context.Context) (*file, error) {
 	return current.file, current.err
 }
 
-// readError translates bbolt's error for a closed database, and returns other errors unchanged.
+// readError translates bbolt's error for a closed database and returns other errors unchanged.
 func (s *Store) readError(err error) error {
 	switch {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):

@@ -58,7 +58,7 @@ func TestOpenFailsWhileFileIsInUse(t *testing.T) {
 }
 
 // Check warns once if the file was missing or empty. Open creates the directory that holds the
-// file, but fails if the parent directory is also missing.
+// file but fails if the parent directory is also missing.
 func TestMissingFile(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)

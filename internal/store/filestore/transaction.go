@@ -26,7 +26,7 @@ type transaction struct {
 	err     error               // accumulated write errors
 }
 
-// commit applies as many swaps from batch as fit in one transaction, and deletes the given expired
+// commit applies as many swaps from batch as fit in one transaction and deletes the given expired
 // entries. It returns the number of swaps processed.
 func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int, err error) {
 	err = recoverPanics(func() error {

@@ -113,7 +113,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// removeExpired deletes one batch of expired entries from each shard, and reports whether it
+// removeExpired deletes one batch of expired entries from each shard and reports whether it
 // deleted any.
 func (s *Store) removeExpired() bool {
 	removed := false

@@ -68,7 +68,7 @@ func TestFull(t *testing.T) {
 	})
 }
 
-// A full store stays within MaxBytes, and uses about one heap object per record.
+// A full store stays within MaxBytes and uses about one heap object per record.
 func TestMemoryUsage(t *testing.T) {
 	heap := func() (m runtime.MemStats) {
 		runtime.GC()

@@ -48,8 +48,8 @@ func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next drive
 	return driver.Entry{}, change
 }
 
-// swap applies a Swap to the shard. The "fits" result is false if the store has no capacity for a
-// new entry.
+// swap applies a Swap to the shard. The last result is false if the store has no capacity for a new
+// entry.
 func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,8 +92,8 @@ func (s *shard) remove(slot int32) {
 	s.updateEarliest()
 }
 
-// list examines up to limit items and appends the entries that match filter to page. The "left"
-// argument is the number of items not yet examined, or -1 for the first page. list returns the
+// list examines up to limit items and appends the entries that match filter to page. The parameter
+// named left is the number of items not yet examined, or -1 for the first page. list returns the
 // page, the number of items examined, and the number remaining.
 //
 // It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
@@ -124,7 +124,7 @@ func (s *shard) list(page []driver.Entry, filter driver.State, left, limit int) 
 // expireBatch limits the number of expired entries deleted per lock acquisition.
 const expireBatch = 32
 
-// removeExpired deletes up to expireBatch expired entries, and reports whether it deleted any.
+// removeExpired deletes up to expireBatch expired entries and reports whether it deleted any.
 func (s *shard) removeExpired() bool {
 	if s.earliest.Load() > s.now() {
 		return false

@@ -16,7 +16,7 @@ const entryOverhead = 256
 // An item is the compact form of an entry. It contains only one pointer, because more pointers mean
 // more work for the garbage collector and therefore higher request latency.
 type item struct {
-	bytes            []byte // ID, token and data; immutable because readers share it
+	bytes            []byte // ID, token, and data; immutable because readers share it
 	leaseEnd, expiry int64
 	heapIndex        int32
 	idLength         uint16
@@ -80,7 +80,7 @@ func (t *table) replace(slot int32, it item) {
 	heap.Fix(t, int(it.heapIndex))
 }
 
-// remove deletes the item in slot, and moves the last item into the gap.
+// remove deletes the item in slot and moves the last item into the gap.
 func (t *table) remove(slot int32) {
 	heap.Remove(t, int(t.items[slot].heapIndex))
 	delete(t.slots, digestOf(t.items[slot].id()))

@@ -49,9 +49,9 @@ func DefaultConfig() Config {
 // the derived index name within PostgreSQL's 63-byte limit on identifiers.
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,47}\.[a-z_][a-z0-9_]{0,47}$`)
 
-// Validate returns all validation errors, with paths relative to the section. The "used" argument
-// reports whether PostgreSQL is the selected store; only then is a URL required.
-func (c Config) Validate(used bool) setting.Errors {
+// Validate returns all validation errors, with paths relative to the section. The argument reports
+// whether PostgreSQL is the selected store; only then is a URL required.
+func (c Config) Validate(selected bool) setting.Errors {
 	var errs setting.Errors
 	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")
 	if c.URL != "" && c.URLFile == "" {
@@ -63,7 +63,7 @@ func (c Config) Validate(used bool) setting.Errors {
 	}
 	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password; set only one of them")
 	errs.Require(c.ConnectTimeout > 0, "connect_timeout", "must be greater than 0")
-	errs.Require(c.URL != "" || c.URLFile != "" || !used, "url", "is required unless url_file is set; use %s", urlForm)
+	errs.Require(c.URL != "" || c.URLFile != "" || !selected, "url", "is required unless url_file is set; use %s", urlForm)
 	errs.Require(tableName.MatchString(c.Table), "table", "must have the form <schema>.<name>, where each part has at most 48 lowercase letters, digits, or underscores and does not start with a digit")
 	errs.Require(c.PurgeInterval > 0, "purge_interval", "must be greater than 0")
 	errs.Require(c.MaxConns >= 1 && c.MaxConns <= 10_000, "max_conns", "must be between 1 and 10000")

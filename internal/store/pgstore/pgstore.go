@@ -34,7 +34,7 @@ type Store struct {
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each call.
-// Open succeeds even if the server is down, but fails if the URL or any file named in c is invalid.
+// Open succeeds even if the server is down but fails if the URL or any file named in c is invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	pool, err := c.newPool()
 	if err != nil {

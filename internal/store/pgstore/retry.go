@@ -24,7 +24,7 @@ const (
 // retried.
 var errChanged = errors.New("entry changed concurrently")
 
-// run executes a statement within the store's timeout, and passes the resulting rows to the read
+// run executes a statement within the store's timeout and passes the resulting rows to the read
 // callback. It retries after transient failures and when the callback returns errChanged. The error
 // wraps driver.ErrNotApplied only if it is certain that no attempt was applied.
 func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row) error) error {
@@ -67,8 +67,8 @@ func (s *Store) run(ctx context.Context, sql string, args []any, read func([]row
 	}
 }
 
-// query runs a statement once and passes its rows to the scan callback. The "sent" result is true
-// if a connection was acquired, which means that the statement may have reached the server.
+// query runs a statement once and passes its rows to the scan callback. It reports whether a
+// connection was acquired, which means that the statement may have reached the server.
 func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx.Rows) error) (sent bool, err error) {
 	// Wait at most half of the timeout for a connection, to leave time for the statement. With a
 	// longer wait, an overloaded server would never recover: each statement would be canceled just

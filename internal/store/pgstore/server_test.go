@@ -198,7 +198,7 @@ func testManualMigration(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// testPurge checks that a purge skips locked rows without blocking, and deletes them later.
+// testPurge checks that a purge skips locked rows without blocking and deletes them later.
 func testPurge(t *testing.T, server *testenv.PostgresServer) {
 	prefix := newPrefix()
 	s := open(t, server.URL(), prefix, nil)

@@ -57,7 +57,7 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
 	durable = ` AND set_config('synchronous_commit', 'on', true) IS NOT NULL`
 
 	// sqlInsert creates an entry or replaces an expired one. Its parameters are the ID, state,
-	// token, lease (ms), TTL (ms) and data.
+	// token, lease (ms), TTL (ms), and data.
 	sqlInsert = `WITH changed AS (
   INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
   SELECT $1::text, $2::smallint, $3::text, clock_timestamp() + $4::bigint * interval '1 ms',
@@ -68,7 +68,7 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
   WHERE e.expires_at <= clock_timestamp()` + orFound
 
 	// whereExpected matches an unexpired row with the expected version. Its parameters are the ID,
-	// the expected state and the expected token.
+	// the expected state, and the expected token.
 	whereExpected = `
   WHERE id = $1::text AND token = $3::text AND expires_at > clock_timestamp()
     AND (state = $2::smallint OR $2::smallint = 2 AND state = 1 AND lease_until <= clock_timestamp())` + durable
@@ -82,7 +82,7 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
       CASE $4::smallint WHEN 1 THEN coalesce(clock_timestamp() + $6::bigint * interval '1 ms', lease_until) END),
     data = coalesce($8::bytea, data)` + whereExpected + orFound
 
-	// sqlDelete deletes the row that whereExpected matches, and has the same parameters.
+	// sqlDelete deletes the row that whereExpected matches and has the same parameters.
 	sqlDelete = `WITH changed AS (DELETE FROM {table}` + whereExpected + orFound
 
 	// sqlList takes the exclusive lower and upper bounds of the ID range, the maximum size of data
@@ -122,7 +122,7 @@ func Schema(name string) string {
 	return nameReplacer(name).Replace("CREATE SCHEMA IF NOT EXISTS {schema};\n" + createTable)
 }
 
-// nameReplacer returns a replacer that substitutes the quoted schema, table and index names into
+// nameReplacer returns a replacer that substitutes the quoted schema, table, and index names into
 // SQL. The table name always includes its schema, because search_path is unreliable: it depends on
 // the user, and behind a pooler another client may have changed it.
 func nameReplacer(table string) *strings.Replacer {

@@ -24,7 +24,7 @@ const (
 // transact runs one statement in its own transaction, in a single round trip. The rows passed to
 // the scan callback are valid only if transact returns nil.
 //
-// Results use the binary format, which does not depend on DateStyle, TimeZone or bytea_output.
+// Results use the binary format, which does not depend on DateStyle, TimeZone, or bytea_output.
 // transact uses the low-level pgconn API because Conn.Query cannot request that format without
 // preparing the statement first.
 func transact(ctx context.Context, conn *pgx.Conn, sql string, args []any, scan func(pgx.Rows) error) error {

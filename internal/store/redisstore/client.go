@@ -16,7 +16,7 @@ import (
 	"idemproxy/internal/config/setting"
 )
 
-// newClient returns a Sentinel, Cluster or single-server client. The client increments the "opened"
+// newClient returns a Sentinel, Cluster, or single-server client. The client increments the given
 // counter for each new connection.
 //
 // If a single server turns out to be a Cluster node, the client calls onCluster. The caller can

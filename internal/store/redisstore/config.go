@@ -35,7 +35,7 @@ type Config struct {
 	Sentinel SentinelConfig `yaml:"sentinel"`
 	// Username is the ACL user. It cannot be set if url includes a user.
 	Username string `yaml:"username"`
-	// Password is the user's password. Set it here, in password_file or in url.
+	// Password is the user's password. Alternatively, set password_file or include the password in url.
 	Password setting.Secret `yaml:"password"`
 	// PasswordFile is a file that contains the password. The file is reread for every new
 	// connection, so you can rotate the password without a restart.

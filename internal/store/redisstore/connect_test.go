@@ -29,7 +29,7 @@ func writeFile(t *testing.T, path, text string) string {
 	return path
 }
 
-// The password file may change while the store is open, and may contain a byte order mark and
+// The password file may change while the store is open and may contain a byte order mark and
 // trailing newlines.
 func TestPasswordFile(t *testing.T) {
 	server := testenv.StartRedis(t)
@@ -60,8 +60,8 @@ func TestPasswordFile(t *testing.T) {
 	})
 }
 
-// If authentication fails, batched claims report the authentication error and not an unreadable
-// entry.
+// If authentication fails, batched claims report the authentication error rather than
+// driver.ErrUnreadable.
 func TestAuthenticationFailure(t *testing.T) {
 	server := testenv.StartRedis(t)
 	must(t, server.Client().ConfigSet(t.Context(), "requirepass", "new").Err())

@@ -160,7 +160,7 @@ func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 		reply = append(reply, line...)
 		n, err := strconv.Atoi(strings.TrimSpace(string(line[1:])))
 		if err != nil || n < 0 || n > maxReply {
-			continue // a simple string, an error or a null
+			continue // a simple string, an error, or a null
 		}
 		switch line[0] {
 		case '*':

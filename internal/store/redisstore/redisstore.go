@@ -40,7 +40,7 @@ type Store struct {
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each
-// operation. Open succeeds even if the server is down, but fails if any file named in c is
+// operation. Open succeeds even if the server is down but fails if any file named in c is
 // unreadable or invalid.
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
@@ -49,7 +49,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
 		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
 	}
-	s.mu.Lock() // the client starts connecting immediately, and may call switchToCluster
+	s.mu.Lock() // the client starts connecting immediately and may call switchToCluster
 	defer s.mu.Unlock()
 	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.switchToCluster)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 
 func portOf(s *testenv.RedisServer) string { return strconv.Itoa(s.Port()) }
 
-// startPair starts a master and a replica, and waits until they are in sync.
+// startPair starts a master and a replica and waits until they are in sync.
 func startPair(t *testing.T) (master, replica *testenv.RedisServer) {
 	t.Helper()
 	master = testenv.StartRedis(t)

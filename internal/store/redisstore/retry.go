@@ -137,7 +137,7 @@ func gotNoConnection(err error) bool {
 }
 
 // isTransient reports whether an immediate retry may succeed: the connection broke, or the server
-// is loading, failing over or resharding.
+// is loading, failing over, or resharding.
 func isTransient(err error) bool {
 	if reply := serverReply(err); reply != "" {
 		return hasCode(reply, "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK")

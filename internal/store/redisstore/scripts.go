@@ -10,7 +10,7 @@ import (
 // followed by Data. The header has these fields, with sizes in bytes:
 //
 //	3   the format version, "id2"
-//	1   the state: c (claimed), u (unknown) or r (recorded)
+//	1   the state: c (claimed), u (unknown), or r (recorded)
 //	22  the token
 //	14  the margin: for a claim, TTL minus lease in decimal milliseconds; otherwise zeros
 //

@@ -77,7 +77,7 @@ func checkPod(t *testing.T, o object, pod *core.PodTemplateSpec) {
 	}
 }
 
-// checkProxy checks the proxy container's ports, probes, variables, mounts, grace period and
+// checkProxy checks the proxy container's ports, probes, variables, mounts, grace period, and
 // resources.
 func checkProxy(t *testing.T, o object, pod *core.PodTemplateSpec, c core.Container) {
 	t.Helper()

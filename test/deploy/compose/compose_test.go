@@ -26,7 +26,7 @@ var projects = map[string][]string{
 	"postgres observed": {"compose.postgres.yaml", "compose.observability.yaml"},
 }
 
-// load reads a project the way Docker Compose does, but ignores the environment so that the tests
+// load reads a project the way Docker Compose does but ignores the environment so that the tests
 // catch any variable that has no default.
 func load(t *testing.T, files []string) *types.Project {
 	t.Helper()

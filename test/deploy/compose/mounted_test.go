@@ -187,7 +187,7 @@ func TestHAProxyConfigIsValid(t *testing.T) {
 	})
 }
 
-// copyMounts copies a service's bind mounts to their target paths under a temporary directory, and
+// copyMounts copies a service's bind mounts to their target paths under a temporary directory and
 // returns that directory.
 func copyMounts(t *testing.T, s types.ServiceConfig) string {
 	t.Helper()

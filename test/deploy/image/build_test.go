@@ -127,7 +127,7 @@ func goroot(t testing.TB, stage instructions.Stage) string {
 }
 
 // argument executes an ARG instruction. Each variable gets its value from BuildKit's predefined
-// arguments, from buildArgs or from its default, in that order of precedence.
+// arguments, from buildArgs, or from its default, in that order of precedence.
 func (b *builder) argument(c *instructions.ArgCommand) {
 	for _, arg := range c.Args {
 		value, given := buildArgs[arg.Key]
@@ -155,9 +155,9 @@ func (b *builder) run(line string) {
 	}
 }
 
-// copy executes a COPY instruction. The host directory "to" stands in for the container directory
-// "base".
-func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
+// copy executes a COPY instruction. The host directory hostDir stands in for the container
+// directory named by base.
+func (b *builder) copy(c *instructions.CopyCommand, hostDir, base string) {
 	b.t.Helper()
 	if c.Parents || len(c.ExcludePatterns) > 0 || len(c.SourceContents) > 0 {
 		b.t.Fatalf("the test builder doesn't support %v", c)
@@ -173,7 +173,7 @@ func (b *builder) copy(c *instructions.CopyCommand, to, base string) {
 			if name == "." && strings.HasSuffix(dest, "/") { // copying a file into a directory
 				target = path.Join(dest, path.Base(source))
 			}
-			b.copyEntry(c, file, filepath.Join(to, target))
+			b.copyEntry(c, file, filepath.Join(hostDir, target))
 		}
 	}
 }
@@ -206,8 +206,8 @@ func (b *builder) sources(from, source string) map[string]string {
 	return found
 }
 
-// collect adds all files and empty directories under source to the "found" map. If source is a
-// file, it adds just that file.
+// collect adds all files and empty directories under source to the given map. If source is a file,
+// it adds just that file.
 func (b *builder) collect(source string, found map[string]string) {
 	b.t.Helper()
 	err := filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {

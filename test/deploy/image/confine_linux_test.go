@@ -128,7 +128,7 @@ func (c confinement) mount() error {
 	return nil
 }
 
-// dropPrivileges switches to c.User, drops all capabilities and prevents the process from regaining
+// dropPrivileges switches to c.User, drops all capabilities, and prevents the process from regaining
 // them.
 func (c confinement) dropPrivileges() error {
 	for capability := uintptr(0); ; capability++ {

@@ -38,7 +38,7 @@ type container struct {
 	exited chan struct{}
 }
 
-// start runs the image as a container runtime would, with the image's entry point, user and
+// start runs the image as a container runtime would, with the image's entry point, user, and
 // environment. If args is empty, the image's default command is used. The container uses the host's
 // network unless c specifies another.
 func start(t *testing.T, c confinement, args ...string) *container {
@@ -109,7 +109,7 @@ func (c *container) stop() {
 	}
 }
 
-// eventually waits until cond is true, and fails if the container exits first.
+// eventually waits until cond is true and fails if the container exits first.
 func (c *container) eventually(what string, cond func() bool) {
 	c.t.Helper()
 	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {

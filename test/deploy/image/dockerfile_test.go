@@ -1,6 +1,6 @@
 // Package image tests the Dockerfile without a container engine. It applies BuildKit's and
 // hadolint's checks, builds the image's file system by executing the Dockerfile's instructions, and
-// runs the result as a container runtime would.
+// runs the image as a container runtime would.
 package image
 
 import (

@@ -39,7 +39,7 @@ func TestReadOnly(t *testing.T) {
 }
 
 // TestDefaults runs the image like `docker run -e IDEMPROXY_UPSTREAM_URL=…`, with its default
-// ports, configuration and health check, in a separate network namespace.
+// ports, configuration, and health check, in a separate network namespace.
 func TestDefaults(t *testing.T) {
 	c := start(t, confinement{})
 	if code := c.wait(); code != 2 || !strings.Contains(c.output.String(), "upstream.url") {
@@ -163,7 +163,7 @@ routes: [{name: payments, path: /payments}]
 	}
 }
 
-// pay sends the same payment on every call, and reports whether the response is a replay.
+// pay sends the same payment on every call and reports whether the response is a replay.
 func pay(t *testing.T, proxy string) (body string, replay bool) {
 	t.Helper()
 	request, err := http.NewRequest(http.MethodPost, "http://"+proxy+"/payments", strings.NewReader(`{"amount": 1999}`))

@@ -70,7 +70,7 @@ func (c *cluster) refresh(ctx context.Context) error {
 	return nil
 }
 
-// serveDNS starts a DNS server that resolves SERVICE.NAMESPACE.svc to the Service's ready pods, and
+// serveDNS starts a DNS server that resolves SERVICE.NAMESPACE.svc to the Service's ready pods and
 // returns NXDOMAIN for other names.
 func (c *cluster) serveDNS(ctx context.Context, address string) error {
 	conn, err := (&net.ListenConfig{}).ListenPacket(ctx, "udp", address)

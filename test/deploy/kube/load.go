@@ -44,7 +44,7 @@ type load struct {
 // number generates key numbers that are unique across loads.
 var number atomic.Int64
 
-// underLoad calls do while l generates traffic, and then verifies l's results.
+// underLoad calls do while l generates traffic and then verifies l's results.
 func (in *installation) underLoad(ctx context.Context, l *load, do func() error) error {
 	follow, stopFollowing := context.WithCancel(ctx)
 	defer stopFollowing()

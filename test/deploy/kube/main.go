@@ -76,7 +76,7 @@ func (in *installation) run(ctx context.Context, dns string) error {
 	return nil
 }
 
-// printDiagnostics prints pods, events and logs to help explain a failure.
+// printDiagnostics prints pods, events, and logs to help explain a failure.
 func (in *installation) printDiagnostics() {
 	for _, args := range [][]string{{"get", "pods", "-o", "wide"}, {"get", "events"}, {"logs", "--all-containers", "--tail=20", "--prefix", "-l", "app.kubernetes.io/instance=idem"}} {
 		out, _ := in.kubectl(context.Background(), "", args...)
@@ -94,7 +94,8 @@ func (in *installation) prepare(ctx context.Context) error {
 	return in.rolledOut(ctx, "deployment/redis", "deployment/app")
 }
 
-// dryRuns renders the chart with each test values file and has the API server validate the result.
+// dryRuns renders the chart with each test values file and has the API server validate the rendered
+// manifests.
 func (in *installation) dryRuns(ctx context.Context) error {
 	dir := filepath.Join(in.root, "test/deploy/chart/testdata")
 	files, err := filepath.Glob(filepath.Join(dir, "*.yaml"))

@@ -261,7 +261,7 @@ func (p *proxy) callAPI(t *testing.T, method, path string) int {
 	return res.StatusCode
 }
 
-// eventually polls cond until it returns true, and fails the test after a minute.
+// eventually polls cond until it returns true and fails the test after a minute.
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !cond(); {

@@ -24,7 +24,7 @@ func sendAllOutcomes(t *testing.T, p *proxy, u *upstream) {
 	p.sendHanging(t, u, "/api/payments", "hang-1")
 }
 
-// sendTraffic sends requests that are executed, replayed and passed through.
+// sendTraffic sends requests that are executed, replayed, and passed through.
 func sendTraffic(t *testing.T, p *proxy, name string) {
 	t.Helper()
 	for i := range 20 {

@@ -25,7 +25,7 @@ const eventSource = "../../../.cache/pages/node_modules/@microsoft/fetch-event-s
 const modelRoutes = `[{name: model, path: /v1/chat/completions, in_flight: wait, event_ids: true, on_unknown_outcome: release}]`
 
 // A model is a fake LLM API that streams numbered words until the test ends the response through
-// the "ends" channel.
+// the model's ends channel.
 type model struct {
 	*httptest.Server
 	mu       sync.Mutex
@@ -104,7 +104,7 @@ func (m *model) text() (sent string, requests int) {
 	return m.sent, m.requests
 }
 
-// hide hides the tab if yes is true, and shows it otherwise.
+// hide hides the tab if yes is true and shows it otherwise.
 func (b *tab) hide(yes bool) {
 	b.t.Helper()
 	state := browser.WindowStateNormal

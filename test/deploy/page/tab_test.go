@@ -35,8 +35,8 @@ type tab struct {
 	requests  []string // "METHOD URL"
 }
 
-// open opens a page in a new tab. The test fails if the page sends a request to another origin, or
-// logs a console message that doesn't match the regular expression "allowed".
+// open opens a page in a new tab. The test fails if the page sends a request to another origin or
+// logs a console message that doesn't match the given regular expression.
 func open(t *testing.T, origin, path, allowed string) *tab {
 	t.Helper()
 	if suite.browser == nil {

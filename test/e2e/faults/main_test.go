@@ -1,4 +1,4 @@
-// Package faults injects failures into clients, upstreams, store connections and the
+// Package faults injects failures into clients, upstreams, store connections, and the
 // proxy process, and checks that no request is executed twice.
 package faults
 

@@ -57,6 +57,6 @@ func TestShutdownLogsUnrecordedResponses(t *testing.T) {
 		g.Open()
 		d.Wait(t).WantFresh(t, 201)
 		p.Stop()
-		p.AwaitLog(t, "result was never stored", `"route":"payments"`, `"key_hash":"`)
+		p.AwaitLog(t, "gave up storing the result", `"route":"payments"`, `"key_hash":"`)
 	})
 }

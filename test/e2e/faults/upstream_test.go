@@ -31,7 +31,7 @@ func keyedRequest(method, target, header, body string) (harness.Request, string)
 
 // failOnReusedConn sends a request that reaches the upstream on a reused keep-alive connection. The
 // upstream executes the request and then calls handler to simulate a failure. failOnReusedConn
-// returns the request, the response and the single execution.
+// returns the request, the response, and the single execution.
 func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, handler harness.RawHandler, method, target, header, body string) (harness.Request, *harness.Response, harness.Execution) {
 	t.Helper()
 	for tries := 0; ; tries++ {
@@ -54,7 +54,7 @@ func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, h
 	}
 }
 
-// checkWire checks that a request reached the upstream with its key, body and framing intact.
+// checkWire checks that a request reached the upstream with its key, body, and framing intact.
 func checkWire(t *testing.T, x harness.Execution, method, header, body string) {
 	t.Helper()
 	head := strings.ToLower(x.Head)

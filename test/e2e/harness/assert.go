@@ -113,8 +113,9 @@ func (r *Response) WantReplayOf(t *testing.T, first *Response) *Response {
 	return r
 }
 
-// WantEqual checks that the two responses have the same status line, header fields (in order), body
-// and trailers. It ignores connection-level fields and the fields listed in the "except" argument.
+// WantEqual checks that the two responses have the same status line, header fields (in order),
+// body, and trailers. It ignores connection-level fields and any fields named in the trailing
+// arguments.
 func (r *Response) WantEqual(t *testing.T, first *Response, except ...string) {
 	t.Helper()
 	if r.Line != first.Line {

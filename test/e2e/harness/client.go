@@ -116,7 +116,7 @@ func (p *Proxy) SendAsync(r Request) Pending {
 	return done
 }
 
-// Wait returns the response, and fails the test if there is none.
+// Wait returns the response and fails the test if there is none.
 func (d Pending) Wait(t *testing.T) *Response {
 	t.Helper()
 	got := Receive(t, "response", d)
@@ -153,7 +153,7 @@ func (p *Proxy) PostKey(ctx context.Context, t *testing.T, c *http.Client, key, 
 	return p.Post(ctx, t, c, Request{Target: "/pay", Key: key, Body: body})
 }
 
-// Post uses c to send a POST request with r's target, key and body. The caller must read the
+// Post uses c to send a POST request with r's target, key, and body. The caller must read the
 // response body.
 func (p *Proxy) Post(ctx context.Context, t *testing.T, c *http.Client, r Request) *http.Response {
 	t.Helper()

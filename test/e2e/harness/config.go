@@ -98,7 +98,7 @@ func OutcomeRoutes(lease time.Duration) string {
   - {name: release, path: /release, lease: %v, on_unknown_outcome: release}`, lease, lease)
 }
 
-// Lease durations for tests. ShortLease is for tests that wait for a lease to expire, but is still
+// Lease durations for tests. ShortLease is for tests that wait for a lease to expire but is still
 // long enough to allow for a slow claim. RenewedLease is long enough to tolerate a renewal that is
 // 5 seconds late. Other tests use the default of 30 seconds.
 const (

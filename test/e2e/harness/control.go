@@ -111,9 +111,9 @@ func (c *ControlledProxy) PurgeKeys(t *testing.T, query string) (removed int) {
 	}
 }
 
-// ResolveNotExecuted resolves k as not executed. If the "more" argument is not empty, it holds
-// additional fields for the JSON request body and must start with a comma.
-func (c *ControlledProxy) ResolveNotExecuted(t *testing.T, k KeyInfo, more string) *Response {
+// ResolveNotExecuted resolves k as not executed. If extraFields is not empty, it holds additional
+// fields for the JSON request body and must start with a comma.
+func (c *ControlledProxy) ResolveNotExecuted(t *testing.T, k KeyInfo, extraFields string) *Response {
 	t.Helper()
-	return c.Call(t, "POST", "/api/keys/resolve", fmt.Sprintf(`{"keys": [{"key_hash": %q}], "not_executed": true%s}`, k.Hash, more))
+	return c.Call(t, "POST", "/api/keys/resolve", fmt.Sprintf(`{"keys": [{"key_hash": %q}], "not_executed": true%s}`, k.Hash, extraFields))
 }

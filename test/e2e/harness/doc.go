@@ -16,7 +16,7 @@
 // the test if it isn't met within [Timeout].
 //
 // [ForEachStore] runs a test on every store. All tests in a package share one Redis server and one
-// PostgreSQL server, and are isolated by key prefixes.
+// PostgreSQL server and are isolated by key prefixes.
 //
 // A [Proxy] remembers the keys, credentials, query values, and bodies sent to it, and fails the
 // test if any of them appears in its log, metrics, or rejections. A panic or a race detector report

@@ -137,11 +137,11 @@ func ResetStream(code http2.ErrCode) FrameHandler {
 }
 
 // GoAway returns a handler that sends GOAWAY and closes the connection. The frame's last stream ID
-// is the current stream ID minus "before", so a nonzero value marks the current stream as
+// is the current stream ID minus offset, so a nonzero offset marks the current stream as
 // unprocessed.
-func GoAway(before uint32, code http2.ErrCode) FrameHandler {
+func GoAway(offset uint32, code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool {
-		_ = c.WriteGoAway(stream-before, code, []byte(APIKey)) // send a secret as debug data to verify that the proxy doesn't log it
+		_ = c.WriteGoAway(stream-offset, code, []byte(APIKey)) // send a secret as debug data to verify that the proxy doesn't log it
 		return false
 	}
 }
@@ -164,7 +164,7 @@ func NewFrameClient(t *testing.T, p *Proxy) *FrameClient {
 	return c
 }
 
-// Post sends a POST request on the given stream. If "end" is false, the stream stays open for more
+// Post sends a POST request on the given stream. If end is false, the stream stays open for more
 // data.
 func (c *FrameClient) Post(t *testing.T, stream uint32, target, key, body string, end bool) {
 	t.Helper()

@@ -111,14 +111,14 @@ func (p *Proxy) Restart() {
 	p.Relaunch()
 }
 
-// Relaunch starts the proxy again after it has exited, and waits until it is ready.
+// Relaunch starts the proxy again after it has exited and waits until it is ready.
 func (p *Proxy) Relaunch() {
 	p.T.Helper()
 	p.Spawn("serve", "--config", p.ConfigFile)
 	p.AwaitReady()
 }
 
-// AwaitReady waits until /readyz returns 200, and fails the test if the process exits first.
+// AwaitReady waits until /readyz returns 200 and fails the test if the process exits first.
 func (p *Proxy) AwaitReady() {
 	p.T.Helper()
 	Eventually(p.T, "ready", func() bool {
@@ -151,7 +151,7 @@ func (p *Proxy) Stop() {
 // Terminate sends SIGTERM without waiting for the process to exit.
 func (p *Proxy) Terminate() { _ = p.Cmd.Process.Signal(syscall.SIGTERM) }
 
-// AwaitExit waits for the process to exit, and checks its exit code and log.
+// AwaitExit waits for the process to exit and checks its exit code and log.
 func (p *Proxy) AwaitExit() {
 	p.T.Helper()
 	Receive(p.T, "the proxy to exit", p.Exited)
@@ -178,7 +178,7 @@ func (p *Proxy) Suspend() func() {
 	return resume
 }
 
-// Cleanup stops the process if it is still running, and prints its log if the test has failed.
+// Cleanup stops the process if it is still running and prints its log if the test has failed.
 func (p *Proxy) Cleanup() {
 	switch {
 	case p.ExitExpected:
@@ -287,7 +287,7 @@ func (p *Proxy) AwaitStore() {
 	p.AwaitMetrics(p.T, map[string]float64{"store_unavailable": 0})
 }
 
-// AwaitStoreOutage waits until /readyz reports a problem with the store, and checks that the proxy
+// AwaitStoreOutage waits until /readyz reports a problem with the store and checks that the proxy
 // remains ready.
 func (p *Proxy) AwaitStoreOutage() {
 	p.T.Helper()

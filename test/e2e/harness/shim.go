@@ -7,11 +7,11 @@ import (
 )
 
 // StartWithShim starts two proxies on the same store. The first connects through the returned shim
-// and uses the backend settings in "more". The second connects directly.
-func StartWithShim(t *testing.T, s Store, conf Config, more ...string) (k *testenv.Shim, p, direct *Proxy) {
+// and uses the backend settings in extraSettings. The second connects directly.
+func StartWithShim(t *testing.T, s Store, conf Config, extraSettings ...string) (k *testenv.Shim, p, direct *Proxy) {
 	t.Helper()
 	k = testenv.StartShim(t, s.Addr)
-	conf.Store = s.Via(k.Addr(), StoreTimeout, more...)
+	conf.Store = s.Via(k.Addr(), StoreTimeout, extraSettings...)
 	p = Start(t, conf)
 	conf.Store = s
 	direct = Start(t, conf)

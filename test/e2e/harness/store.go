@@ -12,7 +12,7 @@ import (
 
 // Store describes the store of a proxy under test.
 type Store struct {
-	Kind   string // memory, file, redis or postgres
+	Kind   string // memory, file, redis, or postgres
 	Prefix string // key prefix
 	YAML   string // contents of the store section
 	url    string // server URL; empty for memory and file

@@ -90,11 +90,11 @@ func (a *CA) Issue(file, name string) (certFile, keyFile string) {
 	return a.write(file+".pem", "CERTIFICATE", a.sign(certificate(name), &key.PublicKey)), keyFile
 }
 
-// StartProxy is like [Start], but the main listener uses TLS with a certificate from the CA. The
-// "more" argument is appended to the tls section of the configuration.
-func (a *CA) StartProxy(s Config, more string) *Proxy {
+// StartProxy is like [Start], but the main listener uses TLS with a certificate from the CA. It
+// appends extraSettings to the tls section of the configuration.
+func (a *CA) StartProxy(s Config, extraSettings string) *Proxy {
 	certFile, keyFile := a.Issue("server", "first")
-	s.Server = fmt.Sprintf("tls: {cert_file: %q, key_file: %q%s}", certFile, keyFile, more)
+	s.Server = fmt.Sprintf("tls: {cert_file: %q, key_file: %q%s}", certFile, keyFile, extraSettings)
 	return Start(a.T, s)
 }
 

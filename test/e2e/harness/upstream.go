@@ -169,10 +169,10 @@ func ServeUpstream(t *testing.T, l net.Listener, protocols *http.Protocols, resp
 }
 
 // TwoEvents returns a handler that flushes one event, waits for g to open, and sends a second event
-// and a trailer. The "kind" argument is the response's Content-Type.
-func TwoEvents(kind string, g *Gate) Handler {
+// and a trailer. The response has the given content type.
+func TwoEvents(contentType string, g *Gate) Handler {
 	return func(w http.ResponseWriter, _ *UpstreamRequest) {
-		w.Header().Set("Content-Type", kind)
+		w.Header().Set("Content-Type", contentType)
 		w.Header().Set("Trailer", "X-Sum")
 		_, _ = io.WriteString(w, "one\n\n")
 		_ = http.NewResponseController(w).Flush()

@@ -23,12 +23,12 @@ func Poll(condition func() bool) bool {
 	return true
 }
 
-// Eventually polls condition and fails the test if it doesn't become true. The "what" argument
-// describes the condition in the failure message.
-func Eventually(t *testing.T, what string, condition func() bool) {
+// Eventually polls condition and fails the test if it doesn't become true. The failure message uses
+// desc to describe the condition.
+func Eventually(t *testing.T, desc string, condition func() bool) {
 	t.Helper()
 	if !Poll(condition) {
-		t.Fatalf("timed out after %v waiting for: %s", Timeout, what)
+		t.Fatalf("timed out after %v waiting for: %s", Timeout, desc)
 	}
 }
 
@@ -60,7 +60,7 @@ func NewGate(t *testing.T) *Gate {
 	return g
 }
 
-// Wait notifies AwaitArrival that a handler has reached the gate, and blocks until the gate is
+// Wait notifies AwaitArrival that a handler has reached the gate and blocks until the gate is
 // open.
 func (g *Gate) Wait() {
 	g.Arrivals <- struct{}{}

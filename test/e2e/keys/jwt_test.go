@@ -60,12 +60,12 @@ func (i *issuer) jwks(t *testing.T) string {
 	return fmt.Sprintf(`{"keys":[{"kty":"EC","crv":"P-256","use":"sig","alg":"ES256","kid":%q,"x":%q,"y":%q}]}`, i.kid, b64(point[1:33]), b64(point[33:]))
 }
 
-// token returns a signed token for the subject. The token is valid for an hour. The claims in
-// "more" extend or override the default claims.
-func (i *issuer) token(t *testing.T, subject string, more ...jwt.MapClaims) string {
+// token returns a signed token for the subject. The token is valid for an hour. Any extraClaims
+// extend or override the default claims.
+func (i *issuer) token(t *testing.T, subject string, extraClaims ...jwt.MapClaims) string {
 	t.Helper()
 	claims := jwt.MapClaims{"iss": i.name, "sub": subject, "jti": harness.Unique("jti"), "exp": time.Now().Add(time.Hour).Unix()}
-	for _, m := range more {
+	for _, m := range extraClaims {
 		for name, value := range m {
 			claims[name] = value
 		}

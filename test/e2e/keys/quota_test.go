@@ -11,7 +11,7 @@ import (
 
 // This file tests the key quota, max_live_keys_per_scope.
 
-// wantTooManyKeys checks that r is a too_many_keys rejection, and returns its retry delay.
+// wantTooManyKeys checks that r is a too_many_keys rejection and returns its retry delay.
 func wantTooManyKeys(t *testing.T, r *harness.Response) time.Duration {
 	t.Helper()
 	r.WantRejected(t, 429, "too_many_keys")

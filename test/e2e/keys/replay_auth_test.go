@@ -14,12 +14,12 @@ import (
 // This file tests replay_auth, which withholds replays from clients that are no longer authorized.
 
 // startWithReplayAuth starts a proxy whose payments route calls the auth server to authorize each
-// replay. The "more" argument is appended to the replay_auth settings.
-func startWithReplayAuth(t *testing.T, up, auth *harness.Upstream, more string) *harness.Proxy {
+// replay. It appends extraSettings to the replay_auth settings.
+func startWithReplayAuth(t *testing.T, up, auth *harness.Upstream, extraSettings string) *harness.Proxy {
 	t.Helper()
 	return harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: fmt.Sprintf(`
   - {name: payments, path: "/pay/{rest...}", max_response_body: 1KiB, replay_auth: {url: "%s/check?for=pay"%s}}
-  - {name: quiet, path: /quiet}`, auth.URL, more)})
+  - {name: quiet, path: /quiet}`, auth.URL, extraSettings)})
 }
 
 func paymentRequest(key string, header ...string) harness.Request {

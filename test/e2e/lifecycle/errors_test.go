@@ -9,7 +9,7 @@ import (
 
 // This file tests the errors.format and errors.codes settings.
 
-// wantSimpleError checks that r is a proxy error in the simple format, with the given status, code
+// wantSimpleError checks that r is a proxy error in the simple format, with the given status, code,
 // and message.
 func wantSimpleError(t *testing.T, r *harness.Response, status int, code, message string) {
 	t.Helper()

@@ -57,7 +57,7 @@ func TestConcurrentDuplicatesAcrossInstances(t *testing.T) {
 	})
 }
 
-// TestConcurrentRetriesOfManyKeys sends several concurrent copies of each of many requests, and
+// TestConcurrentRetriesOfManyKeys sends several concurrent copies of each of many requests and
 // verifies that each request executes once.
 func TestConcurrentRetriesOfManyKeys(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {

@@ -1,4 +1,4 @@
-// Package lifecycle tests the lifecycle of a key: execution, replay, waiting, expiry, redirects and
+// Package lifecycle tests the lifecycle of a key: execution, replay, waiting, expiry, redirects, and
 // rejections.
 package lifecycle
 

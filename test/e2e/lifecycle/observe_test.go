@@ -217,7 +217,7 @@ func TestObserveIsFullDuplex(t *testing.T) {
 	p.AwaitObserved(t, "executed", 1)
 }
 
-// newEchoServer starts a server that echoes the request body as it arrives, and returns its URL.
+// newEchoServer starts a server that echoes the request body as it arrives and returns its URL.
 func newEchoServer(t *testing.T) (url string) {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

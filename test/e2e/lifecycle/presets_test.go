@@ -65,7 +65,7 @@ func TestActorTSPreset(t *testing.T) {
 	up.SetHandler(harness.Created)
 	up.WantExecutions(t, 6)
 
-	// The fingerprint covers the method, path, canonical query and body.
+	// The fingerprint covers the method, path, canonical query, and body.
 	k := harness.NewKey()
 	first := p.Send(t, pay(k, "?a=1&b=2&tag=a&tag=b", "x")).WantFresh(t, 201)
 	p.Send(t, pay(k, "?b=2&tag=a&a=1&tag=b", "x")).WantReplayOf(t, first)
@@ -123,7 +123,7 @@ func TestCQRSDDDPreset(t *testing.T) {
 	}
 	alice := client("acme", "alice", "may-charge-0123456789")
 
-	// Each key executes once per tenant, principal and action.
+	// Each key executes once per tenant, principal, and action.
 	k := harness.NewKey()
 	first := p.SendAndReplay(t, charge(k, "100", alice), 201)
 	p.SendAndReplay(t, charge(k, "100", client("acme", "bob", "may-charge-0123456789")), 201)
@@ -252,8 +252,8 @@ func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harnes
 	return launchWithEnv(p, "IDEMPROXY_UPSTREAM_URL="+up.URL)
 }
 
-// wantReplay sends r and checks that the response is a replay of "first", marked with replayHeader.
-// Headers listed in "ignore" are not compared.
+// wantReplay sends r and checks that the response is a replay of the first response, marked with
+// replayHeader. Headers named in the trailing arguments are not compared.
 func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
 	t.Helper()
 	res := p.Send(t, r)

@@ -9,7 +9,7 @@ import (
 )
 
 // redirecting returns a handler that responds with a 307 if the request's target is in the
-// locations map. It passes all other requests to the "final" handler.
+// locations map. It passes all other requests to the final handler.
 func redirecting(locations map[string]string, final harness.Handler) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		location, ok := locations[r.Target]
@@ -131,7 +131,7 @@ func TestRedirectToAnotherOriginReleasesKey(t *testing.T) {
 }
 
 // TestRootOutlivesItsHop verifies that the record of the first redirect is kept for as long as the
-// next hop's record. A client that has cached the redirect retries only the last hop, and must
+// next hop's record. A client that has cached the redirect retries only the last hop and must
 // still get a replay.
 func TestRootOutlivesItsHop(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {

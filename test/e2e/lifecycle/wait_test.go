@@ -297,7 +297,7 @@ func TestWaitersSurviveRedisDisconnect(t *testing.T) {
 	}
 }
 
-// TestWaitersDoNotStarveOtherRequests verifies that waiters don't count toward max_concurrent, and
+// TestWaitersDoNotStarveOtherRequests verifies that waiters don't count toward max_concurrent and
 // may use at most half of max_buffered_bytes.
 func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	t.Parallel()

@@ -36,7 +36,7 @@ func startInCgroup(t *testing.T, memory int, s harness.Config) *harness.Proxy {
 	return harness.Start(t, s)
 }
 
-// newCgroup creates a cgroup (v2 or v1) with the given memory limit in bytes, and returns its path.
+// newCgroup creates a cgroup (v2 or v1) with the given memory limit in bytes and returns its path.
 func newCgroup(t *testing.T, memory int) (string, error) {
 	parent, limit := "/sys/fs/cgroup", "memory.max"
 	if _, err := os.Stat(parent + "/memory"); err == nil {

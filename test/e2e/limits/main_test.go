@@ -1,4 +1,4 @@
-// Package limits tests the limits on memory, connections and concurrent requests.
+// Package limits tests the limits on memory, connections, and concurrent requests.
 package limits
 
 import (

@@ -163,7 +163,7 @@ func TestControlStatus(t *testing.T) {
 	})
 }
 
-// After POST /drain, an instance reports that it is not ready, but keeps serving until it is
+// After POST /drain, an instance reports that it is not ready but keeps serving until it is
 // stopped.
 func TestControlDrain(t *testing.T) {
 	t.Parallel()

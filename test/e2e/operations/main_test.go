@@ -1,5 +1,5 @@
 // Package operations tests the operator interfaces: configuration reloads, the control
-// API, health checks, logs, metrics and traces.
+// API, health checks, logs, metrics, and traces.
 package operations
 
 import (

@@ -93,7 +93,7 @@ func TestResolveWhileHolderIsSuspended(t *testing.T) {
 	})
 }
 
-// A single call resolves several keys, but skips any key that has been reused since the operator
+// A single call resolves several keys but skips any key that has been reused since the operator
 // looked it up.
 func TestResolveBatch(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {

@@ -56,7 +56,7 @@ func TestTrailers(t *testing.T) {
 	}
 }
 
-// A 103 response is forwarded before the final response arrives, but is not replayed.
+// A 103 response is forwarded before the final response arrives but is not replayed.
 func TestEarlyHints(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)

@@ -16,7 +16,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// callPay calls the Pay method with the given metadata pairs, and checks the gRPC status and the
+// callPay calls the Pay method with the given metadata pairs and checks the gRPC status and the
 // proxy's error code.
 func callPay(t *testing.T, conn *grpc.ClientConn, item string, want codes.Code, code string, pairs ...string) (trailer metadata.MD) {
 	t.Helper()

@@ -48,7 +48,7 @@ func postTLS(t *testing.T, c *http.Client, p *harness.Proxy, key string) (*http.
 	return res, err
 }
 
-// The TLS listener negotiates HTTP/1.1 or HTTP/2 with ALPN, and requires TLS 1.2 or later.
+// The TLS listener negotiates HTTP/1.1 or HTTP/2 with ALPN and requires TLS 1.2 or later.
 func TestTLSListener(t *testing.T) {
 	t.Parallel()
 	a, up := harness.NewCA(t), harness.NewUpstream(t, harness.Created)

@@ -54,7 +54,7 @@ func TestReplicaWaitsDoNotExhaustPool(t *testing.T) {
 	}
 }
 
-// TestStoreCrashBeforeCompletion kills the store server while a request is in flight, and restarts
+// TestStoreCrashBeforeCompletion kills the store server while a request is in flight and restarts
 // it from its data on disk. The client gets its response during the outage, and the response is
 // recorded afterward.
 func TestStoreCrashBeforeCompletion(t *testing.T) {
@@ -86,7 +86,7 @@ func TestStoreCrashBeforeCompletion(t *testing.T) {
 }
 
 // TestStoreOutageOutlastsLease is like TestStoreCrashBeforeCompletion, but the server restarts
-// after the lease has expired. A retry gets either a replay or outcome_unknown, and is never
+// after the lease has expired. A retry gets either a replay or outcome_unknown and is never
 // executed.
 func TestStoreOutageOutlastsLease(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {

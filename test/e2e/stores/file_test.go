@@ -18,7 +18,7 @@ type executed struct {
 
 // TestFileStoreSurvivesKill kills the proxy with requests in flight and restarts it on the same
 // file. Recorded responses are replayed. Interrupted requests stay in progress until their leases
-// expire, and then have an unknown outcome.
+// expire and then have an unknown outcome.
 func TestFileStoreSurvivesKill(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)

@@ -160,7 +160,7 @@ func TestPostgresPurgeFailureIsCounted(t *testing.T) {
 	p.AwaitMetricAtLeast(t, `store_failures_total{op="purge"}`, 1)
 }
 
-// newRole creates a login role and a schema with the same name, and returns that name.
+// newRole creates a login role and a schema with the same name and returns that name.
 func newRole(t *testing.T, s harness.Postgres) string {
 	t.Helper()
 	role := strings.ReplaceAll(harness.Unique("role"), "-", "_")

@@ -39,7 +39,7 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
-// corruptRecord rewrites the only record in s with the "damage" function.
+// corruptRecord rewrites the only record in s by passing it through the damage function.
 func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]byte) []byte) {
 	t.Helper()
 	switch s.Kind {

@@ -16,7 +16,7 @@ import (
 // Redis.
 
 // startRewritingRelay starts a TCP relay to Redis and returns its address. The relay rewrites each
-// reply with the "change" function, which also receives the preceding request.
+// reply with the given function, which also receives the preceding request.
 func startRewritingRelay(t *testing.T, redis string, change func(request, reply []byte) []byte) string {
 	t.Helper()
 	l := harness.Listen(t)

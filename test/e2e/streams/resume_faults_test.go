@@ -34,9 +34,10 @@ const (
 // twoHalves returns a handler that sends a large response in two halves. Between the halves, the
 // nth execution waits for the nth gate, if there is one.
 //
-// The request body specifies the response's Content-Type and may include prefixes. The prefix
-// "broken " makes the handler abort the response after the gate opens. The prefix "nearly " makes
-// it hold back only the final lastBytes bytes instead of the second half.
+// The request body is the Content-Type to respond with. The type may be preceded by "broken ",
+// "nearly ", or both, in that order. The prefix "broken " makes the handler abort the response
+// after the gate opens. The prefix "nearly " makes it hold back only the final lastBytes bytes
+// instead of the second half.
 func twoHalves(size int, gates ...*harness.Gate) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		contentType, breaks := strings.CutPrefix(string(r.Body), "broken ")
@@ -320,7 +321,7 @@ func TestLargeResponsesWithFlakyStoreConnection(t *testing.T) {
 }
 
 // TestFollowerLosesStore cuts off a follower's instance from the store. The relay between them
-// still accepts connections, but then closes them. The resulting EOF must not be mistaken for the
+// still accepts connections but then closes them. The resulting EOF must not be mistaken for the
 // end of the response.
 func TestFollowerLosesStore(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {

@@ -1,5 +1,5 @@
 // Package cli provides the building blocks that idemproxy's commands share:
-// usage errors, the configuration flags, input and output helpers, and a
+// usage errors, the configuration flags, input, and output helpers, and a
 // client for the control API.
 package cli
 
@@ -73,7 +73,7 @@ func PrintJSON(w io.Writer, v any) error {
 }
 
 // Sanitize makes untrusted text safe to print on a terminal. It replaces invalid UTF-8 and control
-// characters with '?', but keeps newlines and tabs.
+// characters with '?' but keeps newlines and tabs.
 func Sanitize(s string) string {
 	return strings.Map(func(c rune) rune {
 		if c == utf8.RuneError || unicode.IsControl(c) && c != '\n' && c != '\t' {

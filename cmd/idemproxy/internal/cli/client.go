@@ -123,7 +123,7 @@ func (c *Client) send(ctx context.Context, method, path string, query url.Values
 	return res, nil
 }
 
-// responseError converts a response other than 200 OK to an error, and decodes
+// responseError converts a response other than 200 OK to an error and decodes
 // any partial result into result.
 func responseError(res *http.Response, result any) error {
 	if res.StatusCode == http.StatusOK {

@@ -11,7 +11,7 @@ import (
 )
 
 // builtinConfig applies when no file is given. It guards every POST, PUT,
-// PATCH and DELETE request that has an idempotency key.
+// PATCH, and DELETE request that has an idempotency key.
 const builtinConfig = `routes: [{name: default, path: "/", missing_header: pass-through}]`
 
 // ConfigFlags holds the flags that locate and override the configuration. The

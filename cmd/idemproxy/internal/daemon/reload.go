@@ -71,8 +71,8 @@ func (r *reloader) run(ctx context.Context) {
 	}
 }
 
-// Reload implements control.Program. It logs the result and updates the metrics.
-// If errs is not empty, the active configuration is unchanged.
+// Reload implements control.Program. It logs the result of the reload and updates the metrics. If
+// errs is not empty, the active configuration is unchanged.
 func (r *reloader) Reload(trigger string) (result string, errs []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package daemon runs the proxy process. It connects the store, the proxy and
-// the control listener, and handles logging, signals, configuration reloads
+// Package daemon runs the proxy process. It connects the store, the proxy, and
+// the control listener, and handles logging, signals, configuration reloads,
 // and systemd notifications.
 package daemon
 
@@ -74,7 +74,7 @@ records their responses, and exits with status 0. A second signal terminates it 
 	return cmd
 }
 
-// serve runs the proxy, the control listener and the background tasks until
+// serve runs the proxy, the control listener, and the background tasks until
 // ctx is canceled.
 func serve(ctx context.Context, cfg *config.Config, version string, r *reloader) error {
 	log := r.log

@@ -1,5 +1,5 @@
 // Package keys implements the keys commands, which let an operator inspect,
-// resolve and purge idempotency keys.
+// resolve, and purge idempotency keys.
 package keys
 
 import (

@@ -92,7 +92,7 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 	return err
 }
 
-// formatCount formats n, the number of changed keys. If err is not nil, the result is "at least n",
+// formatCount formats n, the number of changed keys. If err is not nil, it returns "at least n",
 // because the failed call may have changed more keys.
 func formatCount(n int, err error) string {
 	if err != nil {
