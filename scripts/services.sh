@@ -201,7 +201,7 @@ missing=$(missing_packages "$group")
 # shellcheck disable=SC2086 # one argument per package
 if [ -n "$missing" ] && ! fetch $missing >&2; then
 	log "cannot get these Debian packages: $missing"
-	log "install their equivalents and put the programs on PATH (for make test on macOS: brew install redis postgresql)"
+	log "install their equivalents and put the programs on PATH (for make test on macOS: see CONTRIBUTING.md)"
 	[ "${CI:-}" != true ] || exit 1
 	log 'the tests that need them will be skipped'
 fi

@@ -13,7 +13,7 @@
 # The race detector needs a C compiler. Without one the tests run without it, or fail if CI=true.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export GOTOOLCHAIN=${GOTOOLCHAIN:-go1.27.3} # see the Makefile
+[ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
 export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
 
 race=-race

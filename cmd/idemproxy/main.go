@@ -133,4 +133,7 @@ func report(stderr io.Writer, command *cobra.Command, err error) int {
 	}
 }
 
-func oneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
+// oneLine flattens a usage error from cobra, including its suggestion for a misspelled command.
+func oneLine(err error) string {
+	return strings.Replace(strings.Join(strings.Fields(err.Error()), " "), " Did you mean this? ", "; did you mean: ", 1)
+}

@@ -12,7 +12,7 @@ func otherWarnings(c *Config, environment ...string) []Diagnostic {
 }
 
 func TestMissingIdentityWarning(t *testing.T) {
-	const noIdentity = "built-in configuration:1:9: warning: routes: no client identity is configured for a, b"
+	const noIdentity = "built-in configuration:1:9: warning: routes: no client identity is configured for these routes: a, b"
 	for text, want := range map[string]string{
 		"routes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, tenant_header: X-T}]":          noIdentity,
 		"routes: [{name: a, path: /a, replay_scope_headers: [Authorization]}]":                                 "",

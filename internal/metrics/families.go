@@ -82,7 +82,7 @@ func (f *families) addCounters(auto factory) {
 	f.unknownOutcomes = auto.counter("unknown_outcomes_total",
 		"Requests that may have been executed but have no recorded response. "+
 			"A request lost in an instance crash is counted, with cause=lease, only when a retry takes over its claim. "+
-			"If on_unknown_outcome is set to hold, such retries are counted in conflicts_total{reason=outcome_unknown} instead.", "route", "cause")
+			"If on_unknown_outcome is set to hold, retries are rejected instead, and counted in conflicts_total{reason=outcome_unknown}.", "route", "cause")
 	f.lostLeases = auto.counter("lost_leases_total",
 		"Forwarded requests whose claim disappeared or was taken over before the response was recorded.", "route")
 	f.clientsGone = auto.counter("clients_gone_total",

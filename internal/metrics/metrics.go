@@ -140,7 +140,7 @@ func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(byt
 // Evicted counts keys evicted by the store server.
 func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)) }
 
-// LogDropped counts dropped log lines.
+// LogDropped adds lines to the count of dropped log lines.
 func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(lines)) }
 
 // UnmatchedKey counts a request that has a key and matches no rule.

@@ -69,8 +69,8 @@ func newRoute(name string, f families) *Route {
 	}
 }
 
-// StatusQuery counts a client's query for the status of a key. The argument is the key state that
-// was returned to the client, or StateRejected.
+// StatusQuery counts a client's query for the status of a key. The state is the one that was
+// returned to the client, or StateRejected.
 func (r *Route) StatusQuery(state string) { r.statusQueries.get(state).Inc() }
 
 // RequestStarted increments the in-flight gauge. It must be paired with RequestFinished.
@@ -79,8 +79,8 @@ func (r *Route) RequestStarted() { r.inFlight.Inc() }
 // RequestFinished decrements the in-flight gauge.
 func (r *Route) RequestFinished() { r.inFlight.Dec() }
 
-// Executed counts a guarded request whose response was recorded. The arguments are the latency
-// added by the proxy and the latency of the upstream.
+// Executed counts a guarded request whose response was recorded. It observes both the latency added
+// by the proxy (overhead) and the latency of the upstream.
 func (r *Route) Executed(overhead, upstream time.Duration) {
 	r.executed.observe(overhead)
 	r.upstream.Observe(upstream.Seconds())
@@ -152,6 +152,6 @@ func (r *Route) ClientGone() { r.clientsGone.Inc() }
 // EnableObserveMode creates the idemproxy_would_total series for a rule in observe mode.
 func (r *Route) EnableObserveMode() { r.would() }
 
-// Observed counts a request in observe mode. The argument is the outcome or rejection reason that
-// the request would have had in enforce mode.
+// Observed counts a request in observe mode, labeled with the outcome or rejection reason that the
+// request would have had in enforce mode.
 func (r *Route) Observed(outcome string) { r.would().get(outcome).Inc() }

@@ -39,7 +39,7 @@ type routeTable struct {
 	accessLog bool
 }
 
-// route returns the proxy's state for a matched route, or nil if the argument is nil.
+// route returns the proxy's state for the matched route, or nil if matched is nil.
 func (t *routeTable) route(matched *router.Route) *route {
 	if matched == nil {
 		return nil

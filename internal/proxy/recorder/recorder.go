@@ -276,7 +276,8 @@ func (r *recorder) finish(err error) {
 	}
 }
 
-// drain waits until the client is done with the spool, then frees the memory and any unneeded parts.
+// drain waits until the client has finished reading the spool, then releases the memory
+// reservation. Unless keepParts is true, it also deletes the stored response parts.
 func (r *recorder) drain(keepParts bool) {
 	r.spool.drain()
 	r.Memory.Release()

@@ -91,8 +91,7 @@ func (rs *Router) scanQuery(seen Fields, query string) {
 }
 
 // recordParameter compares f with each query condition for the same name and records the results in
-// the seen map. PHP treats "route[]=x" as a value of the parameter "route", so array names match
-// too.
+// seen. PHP treats "id[]=x" as a value of the parameter "id", so array names match too.
 func (rs *Router) recordParameter(seen Fields, f field) {
 	array, _, isArray := strings.Cut(f.name, "[")
 	for name, values := range rs.parameters {

@@ -24,7 +24,8 @@ func isAmbiguous(p string) bool {
 	return strings.Contains(p, "//") || strings.Contains(p, "/.") || strings.Contains(p, ";") || strings.HasSuffix(p, "\n")
 }
 
-// CleanPath merges slashes, resolves dot segments, and drops a trailing slash, as nginx does.
+// CleanPath merges slashes and resolves dot segments, as nginx does. It also drops a trailing
+// slash.
 func CleanPath(p string) string {
 	if p == "" || p[0] != '/' {
 		p = "/" + p

@@ -49,8 +49,8 @@ func DefaultConfig() Config {
 // the derived index name within PostgreSQL's 63-byte limit on identifiers.
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,47}\.[a-z_][a-z0-9_]{0,47}$`)
 
-// Validate returns all validation errors, with paths relative to the section. The argument reports
-// whether PostgreSQL is the selected store; only then is a URL required.
+// Validate returns all validation errors, with paths relative to the postgres section. A URL is
+// required only if selected is true, meaning that PostgreSQL is the configured store.
 func (c Config) Validate(selected bool) setting.Errors {
 	var errs setting.Errors
 	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")

@@ -109,8 +109,8 @@ func TestProxyConfigIsValid(t *testing.T) {
 	})
 }
 
-// No container may be killed with requests in flight, and the load balancer must notice a draining
-// proxy in time.
+// Shutdown timeouts must let in-flight requests finish, and HAProxy must detect a draining proxy
+// before drain_delay elapses.
 func TestTimeoutsAreConsistent(t *testing.T) {
 	var config struct {
 		Server struct {

@@ -253,7 +253,7 @@ func startDocumented(t *testing.T, heading string, up *harness.Upstream) *harnes
 }
 
 // wantReplay sends r and checks that the response is a replay of the first response, marked with
-// replayHeader. Headers named in the trailing arguments are not compared.
+// replayHeader. Headers listed in ignore are not compared.
 func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
 	t.Helper()
 	res := p.Send(t, r)
