@@ -10,7 +10,7 @@ import (
 
 // A Setting is an effective configuration value, prepared for display.
 type Setting struct {
-	// Path is relative to the route, such as fingerprint.body.
+	// Path is the setting's dotted name within the route, such as fingerprint.body.
 	Path string `json:"path"`
 	// Value uses the configuration file's syntax, with secrets redacted.
 	Value any `json:"value"`

@@ -241,10 +241,10 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
-// ReleaseUnauthenticated is like Release, but for a request whose credentials were rejected by the
-// upstream. Frameworks often redirect before they authenticate, so the redirects that led to a hop
-// are bound to the rejected credentials. ReleaseUnauthenticated lets requests with other
-// credentials follow those redirects, so that the client can retry with a refreshed token.
+// ReleaseUnauthenticated is like Release, for a request whose credentials the upstream rejected.
+// Frameworks often redirect before they authenticate, so earlier redirects may have been recorded
+// with the rejected credentials. ReleaseUnauthenticated allows them to be replayed with other
+// credentials, so the client can retry with a refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]

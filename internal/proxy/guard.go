@@ -243,8 +243,8 @@ func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 }
 
 // waitToEnter admits a request to the upstream, first waiting for any pause to end. It returns
-// false if the client disconnects or the wait queue is full. The memory argument is nil if the body
-// has not been read.
+// false if the client disconnects or the wait queue is full. memory is the body's reservation, or
+// nil if the body has not been read.
 func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
 	paused := w.ticket.Enter()
 	switch {

@@ -73,7 +73,7 @@ func (t *routeTable) statusRoute(u *url.URL) (*route, *policy.Rejection) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) == 0:
-		return nil, badRequest("No matching route accepts an idempotency key header.")
+		return nil, badRequest("The route does not exist, is turned off, or does not accept an idempotency key header. Check the route parameter.")
 	default:
 		return nil, badRequest("Specify the key's route with ?route=NAME.")
 	}

@@ -196,8 +196,8 @@ func onConnectionCut(t *testing.T, command string) string {
 
 // outcome waits for the client to exit and returns the text for its cell in the results table. If
 // the last request succeeded, the text is "retries". If it failed, the text is the status or error
-// that the client printed. If the last argument is positive, outcome also checks that the upstream
-// executed that many requests.
+// that the client printed. If executed is positive, outcome also checks that the upstream executed
+// that many requests.
 func (c *clientFixture) outcome(t *testing.T, results <-chan []string, executed int) string {
 	t.Helper()
 	got := harness.Receive(t, "client output", results)

@@ -38,9 +38,9 @@ func withoutConditions(rule policy.Rule) policy.Rule {
 	return rule
 }
 
-// findConditional returns the most specific route for r. It returns either rt, which may be nil, or
-// a route whose conditions r meets. If servers would disagree on whether r meets the conditions,
-// the stricter of the two routes wins.
+// findConditional returns the most specific route for r, starting from rt, the best match so far
+// (possibly nil). If servers would disagree on whether r meets a route's conditions, it keeps the
+// stricter of that route and the current best match.
 func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
 	if rt != nil {

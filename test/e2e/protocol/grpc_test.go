@@ -246,7 +246,7 @@ func TestGRPCSurvivesConnectionRecycling(t *testing.T) {
 	defer l.Close()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	next := func() *grpc.Server {
-		socket, err := l.File() // the new server accepts connections before the old one stops
+		socket, err := l.File() // duplicate the listening socket so that the new server can accept connections before the old one stops
 		if err != nil {
 			t.Fatal(err)
 		}
