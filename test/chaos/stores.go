@@ -46,13 +46,15 @@ func storages() []storage {
 	)
 	one := func(s setup) []setup { return []setup{s} }
 	group := []setup{replicatedRedis, replicatedRedis, sentinel}
-	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory} // a failover may lose a release; it may also lose a record if the instance that wrote the record exits
+	// A failover may lose a key's release. It may also lose a record if the instance that wrote the
+	// record exits.
+	losesOutcomes := []anomaly{forgotten, rejectedWithoutCause, contradictory}
 	losesClaims := append([]anomaly{executedTwice, changed}, losesOutcomes...)
 	return []storage{
 		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},
 		{
 			name: "postgres-async", description: "PostgreSQL with `synchronous_commit=off`", section: onPostgres,
-			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")), // idemproxy overrides synchronous_commit
+			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")), // safe because idemproxy overrides synchronous_commit
 		},
 		{
 			name: "redis-sentinel", description: "Redis with failover, `wait_replicas: 1`",

@@ -12,8 +12,8 @@ type operation struct {
 	wait        bool // the route has in_flight: wait
 }
 
-// operation returns the operation for a key. The two accounts that share an Idempotency-Key get the
-// same operation.
+// operation returns the operation for a key number. Keys 2n and 2n+1 represent two accounts that
+// use the same Idempotency-Key, so they get the same operation.
 func (c *clients) operation(key int) operation {
 	shared := key / 2
 	op := operation{wait: shared%4 == 0}

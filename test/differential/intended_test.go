@@ -37,8 +37,9 @@ func TestIntendedDifferences(t *testing.T) {
 				check("proxied", d.proxyAddr, s.proxied)
 			})
 		}
-		// This case checks only the proxied run. The direct result depends on the server, because
-		// the Go server's net/http also adds Cache-Control.
+		// The proxy's net/http server adds "Cache-Control: no-cache" to a request that has "Pragma:
+		// no-cache". The Go test server does the same, so the direct result varies by server, and
+		// this case checks only the proxied run.
 		t.Run("Cache-Control added to Pragma", func(t *testing.T) {
 			request := get(require("Cache-Control:no-cache", 400), "Pragma:no-cache")
 			if got := request(d.newClient(t, d.proxyAddr)); got.status != 201 {

@@ -101,8 +101,8 @@ func chain(location string, statuses ...int) string {
 // moved returns a request target that redirects to location without counting as an execution.
 func moved(location string) string { return require("X-Never:1", 307, "Location:"+location) }
 
-// redirectUnless returns a request target that redirects to the same target at another origin,
-// unless the request has the required header field.
+// redirectUnless returns a request target that redirects to the same path and query at the origin
+// given by to, unless the request has the required header field.
 func redirectUnless(required string, status int, to string) string {
 	return require(required, status) + "&origin=" + url.QueryEscape(to)
 }

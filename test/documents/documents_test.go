@@ -224,7 +224,9 @@ func (s *session) runProgram(b block) {
 		s.t.Fatal(err)
 	}
 	var out strings.Builder
-	script := p.command + " '" + filepath.Join(s.dir, p.file) + "'" // go commands run in the repository, so they can use its modules
+	// Use the file's absolute path, because go commands run in the repository root, where they can
+	// use the repository's modules.
+	script := p.command + " '" + filepath.Join(s.dir, p.file) + "'"
 	s.execute(b, script, &out)
 	s.output = out.String()
 }
@@ -249,8 +251,8 @@ func (s *session) runRedisCommands(b block) {
 	}
 }
 
-// checkElsewhere verifies that this package can't run a block marked "elsewhere" and that the make
-// target named in the mark exists.
+// checkElsewhere validates a block marked "elsewhere". It returns an error if the make target named
+// in the mark doesn't exist or if this package could test the block itself.
 func checkElsewhere(b block) error {
 	if err := checkMakeTarget(strings.TrimPrefix(b.mark, "elsewhere: make ")); err != nil {
 		return err

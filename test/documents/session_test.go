@@ -280,7 +280,7 @@ func (p *process) stop() {
 	_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGTERM)
 	select {
 	case <-p.done:
-	case <-time.After(5 * time.Second): // a request may still be in flight
+	case <-time.After(5 * time.Second): // a request in flight may be delaying the shutdown, so kill the process
 		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
 		<-p.done
 	}

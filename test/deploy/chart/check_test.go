@@ -193,7 +193,9 @@ func checkReferences(t *testing.T, found []object) {
 				t.Errorf("%s: the scale target does not exist", o)
 			}
 		case *apps.StatefulSet:
-			if len(x.Name) > 52 { // the pods' controller-revision-hash label adds 11 characters
+			// The pods' controller-revision-hash label is the name plus 11 characters, and label
+			// values are limited to 63 characters.
+			if len(x.Name) > 52 {
 				t.Errorf("%s: name is longer than 52 characters", o)
 			}
 			if !has("Service", x.Spec.ServiceName) {

@@ -144,8 +144,9 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 	if len(checks) != 4 || checks[3] != "2" {
 		t.Fatalf("got health check settings %q, want inter, fastinter and fall 2", checks)
 	}
-	// In the worst case, HAProxy's first health check starts after the "inter" interval and the
-	// second after the "fastinter" interval, and both checks time out.
+	// HAProxy marks a proxy as down after two failed health checks. In the worst case, the first
+	// check starts after the "inter" interval and the second after the "fastinter" interval, and
+	// both checks time out.
 	noticed := duration(t, checks[1]) + duration(t, checks[2]) + 2*entry("timeout check")
 	if drain <= noticed {
 		t.Errorf("drain_delay is %v, but HAProxy may need %v to notice", drain, noticed)

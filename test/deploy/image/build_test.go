@@ -206,8 +206,8 @@ func (b *builder) sources(from, source string) map[string]string {
 	return found
 }
 
-// collect adds all files and empty directories under source to the given map. If source is a file,
-// it adds just that file.
+// collect adds all files and empty directories under source to found, mapping each relative path to
+// its host path. If source is a file, collect adds just that file.
 func (b *builder) collect(source string, found map[string]string) {
 	b.t.Helper()
 	err := filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {

@@ -29,7 +29,7 @@ type load struct {
 	service   string
 	selector  string // selects the pods that log each execution
 	container string // the container that writes that log
-	kills     bool   // the step kills pods, so failed requests are expected and retried
+	kills     bool   // if true, pods are killed during the load, so failed requests are expected and retried
 
 	before   int64    // the last key number used by earlier loads
 	executed sync.Map // maps a key number (sent as the payment amount) to its execution count (*atomic.Int64)
@@ -133,7 +133,8 @@ type response struct {
 	body     []byte
 }
 
-// sendUntilFinal retries a payment until it gets a final response.
+// sendUntilFinal retries payment number n until it gets a response other than in_progress. If
+// l.kills is set, it also retries 5xx responses. It returns the zero response after two minutes.
 func (l *load) sendUntilFinal(ctx context.Context, c *http.Client, n int64) response {
 	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		a, err := post(ctx, c, l.service, n, "kube-"+strconv.FormatInt(n, 10))

@@ -44,7 +44,7 @@ func main() {
 	fmt.Println("\nkube-e2e passed")
 }
 
-// run executes the steps in order.
+// run starts a DNS server at the address dns and then executes the test's steps in order.
 func (in *installation) run(ctx context.Context, dns string) error {
 	if err := in.cluster.serveDNS(ctx, dns); err != nil {
 		return err

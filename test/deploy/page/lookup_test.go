@@ -32,7 +32,7 @@ func TestLookUpAndFree(t *testing.T) {
 	b.do(selectOption("#route", "payments"))
 	b.fill("#key", "pay-9")
 	b.click("#by-key button")
-	b.waitText("#found .error", "X-Account") // the client's identity is part of the key's scope
+	b.waitText("#found .error", "X-Account") // the lookup fails without the identity header, which is part of the key's scope
 	b.fill("input[name=X-Account]", "acme")
 	b.click("#by-key button")
 	b.waitState("completed")
@@ -178,7 +178,9 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 <form target=into method=get action="%[1]s/api/keys/%[2]s"></form>`, p.control, hash)
 		}))
 		t.Cleanup(evil.Close)
-		from := evil.URL // same site, different origin; the case with a token uses a different site
+		// Without a token, the attacker's page is on the same site as the control page but has a
+		// different origin. With a token, it is on a different site.
+		from := evil.URL
 		if withToken {
 			from = strings.Replace(from, "127.0.0.1", "localhost", 1)
 		}

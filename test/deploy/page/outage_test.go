@@ -54,8 +54,8 @@ func TestStoreOutage(t *testing.T) {
 	p.mustSend(t, 201, "/api/payments", "pay-2", "{}")
 }
 
-// A pause and a rejected configuration are shown as warnings. An unreachable upstream is shown as
-// an error.
+// The page shows a warning when the proxy is paused or has rejected a configuration, and an error
+// when the upstream is unreachable.
 func TestWarnings(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)

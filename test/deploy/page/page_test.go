@@ -24,7 +24,8 @@ func sendAllOutcomes(t *testing.T, p *proxy, u *upstream) {
 	p.sendHanging(t, u, "/api/payments", "hang-1")
 }
 
-// sendTraffic sends requests that are executed, replayed, and passed through.
+// sendTraffic sends a mix of requests: some are executed, some replayed, and some passed through.
+// It includes name in each idempotency key.
 func sendTraffic(t *testing.T, p *proxy, name string) {
 	t.Helper()
 	for i := range 20 {

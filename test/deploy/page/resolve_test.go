@@ -11,7 +11,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// unknownOutcomes creates n unknown outcomes with concurrent requests.
+// unknownOutcomes creates n unknown outcomes by sending concurrent requests to path. Each key
+// starts with kind, which selects how the upstream fails.
 func (p *proxy) unknownOutcomes(t *testing.T, n int, path, kind string) {
 	t.Helper()
 	var all sync.WaitGroup
@@ -97,7 +98,7 @@ func TestRecordResponse(t *testing.T) {
 	b.signIn()
 	b.waitRows(2)
 	b.tabTo("all")
-	b.tabTo("") // the list is a single tab stop
+	b.tabTo("") // the next tab stop is the list of keys, whose focused element has no ID
 	b.press("ArrowDown")
 	b.typeText(" ")
 	b.waitText("#free", "Free 1 key…")

@@ -45,7 +45,9 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 			disconnect(c.Conn, reset)
 		}
 	}
-	for i := range 3 { // three ways for an HTTP/2 client to abort: reset the stream, close the connection, or reset the connection
+	// An HTTP/2 client can abort in three ways: by resetting the stream, closing the connection, or
+	// resetting the connection.
+	for i := range 3 {
 		key := harness.NewKey()
 		keys = append(keys, key)
 		c := harness.NewFrameClient(t, p)
@@ -61,7 +63,9 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 			disconnect(c.Conn.(*harness.Conn).Conn, true)
 		}
 	}
-	harness.Eventually(t, "all requests have finished", func() bool { // requests on reset connections may never be counted in the metrics
+	// Accept a lower bound, because requests on reset connections may never be counted in the
+	// metrics.
+	harness.Eventually(t, "all requests have finished", func() bool {
 		m := p.Metrics(t)
 		ended := m[`idemproxy_requests_total{outcome="rejected",route="payments"}`] + m[`idemproxy_requests_total{outcome="failed",route="payments"}`]
 		return ended >= 6 && m[`idemproxy_in_flight{route="payments"}`] == 0

@@ -42,8 +42,8 @@ func TestLeaseIsRenewedWhileRequestRuns(t *testing.T) {
 }
 
 // TestKilledOwnerLeavesUnknownOutcome kills an instance and waits for its lease to expire.
-// Depending on the rule, the key is then either held or taken over by a retry that executes the
-// request again.
+// Depending on the route's on_unknown_outcome setting, the key is then either held or taken over by
+// a retry that executes the request again.
 func TestKilledOwnerLeavesUnknownOutcome(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
 		g := harness.NewGate(t)

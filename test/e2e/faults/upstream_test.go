@@ -100,7 +100,9 @@ func TestReusedConnFailureDoesNotResendGuardedRequest(t *testing.T) {
 		}
 	}
 	for _, cause := range []string{"connection", "reset"} {
-		for _, route := range []string{"hold", "legacy"} { // these are lower bounds: failures on new connections are counted too
+		// The expected count is a lower bound, because the metric also counts failures on new
+		// connections.
+		for _, route := range []string{"hold", "legacy"} {
 			p.AwaitMetricAtLeast(t, fmt.Sprintf(`unknown_outcomes_total{cause=%q,route=%q}`, cause, route), failures)
 		}
 	}

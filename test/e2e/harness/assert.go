@@ -113,9 +113,8 @@ func (r *Response) WantReplayOf(t *testing.T, first *Response) *Response {
 	return r
 }
 
-// WantEqual checks that the two responses have the same status line, header fields (in order),
-// body, and trailers. It ignores connection-level fields and any fields named in the trailing
-// arguments.
+// WantEqual checks that r has the same status line, header fields (in order), body, and trailers as
+// the given response. It ignores connection-level header fields and those listed in except.
 func (r *Response) WantEqual(t *testing.T, first *Response, except ...string) {
 	t.Helper()
 	if r.Line != first.Line {

@@ -51,8 +51,8 @@ func (c *ControlledProxy) Call(t *testing.T, method, target, body string) *Respo
 	return res
 }
 
-// DecodeControl checks the status and error code of a control API response and decodes its body.
-// The code is empty for a successful response.
+// DecodeControl checks that a control API response has the given status and error code and returns
+// the decoded body. Pass an empty code to expect a successful response.
 func DecodeControl[T any](t *testing.T, res *Response, status int, code string) (v T) {
 	t.Helper()
 	var problem struct{ Code, Detail string }

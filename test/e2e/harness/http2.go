@@ -42,7 +42,8 @@ func NewFrameConn(c net.Conn) *FrameConn {
 	return f
 }
 
-// SendHeaders writes a HEADERS frame. The fields are alternating names and values.
+// SendHeaders writes a HEADERS frame with the given fields, which are alternating names and values.
+// If end is true, the frame ends the stream.
 func (f *FrameConn) SendHeaders(stream uint32, end bool, fields ...string) error {
 	f.block.Reset()
 	for i := 0; i < len(fields); i += 2 {

@@ -73,7 +73,8 @@ var (
 )
 
 // sharedURL returns the URL in the named environment variable. If the variable is unset, sharedURL
-// returns the URL of s, starting the server if necessary.
+// returns the URL of s, starting the server if necessary. In that case, the named program must be
+// installed.
 func sharedURL(t *testing.T, variable, program string, s *sharedServer) string {
 	t.Helper()
 	if url := os.Getenv(variable); url != "" {
@@ -112,8 +113,8 @@ func buildRace() (string, error) {
 	return build("idemproxy", "CGO_ENABLED=1", "-race")
 }
 
-// build compiles idemproxy to the named file in Suite.Dir and returns the file's path. It passes
-// the given environment variable and flags to "go build".
+// build compiles idemproxy to the named file in Suite.Dir and returns the file's path. It runs "go
+// build" with the given flags and one additional environment variable, in the form NAME=VALUE.
 func build(name, variable string, flags ...string) (string, error) {
 	binary := filepath.Join(Suite.Dir, name)
 	cmd := exec.Command("go", append(append([]string{"build", "-o", binary}, flags...), "idemproxy/cmd/idemproxy")...)

@@ -17,8 +17,8 @@ func SilentServer(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// ServeConns runs the callback in a new goroutine for every connection that l accepts. It closes l
-// and the connections when the test ends.
+// ServeConns calls the given function in a new goroutine for every connection that l accepts. It
+// closes l and the connections when the test ends.
 func ServeConns(t *testing.T, l net.Listener, each func(net.Conn)) {
 	var mu sync.Mutex
 	var conns []net.Conn

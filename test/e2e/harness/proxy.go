@@ -151,7 +151,8 @@ func (p *Proxy) Stop() {
 // Terminate sends SIGTERM without waiting for the process to exit.
 func (p *Proxy) Terminate() { _ = p.Cmd.Process.Signal(syscall.SIGTERM) }
 
-// AwaitExit waits for the process to exit and checks its exit code and log.
+// AwaitExit waits for the process to exit. It checks that the exit code is 0 and that the log
+// contains no crash reports or secrets.
 func (p *Proxy) AwaitExit() {
 	p.T.Helper()
 	Receive(p.T, "the proxy to exit", p.Exited)

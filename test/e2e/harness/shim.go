@@ -6,8 +6,8 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// StartWithShim starts two proxies on the same store. The first connects through the returned shim
-// and uses the backend settings in extraSettings. The second connects directly.
+// StartWithShim starts two proxies on the same store. The first connects through the returned shim,
+// and extraSettings are added to its Redis or PostgreSQL settings. The second connects directly.
 func StartWithShim(t *testing.T, s Store, conf Config, extraSettings ...string) (k *testenv.Shim, p, direct *Proxy) {
 	t.Helper()
 	k = testenv.StartShim(t, s.Addr)
@@ -18,8 +18,9 @@ func StartWithShim(t *testing.T, s Store, conf Config, extraSettings ...string) 
 	return k, p, direct
 }
 
-// LoseSwapReply makes the shim drop the reply to the next Swap operation after the Redis or
-// PostgreSQL server has applied the operation. See [testenv.Shim.LoseNextReply].
+// LoseSwapReply makes the shim drop the reply to the next Swap, the store operation that creates,
+// renews, or ends a claim. The Redis or PostgreSQL server still applies the operation. See
+// [testenv.Shim.LoseNextReply].
 func LoseSwapReply(shim *testenv.Shim, stall bool) <-chan struct{} {
 	return shim.LoseNextReply(stall, "evalsha", "with changed as")
 }

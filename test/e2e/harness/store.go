@@ -47,8 +47,8 @@ func PostgresStore(t *testing.T) Store {
 	return newStore("postgres", SharedPostgres(t).URL, 30*time.Second)
 }
 
-// RedisStoreAt returns a store on the Redis server at addr. Any extra arguments are added to the
-// store's "redis" settings.
+// RedisStoreAt returns a store on the Redis server at addr. Each string in more is an additional
+// Redis setting, such as "pool_size: 1".
 func RedisStoreAt(addr string, timeout time.Duration, more ...string) Store {
 	return newStore("redis", "redis://"+addr, timeout, more...)
 }
@@ -68,8 +68,8 @@ func newStore(kind, server string, timeout time.Duration, more ...string) Store 
 	return s.Via(u.Host, timeout, more...)
 }
 
-// Via returns a copy of s that connects through addr and has the given timeout and additional
-// backend settings.
+// Via returns a copy of s that connects through addr and uses the given store timeout. Each string
+// in more is an additional Redis or PostgreSQL setting, such as "pool_size: 1".
 func (s Store) Via(addr string, timeout time.Duration, more ...string) Store {
 	u, _ := url.Parse(s.url)
 	u.Host = addr
