@@ -34,7 +34,9 @@ func (p *Proxy) replay(x exchange, o outcome, d dedup.Decision, memory *limits.R
 		h.Add("Trailer", name)
 	}
 	last := x.lastEventID(h)
-	if last != "" || follows { // a resumed body is shorter, and a live body must not appear complete until it is recorded
+	// The recorded Content-Length is too large for a resumed stream. For a live recording, it would
+	// let the client treat the response as complete before it is fully recorded.
+	if last != "" || follows {
 		h.Del("Content-Length")
 	}
 	x.w.WriteHeader(record.Status)
@@ -90,7 +92,9 @@ func (p *Proxy) replayParts(x exchange, recording *dedup.Recording, lastID strin
 		_, err = x.w.Write(part) // if part is empty, the first write sends only the headers
 		if err == nil && recording.Live {
 			err = control.Flush()
-			memory.HoldForStream(recording.BufferSize()) // the buffer shrinks once the client has caught up with the recording
+			// Resize the memory reservation, because the recording's buffer shrinks once the client
+			// has caught up.
+			memory.HoldForStream(recording.BufferSize())
 		}
 		if err != nil {
 			return recording.Record, true, nil

@@ -82,12 +82,15 @@ func (p *Proxy) callReplayAuth(ctx context.Context, x exchange, memory *limits.R
 		return nil, nil, err
 	}
 	req.Header = x.r.Header.Clone()
-	req.Close = upstream.IsConnectionAuth(req.Header["Authorization"]) // never reuse an authenticated connection for another client
+	// NTLM and Negotiate authenticate the whole connection, so it must not be reused for another
+	// client.
+	req.Close = upstream.IsConnectionAuth(req.Header["Authorization"])
 	removeHopByHop(req.Header)
 	pr := &httputil.ProxyRequest{In: x.r, Out: req}
 	x.route.rewriteHeader(pr)
 	for name := range req.Header {
-		// Some servers treat X_Forwarded_Uri as X-Forwarded-Uri.
+		// Some servers treat X_Forwarded_Uri as X-Forwarded-Uri, so a client could use such a
+		// spelling to forge the headers that are set below.
 		if plain := fold(name); strings.Contains(name, "_") && (strings.HasPrefix(plain, "x-forwarded-") || strings.HasPrefix(plain, "x-original-")) {
 			delete(req.Header, name)
 		}

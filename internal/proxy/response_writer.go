@@ -25,7 +25,9 @@ type responseWriter struct {
 
 	replaceCORS func() // nil if the upstream's CORS headers are kept
 
-	reconnects bool // true for GET requests; SSE clients reconnect automatically, so a pause need not wait for their streams
+	// reconnects is true for GET requests. An SSE client that uses GET reconnects automatically, so
+	// a pause need not wait for its stream to end.
+	reconnects bool
 	// fullDuplex means that the response may begin before the request body has been read.
 	fullDuplex bool
 	status     int  // final status; 0 until it is written
@@ -34,8 +36,8 @@ type responseWriter struct {
 	upload    time.Duration // time spent receiving the request body
 	responded time.Time     // when the final status was written
 
-	// sendTimeout is set only for HTTP/2, where each stream needs its own deadline. For HTTP/1, the
-	// connection enforces it.
+	// sendTimeout is the send_timeout setting. It is set only for HTTP/2, where each stream needs
+	// its own deadline. For HTTP/1, the connection enforces the timeout.
 	sendTimeout time.Duration
 	written     int // body bytes written
 }
@@ -85,8 +87,8 @@ func (w *responseWriter) WriteHeader(status int) {
 // disableContentSniffing keeps net/http from inventing a Content-Type.
 func (w *responseWriter) disableContentSniffing() { w.Header()["Content-Type"] = nil }
 
-// closeConnection asks the client not to reuse its connection, because the next request could race
-// with the shutdown. For HTTP/2, net/http sends a GOAWAY.
+// closeConnection asks the client not to reuse its connection, because another request on it could
+// arrive just as the proxy shuts down. For HTTP/2, net/http sends a GOAWAY.
 func (w *responseWriter) closeConnection() { w.Header().Set("Connection", "close") }
 
 // Write implements http.ResponseWriter.

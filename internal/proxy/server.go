@@ -69,7 +69,8 @@ func (p *Proxy) Pause(ctx context.Context, limit time.Duration, requester string
 func (p *Proxy) Resume(path string) error { return p.gate.Resume(path) }
 
 // Drain marks the instance as not ready and asks clients to close their connections. The proxy
-// keeps serving until Serve's context is done. Drain logs the requester.
+// keeps serving until Serve's context is done. The requester argument identifies the caller in the
+// log.
 func (p *Proxy) Drain(requester string) {
 	p.health.Drain()
 	p.options.Log.Warn("drain requested", zap.String("by", requester), zap.String("hint", "the instance now fails its readiness check but keeps serving until it receives SIGTERM"))

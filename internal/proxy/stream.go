@@ -73,9 +73,9 @@ func (e *recordedExecution) Abandon(cause string, before ...func(context.Context
 	e.abandoned, e.reopenable = true, e.completeUnstored(e.response, cause, before...) && e.stream
 }
 
-// Fail records an incomplete response as an unknown outcome. If the proxy had already stopped
-// recording the response, the key is marked completed. Fail then changes it to an unknown outcome
-// only if the proxy canceled the stream, interrupting the upstream.
+// Fail records an incomplete response as an unknown outcome. After a call to Abandon, the key is
+// already marked completed. In that case, Fail changes the outcome to unknown only if the response
+// is a stream that the proxy itself canceled, because canceling interrupts the upstream's work.
 func (e *recordedExecution) Fail(err error) {
 	cut, cause := context.Cause(e.ctx), metrics.CauseBody
 	if cut != nil {
@@ -113,9 +113,9 @@ func (e *execution) completeUnstored(res *http.Response, cause string, before ..
 	return e.complete(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, before...)
 }
 
-// deliver sends the already-read prefix and the rest of res to the client after the claim has
-// ended. If the client disconnects, the proxy waits up to response_timeout for the upstream to
-// finish.
+// deliver sends res to the client after the claim has ended. The prefix argument holds the bytes
+// that were already read from the body. If the client disconnects, the proxy waits up to
+// response_timeout for the upstream to finish.
 func (e *execution) deliver(res *http.Response, prefix []byte) {
 	b := &unrecordedBody{
 		Reader: io.MultiReader(bytes.NewReader(prefix), res.Body), upstream: res.Body,

@@ -89,7 +89,8 @@ func missingKey(rule *policy.Rule, statusQuery bool) *policy.Rejection {
 // several times a body's size in memory. A nil semaphore sets no limit.
 type parsers chan struct{}
 
-// largeBody is a size threshold in bytes. Parsing a larger body requires the parsers semaphore.
+// largeBody is the size, in bytes, above which a body may be parsed only while holding the parsers
+// semaphore.
 const largeBody = 64 << 10
 
 // acquire waits until a body of the given size may be parsed.

@@ -18,7 +18,8 @@ const (
 	sealedMagic     = "IDE1" // followed by the key ID's length, the key ID, a nonce, and the AES-256-GCM ciphertext
 )
 
-// maxRatio is the highest compression ratio accepted for large entries.
+// maxRatio is the highest compression ratio accepted when decompressing a large entry; see
+// maxDecompressed.
 const maxRatio = 256
 
 // maxDecompressed returns the largest size to which n compressed bytes may expand. The limit
@@ -117,8 +118,9 @@ func (c *encoding) encode(id driver.ID, data []byte) []byte {
 	return c.ring.seal(id, data)
 }
 
-// compress returns compressedMagic followed by the compressed data. If the compression ratio is too
-// high for maxDecompressed, it appends padding so that the compressed data can be read back.
+// compress returns compressedMagic followed by the compressed data. If the data compresses so well
+// that decompressing it would exceed the maxDecompressed limit, compress appends padding, which
+// raises that limit.
 func (c *encoding) compress(data []byte) []byte {
 	b := c.compressor.EncodeAll(data, []byte(compressedMagic))
 	if uint64(len(data)) <= maxDecompressed(len(b)-len(compressedMagic)) {

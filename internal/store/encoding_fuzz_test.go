@@ -24,7 +24,8 @@ func allEncodings(t testing.TB) (all []*encoding) {
 	return all
 }
 
-// checkRoundTrip writes data with every encoding and reads it with every compatible one.
+// checkRoundTrip writes data with every encoding and reads it with every compatible one. The last
+// argument is the size above which data is compressed.
 func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above setting.Size) {
 	t.Helper()
 	for i, c := range encodings {

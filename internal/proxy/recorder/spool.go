@@ -183,7 +183,8 @@ func (s *spool) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// next advances the client's position: it either returns a part to load or copies from memory into p.
+// next advances the client's position. If the client has missed a part, next returns that part for
+// the caller to load from the store. Otherwise, it copies unread bytes from memory into p.
 func (s *spool) next(p []byte) (n int, missed *missedPart, closed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -38,9 +38,10 @@ func withoutConditions(rule policy.Rule) policy.Rule {
 	return rule
 }
 
-// findConditional returns the most specific route for r, starting from rt, the best match so far
-// (possibly nil). If servers would disagree on whether r meets a route's conditions, it keeps the
-// stricter of that route and the current best match.
+// findConditional returns the most specific route for r. It compares the routes that have
+// conditions with rt, the best match so far, which may be nil. If servers would disagree on whether
+// r meets a route's conditions, findConditional keeps the stricter of that route and the best match
+// so far.
 func (rs *Router) findConditional(r request, normalized *http.Request, rt *Route) *Route {
 	var rank []int
 	if rt != nil {

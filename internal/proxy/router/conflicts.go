@@ -14,8 +14,8 @@ import (
 )
 
 // conflicts finds pairs of rules that can match the same request, with neither rule being more
-// specific. It returns an error for each rule in such a pair. It covers only pairs with conditions;
-// ServeMux detects the other conflicts.
+// specific. It returns an error for each rule in such a pair. It checks only pairs that involve
+// query or header conditions; ServeMux detects the other conflicts.
 func conflicts(rules []policy.Rule) (errs setting.Errors) {
 	add := func(at, other int) {
 		errs = append(errs, setting.Error{Path: settingPath(at), Message: fmt.Sprintf("conflicts with route %q: a request can match both routes, and neither is more specific; add a route that has the same path and combines the query and header conditions of both", rules[other].Name)})
@@ -72,8 +72,9 @@ func sharedConditions(a, b *policy.Rule) (n int, differ bool) {
 	return n, differ
 }
 
-// comparePaths reports whether two patterns overlap with neither being more specific, and whether
-// they are equivalent. ServeMux exposes this only through its panic message.
+// comparePaths reports whether the path patterns a and b overlap with neither being more specific,
+// and whether they are equivalent. It registers both with a ServeMux and inspects the panic
+// message, because ServeMux has no API for comparing patterns.
 func comparePaths(a, b string) (overlap, same bool) {
 	a, b = strings.ToLower(a), strings.ToLower(b)
 	if a == b || !strings.Contains(a+b, "{") {

@@ -48,7 +48,8 @@ func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
 	case strings.HasPrefix(media, "multipart/form-data"):
 		s.scan = rs.scanMultipart
-	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost: // Rack treats a POST without a Content-Type as a form
+	// Rack treats a POST without a Content-Type as a form.
+	case strings.HasPrefix(media, "application/x-www-form-urlencoded"), media == "" && r.Method == http.MethodPost:
 		s.scan = rs.scanQuery
 	default:
 		return s
@@ -135,7 +136,9 @@ func (rs *Router) scanMultipart(seen Fields, form string) {
 			continue
 		}
 		value := strings.TrimSpace(part[end[1]:])
-		value = value[:min(len(value), 1<<10)] // limit the work: the value is compared once per name, and a part may have thousands of names
+		// Truncate the value to limit the work. It is compared once per name, and a part may
+		// declare thousands of names.
+		value = value[:min(len(value), 1<<10)]
 		for _, name := range partName.FindAllStringSubmatch(part[:end[0]], -1) {
 			rs.recordParameter(seen, field{name: strings.Trim(name[1], `"'`), value: value})
 		}

@@ -24,7 +24,7 @@ type Route struct {
 	Rule  *policy.Rule
 	Index int // position in the slice passed to New
 
-	patterns    patterns // private to this route if it has conditions, otherwise shared
+	patterns    patterns // shared with the Router, unless the route has conditions
 	rank        []int    // orders routes by specificity; see rankOf
 	scriptDepth int      // number of path segments if the path names a script, otherwise 0
 }
@@ -240,8 +240,8 @@ func (rs *Router) lookupEscaped(r request, method, path string) (rt *Route) {
 	return rt
 }
 
-// reescape escapes characters that the client left unescaped, such as "|", because net/url ignores
-// a RawPath that contains them.
+// reescape escapes the characters in path that the client left unescaped, such as "|". Otherwise,
+// net/url would ignore the path when it is used as URL.RawPath.
 func reescape(path string) string {
 	segments := strings.Split(path, "/")
 	for i, s := range segments {

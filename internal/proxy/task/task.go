@@ -1,5 +1,5 @@
-// Package task tracks running work so that a shutdown or a pause can wait for it and recovers from
-// panics in that work.
+// Package task tracks running work so that a shutdown or a pause can wait for it. The package also
+// recovers from panics in that work.
 package task
 
 import (
@@ -62,7 +62,7 @@ func (c *Counter) Wait(ctx context.Context) bool {
 		select {
 		case <-ctx.Done():
 			return false
-		case <-time.After(5 * time.Millisecond): // http.Server.Shutdown also polls
+		case <-time.After(5 * time.Millisecond): // poll, as http.Server.Shutdown does
 		}
 	}
 	return true

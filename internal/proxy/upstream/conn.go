@@ -75,7 +75,10 @@ func (c *conn) open(ctx context.Context, config *tls.Config) (err error) {
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	c.written.Add(int64(len(p))) // count before writing, because the upstream may execute the request and close the connection before Write returns
+	// Count the bytes before writing them, because the upstream may execute the request and close
+	// the connection before Write returns. With a count of zero, the request would be reported as
+	// not sent.
+	c.written.Add(int64(len(p)))
 	n, err := c.Conn.Write(p)
 	c.written.Add(int64(n - len(p)))
 	if err != nil {

@@ -58,7 +58,9 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 		if nextErr == nil {
 			return next, nil
 		}
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) { // if this dial only hit ctx's deadline, keep the earlier error; ctx.Err may lag slightly behind the deadline
+		// If this dial failed only because ctx is done, keep the earlier, more informative error.
+		// Check nextErr too, because ctx.Err may still be nil just after the deadline.
+		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) {
 			err = nextErr
 		}
 	}
@@ -80,7 +82,9 @@ func (u *Upstream) PointsTo(l *net.TCPListener) bool {
 	}
 	defer c.Close()
 	from, to := c.LocalAddr().(*net.TCPAddr), c.RemoteAddr().(*net.TCPAddr)
-	isLocal := from.IP.Equal(to.IP) || from.IP.IsLoopback() // connections to 127.0.1.1 originate from 127.0.0.1
+	// A local connection can have different addresses at its two ends: one to 127.0.1.1 originates
+	// from 127.0.0.1.
+	isLocal := from.IP.Equal(to.IP) || from.IP.IsLoopback()
 	if !isLocal || !own.IP.IsUnspecified() && !own.IP.Equal(to.IP) {
 		return false
 	}

@@ -154,7 +154,9 @@ func (h *http1) put(c *conn) bool {
 		c.expiry.Reset(min(idleTimeout, c.keepAlive))
 	}
 	if len(h.idle) >= h.upstream.config.MaxIdleConns {
-		_ = h.idle[0].Close() // evict the oldest so that connections pinned to disconnected clients cannot fill the pool
+		// Evict the oldest connection so that connections pinned to disconnected clients cannot
+		// fill the pool.
+		_ = h.idle[0].Close()
 		h.idle = slices.Delete(h.idle, 0, 1)
 	}
 	h.idle = append(h.idle, c)

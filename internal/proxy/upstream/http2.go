@@ -110,7 +110,8 @@ func (h *http2) awaitDial(ctx context.Context) error {
 		return result.Err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(maxDialBackoff): // the dial is slow, so from now on this request counts against the limit on waiting requests
+	// The dial is slow, so from now on this request counts against the limit on waiting requests.
+	case <-time.After(maxDialBackoff):
 	}
 	end := beginWaiting(ctx)
 	if end == nil {
@@ -164,7 +165,9 @@ func (h *http2) add(ctx context.Context, raw net.Conn) error {
 		IdleConnTimeout:        idleTimeoutHTTP2,
 		Protocols:              new(http.Protocols),
 	}
-	t.Protocols.SetUnencryptedHTTP2(true) // if the upstream uses TLS, the raw argument is already a TLS connection
+	// The transport must not add TLS. If the upstream uses TLS, the caller has already completed
+	// the handshake.
+	t.Protocols.SetUnencryptedHTTP2(true)
 	c, err := t.NewClientConn(ctx, "http", h.upstream.address)
 	if err != nil {
 		return err

@@ -51,7 +51,9 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 				return nil, err
 			}
 		}
-		if res.StatusCode == http.StatusContinue { // signal only after Got1xxResponse; if the request body is read earlier, net/http sends the client a second 100 Continue
+		// Allow the body to be sent only after Got1xxResponse has forwarded the 100 Continue. If
+		// the request body is read earlier, net/http sends the client a second 100 Continue.
+		if res.StatusCode == http.StatusContinue {
 			c.signalContinue(true)
 		}
 	}
@@ -194,7 +196,9 @@ func (b *body) Close() error {
 func (b *body) end(complete bool) {
 	if b.ended.CompareAndSwap(false, true) {
 		req := b.res.Request
-		declined := req.Header.Get("Upgrade") != "" && !b.conn.pinned // some servers misparse the next request after they have declined an upgrade
+		// Some servers misparse the next request on a connection after they have declined an
+		// upgrade, so such a connection is not reused unless it is pinned.
+		declined := req.Header.Get("Upgrade") != "" && !b.conn.pinned
 		b.conn.release(complete && !b.res.Close && !req.Close && !declined)
 	}
 }

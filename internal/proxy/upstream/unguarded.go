@@ -14,9 +14,9 @@ import (
 // being sent.
 const maxSmallBody = 16 << 10
 
-// unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. It retries a safe request once
-// if a keep-alive connection was closed and makes httputil.ReverseProxy flush responses
-// incrementally.
+// unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. If the upstream closes a
+// keep-alive connection without responding, the transport retries a safe request once. It also
+// makes httputil.ReverseProxy flush responses incrementally.
 type unguardedHTTP1 struct{ *http1 }
 
 // RoundTrip implements http.RoundTripper.

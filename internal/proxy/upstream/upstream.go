@@ -144,7 +144,7 @@ type byProtocol struct{ http1, http2 http.RoundTripper }
 
 // RoundTrip implements http.RoundTripper.
 func (b byProtocol) RoundTrip(req *http.Request) (*http.Response, error) {
-	// gRPC-Web has a different content type and works over HTTP/1.1.
+	// Match application/grpc but not application/grpc-web, because gRPC-Web works over HTTP/1.1.
 	rest, ok := strings.CutPrefix(req.Header.Get("Content-Type"), "application/grpc")
 	if ok && (rest == "" || rest[0] == '+' || rest[0] == ';') {
 		return b.http2.RoundTrip(req)

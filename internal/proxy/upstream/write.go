@@ -91,7 +91,9 @@ func (c *conn) startWrite(req *http.Request) {
 func (c *conn) write(req *http.Request) error {
 	defer closeBody(req)
 	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req))
-	if err == nil && !noBody(req) && req.GetBody == nil { // flush the header, because the client may wait for a response before it sends the body
+	// If the body is streamed from the client, flush the header now, because the client may wait
+	// for a response before it sends the body.
+	if err == nil && !noBody(req) && req.GetBody == nil {
 		err = c.writer.Flush()
 	}
 	if err == nil && c.proceed != nil {

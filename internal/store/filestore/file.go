@@ -148,7 +148,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	f.allocated = info.Size()
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		if f.txID != 0 && tx.ID() != f.txID+1 {
-			return boltErrors.ErrTimeout // another process modified the file since loadIndex
+			return boltErrors.ErrTimeout // another process wrote to the file after loadIndex; openFile reports ErrTimeout as "in use"
 		}
 		f.txID = tx.ID()
 		_, err := tx.CreateBucketIfNotExists([]byte(bucketName))

@@ -147,7 +147,8 @@ func (s *Store) begin(ctx context.Context) (*file, error) {
 	return current.file, current.err
 }
 
-// readError translates bbolt's error for a closed database and returns other errors unchanged.
+// readError converts bbolt's error for a closed database to an error that wraps
+// driver.ErrNotApplied. It returns other errors unchanged.
 func (s *Store) readError(err error) error {
 	switch {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):
@@ -168,8 +169,9 @@ func (s *Store) isClosed() bool {
 	}
 }
 
-// List implements driver.Store. The cursor is the number of the last entry examined. An entry that
-// changes during the iteration gets a higher number, so it may be returned again.
+// List implements driver.Store. Entries are numbered in the order in which they were written, and
+// the cursor is the number of the last entry examined. An entry that changes during the iteration
+// gets a higher number, so it may be returned again.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
