@@ -87,8 +87,8 @@ func newClientFixture(t *testing.T, command, limits string) *clientFixture {
 	return &clientFixture{p, up, testenv.StartShim(t, p.Addr), command}
 }
 
-// send runs the client in the background and delivers its output on the returned channel. Each
-// request is a pair of arguments: an idempotency key and the item to order.
+// send runs the client in the background and delivers its output on the returned channel. The
+// requests slice holds two strings for each request: an idempotency key and the item to order.
 func (c *clientFixture) send(t *testing.T, requests ...string) <-chan []string {
 	got := make(chan []string, 1)
 	args := append([]string{"http://" + c.shim.Addr() + "/pay"}, requests...)

@@ -62,7 +62,8 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
 	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
 	log := &harness.SyncBuffer{}
-	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...) // nghttpx separates host and port with a comma
+	// Replace the colon in addresses, because nghttpx separates the host and port with a comma.
+	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...)
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, testenv.ChildAttr()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

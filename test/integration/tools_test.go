@@ -57,7 +57,9 @@ type ntlmServer struct {
 
 func (s *ntlmServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	step := "" // encodes the NTLM message type: "B" is negotiate, "D" is authenticate
+	// step is the base64 character that encodes the NTLM message type: "B" for negotiate, or "D"
+	// for authenticate.
+	step := ""
 	if message, ok := strings.CutPrefix(r.Header.Get("Authorization"), "NTLM TlRMTVNTUAA"); ok {
 		step = message[:1]
 	}

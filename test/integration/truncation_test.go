@@ -28,8 +28,9 @@ func TestTruncationIsVisibleOverTLSAndHTTP10(t *testing.T) {
 	}
 }
 
-// streamOverTLS reads an SSE stream over HTTP/1.0 and TLS, directly or through nginx, and returns
-// the read error, if any.
+// streamOverTLS reads an SSE stream from target over HTTP/1.0 and TLS and returns the read error,
+// if any. The client is either "direct" or "nginx". The ending is "complete", "broken" (the
+// upstream aborts the stream), or "shutdown" (the proxy is terminated).
 func streamOverTLS(t *testing.T, client, target, ending string) error {
 	t.Helper()
 	g, ca := harness.NewGate(t), harness.NewCA(t)

@@ -43,8 +43,8 @@ func (g *loadGenerator) pay(concurrency, n int) result {
 	return g.payWhile(concurrency, func() bool { return remaining.Add(-1) >= 0 })
 }
 
-// payDuring calls the provided function and makes payments until it returns. The function can call
-// wait to block until 200 more payments have started.
+// payDuring makes payments for as long as the callback runs. The callback can call wait to block
+// until 200 more payments have started.
 func (g *loadGenerator) payDuring(do func(wait func())) result {
 	var done atomic.Bool
 	wait := func() {

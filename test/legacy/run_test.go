@@ -154,7 +154,7 @@ func (u *upstream) restart() {
 	}
 }
 
-// executions returns the number of times that the application executed each query string.
+// executions returns the number of requests that the application executed, keyed by query string.
 func (u *upstream) executions() map[string]int {
 	u.t.Helper()
 	executed, err := os.ReadFile(u.dir + "/executed")

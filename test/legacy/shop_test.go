@@ -148,7 +148,7 @@ func (c *customer) buy() (page chan string) {
 }
 
 // request sends a request in the background and returns a channel that receives the status and
-// body. The analytics cookie changes with every request.
+// body. Each request has a different value for the _ga analytics cookie.
 func (c *customer) request(method, target, form string) (page chan string) {
 	c.clicks++
 	req, err := http.NewRequestWithContext(c.t.Context(), method, c.url+target, strings.NewReader(form))

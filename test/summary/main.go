@@ -24,7 +24,9 @@ type event struct{ Action, Package, Test, Output string }
 func main() { summarize(os.Stdout, os.Stdin) }
 
 func summarize(w io.Writer, r io.Reader) {
-	output := map[string]map[string][]string{} // output lines by package and test; package-level output has an empty test name
+	// output holds the output lines, keyed by package and then by test name. Package-level output
+	// has an empty test name.
+	output := map[string]map[string][]string{}
 	skipped, total := map[string]int{}, 0
 	for in := bufio.NewReader(r); ; {
 		line, err := in.ReadBytes('\n')

@@ -269,7 +269,8 @@ func (s *Shim) read(conn net.Conn, buf []byte) ([]byte, error) {
 	return buf[:n], err
 }
 
-// observe records a request and returns the loss that applies to its reply, if any.
+// observe counts a request and captures it for Sent. If the reply is to be dropped, observe returns
+// the matching loss. Otherwise, it returns nil.
 func (s *Shim) observe(request []byte) *loss {
 	s.trips.Add(1)
 	s.mu.Lock()

@@ -33,7 +33,7 @@ func Eventually(t *testing.T, desc string, condition func() bool) {
 }
 
 // Receive returns the next value from a channel. It fails the test if no value arrives within
-// [Timeout].
+// [Timeout]. The what argument describes the expected value in the failure message.
 func Receive[T any](t *testing.T, what string, from <-chan T) T {
 	t.Helper()
 	select {

@@ -165,7 +165,9 @@ func TestDerivedKeysForSpecialClients(t *testing.T) {
 	for range 2 {
 		p.Send(t, harness.Request{Target: "/rpc", Body: `{"method":"seen"}`}).WantFresh(t, 201)
 	}
-	for _, unparsable := range []harness.Request{ // these unparsable bodies might contain an ID
+	// A body that can't be parsed might contain an ID, so it is rejected rather than forwarded as a
+	// notification.
+	for _, unparsable := range []harness.Request{
 		{Body: `{"id":2,}`, Header: []string{"Content-Type: application/json"}},
 		{Body: "\x1f\x8b", Header: []string{"Content-Encoding: gzip"}},
 	} {
@@ -251,7 +253,8 @@ func TestFingerprintKeyOutlivesWindowWhileInProgress(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
 		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clickRoutes)
-		clicks := []harness.Request{{Target: "/quick", Header: harness.AccountHeader()}, {Target: "/unsure", Header: harness.AccountHeader()}} // these routes have leases of 30s and 9s, respectively
+		// The lease is 30s on /quick and 9s on /unsure.
+		clicks := []harness.Request{{Target: "/quick", Header: harness.AccountHeader()}, {Target: "/unsure", Header: harness.AccountHeader()}}
 		var running []harness.Pending
 		for _, r := range clicks {
 			running = append(running, p.SendAsync(r))

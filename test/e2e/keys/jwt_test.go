@@ -209,7 +209,8 @@ func TestJWKSRotation(t *testing.T) {
 	for range 30 {
 		wantUnauthorized(t, p.Send(t, bearerRequest(impostor.token(t, "alice"), k)))
 	}
-	if n := len(iss.Requests()); n > max(10, 4+int(time.Since(start)/(5*time.Second))) { // the rate limit allows a small burst, then one fetch every 5 s
+	// The rate limit allows a small burst, and then one fetch every 5 seconds.
+	if n := len(iss.Requests()); n > max(10, 4+int(time.Since(start)/(5*time.Second))) {
 		t.Errorf("got %d JWKS fetches, want them to be rate limited", n)
 	}
 	// While the issuer is down, cached signing keys keep working, and tokens signed with unknown

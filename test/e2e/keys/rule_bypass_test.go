@@ -53,8 +53,9 @@ func TestFormSearchFindsLateFields(t *testing.T) {
 	awaitBuffered(t, p, 0)
 }
 
-// TestFormSearchPassesUnguardedUploads verifies that unguarded forms are forwarded intact even if
-// they exceed every limit, and that their buffers are released after forwarding.
+// TestFormSearchPassesUnguardedUploads covers forms that the proxy buffers while it searches them
+// for a field to route on. A form that turns out to be unguarded must be forwarded intact, even if
+// it exceeds the size limits, and its buffer must then be released.
 func TestFormSearchPassesUnguardedUploads(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)

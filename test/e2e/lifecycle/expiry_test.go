@@ -72,7 +72,9 @@ func TestExposeExpiry(t *testing.T) {
 		harness.Eventually(t, "the clock to reach the next second", func() bool { return time.Now().Unix() > after.Unix() })
 		replayStart := time.Now()
 		replay := p.Send(t, req)
-		slack := after.Sub(before) + time.Since(replayStart) // the store's timestamps can be off by as much as the two requests took
+		// The store's timestamps can be off by as much as the combined duration of the two
+		// requests.
+		slack := after.Sub(before) + time.Since(replayStart)
 		replay.WantEqual(t, first, harness.ReplayHeader, expiresHeader, originalDateHeader)
 		wantTimeBetween(t, "expiry of the replay", headerDate(t, replay, expiresHeader), expiry.Add(-slack), expiry.Add(slack))
 		wantTimeBetween(t, "original date", headerDate(t, replay, originalDateHeader), before, after)

@@ -293,7 +293,9 @@ func TestObserveForwardsBodiesThatEnforceRejects(t *testing.T) {
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "body_timeout: 5s", Routes: harness.WithLimits(`  - {name: payments, path: /pay, mode: observe}`+harness.UploadsRoute, "max_buffered_bytes: 16KiB")})
 	slow := harness.Request{Key: harness.NewKey(), Unframed: true, Header: []string{"Content-Length: 10"}, Body: "01234"}
 	c := p.Open(t, slow)
-	p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 1) // ensures that this upload's deadline is earlier than the next upload's
+	// AwaitUploadTimeout starts a second upload and waits for it to time out. Wait for the first
+	// upload to start, so that its body_timeout elapses earlier.
+	p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 1)
 	p.AwaitUploadTimeout(t)
 	c.Send(t, "56789")
 	if res, err := c.Reader.ReadResponse(slow); err != nil || res.Status != 201 {

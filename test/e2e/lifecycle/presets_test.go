@@ -155,7 +155,8 @@ func TestCQRSDDDPreset(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/commands/create-invoice", Body: "1"}).WantFresh(t, 201)
 	up.WantExecutions(t, 6)
 
-	// A failed command can be retried, as with the library's releaseOnError option.
+	// A failed command can be retried, as with the releaseOnError option of the library that this
+	// preset imitates.
 	k = harness.NewKey()
 	for _, status := range []int{409, 422, 500, 503} {
 		up.SetHandler(harness.Text(status, "failed"))

@@ -8,8 +8,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// redirecting returns a handler that responds with a 307 if the request's target is in the
-// locations map. It passes all other requests to the final handler.
+// redirecting returns a handler that looks up the request's target in locations and responds with a
+// 307 redirect to the resulting URL. Requests for any other target are passed to the final handler.
 func redirecting(locations map[string]string, final harness.Handler) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		location, ok := locations[r.Target]

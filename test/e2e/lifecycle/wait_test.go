@@ -313,7 +313,9 @@ func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
 	var all []harness.Pending
-	for range 4 { // one at a time, because a request counts toward max_concurrent until it starts waiting
+	// Start the waiters one at a time, because a request counts toward max_concurrent until it
+	// starts waiting.
+	for range 4 {
 		all = append(all, p.StartWaiters(t, 1, req)...)
 	}
 	p.Send(t, req).WantRejected(t, 409, "in_progress") // a fifth waiter would exceed half of max_buffered_bytes
@@ -361,7 +363,8 @@ func TestBodyTimeoutDoesNotLimitWaiting(t *testing.T) {
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "body_timeout: 1s", Routes: harness.WaitingRoute + harness.UploadsRoute})
-	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)} // large enough that the proxy resets the read deadline while reading the body
+	// The body is large enough that the proxy resets the read deadline while reading it.
+	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1000)}
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
 	waiter := p.StartWaiters(t, 1, req)[0]

@@ -75,7 +75,9 @@ func TestSendTimeout(t *testing.T) {
 	}
 	for _, req := range []harness.Request{{Method: "GET", Target: "/large"}, {Key: harness.NewKey(), Body: "x"}} {
 		c, guarded := p.Open(t, req), req.Key != ""
-		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded { // the proxy reads a guarded response to the end even if the client is gone
+		// The proxy reads a guarded response to the end even if the client is gone, so the
+		// upstream's write fails only for the unguarded request.
+		if err := harness.Receive(t, "the upstream to finish writing", writeErr); (err == nil) != guarded {
 			t.Errorf("guarded=%v: upstream write returned %v, want an error only if unguarded", guarded, err)
 		}
 		if n, err := io.Copy(io.Discard, c); n >= 60<<20 {
@@ -100,7 +102,9 @@ func TestSendTimeoutWithZeroHTTP2Window(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 50<<10)
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		if r.Target == "/small" { // this response is still buffered after the proxy's handler returns
+		// A small response fits in net/http's write buffer, so it blocks only after the proxy's
+		// handler has returned.
+		if r.Target == "/small" {
 			harness.Created(w, r)
 			return
 		}

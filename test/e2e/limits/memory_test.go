@@ -104,7 +104,8 @@ func TestBoundedMemoryOfConnections(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartReleaseBuild(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "read_header_timeout: 5m", Routes: harness.PaymentsRoute,
-		Env: []string{"GOGC=100"}, // with the proxy's default GC settings, up to 16 MiB of garbage would skew the measurement
+		// With the proxy's default GC settings, up to 16 MiB of garbage would skew the measurement.
+		Env: []string{"GOGC=100"},
 	})
 	const perKind = 1000
 	before := p.MemoryKiB(t, "VmRSS")

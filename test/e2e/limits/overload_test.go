@@ -146,7 +146,8 @@ func testUpstreamStallsMidResponse(t *testing.T, status int) {
 	if _, err := io.ReadFull(res.Body, make([]byte, 200<<10)); err != nil {
 		t.Fatal(err)
 	}
-	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 504, "upstream_timeout") // proves that response_timeout has elapsed for the first request too
+	// Once this second request has timed out, response_timeout has elapsed for the first one too.
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 504, "upstream_timeout")
 	select {
 	case <-canceled:
 		t.Error("upstream request was canceled while the client was still connected")

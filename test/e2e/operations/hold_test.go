@@ -78,7 +78,9 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 				g.AwaitArrival(t)
 				browser.Close()
 				up.SetHandler(harness.Created)
-				p.AwaitExpiry(t, order()) // gives the proxy time to notice the disconnect
+				// Give the proxy time to notice the disconnect by waiting for an unrelated order to
+				// expire.
+				p.AwaitExpiry(t, order())
 				g.Open()
 				p.AwaitInFlight(t, 0)
 				p.AwaitExpiry(t, order())
@@ -162,7 +164,9 @@ func TestWaiterDoesNotExecuteDuringPause(t *testing.T) {
 	up.SetHandler(harness.Created)
 	g.Open()
 	first.Wait(t).WantFresh(t, 429)
-	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2) // the waiter claimed the key and then released it because of the pause
+	// The key is released twice: first after the 429, and then by the waiter, which claims the key
+	// but can't be forwarded during the pause.
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="release"}`, 2)
 	up.WantBodyExecutions(t, req.Body, 1)
 
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")

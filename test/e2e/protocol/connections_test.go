@@ -31,7 +31,9 @@ func TestStrayUpstreamBytesAreDiscarded(t *testing.T) {
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	var clients sync.WaitGroup
-	for range 16 { // the race is rare: without the safeguard, one request in a few hundred fails
+	// Use many clients, because stray bytes rarely arrive just as a connection is reused. If the
+	// proxy didn't discard them, only one request in a few hundred would fail.
+	for range 16 {
 		c := p.Dial(t)
 		clients.Go(func() {
 			for i := range 250 {
@@ -179,7 +181,8 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 		var res *harness.Response
 		var sent, nth atomic.Int32
-		harness.Eventually(t, "sent on a reused connection", func() bool { // retry, because idle connections expire quickly
+		// Retry, because the idle connection may expire before the proxy can reuse it.
+		harness.Eventually(t, "sent on a reused connection", func() bool {
 			up.SetHandler(harness.RawCreated)
 			p.Send(t, harness.Request{Method: "GET", Target: "/free"}).WantFresh(t, 201)
 			if all := up.Executions(""); all[len(all)-1].ConnSeq == 1 {
@@ -207,7 +210,8 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 func TestTruncationIsDetectedWithoutKeepAlive(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		if r.Header.Get("Connection") == "close" { // like Jetty, don't use chunked encoding if the connection will be closed
+		// Like Jetty, don't use chunked encoding if the connection will be closed.
+		if r.Header.Get("Connection") == "close" {
 			harness.Hijack("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhalf")(w, r)
 			return
 		}

@@ -46,7 +46,9 @@ func TestGRPCUnauthenticatedReleasesTheKey(t *testing.T) {
 	})).Stop)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	conn, key := dialGRPC(t, p), harness.NewKey()
-	for range 200 { // repeat, because an early flush would only occasionally lose the status
+	// The gRPC status can be lost if the proxy flushes the response headers too early. That happens
+	// only occasionally, so repeat the call.
+	for range 200 {
 		callPay(t, conn, "tea", codes.Unauthenticated, "", "idempotency-key", key, "authorization", "expired")
 	}
 	for range 2 {

@@ -246,7 +246,9 @@ func TestGRPCSurvivesConnectionRecycling(t *testing.T) {
 	defer l.Close()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "h2c://" + l.Addr().String(), Routes: grpcRoutes})
 	next := func() *grpc.Server {
-		socket, err := l.File() // duplicate the listening socket so that the new server can accept connections before the old one stops
+		// Duplicate the listening socket so that the new server can accept connections before the
+		// old one stops.
+		socket, err := l.File()
 		if err != nil {
 			t.Fatal(err)
 		}

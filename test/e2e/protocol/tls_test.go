@@ -116,7 +116,9 @@ func TestTLSCertificateRenewal(t *testing.T) {
 		return name == want
 	}
 	harness.WriteFile(t, filepath.Join(partial.Dir, "server.pem"), "-----BEGIN CERTIFICATE-----\nAAAA")
-	for _, name := range []string{"second", "third"} { // by the second renewal, both proxies have checked their files
+	// Renew q's certificate twice. By the time q serves the second renewal, p has also had time to
+	// check its partially written certificate.
+	for _, name := range []string{"second", "third"} {
 		renewed.Issue("server", name)
 		harness.Eventually(t, "serving the renewed certificate", func() bool {
 			if !serves(partial, p, "first") {
@@ -130,7 +132,7 @@ func TestTLSCertificateRenewal(t *testing.T) {
 }
 
 // newMTLSUpstream starts an HTTPS upstream that requires a client certificate issued by the given
-// CA.
+// CA. The upstream's own certificate has the given common name.
 func newMTLSUpstream(t *testing.T, a *harness.CA, name string) *harness.Upstream {
 	t.Helper()
 	l := harness.Listen(t)

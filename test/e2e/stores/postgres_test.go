@@ -18,8 +18,10 @@ import (
 // A laggyRelay is a TCP relay that delays each new connection. It can also blackhole its existing
 // connections, so that they stay open but carry no data. New connections still work.
 type laggyRelay struct {
-	addr        string
-	count, lost atomic.Int64 // connections are numbered from 1; a connection is blackholed if its number is <= lost
+	addr string
+	// count is the number of connections accepted so far. Connections are numbered from 1, and
+	// those numbered up to and including lost are blackholed.
+	count, lost atomic.Int64
 }
 
 func newLaggyRelay(t *testing.T, target string, delay time.Duration) *laggyRelay {
@@ -87,7 +89,8 @@ func TestBlackholedStoreConnection(t *testing.T) {
 		start := time.Now()
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantRejected(t, 503, "store_unavailable")
 		p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "y"}).WantFresh(t, 201)
-		if d := time.Since(start); d > 10*time.Second { // pgx waits up to 15 s for the old connection to close
+		// The limit is below the 15 seconds that pgx would wait for the dead connection to close.
+		if d := time.Since(start); d > 10*time.Second {
 			t.Errorf("reconnecting took %v, want at most 10s", d)
 		}
 		up.WantBodyExecutions(t, "x", 0)

@@ -81,7 +81,8 @@ func TestNoevictionAddsNoRoundTrip(t *testing.T) {
 	server := testenv.StartRedis(t)
 	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
 	client := server.Client()
-	harness.Eventually(t, "claims run without an INFO command", func() bool { // retry, because the periodic health check also runs INFO
+	// Retry, because the periodic health check also runs INFO and may overlap with the claims.
+	harness.Eventually(t, "claims run without an INFO command", func() bool {
 		server.Do("config", "resetstat")
 		for range 5 {
 			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)

@@ -141,9 +141,9 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 }
 
 // TestStoreFailsMidResponse makes the store fail while a response is being recorded. The client
-// must receive the whole response, with at most one pause. If the store recovers in time, a retry
-// gets a replay. If it doesn't, the retry gets a rejection that explains why the response was not
-// stored.
+// must receive the whole response, with at most one pause. If the store recovers before the proxy
+// abandons the recording, a retry gets a replay. Otherwise, the retry gets a rejection that
+// explains why the response was not stored.
 func TestStoreFailsMidResponse(t *testing.T) {
 	const size, shortTimeout = 2_500_000, 5 * time.Second
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {

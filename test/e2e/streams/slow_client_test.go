@@ -135,7 +135,8 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	const reads = `idemproxy_store_duration_seconds_count{op="get"}`
 	client, event := harness.HTTPClients(t)["HTTP/1.1"], make([]byte, size)
 	var req harness.Request
-	harness.Eventually(t, "a delivery without store reads", func() bool { // retry, because polling the audit log also counts as a store read
+	// Retry, because the proxy also polls the audit log, and each poll counts as a store read.
+	harness.Eventually(t, "a delivery without store reads", func() bool {
 		before := p.Metric(t, reads)
 		req = harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
 		res := p.PostKey(t.Context(), t, client, req.Key, req.Body)
