@@ -170,7 +170,9 @@ func (v *result) err() (err error) {
 	if v.rejected == v.keyCount || v.faultCount == 0 {
 		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
 	}
-	const enoughKeys = 1000 // in a smaller run, faults may have hit every redirect chain or fingerprint key
+	// Require a completed redirect chain and an expired fingerprint key only in a run with at least
+	// this many keys. In a smaller run, faults may have disrupted all of them.
+	const enoughKeys = 1000
 	if v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
 		err = errors.New("no redirect chain completed, or no fingerprint key expired")
 	}

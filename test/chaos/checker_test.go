@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestMutantsApplyToSource detects source changes that break a mutant. It is much faster than `make
-// chaos-selftest`, which takes minutes.
+// TestMutantsApplyToSource checks that each mutant's text replacement still applies to the source
+// code. It is much faster than `make chaos-selftest`, which takes minutes.
 func TestMutantsApplyToSource(t *testing.T) {
 	t.Chdir("../..")
 	var found [anomalyCount]bool

@@ -196,7 +196,7 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	a.status, a.replay = res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 	if res.Header.Get("Content-Type") == "application/problem+json" {
 		var problem struct{ Code string }
-		_ = json.Unmarshal(body, &problem) // an empty code counts as an unexpected response
+		_ = json.Unmarshal(body, &problem) // on error, the code stays empty, which the checker treats as unexpected
 		a.code = problem.Code
 	} else {
 		a.digest, a.header = digest(res.StatusCode, res.Header.Get("X-Execution"), body), headerDigest(res.Header)
@@ -209,7 +209,9 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 func headerDigest(header http.Header) uint64 {
 	h := fnv.New64a()
 	for _, name := range slices.Sorted(maps.Keys(header)) {
-		if name != "X-Idempotent-Replay" && name != "Content-Length" { // a replayed stream gains a Content-Length
+		// Skip the headers that a replay may add. A streamed response has no Content-Length, but
+		// its replay does.
+		if name != "X-Idempotent-Replay" && name != "Content-Length" {
 			fmt.Fprintf(h, "%s: %q\n", name, header[name])
 		}
 	}

@@ -37,9 +37,9 @@ func (c *clients) convergeAll(ctx context.Context, events []event) {
 	_ = all.Wait()
 }
 
-// converge retries one hop until the response is a replay or a permanent rejection and returns the
-// last attempt. Because converge cannot see the upstream's log, the checker may still find an
-// anomaly later.
+// converge retries one hop until the response is a replay or a permanent rejection, and returns the
+// last attempt. Once the deadline has passed, it tries at most convergeAttempts more times. Because
+// converge cannot see the upstream's log, the checker may still find an anomaly later.
 func (c *clients) converge(ctx context.Context, key, hop int, events []event, deadline time.Time) (a attempt) {
 	expires := c.operation(key).fingerprint
 	for overdue := 0; ctx.Err() == nil && overdue < convergeAttempts; {

@@ -148,7 +148,8 @@ func (n network) faults() []fault {
 	}
 }
 
-// fault returns a fault that impairs the network for a random duration with a mean of d.
+// fault returns a fault that impairs the network for a random duration with a mean of d. The fault
+// calls choose to pick the impairment.
 func (n network) fault(name string, d time.Duration, choose func(*rand.Rand) impairment) fault {
 	return fault{n.to + ": " + name, n.effect, func(ctx context.Context, p *instance, rng *rand.Rand) error {
 		s, bad := n.shim(p, rng), choose(rng)

@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// fingerprintHold is how long a fingerprint key is protected if no client saw its response.
+	// fingerprintHold is how long a fingerprint key is protected from another execution if no
+	// client saw its response.
 	fingerprintHold = 10 * time.Minute
 	// disconnectMargin is how long a running proxy may take to notice that a client has disconnected.
 	disconnectMargin = 750 * time.Millisecond
@@ -16,8 +17,8 @@ const (
 )
 
 // checkFingerprint is the variant of history.check for a key that is derived from a fingerprint.
-// Such a key expires during the run and may then be executed again, but only after the previous
-// execution's protection has ended.
+// Such a key expires during the run and may then be executed again, but not before the time that
+// protectedUntil returns for the previous execution.
 func (h *history) checkFingerprint() (found [anomalyCount]bool) {
 	for i := 1; i < len(h.executions); i++ {
 		if h.executions[i].at+int64(clockMargin) < h.protectedUntil(h.executions[i-1]) {

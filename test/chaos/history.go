@@ -117,8 +117,8 @@ func (h *history) mayHaveStalled(a attempt) bool {
 }
 
 // recordedBeforeDelivery reports whether an attempt was executed and nothing prevented its response
-// from being recorded before delivery. Slow attempts are exempt, because a store can time out on a
-// busy machine without any injected fault.
+// from being recorded before delivery. It returns false if the response took storeTimeout/2 or
+// longer, because a store can time out on a busy machine without any injected fault.
 func (h *history) recordedBeforeDelivery(a attempt) bool {
 	fast := slices.ContainsFunc(h.executions, func(e execution) bool {
 		return e.attempt == a.number && time.Duration(a.end-e.at) < storeTimeout/2

@@ -99,7 +99,8 @@ func storagesNamed(list string) (named []storage, err error) {
 	return named, nil
 }
 
-// runAll tests each store and prints each result as soon as it is available.
+// runAll tests each store and prints each result as soon as it is available. If write is true, it
+// also updates the result tables in the documentation.
 func (o options) runAll(ctx context.Context, stores []storage, write bool) error {
 	commit, err := headCommit()
 	if err != nil && write {

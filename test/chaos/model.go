@@ -38,7 +38,9 @@ var transitions = map[step]map[state]state{
 	stepRecorded:     {taken: recorded},
 	stepFoundRecord:  {recorded: recorded},
 	stepNotProcessed: {free: free},
-	stepRejected:     {free: free, taken: taken}, // a claim that is later released can cause rejections while the key is modeled as free
+	// A key can be rejected while it is "free", because the model does not represent claims that
+	// are later released.
+	stepRejected: {free: free, taken: taken},
 }
 
 func model() porcupine.Model {

@@ -70,8 +70,8 @@ func upTo(rng *rand.Rand, d time.Duration) time.Duration {
 	return time.Duration(rng.Int64N(int64(d)))
 }
 
-// cutOff reports whether a fault may have made the store unreachable for the instance during an
-// attempt.
+// cutOff reports whether a fault may have prevented an attempt's instance from reaching the store
+// during the attempt.
 func cutOff(events []event, a attempt) bool {
 	const recovery = int64(2 * storeTimeout) // operations may keep failing for this long after a fault
 	return slices.ContainsFunc(events, func(e event) bool {

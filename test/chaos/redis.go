@@ -26,7 +26,9 @@ func redis(settings, maxmemory string) setup {
 			wait(ctx, d)
 			return errors.Join(err, s.await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
 		}
-		return s.configureRedis(settings, "--maxmemory", maxmemory) // override the config file, because a failover may have saved s.fill's temporary limit there
+		// Pass the limit on the command line to override the configuration file. A failover
+		// rewrites that file and may save the temporary limit that s.fill sets.
+		return s.configureRedis(settings, "--maxmemory", maxmemory)
 	}
 }
 

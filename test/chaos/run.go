@@ -181,7 +181,8 @@ func (r *run) stop() {
 	_ = os.RemoveAll(r.dir)
 }
 
-// build compiles idemproxy as `make build` does, passing any additional args to go build.
+// build compiles idemproxy as `make build` does and writes the binary to the path program. It
+// passes args to go build as additional flags.
 func build(ctx context.Context, program string, args ...string) error {
 	args = append([]string{"build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program}, args...)
 	cmd := exec.CommandContext(ctx, "go", append(args, "idemproxy/cmd/idemproxy")...)

@@ -52,7 +52,8 @@ func lifecycleMutants() []mutant {
 		{
 			name: "renews a claim forever after a timeout", store: "memory", want: stuck,
 			file: "internal/dedup/claim.go", old: "if c.rule.OnUnknownOutcome == policy.UnknownRelease {\n\t\treturn c.Release(ctx)",
-			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil", // affects only 1 in 20 timeouts, because stuck keys slow down the run
+			// Trigger the bug for only 1 in 20 timeouts, because stuck keys slow down the run.
+			new: "if cause == \"timeout\" && c.began.UnixMicro()%20 == 0 {\n\t\treturn nil",
 		},
 		{
 			name: "does not record Date", store: "memory", want: changed,

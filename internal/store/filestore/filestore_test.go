@@ -44,7 +44,7 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// reopenable lets a test replace the store after closing it.
+// A reopenable wraps a store so that a test can close it and substitute a reopened one.
 type reopenable struct{ driver.Store }
 
 func TestOpenFailsWhileFileIsInUse(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// reservedSpace is the number of bytes that must remain free after an existing entry grows. Adding
-// a new ID must leave twice as much space free.
+// reservedSpace is the number of bytes that must remain free in the file after an existing entry
+// grows. Twice as many must remain free after a new ID is added.
 const reservedSpace = 256 << 10
 
 // A transaction holds a bbolt write transaction and its pending index updates.
@@ -117,7 +117,9 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	case len(next.Data) > len(old.Data):
 		spare = reservedSpace
 	}
-	stats := t.file.db.Stats() // the previous transaction's pending pages are free by now
+	// Count pending pages as free. The previous transaction released them, and they became reusable
+	// when this transaction began.
+	stats := t.file.db.Stats()
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
 		if old == nil && t.maxSize > 0 {
 			if end > t.maxSize {

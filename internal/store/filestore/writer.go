@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	batchSize      = 512             // maximum swaps per transaction
-	expireBatch    = 32              // expired entries to delete per transaction, plus one per swap in the transaction
+	batchSize = 512 // maximum swaps per transaction
+	// A transaction deletes up to expireBatch expired entries, plus one more for each swap that it
+	// contains.
+	expireBatch    = 32
 	expireInterval = 2 * time.Second // time between scans for expired entries
 	reopenInterval = 3 * time.Second // time between attempts to reopen a failed file
 )
@@ -115,8 +117,8 @@ func (s *Store) gather(first *pendingSwap) []*pendingSwap {
 	}
 }
 
-// reopen tries to reopen the file after a failure. It returns the new handle on success, and the
-// previous handle otherwise.
+// reopen tries to replace a failed file handle by reopening the file. It returns the new handle on
+// success, and the failed handle otherwise.
 func (s *Store) reopen(before *file) *file {
 	f, err := openFile(s.config.Path, before)
 	if err != nil {

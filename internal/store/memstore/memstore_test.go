@@ -57,7 +57,7 @@ func TestFull(t *testing.T) {
 		if err := swap("b", claim.Version(), driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		wantFull("c") // an entry slot is free, but the large record exceeds MaxBytes
+		wantFull("c") // the store is below MaxEntries, but the large record puts it over MaxBytes
 		time.Sleep(time.Hour)
 		for _, id := range []driver.ID{"c", "d"} {
 			if err := swap(id, driver.Version{}, claim); err != nil {

@@ -92,8 +92,8 @@ func (s *shard) remove(slot int32) {
 	s.updateEarliest()
 }
 
-// list examines up to limit items and appends the entries that match filter to page. The parameter
-// named left is the number of items not yet examined, or -1 for the first page. list returns the
+// list examines up to limit items and appends the entries that match filter to page. On the first
+// call, left is -1; on later calls, it is the number of items not yet examined. list returns the
 // page, the number of items examined, and the number remaining.
 //
 // It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion

@@ -56,7 +56,9 @@ func (c Config) Validate(selected bool) setting.Errors {
 	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")
 	if c.URL != "" && c.URLFile == "" {
 		_, err := parseURL(c.URL.Reveal())
-		errs.Require(err == nil || errors.As(err, new(*fs.PathError)), "url", "%v", err) // files named in the URL may exist only on the production host
+		// Ignore unreadable files, because the files named in the URL may exist only on the
+		// production host.
+		errs.Require(err == nil || errors.As(err, new(*fs.PathError)), "url", "%v", err)
 		user, password, _ := splitURL(c.URL.Reveal())
 		errs.Require(user == "" || c.Username == "", "username", "conflicts with the user in url; set only one of them")
 		errs.Require(password == "" || c.Password == "" && c.PasswordFile == "", "password", "is already given in url; set the password in only one place (url, password, or password_file)")

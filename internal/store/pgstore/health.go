@@ -39,8 +39,9 @@ func (s *Store) OnPurge(report func(took time.Duration, err error)) {
 	s.health.report = report
 }
 
-// Check implements driver.Checker. It returns only warnings, never an error, because even
-// bidirectional replication is safe as long as all instances connect to the same server.
+// Check implements driver.Checker. It returns only warnings, never an error. Even bidirectional
+// replication of the table gets only a warning, because it is safe as long as all instances connect
+// to the same server.
 func (s *Store) Check(ctx context.Context) ([]string, error) {
 	h := &s.health
 	warnings := h.server.Load()

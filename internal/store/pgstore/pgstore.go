@@ -26,11 +26,13 @@ type Store struct {
 	timeout     time.Duration
 	autoMigrate bool
 	migration   singleflight.Group
-	tableSeen   atomic.Bool     // once set, a dropped table is not recreated, because recreating it would hide the loss of claims
-	ctx         context.Context // canceled by Close
-	cancel      context.CancelFunc
-	purging     sync.WaitGroup
-	health      health
+	// tableSeen is set once a query has found the table. If the table is dropped after that, the
+	// store does not recreate it, because doing so would hide the loss of claims.
+	tableSeen atomic.Bool
+	ctx       context.Context // canceled by Close
+	cancel    context.CancelFunc
+	purging   sync.WaitGroup
+	health    health
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each call.

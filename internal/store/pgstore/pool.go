@@ -51,7 +51,9 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		return nil, err
 	}
 	pool.MaxConns = int32(c.MaxConns)
-	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // skip pings; a statement on a broken connection is retried
+	// Do not ping connections before use. If a connection is broken, Store.run retries the
+	// statement.
+	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	// PgBouncer in transaction mode may run each transaction on a different server connection, so
 	// prepared statements cannot be reused.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec

@@ -80,7 +80,9 @@ func (s *Store) query(ctx context.Context, sql string, args []any, scan func(pgx
 		return false, err
 	}
 	defer func() {
-		if conn.Conn().IsClosed() { // free the pool slot now; Release could hold it for up to 15s
+		// Remove a closed connection from the pool with Hijack, which frees its slot immediately.
+		// Release could keep the slot occupied for up to 15 seconds.
+		if conn.Conn().IsClosed() {
 			conn.Hijack()
 			return
 		}

@@ -85,8 +85,9 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
 	// sqlDelete deletes the row that whereExpected matches and has the same parameters.
 	sqlDelete = `WITH changed AS (DELETE FROM {table}` + whereExpected + orFound
 
-	// sqlList takes the exclusive lower and upper bounds of the ID range, the maximum size of data
-	// to return, and the row limit.
+	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
+	// (both exclusive), the size above which a row's data is omitted, and the maximum number of
+	// rows.
 	sqlList = `SELECT false, ` + columns + `, CASE WHEN octet_length(data) <= $3::integer THEN data END
 FROM {table} WHERE id > $1::text AND id < $2::text ORDER BY id LIMIT $4::integer`
 

@@ -94,8 +94,8 @@ func (b *batcher) abandon(ctx context.Context, w *queuedCmd) error {
 	return fmt.Errorf("wait for Redis to reply: %w", ctx.Err())
 }
 
-// next is called when the round trip for cmd completes. It adjusts the concurrency limit and sends
-// the next batch, if any commands are queued.
+// next is called when the round trip for cmd, which began at start, completes. It adjusts the
+// concurrency limit and sends the next batch, if any commands are queued.
 func (b *batcher) next(start time.Time, cmd redis.Cmder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -121,9 +121,11 @@ func (b *batcher) send(batch []*queuedCmd) {
 	for _, w := range batch {
 		_ = pipe.Process(ctx, w.cmd) // only queues the command
 	}
-	_, err := pipe.Exec(ctx) // each command has its own error
+	_, err := pipe.Exec(ctx)
 	for _, w := range batch {
-		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil { // if login fails, go-redis sets neither a reply nor an error
+		// Exec normally sets each command's error. If login fails, however, go-redis sets neither a
+		// reply nor an error, so use the error that Exec returned.
+		if c, ok := w.cmd.(onceCmd); ok && c.Err() == nil && c.Val() == nil {
 			c.SetErr(err)
 		}
 		close(w.done)

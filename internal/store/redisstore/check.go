@@ -119,7 +119,9 @@ func (s *Store) observe(ctx context.Context, address string, client *redis.Clien
 	s.observed.mu.Unlock()
 	now := masterInfo{runID: info["run_id"], checkedAt: checkedAt, noSave: last.noSave}
 	now.evicted, _ = strconv.ParseInt(info["evicted_keys"], 10, 64)
-	if !known || now.runID != last.runID { // run CONFIG only once per server start: each denied call adds to the ACL log
+	// Run CONFIG GET only once after each server start. If the user is not allowed to run it, every
+	// call adds an entry to the server's ACL log.
+	if !known || now.runID != last.runID {
 		save, err := client.ConfigGet(ctx, "save").Result()
 		value, ok := save["save"]
 		now.noSave = err == nil && ok && value == ""
@@ -139,8 +141,8 @@ func (s *Store) observe(ctx context.Context, address string, client *redis.Clien
 }
 
 // checkEviction returns a warning or an error if a master's maxmemory-policy is unsafe or unknown.
-// The policy argument is empty if the master did not report a policy. The err argument is the error
-// from the INFO command, if any.
+// policy is empty if the master did not report one, and err is the error, if any, from the INFO
+// command.
 func (s *Store) checkEviction(policy string, err error) (warning string, _ error) {
 	reason := "missing from INFO"
 	if err != nil {

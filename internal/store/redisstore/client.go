@@ -43,7 +43,9 @@ func newClient(c Config, timeout time.Duration, opened *atomic.Int64, onCluster 
 	newCluster = func() *redis.ClusterClient {
 		cluster := opts.Cluster()
 		cluster.Dialer = node.dial
-		cluster.MaxRetries = 0                // disables per-node retries; -1 would also stop following MOVED
+		// In the Cluster options, 0 disables per-node retries. A value of -1 would also stop the
+		// client from following MOVED redirects.
+		cluster.MaxRetries = 0
 		cluster.DisableRoutingPolicies = true // routing policies would send COMMAND before each operation
 		return redis.NewClusterClient(cluster)
 	}

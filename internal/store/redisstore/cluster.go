@@ -87,7 +87,9 @@ func (s *Store) probeMasters(ctx context.Context, masters int) error {
 	}
 	var claims errgroup.Group
 	tried := map[string]bool{}
-	for range 100 * masters { // limit the attempts: a {hash tag} in the prefix maps all keys to one master
+	// Generate random IDs to find one for each master. The number of tries is limited because a
+	// {hash tag} in the key prefix maps every ID to the same master.
+	for range 100 * masters {
 		id := driver.ID(".probe." + driver.NewToken())
 		master, err := cluster.MasterForKey(ctx, s.key(id))
 		if err != nil {

@@ -36,7 +36,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	}), next, nil
 }
 
-// scan runs one SCAN and returns the entries for its keys.
+// scan runs one SCAN on the master with the given address, starting from the given SCAN cursor. It
+// returns the entries for the keys found and the List cursor for the next page.
 func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
@@ -79,7 +80,8 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	for i, key := range keys {
 		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
 	}
-	_, _ = pipe.Exec(ctx) // errors are not always set, so the loop below checks for nil replies
+	// Ignore the pipeline's error. A failed read has a nil reply, and the loop below retries it.
+	_, _ = pipe.Exec(ctx)
 	page := make([]driver.Entry, 0, len(keys))
 	for i, key := range keys {
 		id := driver.ID(key[len(s.keyPrefix):])

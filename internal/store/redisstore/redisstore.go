@@ -99,7 +99,9 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.V
 		if err == nil {
 			found, err = s.withData(ctx, id, found)
 		}
-		if err == nil && found.State == driver.Free && expected == (driver.Version{}) { // the conflicting entry has just expired
+		// If the conflicting entry has expired since the script ran, the ID is now free, so try
+		// again.
+		if err == nil && found.State == driver.Free && expected == (driver.Version{}) {
 			return s.swapAndWait(ctx, id, expected, next)
 		}
 		return found, false, err

@@ -44,7 +44,9 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 	defer cancel()
 	rollback := driver.Entry{}
 	if expected.State != driver.Free {
-		rollback.State = driver.Unknown // restore the previous state, but keep this claim's token
+		// The claim replaced an entry with an unknown outcome. Restore that state, but keep the new
+		// claim's token.
+		rollback.State = driver.Unknown
 	}
 	if _, _, rollbackErr := s.Swap(ctx, id, claim, rollback); rollbackErr != nil {
 		// Format rollbackErr with %v instead of %w. If the returned error wrapped ErrNotApplied,

@@ -23,7 +23,7 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 		}
 		return &sentinelConn{Conn: conn, addr: addr, dialer: sentinels, timeout: opts.DialTimeout}, nil
 	}
-	failover.MinIdleConns = 0 // idle connections would be dialed before the hook is installed
+	failover.MinIdleConns = 0 // otherwise, connections would be dialed before masterHook is installed
 	client := redis.NewFailoverClient(failover)
 	client.AddHook(masterHook{master})
 	return client

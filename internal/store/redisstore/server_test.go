@@ -41,7 +41,7 @@ func TestFull(t *testing.T) {
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, longTimeout)
 	id, c := newID(), newClaim()
 	mustSwap(t, s, id, driver.Version{}, c)
-	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err()) // less than an empty server uses
+	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err()) // even an empty server exceeds this limit
 	fresh := newID()
 	for _, next := range []driver.Entry{c, {State: driver.Recorded, Token: c.Token, TTL: time.Hour, Data: []byte("x")}} {
 		_, _, err := s.Swap(t.Context(), fresh, driver.Version{}, next)
