@@ -189,7 +189,7 @@ type faultyStore struct {
 	calls       atomic.Int64
 	applyLate   func() // applies the most recent failed swap
 	slow        time.Duration
-	capacity    int // maximum length of Data; 0 means no limit
+	capacity    int // maximum length of an entry's Data; 0 means no limit
 	losesWrites bool
 
 	mu      sync.Mutex
@@ -204,8 +204,8 @@ func (f *faultyStore) Get(ctx context.Context, id driver.ID) (driver.Entry, erro
 	return f.Store.Get(ctx, id)
 }
 
-// hang starts or stops a simulated hang. When the hang stops, the store applies half of the swaps
-// in its backlog immediately and the other half 500ms later.
+// hang starts a simulated hang if on is true and ends it otherwise. When the hang ends, the store
+// applies half of the swaps in its backlog immediately and the other half 500ms later.
 func (f *faultyStore) hang(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -216,8 +216,7 @@ func (f *faultyStore) hang(on bool) {
 	f.backlog = nil
 }
 
-// enqueueIfHanging adds the function to the backlog if the store is hanging and reports whether it
-// was added.
+// enqueueIfHanging adds do to the backlog if the store is hanging and reports whether it was added.
 func (f *faultyStore) enqueueIfHanging(do func()) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -340,8 +339,9 @@ func (s *releaseFailingStore) Swap(ctx context.Context, id driver.ID, seen drive
 	return s.Store.Swap(ctx, id, seen, next)
 }
 
-// A claim that is waiting to be rolled back stays in progress after its lease expires, because the
-// instance that made the claim knows that the request was never forwarded.
+// While a claim is waiting to be rolled back, its key is reported as in progress even after the
+// lease expires. The outcome is not unknown, because the instance that made the claim knows that
+// the request was never forwarded.
 func TestKeyIsInProgressDuringRollback(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := &faultyStore{Store: store}
@@ -408,8 +408,8 @@ func TestPersistRecord(t *testing.T) {
 	})
 }
 
-// While Persist runs, the key is in progress even though its lease has expired. As soon as the
-// write succeeds, the outcome is reported as unknown.
+// While Persist is retrying its write, the key is reported as in progress even though its lease has
+// expired. As soon as the write succeeds, the outcome is reported as unknown.
 func TestPersistUnknownOutcome(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
@@ -588,7 +588,7 @@ func TestStoreClockJumpsForward(t *testing.T) {
 	for _, tc := range []struct {
 		policy   policy.UnknownOutcome
 		step     time.Duration
-		at, then string // outcomes right after the jump and after the next renewal
+		at, then string // expected outcomes right after the jump (at) and after the next renewal (then)
 	}{
 		{policy.UnknownHold, lease + 1, "outcome_unknown", "in_progress"},
 		{policy.UnknownRelease, lease + 1, "taken over", "in_progress"},

@@ -23,7 +23,7 @@ type metadata struct {
 
 const metadataPrefix = ":"
 
-// appendNames appends the field names that encode m.
+// appendNames encodes m as header field names and appends them to names.
 func (m *metadata) appendNames(names []string) []string {
 	add := func(key, value string) {
 		if value != "" && value != "0" {

@@ -13,8 +13,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// bucketsPerTTL is the resolution of a quota: a key is counted for at most
-// TTL/bucketsPerTTL after it has expired.
+// bucketsPerTTL is the number of quota buckets that one TTL is divided into. Keys are counted until
+// their bucket ends, so an expired key counts against the quota for at most TTL/bucketsPerTTL
+// longer.
 const bucketsPerTTL = 64
 
 // quotaUsage lists a quota's buckets in order of expiration. It is stored as the Data of the quota
@@ -36,7 +37,7 @@ type quotaSlot struct {
 
 // newSlot returns the slot for a key that is claimed now.
 func newSlot(op *Operation) quotaSlot {
-	if op.QuotaID == "" || op.isHop() { // a redirect chain counts as one key
+	if op.QuotaID == "" || op.isHop() { // only the first request of a redirect chain counts against the quota
 		return quotaSlot{}
 	}
 	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)
@@ -44,8 +45,9 @@ func newSlot(op *Operation) quotaSlot {
 	return quotaSlot{op.QuotaID, (expiry + width - 1) / width * width}
 }
 
-// prune removes empty and expired buckets. It also removes buckets that end well after the quota
-// entry expires, so that an instance with a skewed clock cannot lock clients out.
+// prune removes empty and expired buckets. It also removes buckets that end more than a minute
+// after the quota entry's remaining ttl runs out, so that counts written by an instance whose clock
+// is ahead cannot lock clients out.
 func (u quotaUsage) prune(now time.Time, ttl time.Duration) quotaUsage {
 	last := now.Add(ttl + time.Minute).UnixMilli()
 	return slices.DeleteFunc(u, func(b quotaBucket) bool { return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0 })
@@ -63,7 +65,7 @@ func (u quotaUsage) count() int {
 type quotaChange struct {
 	bucket int64
 	remove bool
-	limit  int // the quota; unused for a removal
+	limit  int // maximum number of keys that the quota allows; unused for a removal
 
 	retryAfter time.Duration // nonzero if the quota is exhausted
 	err        error
@@ -115,7 +117,7 @@ type quotaWriter struct {
 	store driver.Store
 
 	mu      sync.Mutex
-	pending map[driver.ID][]*quotaChange // a quota is present in the map while its write is in flight
+	pending map[driver.ID][]*quotaChange // changes waiting for the next write; a quota is in the map while a write is in flight
 }
 
 // submit applies c and waits for the result.
@@ -165,7 +167,9 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 	}
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
 	err := c.ledger.quotas.submit(ctx, c.slot.quota, change)
-	if errors.Is(err, driver.ErrInDoubt) { // the key may already have been counted, so let the request proceed
+	// If the write may or may not have been applied, assume that the key was counted and let the
+	// request proceed.
+	if errors.Is(err, driver.ErrInDoubt) {
 		err = nil
 	}
 	if err == nil && change.retryAfter == 0 {

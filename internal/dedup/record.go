@@ -62,7 +62,7 @@ type TraceID [24]byte
 // of values, and the values. Values are stored verbatim. The header also carries the metadata.
 const (
 	recordMagic   = "IDR"
-	recordVersion = 3 // 1 and 2 were never released
+	recordVersion = 3 // versions 1 and 2 were never released
 
 	flagNotStored = 1
 	flagTraced    = 2

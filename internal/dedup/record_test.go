@@ -125,8 +125,8 @@ func TestDecodeCorruptRecord(t *testing.T) {
 	}
 }
 
-// withChecksum builds a record from arbitrary bytes and appends a valid checksum, as a buggy or
-// malicious writer could.
+// withChecksum returns an encoded record that consists of head, a dummy fingerprint and replay
+// scope, rest, and a valid checksum. It simulates a buggy or malicious writer.
 func withChecksum(head, rest string) []byte {
 	b := []byte(head + strings.Repeat("\x11", 64) + rest)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))

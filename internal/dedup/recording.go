@@ -243,7 +243,9 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 	next := r.ready[0]
 	r.ready[0], r.ready = nil, r.ready[1:] // let the part be garbage collected
 	r.read.Add(next)
-	if r.isDamaged() { // check before returning the last part, or the client could receive a corrupt body that looks complete
+	// Verify the length and checksum before returning the last part. Otherwise, the client could
+	// receive a corrupt body that looks complete.
+	if r.isDamaged() {
 		return nil, r.invalidate(ctx)
 	}
 	return next, nil

@@ -37,7 +37,7 @@ var errChainChanged = errors.New("an earlier redirect in the chain expired or wa
 // A redirectLink connects a recorded redirect to the next hop.
 type redirectLink struct {
 	from driver.ID // hopID of the redirected request's target
-	to   driver.ID // hopID of the Location header; empty if the redirect loops back to an earlier hop
+	to   driver.ID // hopID of the target in the Location header; empty if that target is already in the chain
 }
 
 // PreservesRequest reports whether status is a redirect that clients follow with
@@ -146,7 +146,9 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
 	link := record.redirect
-	ambiguous := link.from == "" || link.from == id && link.to == id // the target does not distinguish the root from the hop
+	// The target alone cannot distinguish the original request from the first hop if the record has
+	// no link or if the redirect leads to the same target. In that case, compare fingerprints.
+	ambiguous := link.from == "" || link.from == id && link.to == id
 	if ambiguous && record.Matches(op.Fingerprint) || !ambiguous && link.from == id {
 		return l.replayRedirect(ctx, op, root, record)
 	}
@@ -212,7 +214,8 @@ func (op Operation) root() Operation {
 func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
 
 // ancestorTTL returns the TTL that a hop's ancestors need in order to outlive the hop. In the worst
-// case, the hop's lease expires and an operator records a response just before the hold time ends.
+// case, the hop's lease expires, its key is held for the hold time, and an operator records a
+// response at the last moment. That response is then kept for a second hold time.
 func (c *Claim) ancestorTTL() time.Duration { return chainMargin + c.rule.Lease + 2*c.op.Hold }
 
 // extendAncestors raises the TTL of a hop's ancestors to ancestorTTL, unless this
@@ -243,8 +246,8 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 
 // ReleaseUnauthenticated is like Release, for a request whose credentials the upstream rejected.
 // Frameworks often redirect before they authenticate, so earlier redirects may have been recorded
-// with the rejected credentials. ReleaseUnauthenticated allows them to be replayed with other
-// credentials, so the client can retry with a refreshed token.
+// with the rejected credentials. ReleaseUnauthenticated allows those redirects to be replayed to
+// requests with other credentials, so that the client can retry with a refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.isHop() {
 		root := c.op.ancestors[0]

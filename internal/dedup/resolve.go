@@ -7,9 +7,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// ResolvedEntry returns the entry that replaces an unknown outcome once the response is known. It
-// copies the operation's identifying fields into response so that the client's retry matches the
-// record and receives a replay. The caller must set response.Time to the current time.
+// ResolvedEntry returns the entry that replaces an entry with an unknown outcome once the response
+// is known. It copies the operation's identifying fields from the unknown entry into response, so
+// that the client's retry matches the record and receives a replay. The caller must set
+// response.Time to the current time.
 func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error) {
 	claim, err := DecodeRecord(unknown.Data)
 	if err != nil {

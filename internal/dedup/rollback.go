@@ -26,11 +26,11 @@ const (
 //
 // A claim can reach the store long after its sender has timed out, for example when a hung store
 // resumes and applies its backlog. The release of each claim is therefore retried until the store
-// replies, and then repeated after 1, 2, 4, ... seconds. While more than half of the capacity is in
-// use, each claim is released only twice.
+// replies, and then repeated after 1, 2, 4, ... seconds until rollbackPeriod has passed. To make
+// room for new rollbacks, each release is repeated only once while count exceeds half of capacity.
 type rollbacks struct {
 	capacity    int
-	unconfirmed atomic.Int64 // number of claims that have not yet been released twice
+	unconfirmed atomic.Int64 // number of rollbacks whose release has not yet been repeated; see attemptRollback
 
 	mu      sync.Mutex
 	queue   []rollback

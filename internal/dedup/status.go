@@ -63,8 +63,8 @@ type KeyStatus struct {
 // The rule that recorded the response determines what the client may see. Status finds that rule by
 // calling ruleNamed. If the rule no longer exists (for example, because the route was renamed),
 // Status uses the rule argument instead. A key whose response was recorded for other credentials is
-// reported as free. Status never calls the replay_auth service, so it reveals only the state if the
-// rule uses that service.
+// reported as free. Status never calls the replay_auth service. If the rule uses that service,
+// Status therefore returns the state without any details of the response.
 func (l *Ledger) Status(ctx context.Context, rule *policy.Rule, ruleNamed func(string) *policy.Rule, scope policy.Scope, key policy.Key, header policy.Header) (driver.ID, KeyStatus, *policy.Rejection) {
 	id := scope.ID(key)
 	e, err := LastHop(ctx, l.store, id)

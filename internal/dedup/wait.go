@@ -27,7 +27,7 @@ type waiters struct {
 // A waitQueue holds the requests that wait for one key. One request at a time polls the store and
 // shares the result with the others.
 type waitQueue struct {
-	length  int           // guarded by waiters.mu
+	length  int           // number of waiting requests; guarded by waiters.mu
 	turn    chan struct{} // semaphore held by the polling request
 	ended   chan struct{} // signaled when the running request finishes in this process
 	decided chan struct{} // closed once the found and err fields hold the poll result
@@ -50,14 +50,17 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 		if d.Operation.ID != op.ID { // the request was redirected, so wait for the hop that is running
 			op, queueID = d.Operation, d.Operation.ID
 		}
-		if d.cannotFollow { // this request is not allowed to see the partial response, so wait for the final one
+		// If this request may not read the response while it is being recorded, wait for the
+		// recording to finish.
+		if d.cannotFollow {
 			queueID = op.ID + endQueueSuffix
 		}
 	}
 }
 
-// endQueueSuffix is appended to an ID to name a second queue. Requests in that queue cannot read a
-// response while it is being recorded and must wait for it to finish.
+// endQueueSuffix is appended to a key's ID to name a second wait queue for that key. Requests in
+// that queue cannot read a response while it is being recorded and must wait for the recording to
+// finish.
 const endQueueSuffix = ".end"
 
 // wait blocks until the key's state changes and returns the decision for c. It polls the store
@@ -91,7 +94,8 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
 		case err == nil && found.State == driver.Claimed && (queueID != c.op.ID || l.firstPart(ctx, found.Token).State != driver.Recorded):
-		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged): // the store may recover before the timeout
+		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged):
+			// The store may recover before the wait times out, so keep polling.
 			c.reset()
 		default:
 			l.waiters.share(queueID, q, found, err)

@@ -17,7 +17,8 @@ const StateRejected = "rejected"
 
 // Values of the "cause" label of idemproxy_unknown_outcomes_total.
 const (
-	// CauseTimeout means that the request was forwarded but no complete response arrived in time.
+	// CauseTimeout means that the request was forwarded but timed out before a complete response
+	// arrived.
 	CauseTimeout = "timeout"
 	// CauseReset means that the upstream reset the connection before sending response headers.
 	CauseReset = "reset"
@@ -65,8 +66,8 @@ const (
 	WaitClientGone = "client_gone"
 	// WaitDrained means that the wait was cut short because the proxy stopped serving.
 	WaitDrained = "drained"
-	// WaitQueueFull means that the limit on waiting requests, or on their buffered bodies, was
-	// reached.
+	// WaitQueueFull means that the request could not wait, because the limit on the number of
+	// waiting requests or on the total size of their bodies was reached.
 	WaitQueueFull = "queue_full"
 )
 
@@ -110,8 +111,8 @@ func Reasons() (conflicts, rejects []string) {
 	return conflicts, rejects
 }
 
-// observedOutcomes returns the "outcome" label values of idemproxy_would_total. For a rejection,
-// the label value is the reason.
+// observedOutcomes returns the "outcome" label values of idemproxy_would_total. A request that
+// would have been rejected is labeled with its rejection reason.
 func observedOutcomes() []string {
 	conflicts, rejects := Reasons()
 	return slices.Concat(

@@ -140,7 +140,7 @@ func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(byt
 // Evicted counts keys evicted by the store server.
 func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)) }
 
-// LogDropped adds lines to the count of dropped log lines.
+// LogDropped counts the given number of dropped log lines.
 func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(lines)) }
 
 // UnmatchedKey counts a request that has a key and matches no rule.
@@ -164,8 +164,8 @@ func (m *Metrics) JWKSFetch(ok bool) {
 	m.families.jwksFetches.WithLabelValues(result).Inc()
 }
 
-// OperatorAction counts keys that an operator resolved or purged, through any instance or the
-// command line.
+// OperatorAction counts keys that an operator resolved or purged, whether through this instance,
+// another instance, or the command line.
 func (m *Metrics) OperatorAction(action string, keys int) {
 	m.actions.get(action).Add(float64(max(keys, 0)))
 }

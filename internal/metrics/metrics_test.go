@@ -36,7 +36,7 @@ func TestEvents(t *testing.T) {
 	const ms = time.Millisecond
 	for name, test := range map[string]struct {
 		event func(*metrics.Metrics, *metrics.Route)
-		want  map[string]float64 // for a histogram, the sample count
+		want  map[string]float64 // expected value of each series; for a histogram, the sample count
 	}{
 		"executed": {
 			func(_ *metrics.Metrics, r *metrics.Route) { r.Executed(ms, ms) },

@@ -128,7 +128,8 @@ func (r *Route) LostLease() { r.lostLeases.Inc() }
 // executed.
 func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 
-// Unrecorded adds delta to the number of results waiting to be written to the store.
+// Unrecorded adds delta to the number of finished requests whose outcomes are still waiting to be
+// written to the store.
 func (r *Route) Unrecorded(delta int) { r.unrecorded.Add(float64(delta)) }
 
 // ReplayAuth counts a replay authorization check. The result must be ReplayAllowed, ReplayDenied,

@@ -22,7 +22,7 @@ type Counts struct {
 	Conflicts       map[string]int64 `json:"conflicts"`
 	Rejects         map[string]int64 `json:"rejects"`
 	UnknownOutcomes map[string]int64 `json:"unknown_outcomes"`
-	Would           map[string]int64 `json:"would,omitempty"` // only in observe mode
+	Would           map[string]int64 `json:"would,omitempty"` // outcomes that enforce mode would have produced; observe mode only
 	Overhead        Timing           `json:"overhead"`        // latency added by the proxy and its store
 	Upstream        Timing           `json:"upstream"`        // upstream latency
 }

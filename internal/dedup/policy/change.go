@@ -24,11 +24,13 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 	derives := r.MissingHeader == MissingDerive
 	byFingerprint := derives && slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
 	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
-	sameSource := func(a, b KeySource) bool { // ignores the length of a fingerprint window
+	// sameSource compares two key sources, ignoring the length of a fingerprint window.
+	sameSource := func(a, b KeySource) bool {
 		a.Fingerprint, b.Fingerprint = min(a.Fingerprint, 1), min(b.Fingerprint, 1)
 		return reflect.DeepEqual(a, b)
 	}
-	lacks := func(a, b *Rule) bool { // reports whether b accepts a key header that a does not
+	// lacks reports whether rule b accepts a key header that rule a does not.
+	lacks := func(a, b *Rule) bool {
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
 	}
 	removed, added := lacks(next, r), lacks(r, next)
@@ -37,7 +39,9 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return ""
 	case r.Version != next.Version:
 		return "version"
-	case removed && (added || next.MissingHeader != MissingReject), added && derives: // removing a header is safe if none is added and requests without a key are rejected
+	case removed && (added || next.MissingHeader != MissingReject), added && derives:
+		// A retry may now take its key from a different place, or have no key. Removing a header is
+		// safe only if none is added and requests without a key are rejected.
 		return "header_name"
 	case r.TenantHeader != next.TenantHeader:
 		return "tenant_header"
@@ -45,7 +49,10 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return "identity_header"
 	case !slices.Equal(r.IdentityHeaders(), next.IdentityHeaders()):
 		return "identity.headers"
-	case token.Claim != other.Claim, lenient && token != other: // a valid token may become anonymous, or vice versa
+	case token.Claim != other.Claim, lenient && token != other:
+		// Either a different JWT claim identifies the client, or invalid tokens count as missing
+		// and a change in verification may turn an identified client into an anonymous one, or vice
+		// versa.
 		return "identity.jwt"
 	case route(r) != route(next):
 		return "scope_by_route"
@@ -67,7 +74,8 @@ func (r *Rule) BreaksReplay(next *Rule) string {
 		return ""
 	case len(next.ReplayScopeHeaders) > 0 && !slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
 		return "replay_scope_headers"
-	case !r.Fingerprint.Enabled || !next.Fingerprint.Enabled: // a zero fingerprint matches any other
+	case !r.Fingerprint.Enabled || !next.Fingerprint.Enabled:
+		// Without fingerprinting, the fingerprint is zero, which matches any other fingerprint.
 		return ""
 	case !maps.Equal(r.Query, next.Query):
 		return "query"

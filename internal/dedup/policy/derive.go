@@ -147,8 +147,8 @@ func (s Selector) find(req Request) keyMatch {
 	}
 }
 
-// withValues returns a copy of f with its value taken from the given list. If the list has more
-// than one value, the match is marked as ambiguous.
+// withValues returns a copy of f that holds the only element of values. If there are several
+// elements, the copy is marked as ambiguous instead.
 func (f keyMatch) withValues(values []string) keyMatch {
 	f.ambiguous = len(values) > 1
 	if len(values) == 1 {

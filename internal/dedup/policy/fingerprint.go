@@ -88,7 +88,7 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 }
 
 // CoveredHeaders returns the names of the headers that the fingerprint covers: the configured ones,
-// plus any method override or semantic headers that the request has.
+// plus those in MethodOverrides and semanticHeaders that are present in the request.
 func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 	names := slices.Clip(f.Headers)
 	for _, list := range [][]string{MethodOverrides, semanticHeaders} {

@@ -11,8 +11,9 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// maxFields limits the size, in fields, of URL-encoded forms that are compared field by field. A
-// field can be as short as two bytes but takes much more memory once parsed.
+// maxFields is the maximum number of fields in a URL-encoded form that is compared field by field.
+// The limit bounds memory use, because a field can be as short as two bytes but takes much more
+// memory once parsed.
 const maxFields = 10_000
 
 // maxDisposition limits the length of a part's Content-Disposition header, which is much slower to
@@ -31,7 +32,8 @@ const (
 func (f *FingerprintRule) writeForm(h hash.Hash, req Request) bool {
 	switch media, boundary := formType(req.Header); media {
 	case typeURLEncoded:
-		// A quote or angle bracket indicates JSON or XML sent with curl's default content type.
+		// A body with a quote or angle bracket is probably not a form, but JSON or XML sent with
+		// curl's default content type, application/x-www-form-urlencoded.
 		if bytes.Count(req.Body, []byte("&")) >= maxFields || bytes.ContainsAny(req.Body, `"<`) {
 			return false
 		}

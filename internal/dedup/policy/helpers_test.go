@@ -18,8 +18,8 @@ func headers(lines ...string) policy.Header {
 	return func(name string) []string { return h[strings.ToLower(name)] }
 }
 
-// newRule returns the default rule as modified by the callback. It fails the test if the modified
-// rule is invalid.
+// newRule returns the default rule after applying change to it, unless change is nil. It fails the
+// test if the resulting rule is invalid.
 func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 	t.Helper()
 	r := policy.DefaultRule()

@@ -71,9 +71,9 @@ func removePointers(value jsontext.Value, pointers []string) jsontext.Value {
 	return append(out, value[len(value)-1])
 }
 
-// descend advances JSON pointers (RFC 6901) past one member name or array index, given as step. It
-// reports whether any pointer ends there and returns the remainders of the pointers that continue
-// into that value.
+// descend advances each JSON pointer (RFC 6901) past step, which is a member name or an array
+// index. It reports whether any pointer ends at that member or element, and returns the remainders
+// of the pointers that continue into it.
 func descend(pointers []string, step string) (named bool, below []string) {
 	for _, p := range pointers {
 		first, rest := p, ""

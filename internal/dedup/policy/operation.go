@@ -119,8 +119,8 @@ func (r *Rule) LookupID(key string, header Header) (driver.ID, *Rejection) {
 	return r.ID(scope, parsed), nil
 }
 
-// observed maps id into the observe mode namespace, so that a rule's observe mode entries never
-// collide with its enforce mode entries.
+// observed returns the ID that is used in place of id in observe mode, so that entries written in
+// observe mode never collide with those written in enforce mode.
 func observed(id driver.ID) driver.ID {
 	sum := sha256.Sum256(appendPart(appendPart(nil, "idemproxy observed 1"), string(id)))
 	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))

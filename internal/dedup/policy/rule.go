@@ -224,7 +224,8 @@ func (r *Rule) ReleasesRedirect(request *url.URL, status int, location string) b
 	if err != nil {
 		return false
 	}
-	path, _, _ := strings.Cut(to.Path, ";jsessionid=") // Java servlet containers add this for clients without a cookie
+	// Ignore the session ID that Java servlet containers add to URLs for clients without a cookie.
+	path, _, _ := strings.Cut(to.Path, ";jsessionid=")
 	return slices.Contains(r.ReleaseRedirects, path)
 }
 

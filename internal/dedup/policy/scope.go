@@ -69,7 +69,7 @@ func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
 	return s, nil
 }
 
-// subject returns the principal for a token's subject, or nil if there is no token.
+// subject returns the encoding of s for Scope.Principals, or nil if the request has no token.
 func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 	switch {
 	case s == nil && r.Identity.OnMissing == IdentityReject:
@@ -99,7 +99,9 @@ func (r *Rule) principal(header Header, name string, required bool) (*string, *R
 		return nil, Reject(ReasonInvalidIdentity, "The header %s is longer than %d characters.", name, r.MaxScopeLength)
 	}
 	bad := notPrintable
-	if strings.EqualFold(name, "Authorization") { // a space separates the scheme from the credentials (RFC 9110, section 11.4)
+	// Allow spaces in Authorization, where a space separates the scheme from the credentials (RFC
+	// 9110, section 11.4).
+	if strings.EqualFold(name, "Authorization") {
 		bad = func(c rune) bool { return c != ' ' && notPrintable(c) }
 	}
 	if at := strings.IndexFunc(values[0], bad); at >= 0 {
@@ -125,8 +127,8 @@ const quotaPrefix = ".live."
 // quotaID returns the ID of the entry that counts this scope's keys.
 func (s Scope) quotaID() driver.ID { return quotaPrefix + driver.ID(s.hash("idemproxy scope 1")) }
 
-// hash returns the base64url-encoded digest of the scope and any further parts. The domain string
-// separates different kinds of IDs.
+// hash returns the base64url-encoded digest of domain, the scope, and the strings in more. Each
+// kind of ID uses its own domain string, so that IDs of different kinds cannot collide.
 func (s Scope) hash(domain string, more ...string) string {
 	b := make([]byte, 0, 512)
 	b = appendPart(b, domain)

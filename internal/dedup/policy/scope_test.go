@@ -10,8 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// If IDs changed, an upgrade would lose all stored keys. The expected values come from an
-// independent implementation.
+// If the computation of IDs changed, stored keys could no longer be found after an upgrade. The
+// expected values come from an independent implementation.
 func TestScopeIDIsGolden(t *testing.T) {
 	for _, tc := range []struct {
 		scope policy.Scope

@@ -114,7 +114,8 @@ type FingerprintRule struct {
 	// Cookies lists cookies to compare, such as the session cookie.
 	Cookies []string `yaml:"cookies"`
 	// Ignore lists the parts of a body to exclude from the comparison. Each entry is a form field
-	// name, such as "token" or "*.x", or a JSON pointer (RFC 6901).
+	// name, such as "token", or a JSON pointer (RFC 6901). A field name that starts with *, such as
+	// "*.x", matches any field with that suffix.
 	Ignore []string `yaml:"ignore"`
 }
 
@@ -223,7 +224,7 @@ const (
 	ErrorsSimple  ErrorFormat = "simple"  // {"error": …, "code": …} as application/json
 )
 
-// A URL is the address of an external service. Because the query may contain a secret, it is
+// A URL is the address of an external service. Its query may contain a secret, so the query is
 // redacted when the URL is printed or marshaled.
 type URL string
 
@@ -238,7 +239,8 @@ func (u URL) String() string {
 // MarshalText implements encoding.TextMarshaler. It redacts the query, like String.
 func (u URL) MarshalText() ([]byte, error) { return []byte(u.String()), nil }
 
-// Names is a list of names that can also be written as a single string.
+// Names is a list of names. In the configuration file, a list of one name can also be written as a
+// plain string.
 type Names []string
 
 // A StatusSet is a single status code ("429") or a class of status codes ("5xx").

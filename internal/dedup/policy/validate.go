@@ -59,7 +59,8 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
 		checkHeader(errs, "headers."+name, name)
 		errs.Require(name != "", "headers", "header name is empty; use a name such as SOAPAction")
-		conditional := strings.HasPrefix(strings.ToLower(name), "if-") // * is a literal value here, as in If-None-Match: *
+		// Allow * in conditional headers, where it is a literal value, as in If-None-Match: *.
+		conditional := strings.HasPrefix(strings.ToLower(name), "if-")
 		errs.Require(conditional || !strings.Contains(r.Headers[name], "*"), "headers."+name, noWildcard)
 	}
 }
@@ -174,7 +175,9 @@ func (r *Rule) checkFingerprint(errs *setting.Errors) {
 	}
 	for i, ignored := range f.Ignore {
 		at := fmt.Sprintf("fingerprint.ignore[%d]", i)
-		if isField(ignored) && !strings.HasPrefix(ignored, "$.") { // "$." is JSONPath; report it as an invalid JSON pointer
+		// An entry that starts with "$." is a JSONPath expression, not a form field name. The else
+		// branch reports it as an invalid JSON pointer.
+		if isField(ignored) && !strings.HasPrefix(ignored, "$.") {
 			errs.Require(strings.Trim(ignored, "*") != "" && strings.LastIndex(ignored, "*") <= 0, at, "must be a form field name; the wildcard \"*\" is allowed only as a prefix (for example, \"*_token\" matches csrf_token)")
 			errs.Require(f.Body != BodyExact, at, "is a form field, which has no effect while fingerprint.body is \"exact\"")
 		} else {
@@ -197,11 +200,13 @@ const (
 	noWildcard = "does not support wildcards; add a route for each exact value"
 )
 
-// headerVariable matches variables such as HTTP_X_ACCOUNT and req.headers.x. They are syntactically
-// valid header names, but no client sends them.
+// headerVariable matches the variable names that servers and frameworks use for headers, such as
+// HTTP_X_ACCOUNT and req.headers.x. They are syntactically valid header names, but no client sends
+// them.
 var headerVariable = regexp.MustCompile(`(?i)(^http_|\bheaders?\.)[\w-]+$`)
 
-// checkHeader validates an optional header name.
+// checkHeader validates a header name, which may be empty. It reports errors under the setting path
+// given by at.
 func checkHeader(errs *setting.Errors, at, name string) {
 	errs.Require(!strings.EqualFold(name, "Host"), at, "Host cannot be used here; use the route's host setting to distinguish hosts")
 	valid := httpguts.ValidHeaderFieldName(name) && !strings.ContainsAny(name, "$*") && !headerVariable.MatchString(name)

@@ -20,8 +20,10 @@ import (
 )
 
 const (
-	leeway   = 30 * time.Second // allowed clock skew for the "exp" and "nbf" claims
-	maxToken = 16 << 10         // maximum token size in bytes; needed because a token is decoded before its signature is checked
+	leeway = 30 * time.Second // allowed clock skew for the "exp" and "nbf" claims
+	// maxToken is the maximum size of a token in bytes. A limit is needed because a token is
+	// decoded before its signature is checked.
+	maxToken = 16 << 10
 )
 
 // Verifiers holds the token verifiers of all routes. Routes with identical settings share a
@@ -95,7 +97,9 @@ func newParser(settings policy.JWT) *jwt.Parser {
 	}
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(methods), jwt.WithLeeway(leeway), jwt.WithStrictDecoding(),
-		jwt.WithJSONNumber(), // keeps large numeric IDs distinct; as float64, 9007199254740993 would equal 9007199254740992
+		// Decode numbers as json.Number to keep large numeric IDs distinct. As float64 values,
+		// 9007199254740993 and 9007199254740992 would be equal.
+		jwt.WithJSONNumber(),
 	}
 	if settings.Issuer != "" {
 		options = append(options, jwt.WithIssuer(settings.Issuer))
