@@ -49,7 +49,9 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 		return nil, nil
 	}
 	if x.form != nil {
-		x.form.release() // readBody reserves memory for the same bytes, which must not count twice
+		// Release the memory reserved for the form's buffered bytes. They are reserved again below
+		// and must not count twice.
+		x.form.release()
 	}
 	// Pass the server's own ResponseWriter, so that MaxBytesReader can close the connection instead
 	// of reading the rest of an oversized body.
@@ -65,7 +67,8 @@ func (p *Proxy) readBody(x exchange, memory *limits.Reservation) ([]byte, *polic
 		setReadDeadline(source.client, time.Time{})
 		return body, nil
 	}
-	// Keep the deadline, or net/http would wait for the rest of the body before responding.
+	// Leave the read deadline in place. Without it, net/http would wait for the rest of the body
+	// before sending the rejection.
 	return nil, bodyRejection(err)
 }
 
@@ -147,7 +150,8 @@ func drainAfterResponse(w *responseWriter, r *http.Request) func() {
 func readAhead(r *http.Request) {
 	if 0 < r.ContentLength && r.ContentLength <= smallForm {
 		ahead := bufio.NewReaderSize(r.Body, int(r.ContentLength)+1)
-		_, _ = ahead.Peek(int(r.ContentLength) + 1) // a later Read returns any error
+		// Peek one byte past the end to reach EOF. If Peek fails, a later Read reports the error.
+		_, _ = ahead.Peek(int(r.ContentLength) + 1)
 		r.Body = replacedBody{ahead, r.Body}
 	}
 }

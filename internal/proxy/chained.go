@@ -79,8 +79,9 @@ func (b *hashedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// proveNotForwarded adds the proof to the response if the request came from an
-// outer proxy. If the body cannot be read to its end, there is no proof.
+// proveNotForwarded sets notForwardedHeader on the response if the request came from an outer
+// proxy. The header's digest covers the whole request body, so the header is omitted if the body
+// cannot be read to its end.
 func (x exchange) proveNotForwarded() {
 	if x.proof == nil {
 		return
@@ -106,7 +107,7 @@ func provesNotForwarded(res *http.Response, claim driver.Token, r *http.Request,
 	return got == want.value()
 }
 
-// isNested reports whether the conflicting claim belongs to the outer proxy that forwarded r.
+// isNested reports whether d is a conflict with a claim held by the outer proxy that forwarded r.
 func isNested(r *http.Request, d dedup.Decision) bool {
 	return d.InProgress() && d.Holder != "" && r.Header.Get(claimHeader) == string(d.Holder)
 }

@@ -30,7 +30,7 @@ import (
 )
 
 // errResponseTimeout is the cancellation cause for a guarded request whose response does not
-// complete in time.
+// complete within response_timeout.
 var errResponseTimeout = errors.New("no complete response within response_timeout")
 
 // errStopped is the cancellation cause for a guarded request that is still running when the
@@ -111,8 +111,8 @@ func (e *execution) rewrite(pr *httputil.ProxyRequest) {
 	e.span.Inject(pr.Out.Header)
 }
 
-// modifyResponse runs before any part of the response reaches the client. It ends the claim or
-// starts a recording and sets res.Body to the body that the client will receive.
+// modifyResponse runs before any part of the response reaches the client. It either ends the claim
+// or starts a recording. In both cases, it sets res.Body to the body that the client will receive.
 func (e *execution) modifyResponse(res *http.Response) error {
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		return errors.New("the upstream switched protocols without an upgrade request")
@@ -143,8 +143,8 @@ func (e *execution) modifyResponse(res *http.Response) error {
 	return e.receive(res)
 }
 
-// releaseFor returns a function that releases the claim. It returns nil unless res shows that the
-// request was not processed.
+// releaseFor returns a function that releases the claim if res shows that the request was not
+// processed. Otherwise, it returns nil.
 func (e *execution) releaseFor(res *http.Response) func(context.Context) error {
 	if provesNotForwarded(res, e.claim.Token(), e.r, e.body) {
 		e.proveNotForwarded() // pass the proof on, in case this proxy is itself behind another
@@ -174,7 +174,8 @@ func (e *execution) receive(res *http.Response) error {
 		e.recordStream(res, nil)
 		return nil
 	}
-	// Leave at least half of the remaining time for reading the response.
+	// Limit the wait for memory, so that at least half of the remaining response timeout is left
+	// for reading the response.
 	deadline := time.Now().Add(min(maxMemoryWait, (e.responseTimeout()-time.Since(e.sent))/2))
 	body, err := e.memory.ReadResponse(e.ctx, deadline, res.Body, res.ContentLength, whole+1)
 	switch {
@@ -226,15 +227,18 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 	}
 }
 
-// complete runs the given steps, stores record, and reports whether the store acknowledged the
-// write. If the status is one of unknown_statuses, complete marks the outcome as unknown instead.
+// complete runs steps, which are store writes that must precede the record, and then stores record.
+// It reports whether the store acknowledged the write. If the status is one of unknown_statuses,
+// complete marks the outcome as unknown instead.
 func (e *execution) complete(record *dedup.Record, steps ...func(context.Context) error) bool {
 	if e.route.rule.IsUnknownOutcome(problem.EffectiveStatus(record.Status, http.Header(record.Header))) {
 		e.endUnknown(metrics.CauseGateway, record.Status)
 		return false
 	}
 	e.outcome.result = executed
-	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody { // sending a large body may stall
+	// Assume that the response is undelivered if the client has disconnected, if the body was not
+	// stored, or if the body is so large that sending it may stall.
+	if e.r.Context().Err() != nil || record.NotStored || len(record.Body) > largeBody {
 		e.undelivered()
 	}
 	claim := e.claim // the closure may be retried for a long time and must not retain the request
@@ -268,9 +272,9 @@ func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err erro
 	e.route.problems.Write(e.w, e.r, rejection)
 }
 
-// endUnknown ends the claim of a request that may have been executed. The status argument is 0 if
-// there was no response. If e.outcome already has a cause, that cause is more specific and takes
-// precedence over the cause argument.
+// endUnknown ends the claim of a request that may have been executed. The status argument is the
+// upstream's HTTP status, or 0 if there was no response. If e.outcome already has a cause, that
+// cause is more specific and takes precedence over the cause argument.
 func (e *execution) endUnknown(cause string, status int) {
 	if e.outcome.unknown != "" {
 		cause = e.outcome.unknown
@@ -289,7 +293,9 @@ func (e *execution) close() {
 	if !e.ended {
 		e.endUnknown(metrics.CauseConnection, 0)
 	}
-	if e.outcome.notStored != "" { // the claim ended before the upstream had finished
+	// If the response was not stored, the claim ended before the upstream had finished, so measure
+	// the upstream's duration again.
+	if e.outcome.notStored != "" {
 		e.outcome.upstream = time.Since(e.sent)
 	}
 }
@@ -325,7 +331,9 @@ func (e *execution) persist(end func(context.Context) error) {
 	p, claim, rt, o := e.proxy, e.claim, e.route, e.outcome
 	memory := *e.memory
 	*e.memory = p.limits.Reserve()
-	memory.Grow(recordOverhead) // best effort: if this fails, new requests are already being rejected
+	// Ignore a failure to reserve the overhead. It means that memory is exhausted, so new requests
+	// are already being rejected.
+	memory.Grow(recordOverhead)
 	log := p.options.Log.With(zap.String("route", rt.rule.Name), zap.String("key_hash", string(o.id)))
 	rt.metrics.Unrecorded(1)
 	if p.active.unrecorded.Add(1) == 1 {

@@ -24,9 +24,9 @@ type searchedForm struct {
 	fields  router.Fields
 	release func() // frees the reserved memory; idempotent and safe for concurrent use
 
-	// These fields are set if reading the form failed and one of its fields could have selected an
-	// enforcing route. Forwarding the request might bypass that route, so the request is rejected
-	// instead.
+	// The next two fields are set if reading the form failed and a form field could have selected
+	// an enforcing route. Forwarding the request might bypass that route, so the request is
+	// rejected instead.
 	undecided *router.Route
 	rejection *policy.Rejection
 }
@@ -74,7 +74,8 @@ func (p *Proxy) searchForm(w http.ResponseWriter, r *http.Request, routes *route
 // reserveForm reserves memory for searching a form. If the wait argument is true, it waits up to
 // body_timeout for memory to become available. The returned function is never nil.
 func (p *Proxy) reserveForm(ctx context.Context, size int64, wait bool) (release func(), err error) {
-	// Polling keeps forms out of the memory queue, where they would block guarded requests.
+	// Poll instead of joining the queue for memory, where a waiting form would block guarded
+	// requests.
 	const interval = 25 * time.Millisecond
 	deadline := time.Now().Add(p.options.Server.BodyTimeout)
 	for !p.limits.ReserveLookahead(size) {
@@ -116,8 +117,8 @@ func (p *Proxy) watchUpload(w http.ResponseWriter, body io.Reader) (source io.Re
 	}
 }
 
-// readUpTo appends data from source to prefix until the slice is size bytes long. It returns io.EOF
-// if source ends first.
+// readUpTo returns prefix followed by data from source, up to a total of size bytes. It also
+// returns io.EOF if source ends first.
 func readUpTo(source io.Reader, prefix string, size int64) (string, error) {
 	var text strings.Builder
 	text.Grow(int(size))

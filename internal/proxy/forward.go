@@ -131,7 +131,8 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 	span := x.span.Upstream()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Unguarded)
 	if o.id != "" {
-		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1 // a request with a key must never be resent, so use the guarded transport
+		// A request with a key must never be resent, so use the guarded transport.
+		rp.Transport, rp.FlushInterval = p.forwarder.upstream.Guarded, -1
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		p.forwarder.rewrite(pr)
@@ -158,7 +159,9 @@ func (p *Proxy) passThrough(x exchange, o outcome, memory *limits.Reservation) o
 func (f *forwarder) rewrite(pr *httputil.ProxyRequest) {
 	out, base := pr.Out, f.upstream.URL
 	out.URL.Scheme, out.URL.Host = base.Scheme, base.Host
-	delete(out.Header, "Content-Length") // the transport sets this header itself; deleting it helps keep the map within eight entries, which saves memory
+	// The transport sets Content-Length itself. Deleting it here may save memory, because a Go map
+	// must grow once it holds more than eight entries.
+	delete(out.Header, "Content-Length")
 	keepTarget(pr)
 	if f.preserveHost {
 		out.Host = pr.In.Host

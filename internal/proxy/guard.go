@@ -166,8 +166,8 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 			return o, d
 		}
 		// This request got the claim, but a pause keeps it from being forwarded. That happens if
-		// the original request released the key during the pause. Roll back, and try again after
-		// the pause.
+		// this is a waiting duplicate and the original request released the key during the pause.
+		// Roll back the claim, and try again after the pause.
 		d.Claim.RollBack(context.Background())
 		if !p.awaitResume(x, &o, op, memory) {
 			return o, dedup.Decision{Rejection: overloaded()}
@@ -243,8 +243,8 @@ func (p *Proxy) run(x exchange, handle func(exchange) outcome) (o outcome) {
 }
 
 // waitToEnter admits a request to the upstream, first waiting for any pause to end. It returns
-// false if the client disconnects or the wait queue is full. memory is the body's reservation, or
-// nil if the body has not been read.
+// false if the client disconnects or the wait queue is full. The memory argument is the body's
+// reservation, or nil if the body has not been read.
 func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.Reservation) bool {
 	paused := w.ticket.Enter()
 	switch {
@@ -270,8 +270,8 @@ func (p *Proxy) waitToEnter(w *responseWriter, r *http.Request, memory *limits.R
 }
 
 // decideDuringPause holds back a guarded request during a pause. A duplicate does not need the
-// upstream, so its decision is returned immediately. The boolean result is false if the request has
-// passed the pause gate and may claim its key.
+// upstream, so its decision is returned immediately. The boolean result reports whether the request
+// has been decided. If it is false, the request has passed the pause gate and may claim its key.
 func (p *Proxy) decideDuringPause(x exchange, o *outcome, op dedup.Operation, memory *limits.Reservation) (dedup.Decision, bool) {
 	for x.w.ticket.Enter() != nil {
 		if d, ok := p.ledger.Peek(context.Background(), x.route.rule, op); ok {

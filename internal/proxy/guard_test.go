@@ -98,7 +98,7 @@ func TestPanics(t *testing.T) {
 			if n := strings.Count(f.metrics("unknown_outcomes_total"), "} 1"); n != tc.unknown {
 				t.Errorf("got %d unknown outcomes, want %d", n, tc.unknown)
 			}
-			// An orphaned claim stays in progress until its lease expires.
+			// If the panic left a claim behind, retries get in_progress until its lease expires.
 			for body = "in_progress"; strings.Contains(body, "in_progress"); time.Sleep(20 * time.Millisecond) {
 				_, body = f.send(post(tc.path, "SEKRIT"))
 			}

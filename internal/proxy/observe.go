@@ -19,13 +19,14 @@ import (
 )
 
 // observe forwards a request unguarded while another goroutine simulates Proxy.guard. The
-// simulation uses separate IDs in the store and does not record the response.
+// simulation's IDs in the store are separate from those used in enforce mode, and it does not
+// record the response.
 func (p *Proxy) observe(x exchange, began time.Time) {
 	s := &simulation{proxy: p, exchange: x, bodies: make(chan observedBody, 1), ends: make(chan observedEnd, 1), done: make(chan struct{})}
 	requests := make(chan outcome, 1)
 	var took time.Duration
 	snapshot := *x.r
-	snapshot.Trailer = x.r.Trailer.Clone() // net/http writes to the original while the body is forwarded
+	snapshot.Trailer = x.r.Trailer.Clone() // net/http modifies x.r.Trailer while the body is forwarded
 	p.active.background.Go(func(ctx context.Context) {
 		var o outcome
 		defer func() { // runs even after a panic

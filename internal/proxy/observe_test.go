@@ -44,7 +44,8 @@ func TestObserveModeReleasesMemory(t *testing.T) {
 	}
 }
 
-// This test uses HTTP/2, where the end of a body may arrive separately from its last byte.
+// Observe mode compares the bodies of requests that have the same key. The test uses HTTP/2, where
+// the end of a body may arrive separately from its last byte.
 func TestObserveModeComparesBodies(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay", observeMode)))
 	f.postOverHTTP2("/pay", "k", "one")

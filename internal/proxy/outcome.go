@@ -19,7 +19,7 @@ type outcome struct {
 	unknown    string // metrics.Cause* constant if the outcome is unknown
 	takenOver  bool   // the claim replaced an unknown outcome
 	leaseLost  bool
-	stuck      bool          // copied from dedup.Decision.Stuck
+	stuck      bool          // the key may stay blocked until its TTL expires; see dedup.Decision.Stuck
 	forwarded  time.Time     // when the execution began; zero if there was none
 	overhead   time.Duration // latency added by the proxy and its store
 	upstream   time.Duration // upstream latency

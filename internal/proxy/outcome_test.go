@@ -23,8 +23,10 @@ func TestUnstoredResultsAreCountedOnce(t *testing.T) {
 		}
 	})
 	for name, tc := range map[string]struct {
-		path   string
-		fenced int64 // number of the first write attempt to find that the claim was taken over; 0 for none
+		path string
+		// fenced is the write attempt, counting from 1, at which the claim is taken over, or 0 if
+		// it never is.
+		fenced int64
 		want   string
 	}{
 		"response":                         {"/x", 0, `unknown_outcomes_total{cause="store",route="r"} 1`},
@@ -48,7 +50,7 @@ func TestUnstoredResultsAreCountedOnce(t *testing.T) {
 			}}
 			f := newTestProxy(t, o)
 			f.send(post(tc.path, "k"))
-			f.finish() // retries stop when the claim expires
+			f.finish() // waits for the write retries, which stop when the claim expires
 			if got := f.metrics("unknown_outcomes_total", "lost_leases_total"); got != tc.want {
 				t.Errorf("got metrics %s, want %s", got, tc.want)
 			}

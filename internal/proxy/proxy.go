@@ -110,7 +110,9 @@ func (p *Proxy) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	defer p.active.requests.Add(-1)
 	w := p.newResponseWriter(rw, r)
 	defer w.ticket.Leave()
-	defer w.startDeadline() // net/http writes the last bytes of the response after ServeHTTP returns
+	// Leave a write deadline in place, because net/http writes the last bytes of the response after
+	// ServeHTTP returns.
+	defer w.startDeadline()
 	listener.ResetOnAbort(r, func() {
 		defer p.recoverPanic(w, r)
 		defer drainAfterResponse(w, r)()
@@ -149,7 +151,8 @@ func (p *Proxy) dispatch(w *responseWriter, r *http.Request) {
 		matched = form.undecided
 	}
 	route := table.route(matched)
-	guarded := route != nil && route.rule.Mode == policy.ModeEnforce // for guarded requests, Proxy.claim handles pauses
+	// Unguarded requests wait here for any pause to end. Guarded requests wait in Proxy.claim.
+	guarded := route != nil && route.rule.Mode == policy.ModeEnforce
 	if !guarded && !p.waitToEnter(w, r, nil) {
 		panic(http.ErrAbortHandler) // the client disconnected
 	}

@@ -393,7 +393,9 @@ func TestRemoteKeys(t *testing.T) {
 		s, keys, want := start(t, oldSet)
 		want(old, "|old")
 		s.setHandler(fails)
-		want(renewed, unavailable) // the provider may have added this key, so the token is not reported as invalid
+		// The provider may have added the token's key since the last successful fetch, so the token
+		// is not reported as invalid.
+		want(renewed, unavailable)
 		want(old, "|old")
 		keys.mu.Lock()
 		keys.age = 0

@@ -22,8 +22,9 @@ type keySet struct{ find jwt.Keyfunc }
 type keySource interface {
 	// current returns the current keys, or an error if none are available.
 	current(ctx context.Context) (*keySet, error)
-	// refresh is called when a token's key is missing from stale. It returns the latest keys, which
-	// may be unchanged, or an error if they cannot be fetched.
+	// refresh is called when a token's key is missing from stale, a set that current returned
+	// earlier. It returns the latest keys, which may be unchanged, or an error if they cannot be
+	// fetched.
 	refresh(ctx context.Context, stale *keySet) (*keySet, error)
 }
 

@@ -97,7 +97,8 @@ func (k *remoteKeys) refresh(ctx context.Context, stale *keySet) (*keySet, error
 	return k.await(ctx, done)
 }
 
-// await waits for a fetch and returns the current keys and the error of the last fetch.
+// await waits for the fetch that signals on done. It returns the current keys and the error of the
+// last fetch.
 func (k *remoteKeys) await(ctx context.Context, done <-chan singleflight.Result) (*keySet, error) {
 	select {
 	case <-done:
@@ -130,7 +131,9 @@ func (k *remoteKeys) start() <-chan singleflight.Result {
 		if k.lastErr = err; err == nil {
 			k.keys, k.fetched = keys, time.Now()
 		}
-		k.fetches.Forget("") // if the new keys still lack a caller's key, that caller must start a new fetch rather than join this one
+		// Forget this fetch before releasing k.mu. A caller whose key is missing from the new keys
+		// must start a new fetch rather than join this one.
+		k.fetches.Forget("")
 		return nil, nil
 	})
 }

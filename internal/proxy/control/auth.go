@@ -40,9 +40,9 @@ func readDigest(file string) (tokenDigest, error) {
 // authorize returns an error if r must be rejected.
 //
 // Cross-origin browser requests are always rejected. If no token is configured, the Host header is
-// checked to prevent DNS rebinding. Requests on the local socket need no token but can only drain,
-// pause, and resume. They are restricted because an upstream that runs as the same user as the
-// proxy can also use the socket.
+// checked to prevent DNS rebinding. Requests on the local Unix socket need no token but can only
+// drain, pause, and resume. They are restricted because an upstream that runs as the same user as
+// the proxy can also use the socket.
 func (s *Server) authorize(r *http.Request) error {
 	_, local := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
 	switch {

@@ -194,7 +194,9 @@ func (s *Server) handle(pattern string, call func(*http.Request) (any, error), p
 
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.ContentLength != 0 { // set a per-request deadline, because http.Server.ReadTimeout would also cancel long-running profiles
+	// Set the read deadline only for requests with a body. http.Server.ReadTimeout would also
+	// cancel long-running pprof requests.
+	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // always supported by net/http's ResponseWriter
 	}
 	w.Header().Set("Cache-Control", "no-store")

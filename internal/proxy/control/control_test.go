@@ -200,7 +200,7 @@ func TestWithToken(t *testing.T) {
 }
 
 // Looking up a key by its raw value is read-only, so it also works when no token is configured.
-// Responses never echo the request.
+// Responses never echo the raw values in the request.
 func TestLookup(t *testing.T) {
 	open, err := start(t, nil)
 	if err != nil {

@@ -104,7 +104,8 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	return keyResult(s.keys(r).Remove(r.Context(), ref))
 }
 
-// keyResult converts k to a handler result. It returns nil if the store returned no details.
+// keyResult converts k and err to a handler's return values. The result is nil if k is empty,
+// meaning that the store returned no details.
 func keyResult(k keyadmin.KeyDetails, err error) (any, error) {
 	if k.ID == "" {
 		return nil, err

@@ -79,7 +79,9 @@ func LocalClient(listen string) (*http.Client, error) {
 	var all, matches []string
 	for line := range strings.Lines(string(sockets)) {
 		const listening = "00010000"
-		fields := strings.Fields(line) // address, references, protocol, flags, type, state, inode, name
+		// The columns of /proc/net/unix are address, references, protocol, flags, type, state,
+		// inode, and name.
+		fields := strings.Fields(line)
 		if len(fields) != 8 || fields[3] != listening || !strings.HasPrefix(fields[7], localPrefix) {
 			continue
 		}

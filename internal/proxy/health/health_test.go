@@ -52,7 +52,9 @@ func (failingStore) Swap(context.Context, driver.ID, driver.Version, driver.Entr
 	return driver.Entry{}, false, errors.New("dial tcp 192.0.2.1: SEKRIT")
 }
 
-// probe sends a request to the admin handler and returns the status, body, and latency.
+// probe sends a request to a new Monitor's admin handler and returns the status, body, and latency.
+// The Monitor uses the store that replace returns, and is passed to change before the request is
+// sent.
 func probe(t *testing.T, change func(*Monitor), replace func(driver.Store) driver.Store, method, path string) (int, string, time.Duration) {
 	t.Helper()
 	store := memstore.Open(memstore.DefaultConfig())

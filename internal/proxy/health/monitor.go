@@ -107,7 +107,8 @@ func (m *Monitor) checkStore() (since time.Time, err error) {
 }
 
 func (m *Monitor) probeStore() *storeHealth {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout) // the probe is shared, so it must not depend on any caller's context
+	// Concurrent callers share the probe, so it must not depend on any caller's context.
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	h := &storeHealth{err: m.options.Probe(ctx), probed: time.Now()}
 	prev := m.storeHealth.Load()
@@ -128,7 +129,8 @@ func (m *Monitor) probeStore() *storeHealth {
 	m.storeHealth.Store(h)
 	m.options.Metrics.StoreAvailable(h.err == nil)
 	m.options.Metrics.Ready(h.err == nil || !m.requiresStore())
-	if m.draining.Load() != nil { // checked last, in case Drain ran concurrently
+	// Check for draining last, so that the update above cannot overwrite a concurrent Drain.
+	if m.draining.Load() != nil {
 		m.options.Metrics.Ready(false)
 	}
 	return h
@@ -186,8 +188,8 @@ func (m *Monitor) Conditions() (ready bool, all []Condition) {
 	return ready, append(all, m.nonFatalConditions()...)
 }
 
-// drainingDetail describes the draining condition. It mentions restarting because a drain cannot be
-// undone.
+// drainingDetail is the Condition.Detail of a draining instance. It mentions restarting because a
+// drain cannot be undone.
 const drainingDetail = "the instance is draining; it keeps serving, but fails its readiness check until it is restarted"
 
 // nonFatalConditions returns the conditions that never affect readiness.

@@ -135,7 +135,9 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	l := r.limits
 	w := &waiter{n: n, held: r.bytes, decided: make(chan struct{})}
 	l.mu.Lock()
-	if w.held+n > int64(l.config.MaxBufferedBytes) { // fail now: the request can never fit, and queued reservations may need the bytes that r holds
+	// If the reservation can never fit, fail without waiting, because queued reservations may need
+	// the bytes that r holds.
+	if w.held+n > int64(l.config.MaxBufferedBytes) {
 		l.mu.Unlock()
 		return ErrFull
 	}
@@ -147,7 +149,7 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	case <-ctx.Done():
 		l.mu.Lock()
 		l.queue.Remove(elem) // no-op if l.grant has just removed this waiter
-		l.grant()            // this waiter may have blocked the queue
+		l.grant()            // the removed waiter may have blocked those behind it
 		l.mu.Unlock()
 	}
 	if !w.granted {

@@ -64,7 +64,9 @@ func read(body io.Reader, length int64, reserve func(n int64) error) ([]byte, er
 	for {
 		if len(b) == cap(b) {
 			step := max(firstStep, cap(b))
-			if rest := length + 1 - int64(cap(b)); rest > 0 && rest <= int64(step+firstStep) { // the extra byte detects EOF
+			// If the declared end is near, grow just enough to reach it, plus one byte for
+			// detecting EOF.
+			if rest := length + 1 - int64(cap(b)); rest > 0 && rest <= int64(step+firstStep) {
 				step = int(rest)
 			}
 			if err := reserve(int64(step)); err != nil {

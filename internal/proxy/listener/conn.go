@@ -103,9 +103,9 @@ func ResetOnAbort(r *http.Request, serve func()) {
 // even a reset without close_notify as the normal end of a response, but it reports an error if a
 // record cannot be decrypted.
 func breakTLS(conn *net.TCPConn) {
-	record := [5 + 32]byte{23, 3, 3, 0, 32} // application data (RFC 8446, section 5.2)
+	record := [5 + 32]byte{23, 3, 3, 0, 32} // an application data header (RFC 8446, section 5.2) and 32 zero bytes
 	_ = conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	if _, err := conn.Write(record[:]); err == nil {
-		_ = conn.SetLinger(-1) // a reset could discard the record
+		_ = conn.SetLinger(-1) // close normally, because a reset could discard the record
 	}
 }

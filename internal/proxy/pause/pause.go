@@ -40,13 +40,13 @@ func (g *Gate) Current() *Pause { return g.current.Load() }
 
 // Pause closes the gate and waits for the requests in flight to finish. If the wait takes more than
 // half of limit, or if ctx is done first, Pause reopens the gate and returns an error. The pause
-// lasts until the returned function or Resume is called, or until limit has elapsed. Pause logs the
-// requester.
+// lasts until the returned function or Resume is called, or until limit has elapsed. The requester
+// argument identifies the operator in the log.
 func (g *Gate) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
 	p.end = sync.OnceFunc(func() {
-		g.upstream.Close() // keep-alive connections may not have survived the restart
+		g.upstream.Close() // drop keep-alive connections, which may not have survived the upstream's restart
 		g.current.CompareAndSwap(p, nil)
 		cancel()
 	})

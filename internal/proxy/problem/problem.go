@@ -117,7 +117,7 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 		h.Set("Link", pw.link)
 	}
 	if rejection.RetryAfter > 0 {
-		// Retry-After is in whole seconds (RFC 9110, section 10.2.3), and we send at least 1. SDKs
+		// Retry-After is in whole seconds (RFC 9110, section 10.2.3) and is never set below 1. SDKs
 		// that support the more precise Retry-After-Ms prefer it.
 		ms := (rejection.RetryAfter + time.Millisecond - 1).Milliseconds()
 		h.Set("Retry-After", strconv.FormatInt(max(1, ms/1000), 10))
@@ -131,11 +131,13 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 		tmpl.writeGRPC(w, media, code, rejection)
 		return
 	}
-	var body []byte // marshaling strings and numbers cannot fail
+	// Marshaling errors are ignored below, because the values contain only strings and numbers.
+	var body []byte
 	switch {
 	case isNavigation(r):
 		h.Set("Content-Type", "text/html; charset=utf-8")
-		if tmpl.page == pageUnknown && r.Method == http.MethodGet { // a GET cannot have placed an order
+		// pageUnknown warns that changes may have been saved, which does not apply to a GET.
+		if tmpl.page == pageUnknown && r.Method == http.MethodGet {
 			tmpl.page = pageLater
 		}
 		body = htmlPage(tmpl.page)

@@ -28,9 +28,11 @@ type Execution interface {
 	// Head returns a record with the response's status and headers. The record also includes the
 	// trailers if they have arrived.
 	Head() *dedup.Record
-	// Complete runs the given functions and, if they succeed, stores the record.
+	// Complete runs the before functions, which store any remaining parts. If they succeed, it
+	// stores the record.
 	Complete(record *dedup.Record, before ...func(context.Context) error)
-	// Abandon records that the operation was executed, but that its response is not stored.
+	// Abandon runs the before functions and then records that the operation was executed but its
+	// response was not stored.
 	Abandon(cause string, before ...func(context.Context) error)
 	// Fail reports that the upstream's body ended prematurely.
 	Fail(err error)
@@ -96,7 +98,7 @@ func (b *Body) start() {
 	b.running.Go(func() {
 		err := errRecorderPanic
 		defer func() {
-			r.drain(true) // has an effect only after a panic
+			r.drain(true) // needed only after a panic; otherwise, run has already drained the spool
 			r.tail.CloseWithError(err)
 		}()
 		defer task.Recover(r.Log)

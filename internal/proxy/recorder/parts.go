@@ -11,7 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// retryWindow is how long a failed write is retried after it starts blocking the response.
+// retryWindow is how long a failed write of a part is retried once the recorder is blocked waiting
+// for it.
 const retryWindow = 500 * time.Millisecond
 
 // A partWriter stores the parts of a response in order, with one write in flight at a time.
@@ -122,9 +123,9 @@ func (w *partWrite) wait() error {
 	return w.err
 }
 
-// postponed returns a step for Execution.Complete or Abandon that fails once with err. The
-// execution then retries the remaining steps in the background, so that the client doesn't wait for
-// a failing store twice.
+// postponed returns a step for Execution.Complete or Abandon that returns err on the first call and
+// nil afterward. The failure makes the execution retry the remaining steps in the background, so
+// that the client doesn't wait for a failing store twice.
 func postponed(err error) func(context.Context) error {
 	return func(context.Context) error {
 		defer func() { err = nil }()

@@ -27,9 +27,9 @@ const (
 	// flushInterval is how often an incomplete part is stored. Flushing makes the part available to
 	// duplicate requests that are following the live stream.
 	flushInterval = 250 * time.Millisecond
-	// clientGrace is the total time that the recorder waits for a slow client before reading ahead.
-	// A client that is left behind must catch up from the store. The grace period avoids those
-	// store reads when the lag is brief.
+	// clientGrace is the total time that the recorder waits for a slow client before reading ahead
+	// of it. A client that is left behind must catch up from the store. The grace period avoids
+	// those store reads when the lag is brief.
 	clientGrace = time.Second
 )
 
@@ -71,7 +71,7 @@ type recorder struct {
 	timeout    *time.Timer      // enforces response_timeout; see timedOut
 	flushDue   <-chan time.Time // nil unless a flush is scheduled
 	waited     time.Duration    // how much of clientGrace has been used
-	ranAhead   bool             // the client has had to read from the store
+	ranAhead   bool             // the recorder left the client behind to catch up from the store
 	clientGone bool             // the client had disconnected when the body ended
 }
 
@@ -206,7 +206,9 @@ func (r *recorder) advance() {
 	switch r.state {
 	case stateBuffering:
 	case stateSpilling:
-		for r.spool.sealedBytes() > dedup.PartSize { // there are at least two sealed parts, so the oldest is already in the store
+		// More than PartSize bytes means at least two sealed parts. Only the newest can still be in
+		// flight, so the oldest is already in the store and can be evicted.
+		for r.spool.sealedBytes() > dedup.PartSize {
 			r.awaitClient()
 			r.spool.evictOldest()
 		}
@@ -252,7 +254,8 @@ func (r *recorder) abandon(cause string, before ...func(context.Context) error) 
 	r.Execution.Abandon(cause, before...)
 }
 
-// finish records how the upstream's body ended, and only then lets the client read to the end.
+// finish records how the upstream's body ended, as reported by err, and only then lets the client
+// read to the end.
 func (r *recorder) finish(err error) {
 	keepParts := false
 	switch {
