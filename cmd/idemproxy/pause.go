@@ -18,8 +18,8 @@ const pauseHelp = `Restart the upstream without failing requests.
 
 The proxy holds new requests, waits for in-flight requests to finish, and resumes once
 COMMAND has run and the upstream is ready. COMMAND is not run if in-flight requests take
-longer than half of the --for duration. The pause also ends when that duration elapses or
-this process exits.
+longer than half of the --for duration. The proxy also resumes if the full --for duration
+elapses or "idemproxy pause" exits.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 
@@ -64,7 +64,7 @@ func newPause() *cobra.Command {
 		},
 	}
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
-	cmd.Flags().StringVar(&listen, "listen", "", "server.listen `address` of the instance, if this host runs more than one")
+	cmd.Flags().StringVar(&listen, "listen", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
 	cmd.Flags().StringVar(&address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
 	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` containing the control API token")
 	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")

@@ -60,6 +60,6 @@ repeatedly, including after an upgrade.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&cfg.Postgres.Table, "table", cfg.Postgres.Table, "table to create, as `schema.name`")
+	cmd.Flags().StringVar(&cfg.Postgres.Table, "table", cfg.Postgres.Table, "schema-qualified name of the table to create, in the form `schema.name`")
 	return cmd
 }

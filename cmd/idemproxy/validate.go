@@ -49,7 +49,7 @@ Exit codes: 0 valid, 2 invalid.`,
 			}
 			file := flags.Path()
 			if file == "" {
-				return cli.Usagef("no configuration file specified")
+				return cli.Usagef("no configuration file specified; pass it as an argument or with --config")
 			}
 			cfg, err := config.Load(config.Sources{File: file})
 			switch {

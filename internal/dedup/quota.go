@@ -184,7 +184,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 		return unavailable(err).Rejection
 	}
 	c.inDoubt = c.Release(ctx) != nil
-	r := policy.Reject(policy.ReasonTooManyKeys, "The quota of %d idempotency keys is exhausted. The request was not forwarded. Retry with the same key after another key has expired.", change.limit)
+	r := policy.Reject(policy.ReasonTooManyKeys, "You have reached the limit of %d unexpired idempotency keys. The request was not forwarded. Retry with the same key after one of your earlier keys expires.", change.limit)
 	r.RetryAfter = change.retryAfter
 	return r
 }

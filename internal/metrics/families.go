@@ -88,7 +88,7 @@ func (f *families) addCounters(auto factory) {
 	f.clientsGone = auto.counter("clients_gone_total",
 		"Clients that disconnected before the response to their guarded request was delivered.", "route")
 	f.stuckKeys = auto.counter("stuck_keys_total",
-		"Unconfirmed claims that were not rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
+		"Claims that the store may have accepted without replying, and that could not be rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
 	f.replayAuths = auto.counter("replay_auths_total",

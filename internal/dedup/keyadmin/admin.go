@@ -37,7 +37,7 @@ const (
 func (e KeyError) Error() string {
 	switch e {
 	case ErrKeyFree:
-		return "the key is free"
+		return "the key does not exist"
 	case ErrKeyLive:
 		return "a request with this key is in progress"
 	case ErrKeyCompleted:

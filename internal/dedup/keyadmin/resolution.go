@@ -86,7 +86,7 @@ func (r *ManualResponse) validate() setting.Errors {
 	var errs setting.Errors
 	errs.Require(r.Status >= 200 && r.Status <= 599, "status", "must be between 200 and 599")
 	if defaults := policy.DefaultRule(); defaults.Releases(r.Status) || defaults.IsUnknownOutcome(r.Status) {
-		errs.Add("status", "%d makes clients retry, and every retry would get the same response until the record expires; if the request was not executed, release its key instead", r.Status)
+		errs.Add("status", "%d makes clients retry, so recording it would keep them retrying until the record expires; if the request was not executed, release its key instead", r.Status)
 	}
 	errs.Require(len(r.Body) == 0 || r.Status != 204 && r.Status != 304, "body", "must be empty for status %d", r.Status)
 	errs.Require(setting.Size(len(r.Body)) <= maxManualBody, "body", "must be at most %v", maxManualBody)

@@ -46,7 +46,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
 	}
-	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key in %s.", strings.Join(tried, ", "))
+	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
 }
 
 // hasOpaqueBody reports whether the body cannot be searched for a key because it has a content

@@ -190,7 +190,7 @@ func TestDeriveTriesSourcesInOrder(t *testing.T) {
 	_, rejection := all.Operation(policy.Scope{}, "", post("/x?id=3", json, "X-Event: 1", "X-Event: 2"))
 	wantRejection(t, rejection, policy.ReasonInvalidKey, "the header X-Event")
 	_, rejection = all.Operation(policy.Scope{}, "", post("/x", ""))
-	wantRejection(t, rejection, policy.ReasonMissingKey, `Idempotency-Key, the header X-Event, the JSON body field /event/id, the query parameter "id", the form field "id"`)
+	wantRejection(t, rejection, policy.ReasonMissingKey, `Idempotency-Key or the header X-Event or the JSON body field /event/id or the query parameter "id" or the form field "id"`)
 
 	sent, _ := all.Operation(policy.Scope{}, "1", post("/x", "", "X-Event: 2"))
 	if want := (policy.Scope{}).ID("1"); sent.ID != want {

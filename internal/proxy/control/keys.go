@@ -68,7 +68,7 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 	body := r.URL.Query().Get("body")
 	switch {
 	case body != "" && body != "1":
-		return nil, badRequest("body: must be 1 or omitted")
+		return nil, badRequest(`The "body" query parameter must be 1 or omitted.`)
 	case body != "" && s.token == nil:
 		return nil, problemCode("read_only")
 	}
@@ -98,7 +98,7 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	ref := keyadmin.KeyRef{ID: id}
 	if since := r.URL.Query().Get("since"); since != "" {
 		if ref.Since, err = time.Parse(time.RFC3339, since); err != nil {
-			return nil, badRequest("since: must be the key's RFC 3339 timestamp, as returned by GET /api/keys")
+			return nil, badRequest("since: must be an RFC 3339 timestamp; use the key's \"since\" field from GET /api/keys")
 		}
 	}
 	return keyResult(s.keys(r).Remove(r.Context(), ref))
@@ -133,7 +133,7 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	for name, d := range map[string]*time.Duration{"older_than": &f.OlderThan, "since": &f.Since} {
 		if text := q.Get(name); text != "" {
 			if *d, err = time.ParseDuration(text); err != nil || *d <= 0 {
-				return f, "", 0, badRequest(name + ": must be a duration such as 90m or 48h")
+				return f, "", 0, badRequest(name + ": must be a positive duration, such as 90m or 48h")
 			}
 		}
 	}
@@ -222,7 +222,7 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 	routes := s.Program.Routes()
 	i := slices.IndexFunc(routes, func(rt Route) bool { return rt.Rule.Name == l.Route })
 	if i < 0 {
-		return nil, badRequest("route: no such route")
+		return nil, badRequest("route: must be the name of a configured route")
 	}
 	header := http.Header{}
 	for name, value := range l.Headers {

@@ -26,7 +26,7 @@ type Reporter func(files []string, err error)
 func LogAndCount(log *zap.Logger, count func()) Reporter {
 	return func(files []string, err error) {
 		log.Error("file reload failed", zap.Strings("files", files), zap.Error(err),
-			zap.String("hint", "fix the file; until then, the previous certificates and keys remain in use, but the previous control token is rejected"))
+			zap.String("hint", "fix the file; if it holds a certificate or key, the previous one remains in use; if it holds the control token, the previous token is no longer accepted"))
 		count()
 	}
 }

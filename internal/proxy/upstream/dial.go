@@ -159,7 +159,7 @@ func (u *Upstream) probeConn(ctx context.Context) error {
 	defer c.Close()
 	_ = c.SetReadDeadline(time.Now().Add(probeHoldTime)) // fails only on a closed connection, which Read reports
 	if _, err := c.Read(make([]byte, 1)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		return errors.New("upstream closes new connections immediately")
+		return errors.New("upstream accepted the connection but closed it immediately")
 	}
 	return nil
 }

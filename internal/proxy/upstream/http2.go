@@ -178,7 +178,7 @@ func (h *http2) add(ctx context.Context, raw net.Conn) error {
 		err = ctx.Err()
 	}
 	if err == nil && c.Available() == 0 {
-		err = errors.New("upstream allows no streams on a new connection")
+		err = errors.New("upstream allows no streams on a new HTTP/2 connection")
 	}
 	if err != nil {
 		_ = c.Close()

@@ -54,7 +54,7 @@ func openFile(path string, prev *file) (f *file, err error) {
 			return err
 		}
 		if prev != nil && f.txID < prev.txID {
-			return fmt.Errorf("committed changes are missing: %w", driver.ErrUnreadable)
+			return fmt.Errorf("previously committed changes are missing from the reopened file: %w", driver.ErrUnreadable)
 		}
 		return f.open(path, prev == nil)
 	})

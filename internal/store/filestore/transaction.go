@@ -123,7 +123,7 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
 		if old == nil && t.maxSize > 0 {
 			if end > t.maxSize {
-				return fmt.Errorf("the file has reached max_size: %w", driver.ErrFull)
+				return fmt.Errorf("the file has reached store.file.max_size: %w", driver.ErrFull)
 			}
 			spare = min(spare, t.maxSize-end)
 		}

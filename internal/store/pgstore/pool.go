@@ -111,7 +111,7 @@ func (c Config) parse() (*pgxpool.Config, error) {
 // parseURL parses a connection URL. Its errors never quote text that could be a password.
 func parseURL(address string) (*pgxpool.Config, error) {
 	if _, _, ok := splitURL(address); !ok {
-		return nil, errors.New("invalid PostgreSQL URL; use " + urlForm + ". A password that contains \"/\", \"@\" or \"%\" must be percent-encoded or moved to the password setting")
+		return nil, errors.New("invalid PostgreSQL URL; use " + urlForm + ". A password that contains \"/\", \"@\", or \"%\" must be percent-encoded or moved to the password setting")
 	}
 	parsed, err := pgxpool.ParseConfig(address)
 	if err != nil {
@@ -132,7 +132,7 @@ func parseURL(address string) (*pgxpool.Config, error) {
 		case slices.Contains(ignoredParams, name):
 			delete(parsed.ConnConfig.RuntimeParams, name)
 		case !slices.Contains(serverParams, strings.ToLower(name)):
-			return nil, fmt.Errorf("unknown parameter %s in the PostgreSQL URL; remove it or, if it is a server setting, pass it as options=-c%%20%s%%3D…", name, name)
+			return nil, fmt.Errorf("unknown parameter %s in the PostgreSQL URL; remove it or, if it is a server setting, pass it URL-encoded as options=-c%%20%s%%3DVALUE", name, name)
 		}
 	}
 	return parsed, nil

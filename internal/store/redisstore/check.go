@@ -152,11 +152,11 @@ func (s *Store) checkEviction(policy string, err error) (warning string, _ error
 	case policy == noeviction:
 		return "", nil
 	case policy != "" && s.requireNoeviction:
-		return "", fmt.Errorf("%w, which require_noeviction forbids: "+msgEvictionPolicy, driver.ErrUnsafe, policy)
+		return "", fmt.Errorf("require_noeviction is set, but the %w: "+msgEvictionPolicy, driver.ErrUnsafe, policy)
 	case policy != "":
 		return fmt.Sprintf(msgEvictionPolicy, policy), nil
 	case s.requireNoeviction && s.Evicted() > 0:
-		return "", fmt.Errorf("%w, which require_noeviction forbids: "+msgEvicted, driver.ErrUnsafe)
+		return "", fmt.Errorf("require_noeviction is set, but the %w: "+msgEvicted, driver.ErrUnsafe)
 	case s.declaredNoeviction:
 		return "", nil
 	case s.requireNoeviction:

@@ -111,7 +111,7 @@ func (c Config) Validate() setting.Errors {
 	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url; set only one of them")
 	for i, a := range c.Addresses {
 		_, port, err := net.SplitHostPort(a)
-		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must be host:port")
+		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must have the form host:port")
 	}
 	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in the addresses setting")
 	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only when the addresses setting is used; append /%d to url instead", c.DB)
@@ -128,15 +128,15 @@ func (c Config) Validate() setting.Errors {
 			errs.Add("url", "%s", err)
 		} else {
 			errs.Require(u.Network != "unix" || !c.TLS.enabled(false), "tls", "has no effect on a Unix socket")
-			errs.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "conflicts with rediss:// in url")
+			errs.Require(u.TLSConfig == nil || c.TLS.enabled(true), "tls.enabled", "is false, but url begins with rediss://, which requires TLS")
 			errs.Require(u.Username == "" && u.Password == "" || !hasPassword, "url", "contains credentials, which conflict with username, password, and password_file; set credentials in only one place")
 		}
 	}
 	sentinelTLS := c.Sentinel.TLS != nil && *c.Sentinel.TLS
 	errs.Require(sentinelTLS || c.TLS.Enabled == nil || *c.TLS.Enabled || c.TLS == TLSConfig{Enabled: c.TLS.Enabled}, "tls.enabled", "is false, so the other tls settings have no effect")
 	errs.Nest("tls", c.TLS.validate())
-	errs.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 means %d", defaultPoolSize)
-	errs.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 means %v", defaultConnectTimeout)
+	errs.Require(c.PoolSize >= 0, "pool_size", "must not be negative; 0 selects the default of %d", defaultPoolSize)
+	errs.Require(c.ConnectTimeout >= 0, "connect_timeout", "must not be negative; 0 selects the default of %v", defaultConnectTimeout)
 	errs.Require(c.WaitReplicas >= 0, "wait_replicas", "must not be negative")
 	errs.Require(c.EvictionPolicy == "" || c.EvictionPolicy == noeviction, "eviction_policy", "must be %s or unset, because every other policy may evict claims", noeviction)
 	return errs

@@ -35,7 +35,7 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 		version.Token = expected.Token
 	}
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
-		return nil, errors.New("an entry needs a state and a token")
+		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
 	args := append(make([]any, 0, 6), encodeVersion(expected), encodeVersion(version))
 	claims := version.State == driver.Claimed

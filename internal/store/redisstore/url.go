@@ -17,7 +17,7 @@ func parseURL(secret setting.Secret) (*redis.Options, error) {
 	case !found:
 		return nil, errors.New("must begin with redis://, or rediss:// for TLS")
 	case strings.Contains(scheme, "sentinel"):
-		return nil, errors.New("cannot specify Sentinels; list them in the addresses setting and set master_name")
+		return nil, errors.New("must not specify Sentinels; list them in the addresses setting and set master_name")
 	case scheme == "valkey", scheme == "valkeys":
 		scheme = strings.Replace(scheme, "valkey", "redis", 1)
 	}
@@ -27,7 +27,7 @@ func parseURL(secret setting.Secret) (*redis.Options, error) {
 			return nil, errors.New("has \"/\", \"?\", or \"#\" in its credentials; encode them as %2F, %3F, and %23, or use the password or password_file setting instead")
 		}
 		if strings.Contains(rest[strings.LastIndex(rest[:end], "@")+1:end], ",") {
-			return nil, errors.New("cannot specify several servers; list them in the addresses setting")
+			return nil, errors.New("must not specify multiple servers; list them in the addresses setting")
 		}
 	}
 	address := scheme + "://" + rest

@@ -134,7 +134,7 @@ func TestDerivedKeySources(t *testing.T) {
 		})
 	}
 	up.WantExecutions(t, executions)
-	if got := p.Send(t, harness.Request{Target: "/several"}).WantRejected(t, 400, "missing_key").Detail; !strings.Contains(got, "X-Event, the JSON body field /event/id") {
+	if got := p.Send(t, harness.Request{Target: "/several"}).WantRejected(t, 400, "missing_key").Detail; !strings.Contains(got, "X-Event or the JSON body field /event/id") {
 		t.Errorf("got detail %q, want it to list the key sources", got)
 	}
 

@@ -35,8 +35,8 @@ Keys are shown as hashes, because the keys themselves are never stored. The stor
 read in pages, so listing does not block requests. Totals by state, cause, and route
 are printed to standard error. With --json, each line of output is a JSON object.
 
-With --route, keys that have no recorded route are omitted. Ages are based on the clock of
-the instance that claimed the key or recorded its response.`,
+The --route filter also excludes keys whose route is unknown. A key's age is based on the
+clock of the instance that claimed the key or recorded its response.`,
 		Example: `  # List unknown outcomes that are more than an hour old
   idemproxy keys list -c idemproxy.yaml --state unknown --older-than 1h`,
 		Args: noEmptyFlags,

@@ -38,12 +38,13 @@ Retries then get that response until the route's TTL expires.
 
 Select one key with --key or --hash. To release several unknown outcomes, use --route,
 --cause, --older-than, or --since instead. The command lists the matching keys and prompts
-for confirmation; without a terminal, --yes is required. Keys that change in the meantime
-are skipped.
+for confirmation; without a terminal, --yes is required. Keys that change after they are
+listed are skipped.
 
 Resolving a key that is still in progress requires confirmation on a terminal, and is not
-possible with --yes. The instance running the request loses its claim. After
---not-executed, that instance still records its response if no retry has claimed the key.
+possible with --yes. The instance running the request loses its claim. However, if you
+release the key with --not-executed and the request finishes before a retry claims the key,
+its response is still recorded.
 
 Completed keys cannot be resolved; use "idemproxy keys purge" to remove them.
 
@@ -188,7 +189,7 @@ func (f *resolveFlags) releaseAll(cmd *cobra.Command, api keysAPI, filter keyadm
 		if !confirm(cmd, `
 Check the upstream first: each of these requests may have been executed (even after a 502)
 or may still be running (even after a 504).
-Release these %d keys, so that their retries are executed?`, len(found)) {
+Release these %d keys and allow their requests to be retried?`, len(found)) {
 			return errCanceled
 		}
 	}
