@@ -40,7 +40,8 @@ type bench struct {
 
 // prepare starts the upstream and the subjects, and fills the stores.
 func (b *bench) prepare(ctx context.Context) (err error) {
-	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
+	// Use /var/tmp because the stores must write to a real disk, and /tmp may be a tmpfs.
+	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil {
 		return fmt.Errorf("create temporary directory: %w", err)
 	}
 	if err := os.Chmod(b.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
@@ -135,7 +136,8 @@ func (b *bench) stop() {
 	_ = os.RemoveAll(b.dir)
 }
 
-// build builds idemproxy with the same flags as `make build` and returns its path.
+// build builds idemproxy in dir with the same flags as `make build` and returns the path of the
+// binary.
 func build(ctx context.Context, dir string) (string, error) {
 	program := filepath.Join(dir, "idemproxy")
 	command := exec.CommandContext(ctx, "go", "build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program, "idemproxy/cmd/idemproxy")
@@ -158,6 +160,7 @@ func busy() float64 {
 // idle returns the total CPU idle time since boot, in clock ticks.
 func idle() (ticks float64) {
 	text, _ := os.ReadFile("/proc/stat")
-	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks) // on error, ticks stays 0 and the machine is reported as busy
+	// If reading or parsing fails, ticks stays 0, so the machine is reported as busy.
+	_, _ = fmt.Sscanf(string(text), "cpu %f %f %f %f", new(float64), new(float64), new(float64), &ticks)
 	return ticks
 }

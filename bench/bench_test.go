@@ -78,7 +78,9 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	const warmUp, n = 1000, 8000 // n is large because the counter is inexact; with n = 2000, results were off by three allocations per request
+	// The proxy's allocation counter is inexact, so average over many requests. With n = 2000,
+	// results were off by three allocations per request.
+	const warmUp, n = 1000, 8000
 	before := 0.0
 	for i := range warmUp + n { // the warm-up requests fill the proxy's pools and are not counted
 		if i == warmUp {
@@ -124,7 +126,8 @@ func TestReadme(t *testing.T) {
 	}
 }
 
-// generated returns the text between the markers in file.
+// generated returns the benchmark results in file, which are the text between the begin and end
+// markers.
 func generated(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile("../" + file)

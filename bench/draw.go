@@ -79,8 +79,8 @@ func p99Ratio(f, base *samples) float64        { return f.p99() / base.p99() }
 func throughputRatio(f, base *samples) float64 { return ratio(f.rate, base.rate) }
 func cpuRatio(f, base *samples) float64        { return ratio(f.cpu, base.cpu) }
 
-// ratio returns the median of the per-round ratios, so that temporary background load doesn't favor
-// any subject.
+// ratio returns the median of values[i]/base[i], where i is the round. Comparing measurements from
+// the same round keeps temporary background load from favoring any subject.
 func ratio(values, base []float64) float64 {
 	var all []float64
 	for i, v := range values {

@@ -41,7 +41,9 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if b.write { // check for missing markers now, rather than after a six-minute run
+	// Check now that both documents have the markers that delimit the results, rather than failing
+	// after a six-minute run.
+	if b.write {
 		_, _, err1 := around(page)
 		_, _, err2 := around(readme)
 		if err := errors.Join(err1, err2); err != nil {

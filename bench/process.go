@@ -28,8 +28,9 @@ type process struct {
 	pids  []int         // PIDs of the process and its children
 }
 
-// start runs command in the background and waits until the readiness check, serves, returns nil.
-// The command's output goes to a log file in dir.
+// start runs command in the background and waits until it is ready, which serves reports by
+// returning nil. If cred is not nil, the command runs as that user. Its output goes to a log file
+// in dir.
 func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serves func() error, command ...string) (*process, error) {
 	p := &process{name: filepath.Base(dir), addr: addr, log: filepath.Join(dir, "log"), done: make(chan struct{})}
 	log, err := os.Create(p.log)

@@ -138,7 +138,7 @@ func (b *bench) caveat() string {
 	return fmt.Sprintf("\n**Preliminary results.** Run `make bench` on an idle machine to replace them. Background CPU usage was %.0f%%.\n", b.busy*100)
 }
 
-// replace replaces the text between the markers in file.
+// replace replaces everything between the begin and end markers in file with text.
 func replace(file, text string) error {
 	before, after, err := around(file)
 	if err != nil {

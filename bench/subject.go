@@ -86,7 +86,9 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 		return err
 	}
 	s.admin = testenv.FreeAddr()
-	ttl := "60s" // keeps the store small; no real upstream would sustain this rate of new keys for a day
+	// A short TTL keeps the store small. A TTL of a day would be unrealistic here, because no real
+	// upstream receives new keys at this rate for that long.
+	ttl := "60s"
 	if s.preload > 0 {
 		ttl = "1h"
 	}

@@ -98,7 +98,8 @@ func probe(ctx context.Context, target string) (string, error) {
 		return "", fmt.Errorf("health check: %w", err)
 	}
 	defer res.Body.Close()
-	line, _ := bufio.NewReader(io.LimitReader(res.Body, 200)).ReadString('\n') // the body is optional
+	// Ignore read errors: the status code decides the result, and the body only adds detail.
+	line, _ := bufio.NewReader(io.LimitReader(res.Body, 200)).ReadString('\n')
 	line = strings.TrimSpace(line)
 	if res.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("%s returned status %d: %s", target, res.StatusCode, line)

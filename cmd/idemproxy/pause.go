@@ -72,7 +72,8 @@ func newPause() *cobra.Command {
 	return cmd
 }
 
-// pause pauses the proxy, runs the given command, and then resumes the proxy.
+// pause pauses the proxy for up to the duration limit, runs command, and then resumes the proxy. If
+// ready is not empty, it is the upstream path that the proxy polls for readiness before it resumes.
 func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string, command *exec.Cmd) error {
 	if command.Err != nil {
 		return cli.Usagef("%w", command.Err)

@@ -83,8 +83,8 @@ func printOK(stdout io.Writer, file string, routes int) error {
 	return err
 }
 
-// validateJSON prints the result of config.Load as JSON. It returns a
-// reportedError if the configuration is invalid.
+// validateJSON prints cfg and err, the results of config.Load, as a JSON validationResult. It
+// returns a reportedError if the configuration is invalid.
 func validateJSON(stdout io.Writer, file string, cfg *config.Config, err error) error {
 	v := validationResult{File: file, Errors: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
 	var configErr *config.Error

@@ -65,19 +65,21 @@ func rows() map[string]row {
 		"internal/store/pgstore":    storeRow,
 		"internal/store/redisstore": storeRow,
 		"internal/store/storetest":  {imports: "store/driver", forbids: noHTTP},
-		"internal/dedup":            {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"}, // isForbidden also bans third-party modules
-		"internal/dedup/keyadmin":   {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
-		"internal/dedup/policy":     {imports: "store/driver", tests: "dedup", forbids: noHTTP},
-		"internal/metrics":          {forbids: commandLine},
-		"internal/archtest":         {},
+		// In addition to the packages in forbids, isForbidden bans all third-party packages except
+		// httpguts from dedup.
+		"internal/dedup":          {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"},
+		"internal/dedup/keyadmin": {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
+		"internal/dedup/policy":   {imports: "store/driver", tests: "dedup", forbids: noHTTP},
+		"internal/metrics":        {forbids: commandLine},
+		"internal/archtest":       {},
 	}
 }
 
 // httpguts validates header names and values. It is the only third-party package that dedup may import.
 const httpguts = "golang.org/x/net/http/httpguts"
 
-// isForbidden reports whether importing the given path is forbidden in the package named by from.
-// If test is true, the rules for the package's tests apply.
+// isForbidden reports whether the package named by from is forbidden to import the package named by
+// imports. If test is true, it applies the rules for test files.
 func isForbidden(from, imports string, test bool) bool {
 	r, known := rows()[from]
 	if !known && strings.HasPrefix(from, "internal/") {
@@ -92,7 +94,7 @@ func isForbidden(from, imports string, test bool) bool {
 	if local, ok := strings.CutPrefix(imports, module); ok {
 		allowed := strings.Fields(r.imports)
 		if known {
-			allowed = append(allowed, "config/setting") // leaf package used by every configuration section
+			allowed = append(allowed, "config/setting") // always allowed, because every configuration section uses it
 		}
 		if test {
 			allowed = append(allowed, strings.Fields(r.tests)...)

@@ -171,9 +171,10 @@ func (c *Config) checkNames(errs *setting.Errors) {
 	}
 }
 
-// checkStatuses checks that no status is in both release_statuses and unknown_statuses. Overlap is
-// allowed in two cases: when unknown_statuses has its built-in default, and when the route inherits
-// unknown_statuses but sets release_statuses itself.
+// checkStatuses checks that no status is in both release_statuses and unknown_statuses of r, whose
+// path is rule (such as "routes[2]"). Overlap is allowed in two cases: when unknown_statuses has
+// its built-in default, and when the route inherits unknown_statuses but sets release_statuses
+// itself.
 func (c *Config) checkStatuses(errs *setting.Errors, rule string, r *policy.Rule) {
 	path := rule + ".unknown_statuses"
 	if _, own := c.origins[rule+".release_statuses"]; own && c.sourcePath(path) != path {

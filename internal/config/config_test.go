@@ -60,7 +60,7 @@ func setFixtureEnv(t *testing.T, file string) {
 
 func golden(t *testing.T, file string, got []byte) {
 	t.Helper()
-	if os.Getenv("UPDATE_GOLDEN") != "" { // review the diff before committing
+	if os.Getenv("UPDATE_GOLDEN") != "" { // rewrite the golden file; review its diff before committing
 		if err := os.WriteFile(file, got, 0o644); err != nil {
 			t.Fatal(err)
 		}

@@ -59,7 +59,9 @@ func TestReferenceListsEverySetting(t *testing.T) {
 		name := path[strings.LastIndex(path, ".")+1:]
 		switch {
 		case strings.HasPrefix(path, "defaults."):
-		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout": // commented out because version 0.1.0 rejects the last two settings
+		// These settings appear only in comments. A pointer's default (unset) cannot be written,
+		// and the two settings named here would make the file invalid for version 0.1.0.
+		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout":
 			if !strings.Contains(string(text), "  # "+name+": ") {
 				t.Errorf("reference has no commented-out example of %s", path)
 			}

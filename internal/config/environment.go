@@ -11,8 +11,8 @@ import (
 // set.
 const FileVariable = "IDEMPROXY_CONFIG"
 
-// imageTagVariable is commonly used by deployments to select a release. It is not a setting, but it
-// is never reported as unknown.
+// imageTagVariable is an environment variable that deployments commonly use to select an idemproxy
+// release. It is not a setting, but it is never reported as unknown.
 const imageTagVariable = "IDEMPROXY_VERSION"
 
 // envName returns the environment variable for a setting, such as IDEMPROXY_ROUTES_0_TTL for
@@ -42,8 +42,8 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	}
 	// Add one element to each empty list so that the element's settings can be suggested.
 	extend(reflect.ValueOf(&cfg).Elem(), "", d.rule, func(_ reflect.Value, path string) bool { return strings.HasSuffix(path, "[0]") })
-	// Never suggest a route's "version" setting. Setting it to the release number would discard all
-	// of the route's keys on every upgrade.
+	// Never suggest a route's "version" setting. A user could mistake it for the idemproxy release
+	// number, and changing it on every upgrade would discard all of the route's keys.
 	known = slices.DeleteFunc(variables(&cfg), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, name := range unknown {
 		message := "does not match any setting; "

@@ -151,8 +151,9 @@ func (d *decoder) validate(cfg *Config) {
 	}
 }
 
-// isFollowOn reports whether an error's message mentions an invalid sibling or child setting. Such
-// an error is suppressed, because fixing the other setting may resolve it.
+// isFollowOn reports whether e's message mentions a sibling or child setting that is listed in
+// invalidPaths. The caller suppresses such an error, because fixing the other setting may resolve
+// it.
 func isFollowOn(e setting.Error, invalidPaths []string) bool {
 	return slices.ContainsFunc(invalidPaths, func(path string) bool {
 		section := parent(path)

@@ -34,7 +34,7 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	v.AllowEmptyEnv(true)
 	walkLeaves(value, path, func(path string, field reflect.Value) {
 		origin := Origin{Source: "environment " + envName(path)}
-		_ = v.BindEnv(path, envName(path)) // fails only if the key is missing
+		_ = v.BindEnv(path, envName(path)) // fails only if called without arguments
 		if flag := flags[path]; flag != nil {
 			_ = v.BindPFlag(path, flag) // fails only with a nil flag
 			if flag.Changed {
@@ -50,9 +50,9 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	})
 }
 
-// extend appends elements to every list of sections at or under path until the wanted callback
-// returns false. Each list is copied first because a route may share it with the "defaults"
-// section.
+// extend grows every list of sections at or under path. It offers each new element to wanted, and
+// appends elements until wanted returns false. New routes start as copies of rule. Each list is
+// copied first because a route may share it with the "defaults" section.
 func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(item reflect.Value, path string) bool) {
 	switch t := value.Type(); {
 	case isSections(t):

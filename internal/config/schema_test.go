@@ -54,7 +54,9 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	shipped, _ := filepath.Glob("../../configs/*.yaml")
 	good, _ := filepath.Glob("testdata/*.good.yaml")
 	good = slices.DeleteFunc(good, func(file string) bool {
-		return filepath.Base(file) == "sections.good.yaml" // this file has empty sections, which are null in YAML and not allowed by the schema
+		// This file has empty sections, which the loader accepts but the schema rejects because
+		// they are null in YAML.
+		return filepath.Base(file) == "sections.good.yaml"
 	})
 	for _, file := range slices.Concat(shipped, good) {
 		if err := compiled.Validate(parseYAMLFile(t, file)); err != nil {

@@ -30,7 +30,9 @@ func TestWatch(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		changed := Watch(ctx, file)
-		time.Sleep(time.Second / 2) // offset the changes from the polls, so that they never race
+		// Watch polls once a second. Wait half a second so that each change below falls between two
+		// polls and cannot race with one.
+		time.Sleep(time.Second / 2)
 		for _, step := range []struct {
 			name   string
 			change func()

@@ -146,9 +146,10 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 	return e.State
 }
 
-// shortenLease resets the lease on another holder's claim if the remaining time exceeds the
-// requested duration by more than a second, which can happen if the store's clock is set back. If
-// the lease were not reset and the holder crashed, the key would stay in progress for too long.
+// shortenLease corrects the lease of found, a claim held by another request, and returns the
+// updated entry. If the store's clock is set back, the time left on a lease can exceed the duration
+// that its holder requested, so a crash of the holder would leave the key in progress for too long.
+// If the excess is more than a second, shortenLease resets the lease to the requested duration.
 func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
 	record, err := DecodeRecord(found.Data)
 	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
@@ -163,8 +164,8 @@ func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.En
 // can be retried while the store is full. Most API responses are smaller.
 const maxRetriedBody = 64 << 10
 
-// Complete records the operation's response and ends the claim. It first runs the given steps,
-// which store the final parts, and stops at the first error.
+// Complete records the operation's response and ends the claim. It first runs steps in order and
+// stops at the first error. The steps write any remaining parts of a body that is stored in parts.
 //
 // If the store is too full for a large response, Complete writes a record without the response and
 // sets r.NotStored, so that the operation is not executed again. If the store is too full for a
@@ -246,7 +247,8 @@ func (c *Claim) TTL() time.Duration {
 	return c.op.TTL
 }
 
-// Lost reports whether the claim was removed or taken over, or its lease was not renewed in time.
+// Lost reports whether the claim was removed or taken over, or its lease expired before it could be
+// renewed.
 func (c *Claim) Lost() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -313,8 +315,9 @@ func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) er
 	defer cancel()
 	defer c.stopRenewing() // the callback may fail before it stops the renewals
 	c.ledger.ending.Store(c.token, nil)
-	// Keep the token for a few more seconds. A concurrent request may have read the expired claim
-	// just before the claim was replaced. That request must not report an unknown outcome.
+	// Keep the token in ledger.ending for 10 seconds after Persist returns. A concurrent request
+	// may have read the expired claim just before it was replaced, and must still treat it as in
+	// progress rather than as an unknown outcome.
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })
 	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 500*time.Millisecond) {
 		err := end(ctx)

@@ -12,9 +12,9 @@ import (
 // client saw the response. So if the client disconnects, the record is kept until the response is
 // first delivered, up to a maximum of Operation.Hold.
 
-// MarkUndelivered marks the response as not fully received by the client. It may be called before or
-// after Complete, and concurrently with Persist. It accesses the store only if a record was written
-// with a TTL below the hold time.
+// MarkUndelivered marks the response as not fully received by the client, which extends the
+// record's TTL to Operation.Hold. It may be called before or after Complete, and concurrently with
+// Persist. It accesses the store only if the record was already written with a shorter TTL.
 func (c *Claim) MarkUndelivered(ctx context.Context) error {
 	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
@@ -35,7 +35,8 @@ func (c *Claim) MarkDelivered(ctx context.Context) error {
 }
 
 // AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after sending all of
-// d.Replay. Call AwaitsDelivery before reading d.Recording.
+// d.Replay. Call AwaitsDelivery before reading from d.Recording, because reading can change the
+// result.
 func (d *Decision) AwaitsDelivery() bool {
 	op := &d.Operation
 	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)
@@ -45,7 +46,9 @@ func (d *Decision) AwaitsDelivery() bool {
 // written by the given holder. It never raises the TTL. The record keeps its token, because the IDs
 // of its parts contain the token.
 func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, holder driver.Token) error {
-	e, err := LastHop(ctx, l.store, op.ID) // a redirect that has been followed must keep its TTL
+	// If the record is a redirect that the client has followed, it must keep its TTL. In that case,
+	// LastHop returns a later hop, whose token does not match holder.
+	e, err := LastHop(ctx, l.store, op.ID)
 	if err == nil && e.Version() == (driver.Version{Token: holder, State: driver.Recorded}) && e.TTL > op.TTL {
 		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})
 	}

@@ -28,7 +28,9 @@ func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, ru
 		return Decision{}, false
 	}
 	record, err := DecodeRecord(first.Data)
-	if err != nil || PreservesRequest(record.Status) { // do not replay a redirect, because op may be its next hop
+	// Do not replay a 307 or 308, because op may be the request that the client sent to the
+	// redirect's target, rather than a retry.
+	if err != nil || PreservesRequest(record.Status) {
 		return Decision{}, true
 	}
 	if d = l.replay(op, first, record); d.Replay == nil {
@@ -97,8 +99,9 @@ func (r *Recording) pollForEnd(ctx context.Context) error {
 	return nil
 }
 
-// end switches from the live recording to the final record. A small body is stored in the final
-// record itself, so its parts may already have been removed.
+// end switches from the live recording to e, the final record. If the body is small, the record
+// contains all of it and the parts may already have been removed, so end takes the unread remainder
+// from the record.
 func (r *Recording) end(e driver.Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {

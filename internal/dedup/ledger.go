@@ -106,7 +106,10 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	}
 	if found.State != driver.Free {
 		d := l.decideExisting(ctx, c.rule, c.op, found)
-		if d.claimable() { // the entry is a new redirect hop or an unknown outcome that another route's waiter could not take over
+		// The existing entry does not always block this request. The request may start a new
+		// redirect hop, or take over an unknown outcome that a waiting request from another route
+		// could not.
+		if d.claimable() {
 			return l.Claim(ctx, c.rule, d.Operation)
 		}
 		return d
@@ -210,7 +213,9 @@ func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decisi
 	case record.Status == 0:
 		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
-		if op.KeyLocation != "" { // the client may not know that keys are derived
+		// If the key was taken from a part of the request, name that part, because the client may
+		// not know that it serves as the key.
+		if op.KeyLocation != "" {
 			return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "The idempotency key comes from %s, whose value was already used for a different request. Use a new value for each new request.", op.KeyLocation)}
 		}
 		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "This idempotency key was already used for a different request. Use a new key for each new request.")}
@@ -233,7 +238,8 @@ func otherCredentials() *policy.Rejection {
 	return policy.Reject(policy.ReasonReplayScope, "This idempotency key was used with different credentials. The recorded response is replayed only to requests with the original credentials.")
 }
 
-// notStoredRejection returns the rejection for a retry whose response was not stored.
+// notStoredRejection returns the rejection that a retry gets if the original response was not
+// stored.
 func (r *Record) notStoredRejection() *policy.Rejection {
 	return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key completed with status %d, but its response was not stored (%s). The request will not be executed again.", r.Status, r.Cause)
 }

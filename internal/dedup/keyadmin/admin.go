@@ -156,7 +156,8 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 	return done, k.audit(ctx, action, err)
 }
 
-// replacement returns the entry that replaces e, or a KeyError if e must not be changed.
+// replacement returns the entry that replaces e, or a KeyError if e must not be changed. The seen
+// argument is the version of the key that the operator inspected, and current describes e.
 func (r *Resolution) replacement(seen KeyRef, e driver.Entry, current KeyDetails) (driver.Entry, error) {
 	switch {
 	case e.State == driver.Recorded:
@@ -191,8 +192,8 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 	return old, k.appendAudit(ctx, action)
 }
 
-// replace replaces the entry at id with the one that the callback returns and returns the details
-// of the old entry. It returns ErrKeyChanged if the entry changes concurrently.
+// replace replaces the entry at id with the entry that next computes from it. It returns the
+// details of the old entry, or ErrKeyChanged if the entry changes concurrently.
 func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
@@ -238,9 +239,10 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 	return done, k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
 }
 
-// purgeChain removes the redirect chain that starts at the given entry, last hop first, and adds
-// the IDs to the set of removed IDs. If a hop must be kept, purgeChain also keeps all earlier hops,
-// because a hop is reachable only through its ancestors.
+// purgeChain removes the redirect chain that starts at first, in reverse order, and adds the ID of
+// each hop that it deletes to the removed map. It stops at a hop that is in progress, does not
+// match f, or changes concurrently. The earlier hops are then kept too, because that hop is
+// reachable only through them.
 func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, removed map[driver.ID]bool) error {
 	chain, err := dedup.ReadChain(ctx, k.Store, first)
 	if err != nil {

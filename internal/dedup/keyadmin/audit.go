@@ -59,7 +59,9 @@ func (k Admin) audit(ctx context.Context, done Action, err error) error {
 		return err
 	}
 	auditErr := k.appendAudit(ctx, done)
-	if err != nil && auditErr != nil { // ErrNotAudited would imply that the whole batch succeeded
+	// If both the batch and the audit log failed, don't wrap ErrNotAudited, which would imply that
+	// the whole batch succeeded.
+	if err != nil && auditErr != nil {
 		return fmt.Errorf("%w; the changes made before this error are not in the audit log", err)
 	}
 	return cmp.Or(err, auditErr)

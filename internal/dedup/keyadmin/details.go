@@ -23,7 +23,7 @@ type KeyDetails struct {
 	TTLLeft   Seconds        `json:"ttl_left_seconds,omitempty"`
 	Status    int            `json:"status,omitempty"`              // status code of the recorded response
 	NotStored bool           `json:"response_not_stored,omitempty"` // the response was not stored
-	Size      int            `json:"size_bytes"`                    // size in the store, plus the length of any parts
+	Size      int            `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
 	Response  *Response      `json:"response,omitempty"`            // set only if the caller asked for the response
 }
 

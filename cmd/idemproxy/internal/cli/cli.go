@@ -1,6 +1,5 @@
-// Package cli provides the building blocks that idemproxy's commands share:
-// usage errors, the configuration flags, input, and output helpers, and a
-// client for the control API.
+// Package cli provides the building blocks that idemproxy's commands share: usage errors,
+// configuration flags, I/O helpers, and a client for the control API.
 package cli
 
 import (

@@ -71,9 +71,9 @@ func DialAddr(listen string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// Call sends a request and decodes the JSON response into result, unless
-// result is nil. If an error response includes a partial result, Call decodes
-// that too.
+// Call sends a request and decodes the JSON response into result, unless result is nil. An error
+// response can include the result of a partly completed operation, in which case Call both fills in
+// result and returns the error.
 func (c *Client) Call(ctx context.Context, method, path string, query url.Values, body []byte, result any) error {
 	res, err := c.send(ctx, method, path, query, body)
 	if err != nil {

@@ -25,7 +25,9 @@ func tuneGC() {
 	adjust = func(s *sentinel) {
 		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 		metrics.Read(live)
-		percent := heapGrowth * 100 / max(live[0].Value.Uint64(), heapGrowth/4) // 4 MiB is the runtime's minimum heap size
+		// Express heapGrowth as a percentage of the live heap. Count the heap as at least 4 MiB
+		// (heapGrowth/4), which is the runtime's minimum heap size.
+		percent := heapGrowth * 100 / max(live[0].Value.Uint64(), heapGrowth/4)
 		debug.SetGCPercent(int(max(percent, 100)))
 		runtime.SetFinalizer(s, adjust) // run again after the next collection
 	}

@@ -63,7 +63,9 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 		case <-ticker.C:
 			warnings, err := checker.Check(ctx)
 			if err != nil {
-				p.WatchStore() // the health monitor logs the error
+				// Have the health monitor poll the store. It logs store failures, so err is not
+				// logged here.
+				p.WatchStore()
 			}
 			if errors.Is(err, driver.ErrUnsafe) {
 				warnings = append(warnings, err.Error())

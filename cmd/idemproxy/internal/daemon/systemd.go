@@ -35,7 +35,9 @@ func notifySystemd(log *zap.Logger, state string) {
 	if socket == "" {
 		return
 	}
-	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"}) // package net treats a leading "@" as an abstract socket, as systemd does
+	// A leading "@" in NOTIFY_SOCKET denotes an abstract socket. Package net uses the same
+	// convention, so the name needs no conversion.
+	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err == nil {
 		_ = conn.SetWriteDeadline(time.Now().Add(systemdTimeout)) // if this fails, Write fails too
 		_, err = conn.Write([]byte(state))

@@ -126,7 +126,9 @@ func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
 	if inProcess {
 		return cli.Usagef("the %s store is accessible only through the running proxy; set control.listen in its configuration (and control.token_file to resolve or purge), or pass --control URL (and --token-file)", cfg.Store.Type)
 	}
-	cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second) // the configured timeout is tuned for the request path
+	// Allow at least 10 seconds. The configured timeout is tuned for proxied requests and may be
+	// too short for these commands.
+	cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second)
 	if cfg.Store.Type == "postgres" {
 		cfg.Store.Postgres.AutoMigrate = false // only the proxy may create tables
 	}
@@ -162,7 +164,9 @@ func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
 	if k.key == "" {
 		return "", cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
 	}
-	if k.control != "" && k.Path() == "" { // without a configuration file, the hash would be computed from the built-in route and be wrong
+	// A key's hash depends on its route's settings. Without a configuration file, the built-in
+	// route would be used, and the hash might not match the running instance's.
+	if k.control != "" && k.Path() == "" {
 		return "", cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)

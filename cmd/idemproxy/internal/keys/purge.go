@@ -92,8 +92,8 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 	return err
 }
 
-// formatCount formats n, the number of changed keys. If err is not nil, it returns "at least n",
-// because the failed call may have changed more keys.
+// formatCount formats n, the number of keys that an operation changed. If the operation failed (err
+// is not nil), it returns "at least n", because more keys may have changed than were reported.
 func formatCount(n int, err error) string {
 	if err != nil {
 		return fmt.Sprint("at least ", n)

@@ -144,7 +144,9 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	if err != nil {
 		return err
 	}
-	if key.State == dedup.KeyFree { // continuing could resolve a new request that the operator has not reviewed
+	// Stop if the key is free. Otherwise, a new request could claim it before the Resolve call
+	// below and be resolved without the operator's review.
+	if key.State == dedup.KeyFree {
 		return keyadmin.ErrKeyFree
 	}
 	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}

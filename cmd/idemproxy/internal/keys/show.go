@@ -139,8 +139,9 @@ func status(k keyadmin.KeyDetails) string {
 	return fmt.Sprint(k.Status)
 }
 
-// summary returns a one-line description of k in the form "ID (WHEN STATE, ...)". Set when to
-// "currently" if the key is unchanged, or to "was" if the command has changed it.
+// summary returns a one-line description of k, such as "ID (currently completed, route payments,
+// ...)". The when argument is the word before the state: "currently" if the key is unchanged, or
+// "was" if the command has changed it.
 func summary(k keyadmin.KeyDetails, when string) string {
 	var details []string
 	add := func(name, text string) {
