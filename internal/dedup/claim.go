@@ -24,7 +24,7 @@ type Claim struct {
 	takenOver bool
 	inDoubt   bool // the store may have accepted the claim; roll the claim back unless the request is forwarded
 	stuck     bool // the claim could not be rolled back because the rollback queue was full
-	mayBeFree bool // the store did not reply to a release, so a retry may have claimed the key since
+	mayBeFree bool // a release got no reply, so a retry may already have claimed the key
 	slot      quotaSlot
 	redirect  redirectLink
 	extended  time.Time // when extendAncestors last succeeded

@@ -77,7 +77,7 @@ func (s *Seconds) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// ParseKeyHash validates a key_hash, the public name of an operation's ID.
+// ParseKeyHash parses s as an operation ID, which logs and the control API show as key_hash.
 func ParseKeyHash(s string) (driver.ID, error) {
 	if b, err := base64.RawURLEncoding.DecodeString(s); err != nil || len(b) != 32 {
 		return "", errors.New("invalid key_hash: must be 43 base64url characters (A-Z a-z 0-9 - _)")

@@ -194,8 +194,9 @@ func (rs *Router) lookupMethod(r request, method string) (rt *Route) {
 	path, raw := r.URL.Path, r.URL.RawPath
 	rt = rs.lookupPath(r, method, path)
 	if plain := withoutFormat(path); plain != path {
-		// Prefer the route for the path without its extension only if it is more specific. For
-		// example, /import.csv keeps its own rule and does not fall back to one for /{rest...}.
+		// If the path also matches a route once its extension is removed, prefer that route only if
+		// it is more specific than the original match. For example, a route for /import.csv wins
+		// over /{rest...}.
 		if other := rs.lookupPath(r, method, plain); rt == nil || other != nil && slices.Compare(other.rank, rt.rank) > 0 {
 			rt = stricter(rt, other)
 		}
