@@ -38,8 +38,8 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "responds before it records", store: "file", want: contradictory,
-			file: "internal/proxy/execution.go", old: "return claim.Complete(ctx, record, before...)",
-			new: "time.AfterFunc(100*time.Millisecond, func() { _ = claim.Complete(ctx, record, before...) }); return nil",
+			file: "internal/proxy/execution.go", old: "return claim.Complete(ctx, record, steps...)",
+			new: "time.AfterFunc(100*time.Millisecond, func() { _ = claim.Complete(ctx, record, steps...) }); return nil",
 		},
 		{
 			name: "tries only once to record", store: "redis", want: forgotten,

@@ -24,11 +24,6 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 	derives := r.MissingHeader == MissingDerive
 	byFingerprint := derives && slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
 	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
-	// sameSource compares two key sources, ignoring the length of a fingerprint window.
-	sameSource := func(a, b KeySource) bool {
-		a.Fingerprint, b.Fingerprint = min(a.Fingerprint, 1), min(b.Fingerprint, 1)
-		return reflect.DeepEqual(a, b)
-	}
 	// lacks reports whether rule b accepts a key header that rule a does not.
 	lacks := func(a, b *Rule) bool {
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
@@ -63,6 +58,12 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 	default:
 		return ""
 	}
+}
+
+// sameSource compares two key sources, ignoring the length of a fingerprint window.
+func sameSource(a, b KeySource) bool {
+	a.Fingerprint, b.Fingerprint = min(a.Fingerprint, 1), min(b.Fingerprint, 1)
+	return reflect.DeepEqual(a, b)
 }
 
 // BreaksReplay checks whether the next rule would reject a retry of a request recorded under r. It
