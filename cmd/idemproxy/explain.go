@@ -35,6 +35,8 @@ type explanation struct {
 	Covers      string           `json:"fingerprint_covers,omitempty"`
 	StoreKey    string           `json:"store_key,omitempty"`
 	KeyHash     string           `json:"key_hash,omitempty"`
+	Reference   string           `json:"reference,omitempty"`
+	Lookup      string           `json:"lookup,omitempty"`
 	Result      string           `json:"result,omitempty"`
 }
 
@@ -174,6 +176,8 @@ func (e explanation) print(w io.Writer, all bool) error {
 	row("", "covers "+e.Covers)
 	row("store key", e.StoreKey)
 	row("key_hash in logs", e.KeyHash)
+	row("reference", e.Reference)
+	row("lookup", e.Lookup)
 	row("result", e.Result)
 	return out.Flush()
 }
@@ -231,6 +235,7 @@ func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *htt
 			e.Key += fmt.Sprintf("; valid for %v", op.TTL)
 		}
 		e.setStoreKey(cfg, rule, op)
+		e.setLookup(rule, op)
 	}
 	if rule.Mode == policy.ModeObserve {
 		e.Result = "passes through unguarded (mode: observe); in enforce mode, it " + cmp.Or(e.Result, "is guarded")
@@ -302,4 +307,18 @@ func scopeParts(rule *policy.Rule, r *http.Request) []string {
 		add("token claim "+claim, r.Header.Get("Authorization") != "")
 	}
 	return parts
+}
+
+// setLookup describes the request's reference and the lookup that would reconcile an unknown outcome.
+func (e *explanation) setLookup(rule *policy.Rule, op policy.Operation) {
+	if rule.Reference != (policy.Selector{}) {
+		e.Reference = cmp.Or(op.Request.Reference, "(missing)")
+	}
+	if rule.OnUnknownOutcome != policy.UnknownReconcile {
+		return
+	}
+	e.Lookup = "none, because the reference or a wildcard is missing or unusable; an unknown outcome would be held"
+	if target, ok := rule.LookupTarget(op.Request, op.Target); ok {
+		e.Lookup = "GET " + target
+	}
 }

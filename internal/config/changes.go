@@ -39,7 +39,7 @@ func diff(x, y reflect.Value, path string, visit func(string)) {
 	case t.Kind() == reflect.Struct && !isScalar(t):
 		for i, name := range fieldNames(t) {
 			if name != "" {
-				diff(x.Field(i), y.Field(i), join(path, name), visit)
+				diff(nthField(x, i), nthField(y, i), join(path, name), visit)
 			}
 		}
 	case !reflect.DeepEqual(x.Interface(), y.Interface()):

@@ -72,7 +72,7 @@ func (d *decoder) decodeStruct(n *node, field reflect.Value, path string) {
 			d.reportUnknown(p, at, names)
 			continue
 		}
-		d.decode(p.value, field.Field(i), at)
+		d.decode(p.value, nthField(field, i), at)
 	}
 }
 
@@ -160,17 +160,23 @@ func (d *decoder) decodeScalar(n *node, field reflect.Value, path string) {
 	d.origins[path] = n.origin
 }
 
-// fieldNames returns the YAML key of each field of struct type t, in field order. The key is "" for
-// fields that are not configurable.
+// fieldNames returns the configuration key of each field of the struct type t, in the order of
+// reflect.VisibleFields, so that the fields of an embedded struct are inlined. Fields that are not
+// configurable get "".
 func fieldNames(t reflect.Type) []string {
-	names := make([]string, t.NumField())
-	for i := range names {
-		name, _, _ := strings.Cut(t.Field(i).Tag.Get("yaml"), ",")
-		if t.Field(i).IsExported() && name != "-" {
+	fields := reflect.VisibleFields(t)
+	names := make([]string, len(fields))
+	for i, f := range fields {
+		if name, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); f.IsExported() && name != "-" {
 			names[i] = name
 		}
 	}
 	return names
+}
+
+// nthField returns the field of the struct v that has index i in the result of fieldNames.
+func nthField(v reflect.Value, i int) reflect.Value {
+	return v.FieldByIndex(reflect.VisibleFields(v.Type())[i].Index)
 }
 
 // join appends key to path.

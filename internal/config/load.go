@@ -126,7 +126,7 @@ func (d *decoder) clearExcluded(route *policy.Rule, prefix string) {
 func fieldAt(rule *policy.Rule, setting string) reflect.Value {
 	v := reflect.ValueOf(rule).Elem()
 	for name := range strings.SplitSeq(setting, ".") {
-		v = v.Field(slices.Index(fieldNames(v.Type()), name))
+		v = nthField(v, slices.Index(fieldNames(v.Type()), name))
 	}
 	return v
 }

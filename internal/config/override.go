@@ -73,7 +73,7 @@ func extend(value reflect.Value, path string, rule *policy.Rule, wanted func(ite
 	case t.Kind() == reflect.Struct && !isScalar(t):
 		for i, name := range fieldNames(t) {
 			if name != "" {
-				extend(value.Field(i), join(path, name), rule, wanted)
+				extend(nthField(value, i), join(path, name), rule, wanted)
 			}
 		}
 	}
@@ -128,7 +128,7 @@ func walkLeaves(value reflect.Value, path string, visit func(string, reflect.Val
 	case value.Kind() == reflect.Struct && !isScalar(value.Type()):
 		for i, name := range fieldNames(value.Type()) {
 			if name != "" && !misplaced(path, name) {
-				walkLeaves(value.Field(i), join(path, name), visit)
+				walkLeaves(nthField(value, i), join(path, name), visit)
 			}
 		}
 	default:

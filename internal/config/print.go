@@ -67,10 +67,10 @@ func printable(v reflect.Value, path string) any {
 func printableSection(v reflect.Value, path string) yaml.MapSlice {
 	var section yaml.MapSlice
 	for i, name := range fieldNames(v.Type()) {
-		if name == "" || misplaced(path, name) || v.Field(i).Kind() == reflect.Pointer && v.Field(i).IsNil() {
+		if name == "" || misplaced(path, name) || nthField(v, i).Kind() == reflect.Pointer && nthField(v, i).IsNil() {
 			continue
 		}
-		section = append(section, yaml.MapItem{Key: name, Value: printable(v.Field(i), join(path, name))})
+		section = append(section, yaml.MapItem{Key: name, Value: printable(nthField(v, i), join(path, name))})
 	}
 	return section
 }

@@ -259,7 +259,7 @@ func collectEnums(t *testing.T, pkg string, enums map[string][]any) {
 // withDefaults annotates each setting in s with its default value from v.
 func withDefaults(s *jsonschema.Schema, v reflect.Value) {
 	for i, name := range fieldNames(v.Type()) {
-		field := v.Field(i)
+		field := nthField(v, i)
 		property, ok := s.Properties.Get(name)
 		switch {
 		case name == "" || !ok:

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"reflect"
 	"strings"
 )
@@ -15,7 +16,7 @@ func example(t reflect.Type) string {
 	case t.Kind() == reflect.Slice:
 		return "[a, b]"
 	default:
-		return "{" + fieldNames(t)[0] + ": …}"
+		return "{" + cmp.Or(fieldNames(t)...) + ": …}"
 	}
 }
 

@@ -22,9 +22,10 @@ type Claim struct {
 	token     driver.Token
 	began     time.Time
 	takenOver bool
-	inDoubt   bool // the store may have accepted the claim; roll the claim back unless the request is forwarded
-	stuck     bool // the claim could not be rolled back because the rollback queue was full
-	mayBeFree bool // a release got no reply, so a retry may already have claimed the key
+	replaces  *Unresolved // an unknown outcome that was proven not to have executed; usually nil
+	inDoubt   bool        // the store may have accepted the claim; roll the claim back unless the request is forwarded
+	stuck     bool        // the claim could not be rolled back because the rollback queue was full
+	mayBeFree bool        // a release got no reply, so a retry may already have claimed the key
 	slot      quotaSlot
 	redirect  redirectLink
 	extended  time.Time // when extendAncestors last succeeded
@@ -52,7 +53,11 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 	c.began = time.Now()
 	c.leaseEnd = c.began.Add(c.rule.Lease)
 	c.slot = newSlot(&c.op)
-	for seen := (driver.Version{}); ; {
+	var seen driver.Version
+	if u := c.replaces; u != nil {
+		seen, c.slot = u.entry.Version(), u.claim.slot
+	}
+	for {
 		next := c.lease()
 		next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")
 		found, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, seen, next)
@@ -89,7 +94,7 @@ func (c *Claim) lease() driver.Entry {
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
 func (c *Claim) encodeClaim(cause string) []byte {
-	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold}})
+	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold, Request: c.op.Request}})
 }
 
 // encode fills in the fields of r that identify the operation and returns the encoded record.

@@ -50,6 +50,9 @@ type Decision struct {
 	Replay    *Record           // send this recorded response
 	Rejection *policy.Rejection // reject the request
 
+	// Unresolved accompanies a rejection for an unknown outcome if the request may reconcile it.
+	Unresolved *Unresolved
+
 	// Operation is the operation that the decision applies to. If the request follows a recorded
 	// redirect, Operation has the ID of that hop instead of the key's ID.
 	Operation Operation
@@ -135,7 +138,7 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 		d = l.decideRunning(ctx, rule, op, found)
 	case driver.Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
-			d.Rejection = outcomeUnknown()
+			d.Rejection, d.Unresolved = outcomeUnknown(), reconcilable(rule, op, found)
 		}
 	case driver.Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)
@@ -249,9 +252,10 @@ func (d *Decision) InProgress() bool {
 	return d.Rejection != nil && d.Rejection.Reason == policy.ReasonInProgress
 }
 
-// RevealsResponse reports whether the decision discloses any part of a recorded response.
+// RevealsResponse reports whether the decision discloses any part of a recorded response, or
+// could do so after reconciliation.
 func (d *Decision) RevealsResponse() bool {
-	return d.Replay != nil || d.Rejection != nil && d.Rejection.Reason == policy.ReasonResponseNotStored
+	return d.Replay != nil || d.Unresolved != nil || d.Rejection != nil && d.Rejection.Reason == policy.ReasonResponseNotStored
 }
 
 // Err returns the store error that caused the rejection, if any.

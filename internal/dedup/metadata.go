@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 )
 
@@ -16,6 +17,9 @@ import (
 // writes nothing for a field without values, so the metadata does not affect replays by version
 // 0.1.0.
 type metadata struct {
+	// Request identifies the request. It is set only in claims and unknown outcomes.
+	Request policy.RequestInfo
+
 	hold     time.Duration // copy of Operation.Hold; set only in claims
 	slot     quotaSlot
 	redirect redirectLink
@@ -35,6 +39,14 @@ func (m *metadata) appendNames(names []string) []string {
 	add("bucket", strconv.FormatInt(m.slot.bucket, 10))
 	add("from", string(m.redirect.from))
 	add("to", string(m.redirect.to))
+	for _, item := range m.requestItems() {
+		if *item.value != "" {
+			names = append(names, metadataPrefix+item.key+"="+*item.value)
+		}
+	}
+	if m.Request.ReferenceInexact {
+		add("inexact", "1")
+	}
 	return names
 }
 
@@ -57,6 +69,25 @@ func (m *metadata) parseName(name string) bool {
 		m.redirect.from = driver.ID(value)
 	case "to":
 		m.redirect.to = driver.ID(value)
+	case "inexact":
+		m.Request.ReferenceInexact = true
+	default:
+		for _, item := range m.requestItems() {
+			if item.key == key {
+				*item.value = value
+			}
+		}
 	}
 	return true
+}
+
+// A textItem is a metadata item whose value is stored verbatim.
+type textItem struct {
+	key   string
+	value *string
+}
+
+func (m *metadata) requestItems() [5]textItem {
+	r := &m.Request
+	return [...]textItem{{"method", &r.Method}, {"path", &r.Path}, {"request", &r.RequestID}, {"ref", &r.Reference}, {"source", &r.ReferenceSource}}
 }

@@ -16,6 +16,10 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	if err != nil {
 		return driver.Entry{}, err
 	}
+	return resolvedEntry(unknown, claim, response), nil
+}
+
+func resolvedEntry(unknown driver.Entry, claim, response *Record) driver.Entry {
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
 	response.Route, response.Instance, response.slot = claim.Route, claim.Instance, claim.slot
 	// Claims written by version 0.1.0 do not store their hold time. Reconstruct it from the
@@ -23,7 +27,7 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	ttl := cmp.Or(claim.hold, unknown.TTL+max(0, response.Time.Sub(claim.Time)))
 	// Use a new token so that the original holder, if it resumes, cannot mistake this record for
 	// one that it wrote.
-	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}, nil
+	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}
 }
 
 // CleanUp frees the response parts and the quota slot of an entry that was removed from the store.

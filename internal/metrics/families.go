@@ -7,34 +7,35 @@ import (
 
 // families holds the collectors that Metrics and Route update.
 type families struct {
-	requests        *prometheus.CounterVec
-	replays         *prometheus.CounterVec
-	conflicts       *prometheus.CounterVec
-	rejects         *prometheus.CounterVec
-	unknownOutcomes *prometheus.CounterVec
-	lostLeases      *prometheus.CounterVec
-	clientsGone     *prometheus.CounterVec
-	stuckKeys       *prometheus.CounterVec
-	would           *prometheus.CounterVec
-	replayAuths     *prometheus.CounterVec
-	jwksFetches     *prometheus.CounterVec
-	storeFailures   *prometheus.CounterVec
-	configReloads   *prometheus.CounterVec
-	waits           *prometheus.CounterVec
-	statusQueries   *prometheus.CounterVec
-	operators       *prometheus.CounterVec
-	inFlight        *prometheus.GaugeVec
-	waiting         *prometheus.GaugeVec
-	unrecorded      *prometheus.GaugeVec
-	storeDuration   *prometheus.HistogramVec
-	upstream        *prometheus.HistogramVec
-	overhead        *prometheus.HistogramVec
-	records         prometheus.Histogram
-	storeDown       prometheus.Gauge
-	evictedKeys     prometheus.Counter
-	fileFailures    prometheus.Counter
-	logDropped      prometheus.Counter
-	unmatchedKeys   prometheus.Counter
+	requests                                          *prometheus.CounterVec
+	replays                                           *prometheus.CounterVec
+	conflicts                                         *prometheus.CounterVec
+	rejects                                           *prometheus.CounterVec
+	unknownOutcomes                                   *prometheus.CounterVec
+	lostLeases                                        *prometheus.CounterVec
+	clientsGone                                       *prometheus.CounterVec
+	stuckKeys                                         *prometheus.CounterVec
+	would                                             *prometheus.CounterVec
+	replayAuths                                       *prometheus.CounterVec
+	reconciliations, lookupChecks, unusableReferences *prometheus.CounterVec
+	jwksFetches                                       *prometheus.CounterVec
+	storeFailures                                     *prometheus.CounterVec
+	configReloads                                     *prometheus.CounterVec
+	waits                                             *prometheus.CounterVec
+	statusQueries                                     *prometheus.CounterVec
+	operators                                         *prometheus.CounterVec
+	inFlight                                          *prometheus.GaugeVec
+	waiting                                           *prometheus.GaugeVec
+	unrecorded                                        *prometheus.GaugeVec
+	storeDuration                                     *prometheus.HistogramVec
+	upstream                                          *prometheus.HistogramVec
+	overhead                                          *prometheus.HistogramVec
+	records                                           prometheus.Histogram
+	storeDown                                         prometheus.Gauge
+	evictedKeys                                       prometheus.Counter
+	fileFailures                                      prometheus.Counter
+	logDropped                                        prometheus.Counter
+	unmatchedKeys                                     prometheus.Counter
 }
 
 func newFamilies(registry *prometheus.Registry) families {
@@ -91,6 +92,12 @@ func (f *families) addCounters(auto factory) {
 		"Claims that the store may have accepted without replying, and that could not be rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
+	f.reconciliations = auto.counter("reconciliations_total",
+		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
+	f.lookupChecks = auto.counter("lookup_checks_total",
+		"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.", "route", "result")
+	f.unusableReferences = auto.counter("unusable_references_total",
+		"Forwarded requests whose reference cannot be used for a lookup, by route and reason.", "route", "reason")
 	f.replayAuths = auto.counter("replay_auths_total",
 		"Permission checks made before a replay (replay_auth), by route and result.", "route", "result")
 	f.jwksFetches = auto.counter("jwks_fetches_total",

@@ -95,6 +95,21 @@ const (
 	ReloadUnchanged = "unchanged"
 )
 
+// Results of a reconciliation. A background check of the lookup has only the first three.
+const (
+	LookupFound        = "found"        // the operation was executed, and its response was recovered
+	LookupAbsent       = "absent"       // no item was found, but release_after is unset or has not passed
+	LookupInconclusive = "inconclusive" // the lookup failed, or its response proves nothing
+	LookupUnverified   = "unverified"   // no item was found, but the lookup is not known to work
+	LookupExecuted     = "executed"     // the operation is proven absent, so the retry took over its key
+)
+
+// Reasons why a reference cannot be used for a lookup.
+const (
+	ReferenceMissing = "missing"
+	ReferenceInexact = "inexact"
+)
+
 // other is the label value that is recorded in place of any unrecognized value.
 const other = "other"
 

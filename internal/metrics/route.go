@@ -31,6 +31,7 @@ type Route struct {
 
 	conflicts, rejects, causes, auths, waits, statusQueries labelSet[prometheus.Counter]
 	would                                                   func() labelSet[prometheus.Counter]
+	reconciliations, lookupChecks, unusableReferences       labelSet[prometheus.Counter]
 }
 
 // outcome holds the metrics of one outcome of a guarded request.
@@ -66,6 +67,10 @@ func newRoute(name string, f families) *Route {
 		waits:         counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
 		statusQueries: counters(f.statusQueries, route, []string{"free", "in-progress", "unknown", "completed", StateRejected}),
 		would:         sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
+
+		reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupInconclusive, LookupUnverified, LookupExecuted}),
+		lookupChecks:       counters(f.lookupChecks, route, []string{LookupFound, LookupAbsent, LookupInconclusive}),
+		unusableReferences: counters(f.unusableReferences, route, []string{ReferenceMissing, ReferenceInexact}),
 	}
 }
 
@@ -156,3 +161,12 @@ func (r *Route) EnableObserveMode() { r.would() }
 // Observed counts a request in observe mode, labeled with the outcome or rejection reason that the
 // request would have had in enforce mode.
 func (r *Route) Observed(outcome string) { r.would().get(outcome).Inc() }
+
+// Reconciled counts a retry's lookup. The result must be one of the Lookup constants.
+func (r *Route) Reconciled(result string) { r.reconciliations.get(result).Inc() }
+
+// LookupChecked counts a background check of the route's lookup.
+func (r *Route) LookupChecked(result string) { r.lookupChecks.get(result).Inc() }
+
+// UnusableReference counts a forwarded request whose reference is ReferenceMissing or ReferenceInexact.
+func (r *Route) UnusableReference(reason string) { r.unusableReferences.get(reason).Inc() }

@@ -77,7 +77,7 @@ func (p *Proxy) execute(x exchange, o outcome, claim *dedup.Claim, body []byte, 
 	}()
 	rp := p.forwarder.reverseProxy(p.forwarder.upstream.Guarded)
 	rp.Rewrite, rp.ModifyResponse, rp.ErrorHandler = e.rewrite, e.modifyResponse, e.handleError
-	e.outcome.aborted = serveReverseProxy(rp, x.w, withBody(upstream.WithWaiter(ctx, memory), x.r, body))
+	e.outcome.aborted = serveReverseProxy(rp, x.w, withBody(upstream.WithWaiter(ctx, e), x.r, body))
 	e.closeRecording()
 	if e.outcome.aborted || e.outcome.clientGone || x.w.gone {
 		e.undelivered()
@@ -93,6 +93,21 @@ func (e *execution) undelivered() {
 }
 
 func (e *execution) responseTimeout() time.Duration { return e.proxy.responseTimeout(e.route.rule) }
+
+// BeginWaiting implements upstream.Waiter.
+func (e *execution) BeginWaiting() (end func()) { return e.memory.BeginWaiting() }
+
+// errLeaseExpired reports that a request was not sent because its claim had been lost.
+var errLeaseExpired = errors.New("the lease expired before the request could be sent")
+
+// CheckSend implements upstream.SendChecker. Once the lease has expired, other instances see an unknown
+// outcome and start counting toward release_after, so it is too late to send the request.
+func (e *execution) CheckSend() error {
+	if e.claim.Lost() {
+		return errLeaseExpired
+	}
+	return nil
+}
 
 // responseTimeout returns the response timeout that applies to a rule.
 func (p *Proxy) responseTimeout(rule *policy.Rule) time.Duration {
@@ -262,8 +277,9 @@ func setLength(res *http.Response, length int) {
 // the claim if the request was provably not sent, and otherwise marks the outcome as unknown.
 func (e *execution) handleError(_ http.ResponseWriter, _ *http.Request, err error) {
 	rejection := e.proxy.upstreamFailure(e.ctx, err)
+	rejection.KeyHash = e.outcome.id
 	e.outcome.reason, e.outcome.err = rejection.Reason, rejection.Err
-	if rejection.Reason == policy.ReasonUpstreamUnreachable {
+	if rejection.Reason == policy.ReasonUpstreamUnreachable || rejection.Reason == policy.ReasonStoreUnavailable {
 		e.end(tracing.SpanRelease, 0, e.claim.Release)
 		e.proveNotForwarded()
 	} else {

@@ -220,6 +220,9 @@ func (p *Proxy) upstreamFailure(ctx context.Context, err error) *policy.Rejectio
 	r := &policy.Rejection{Err: upstream.RedactError(err)}
 	dial, isOp := errors.AsType[*net.OpError](err)
 	switch {
+	case errors.Is(err, errLeaseExpired):
+		r.Reason, r.RetryAfter = policy.ReasonStoreUnavailable, time.Second
+		r.Detail = "The proxy could not keep the idempotency key reserved. The request was not forwarded. Retry with the same key."
 	case errors.Is(err, upstream.ErrNotSent) || isOp && dial.Op == "dial":
 		r.Reason = policy.ReasonUpstreamUnreachable
 		r.Detail = "The upstream service is unreachable. The request was not sent. Retry with the same key."
@@ -243,5 +246,21 @@ func unknownCause(r *policy.Rejection) string {
 		return metrics.CauseReset
 	default:
 		return metrics.CauseConnection
+	}
+}
+
+// sender returns a function that sends a request without a body to the upstream. The headers are prepared
+// as they are for a client's request on rt.
+func (f *forwarder) sender(rt *route) func(*http.Request) (*http.Response, error) {
+	return func(in *http.Request) (*http.Response, error) {
+		pr := &httputil.ProxyRequest{In: in, Out: in.Clone(in.Context())}
+		pr.Out.RequestURI = ""
+		removeHopByHop(pr.Out.Header)
+		for _, name := range [...]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
+			pr.Out.Header.Del(name) // as ReverseProxy does before it calls Rewrite
+		}
+		f.rewrite(pr)
+		rt.rewriteHeader(pr)
+		return f.upstream.Unguarded.RoundTrip(pr.Out)
 	}
 }

@@ -48,6 +48,7 @@ func (p *Proxy) guard(x exchange) outcome {
 	memory := p.limits.Reserve()
 	defer memory.Release()
 	req, rejection := p.validator(x.route, func() ([]byte, *policy.Rejection) { return p.readBody(x, &memory) }).validate(x.r)
+	x.w.request = req.op.Request
 	switch {
 	case rejection != nil && !req.bodyRead:
 		return x.rejectUnread(rejection)
@@ -95,10 +96,13 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 			return o
 		}
 	}
+	if d.Unresolved != nil {
+		d = x.reconcile(&o, d, admitted)
+	}
 	switch {
 	case d.Claim != nil:
-		o.takenOver = d.TakenOver
-		return p.execute(x, o, d.Claim, body, memory)
+		o.takenOver = d.TakenOver && o.reconciled == ""
+		return p.executeAndCheck(x, o, d, body, memory)
 	case d.Replay != nil:
 		leave() // free the concurrency slot, so that a slow replay does not block new keys
 		return p.serveReplay(x, o, d, memory)
@@ -112,6 +116,29 @@ func (p *Proxy) decide(x exchange, op dedup.Operation, body []byte, memory *limi
 	default:
 		return x.reject(o, d.Rejection)
 	}
+}
+
+// reconcile looks up an unknown outcome and returns the new decision. The lookup needs the upstream, so it
+// is left to a later retry during a pause or if the request was not admitted under max_concurrent.
+func (x exchange) reconcile(o *outcome, d dedup.Decision, admitted bool) dedup.Decision {
+	if admitted && x.w.ticket.Enter() == nil {
+		d, o.reconciled = x.route.reconciler.Reconcile(x.r, d)
+		o.stuck = d.Stuck
+	}
+	if d.Unresolved != nil {
+		d.Rejection.RetryAfter = max(d.Rejection.RetryAfter, time.Second)
+		d.Rejection.Detail = "A request with this idempotency key was forwarded, and its outcome is not known yet. Retry later with the same key, not a new one."
+	}
+	return d
+}
+
+// executeAndCheck executes a claimed request. If it succeeds, the route's lookup is tested against it.
+func (p *Proxy) executeAndCheck(x exchange, o outcome, d dedup.Decision, body []byte, memory *limits.Reservation) outcome {
+	o = p.execute(x, o, d.Claim, body, memory)
+	if x.route.reconciler != nil && o.result == executed && x.w.status/100 == 2 {
+		x.route.reconciler.Check(x.r, d.Operation)
+	}
+	return o
 }
 
 // serveReplay sends a recorded response. If no client has received that response before,
@@ -178,6 +205,7 @@ func (p *Proxy) claim(x exchange, op dedup.Operation, memory *limits.Reservation
 // reject writes an error response and adds the rejection to the outcome.
 func (x exchange) reject(o outcome, rejection *policy.Rejection) outcome {
 	o.result, o.reason, o.err = rejected, rejection.Reason, rejection.Err
+	rejection.KeyHash = o.id
 	x.proveNotForwarded()
 	x.route.problems.Write(x.w, x.r, rejection)
 	return o

@@ -94,6 +94,7 @@ func (s *simulation) guard(ctx context.Context, r *http.Request) outcome {
 		return body.bytes, nil
 	}).validate(r)
 	rule, op := s.route.rule, req.op
+	s.w.request = op.Request
 	switch {
 	case rejection != nil:
 		return outcome{would: string(rejection.Reason), err: rejection.Err}

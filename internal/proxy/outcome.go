@@ -7,6 +7,8 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/store/driver"
 )
 
@@ -26,6 +28,7 @@ type outcome struct {
 	waited     time.Duration // time spent waiting for the original request to finish or for a pause to end
 	wait       string        // metrics.Wait* constant; empty if the request did not wait
 	replayAuth string        // metrics.Replay* constant; empty if replay_auth was not called
+	reconciled string        // metrics.Lookup* constant; empty if no lookup was made
 	unguarded  string        // why no key could be derived for a request that passed through
 	would      string        // simulated outcome; set only in observe mode
 	notStored  string        // why the response of an executed request was not stored
@@ -50,6 +53,14 @@ const (
 // request that matches a route.
 func (p *Proxy) report(x exchange, o outcome, took time.Duration) {
 	o.count(x.route.metrics, o.overhead)
+	if info := &x.w.request; !o.forwarded.IsZero() && x.route.rule.Reference != (policy.Selector{}) {
+		switch {
+		case info.Reference == "":
+			x.route.metrics.UnusableReference(metrics.ReferenceMissing)
+		case info.ReferenceInexact:
+			x.route.metrics.UnusableReference(metrics.ReferenceInexact)
+		}
+	}
 	if o.reason == policy.ReasonOverloaded {
 		p.health.Overloaded()
 	}
@@ -96,6 +107,9 @@ func (o *outcome) count(m *metrics.Route, overhead time.Duration) {
 	if o.replayAuth != "" {
 		m.ReplayAuth(o.replayAuth)
 	}
+	if o.reconciled != "" {
+		m.Reconciled(o.reconciled)
+	}
 	if o.leaseLost {
 		m.LostLease()
 	}
@@ -110,8 +124,8 @@ func (o *outcome) count(m *metrics.Route, overhead time.Duration) {
 	}
 }
 
-// log writes the request's log line, which contains no client data. Store and upstream failures are
-// logged even if the access log is disabled.
+// log writes the request's log line. The only client data in it are the fields of policy.RequestInfo and the
+// trace ID. Failures and reconciliations are logged even if the access log is disabled.
 func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	clientError := o.reason == policy.ReasonBadRequest || o.reason == policy.ReasonRequestTimeout || o.reason == policy.ReasonInvalidToken
 	abnormal := o.err != nil && !clientError || o.unknown != "" || o.leaseLost || o.takenOver || o.stuck
@@ -119,14 +133,18 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	switch {
 	case abnormal:
 		level = zap.WarnLevel
-	case !p.table.Load().accessLog:
+	case !p.table.Load().accessLog && o.reconciled == "":
 		return
 	}
 	line := p.options.Log.Check(level, "request")
 	if line == nil {
 		return
 	}
-	fields := make([]zap.Field, 0, 16)
+	line.Write(o.logFields(x, took)...)
+}
+
+func (o *outcome) logFields(x exchange, took time.Duration) []zap.Field {
+	fields := make([]zap.Field, 0, 20)
 	fields = append(fields, zap.String("route", x.route.rule.Name), zap.String("outcome", string(o.result)),
 		zap.Int("status", x.w.status), zap.Duration("took", took))
 	text := func(key, value string) {
@@ -134,6 +152,16 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 			fields = append(fields, zap.String(key, value))
 		}
 	}
+	info := x.w.request
+	if info.Method == "" { // the body was not read, so a reference in it is not available
+		info = x.route.rule.Describe(policy.Request{Method: x.r.Method, Target: router.Target(x.r), Header: x.r.Header.Values})
+	}
+	text("method", info.Method)
+	text("path", info.Path)
+	text("request_id", info.RequestID)
+	text("reference", info.Reference)
+	text("trace_id", tracing.TraceID(x.span, x.r))
+	text("reconcile", o.reconciled)
 	text("code", string(o.reason))
 	text("unguarded", o.unguarded)
 	text("would", o.would)
@@ -160,5 +188,5 @@ func (p *Proxy) log(x exchange, o outcome, took time.Duration) {
 	if o.err != nil {
 		fields = append(fields, zap.Error(o.err))
 	}
-	line.Write(fields...)
+	return fields
 }

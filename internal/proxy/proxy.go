@@ -87,7 +87,8 @@ func New(o Options) (*Proxy, error) {
 	p.serving, p.stop = context.WithCancel(context.Background())
 	p.health = health.NewMonitor(p.serving, health.Options{
 		Config: o.Admin, Probe: p.ledger.Probe, FailClosed: func() bool { return p.table.Load().failClosed() },
-		Gate: p.gate, Background: p.active.background, Metrics: o.Metrics, Log: o.Log,
+		RouteConditions: func() []health.Condition { return p.table.Load().conditions() },
+		Gate:            p.gate, Background: p.active.background, Metrics: o.Metrics, Log: o.Log,
 	})
 	p.server, err = listener.New(listener.Options{
 		Addr: o.Server.Listen, Handler: p, AdminAddr: o.Admin.Listen, AdminHandler: p.health.Handler(),

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/listener"
 	"idemproxy/internal/proxy/pause"
@@ -33,8 +34,9 @@ type responseWriter struct {
 	status     int  // final status; 0 until it is written
 	gone       bool // the client disconnected before the response began
 
-	upload    time.Duration // time spent receiving the request body
-	responded time.Time     // when the final status was written
+	request   policy.RequestInfo // identifies the request in its log line; zero until it has been validated
+	upload    time.Duration      // time spent receiving the request body
+	responded time.Time          // when the final status was written
 
 	// sendTimeout is the send_timeout setting. It is set only for HTTP/2, where each stream needs
 	// its own deadline. For HTTP/1, the connection enforces the timeout.

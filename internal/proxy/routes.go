@@ -4,12 +4,15 @@ import (
 	"slices"
 
 	"github.com/rs/cors"
+	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/bearer"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/problem"
+	"idemproxy/internal/proxy/reconcile"
 	"idemproxy/internal/proxy/router"
 )
 
@@ -22,12 +25,13 @@ type Reloadable struct {
 
 // A route is a rule together with the state needed to serve its requests.
 type route struct {
-	rule     *policy.Rule
-	metrics  *metrics.Route
-	headers  ruleHeaders
-	problems *problem.Writer
-	tokens   *bearer.Verifier
-	cors     *cors.Cors // nil if the upstream handles CORS
+	rule       *policy.Rule
+	metrics    *metrics.Route
+	headers    ruleHeaders
+	problems   *problem.Writer
+	tokens     *bearer.Verifier
+	reconciler *reconcile.Reconciler // nil unless on_unknown_outcome is reconcile
+	cors       *cors.Cors            // nil if the upstream handles CORS
 }
 
 // A routeTable is an immutable snapshot of the reloadable configuration. Each request is served entirely
@@ -52,6 +56,19 @@ func (t *routeTable) failClosed() bool {
 	return slices.ContainsFunc(t.routes, func(rt *route) bool {
 		return rt.rule.Mode == policy.ModeEnforce && rt.rule.OnStoreFailure == policy.StoreReject
 	})
+}
+
+// conditions returns the health conditions of the routes' lookups.
+func (t *routeTable) conditions() (all []health.Condition) {
+	for _, rt := range t.routes {
+		if rt.reconciler == nil {
+			continue
+		}
+		if c, ok := rt.reconciler.Condition(); ok {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // Reload activates new routes and limits. It may be called while the Proxy is serving. In-flight
@@ -92,6 +109,12 @@ func (p *Proxy) activate(r Reloadable) error {
 		}
 		if rule.Mode == policy.ModeObserve {
 			rt.metrics.EnableObserveMode()
+		}
+		if rule.OnUnknownOutcome == policy.UnknownReconcile {
+			rt.reconciler = reconcile.New(reconcile.Options{
+				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: p.forwarder.sender(rt),
+				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
+			})
 		}
 		table.routes = append(table.routes, rt)
 	}

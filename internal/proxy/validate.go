@@ -73,7 +73,9 @@ func (v validator) validate(r *http.Request) (req validated, rejection *policy.R
 	if rule.ReadsBody() {
 		defer v.parsers.acquire(len(req.body))()
 	}
-	req.op.Operation, rejection = rule.Operation(req.scope, req.key, policy.Request{Method: r.Method, Target: router.Target(r), Header: r.Header.Values, Body: req.body})
+	request := policy.Request{Method: r.Method, Target: router.Target(r), Header: r.Header.Values, Body: req.body}
+	req.op.Operation, rejection = rule.Operation(req.scope, req.key, request)
+	req.op.Request = rule.Describe(request)
 	return req, rejection
 }
 

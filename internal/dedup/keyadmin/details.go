@@ -13,18 +13,26 @@ import (
 
 // KeyDetails describes a key to operators. Only Response can contain client-controlled data.
 type KeyDetails struct {
-	ID        driver.ID      `json:"key_hash"`
-	State     dedup.KeyState `json:"state"`
-	Route     string         `json:"route,omitempty"`
-	Instance  string         `json:"replica,omitempty"` // instance that claimed the key
-	Since     time.Time      `json:"since,omitzero"`    // claim or completion time, according to that instance's clock
-	Cause     string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
-	LeaseLeft Seconds        `json:"lease_left_seconds,omitempty"`
-	TTLLeft   Seconds        `json:"ttl_left_seconds,omitempty"`
-	Status    int            `json:"status,omitempty"`              // status code of the recorded response
-	NotStored bool           `json:"response_not_stored,omitempty"` // the response was not stored
-	Size      int            `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
-	Response  *Response      `json:"response,omitempty"`            // set only if the caller asked for the response
+	ID       driver.ID      `json:"key_hash"`
+	State    dedup.KeyState `json:"state"`
+	Route    string         `json:"route,omitempty"`
+	Instance string         `json:"replica,omitempty"` // instance that claimed the key
+	Since    time.Time      `json:"since,omitzero"`    // claim or completion time, according to that instance's clock
+	Cause    string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
+
+	// These fields identify the request of a claim or an unknown outcome; see policy.RequestInfo.
+	Method           string `json:"method,omitempty"`
+	Path             string `json:"path,omitempty"`
+	RequestID        string `json:"request_id,omitempty"`
+	Reference        string `json:"reference,omitempty"`
+	ReferenceInexact bool   `json:"reference_inexact,omitempty"`
+
+	LeaseLeft Seconds   `json:"lease_left_seconds,omitempty"`
+	TTLLeft   Seconds   `json:"ttl_left_seconds,omitempty"`
+	Status    int       `json:"status,omitempty"`              // status code of the recorded response
+	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored
+	Size      int       `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
+	Response  *Response `json:"response,omitempty"`            // set only if the caller asked for the response
 }
 
 // A Response holds the header, trailer, and body of a recorded response.
@@ -51,6 +59,8 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 		return k
 	}
 	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, r.Cause
+	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
+	k.Reference, k.ReferenceInexact = r.Request.Reference, r.Request.ReferenceInexact
 	k.Status, k.NotStored = r.Status, r.NotStored
 	k.Size += int(r.Parts.Length)
 	if withResponse && e.State == driver.Recorded && !r.NotStored {

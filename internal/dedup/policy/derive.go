@@ -1,8 +1,6 @@
 package policy
 
 import (
-	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +30,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 		if source.Fingerprint != 0 {
 			return derivedKey{kind: "fingerprint", value: string(fingerprint[:]), TTL: source.Fingerprint}, nil
 		}
-		found := source.find(req)
+		found := source.find(r.Path, req)
 		switch {
 		case found.ambiguous:
 			return derivedKey{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
@@ -85,26 +83,17 @@ func (r *Rule) clientParts() (parts []string) {
 	return parts
 }
 
-// A keyMatch is the result of looking up a key source in a request.
-type keyMatch struct {
-	kind, name string
-	location   string // human-readable description of the source
-	value      string
-	length     int  // key length in bytes; 0 if there is no key
-	ambiguous  bool // the value is repeated or malformed
-}
-
 // find looks up the source in req. For an "all" source, it combines the values of all selectors.
-func (s *KeySource) find(req Request) keyMatch {
+func (s *KeySource) find(pattern string, req Request) keyMatch {
 	if len(s.All) == 0 {
-		return s.selector().find(req)
+		return s.Selector.find(pattern, req)
 	}
 	all := keyMatch{kind: "all"}
 	var places []string
 	var value []byte
 	missing := false
 	for _, place := range s.All {
-		f := place.find(req)
+		f := place.find(pattern, req)
 		places = append(places, f.location)
 		value = appendPart(appendPart(appendPart(value, f.kind), f.name), f.value)
 		all.length += f.length
@@ -116,73 +105,4 @@ func (s *KeySource) find(req Request) keyMatch {
 		all.length = 0
 	}
 	return all
-}
-
-// find looks up the selector in req. Missing and empty values do not count as keys, nor do JSON
-// values other than strings and numbers.
-func (s Selector) find(req Request) keyMatch {
-	switch {
-	case s.Header != "":
-		f := keyMatch{kind: "header", name: strings.ToLower(s.Header), location: "the header " + s.Header}
-		return f.withValues(req.Header(s.Header))
-	case s.JSON != "":
-		f := keyMatch{kind: "json", name: s.JSON, location: "the JSON body field " + s.JSON}
-		f.value, f.ambiguous = jsonAt(req.Body, s.JSON)
-		f.length = len(strings.TrimPrefix(f.value, `"`))
-		return f
-	case s.Query != "":
-		f := keyMatch{kind: "query", name: s.Query, location: fmt.Sprintf("the query parameter %q", s.Query)}
-		_, query, _ := strings.Cut(req.Target, "?")
-		return f.fromQuery(query, s.Query)
-	default:
-		f := keyMatch{kind: "form", name: s.Form, location: fmt.Sprintf("the form field %q", s.Form)}
-		switch media, boundary := formType(req.Header); media {
-		case typeURLEncoded:
-			return f.fromQuery(string(req.Body), s.Form)
-		case typeMultipart:
-			return f.withValues(multipartValues(req.Body, boundary, s.Form))
-		default:
-			return f
-		}
-	}
-}
-
-// withValues returns a copy of f that holds the only element of values. If there are several
-// elements, the copy is marked as ambiguous instead.
-func (f keyMatch) withValues(values []string) keyMatch {
-	f.ambiguous = len(values) > 1
-	if len(values) == 1 {
-		f.value, f.length = values[0], len(values[0])
-	}
-	return f
-}
-
-// fromQuery returns a copy of f with its value taken from the named parameter of a URL-encoded
-// query.
-func (f keyMatch) fromQuery(query, name string) keyMatch {
-	var values []string
-	for piece := range strings.SplitSeq(query, "&") {
-		rawName, rawValue, _ := strings.Cut(piece, "=")
-		if plain, err := url.QueryUnescape(rawName); err != nil || plain != name {
-			continue
-		}
-		value, err := url.QueryUnescape(rawValue)
-		if err != nil || strings.Contains(rawValue, ";") {
-			f.ambiguous = true
-			return f
-		}
-		values = append(values, value)
-	}
-	return f.withValues(values)
-}
-
-// multipartValues returns the values of the named field in a multipart form, ignoring files.
-func multipartValues(body []byte, boundary, name string) (values []string) {
-	parts, _ := multipartForm(body, boundary)
-	for _, p := range parts {
-		if p.name == name && !p.file {
-			values = append(values, string(p.content))
-		}
-	}
-	return values
 }

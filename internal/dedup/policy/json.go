@@ -121,9 +121,24 @@ func isJSON(text []byte) bool {
 // reported as ambiguous if a name along the path is duplicated or the string is not valid Unicode.
 // Such problems elsewhere in the document are ignored.
 func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
-	value := jsontext.Value(trimBOM(text))
+	value, ambiguous := jsonValueAt(text, pointer)
+	switch value.Kind() {
+	case '0':
+		return string(bytes.TrimSpace(value)), ambiguous
+	case '"':
+		text, err := jsontext.AppendUnquote([]byte{'"'}, value)
+		return string(text), ambiguous || err != nil
+	default:
+		return "", ambiguous
+	}
+}
+
+// jsonValueAt returns the value at pointer, or nil if there is none or text is not JSON. ambiguous reports
+// that an object along the way has a duplicate name.
+func jsonValueAt(text []byte, pointer string) (value jsontext.Value, ambiguous bool) {
+	value = jsontext.Value(trimBOM(text))
 	if !isJSON(text) {
-		return "", false
+		return nil, false
 	}
 	for token := range jsontext.Pointer(pointer).Tokens() {
 		var next jsontext.Value
@@ -135,13 +150,5 @@ func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
 		}
 		value = next
 	}
-	switch value.Kind() {
-	case '0':
-		return string(bytes.TrimSpace(value)), ambiguous
-	case '"':
-		text, err := jsontext.AppendUnquote([]byte{'"'}, value)
-		return string(text), ambiguous || err != nil
-	default:
-		return "", ambiguous
-	}
+	return value, ambiguous
 }

@@ -25,9 +25,10 @@ type Operation struct {
 	// delivered. It exceeds TTL only for a key derived from a fingerprint.
 	Hold time.Duration
 
-	QuotaID     driver.ID // ID of the entry that counts the scope's keys; empty if there is no quota
-	KeyLocation string    // describes where a derived key was found; empty for a client-supplied key
-	Target      string    // path and query
+	QuotaID     driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
+	KeyLocation string      // describes where a derived key was found; empty for a client-supplied key
+	Request     RequestInfo // identifies the request to operators; set by the caller
+	Target      string      // path and query
 }
 
 // minFingerprintHold is the minimum Hold of a key derived from a fingerprint.

@@ -85,8 +85,16 @@ type Rule struct {
 	// WaitTimeout is how long a duplicate request waits for the original's response when in_flight
 	// is set to "wait".
 	WaitTimeout time.Duration `yaml:"wait_timeout"`
+	// Reference selects the client's identifier for the operation, such as a payment reference. It is logged
+	// and stored with the claim, so it must not be a secret.
+	Reference Selector `yaml:"reference"`
+	// RedactPath keeps the request path out of logs and claims. Set it if the path contains a secret.
+	RedactPath bool `yaml:"redact_path"`
 	// OnUnknownOutcome selects how to handle a key whose request may or may not have been executed.
 	OnUnknownOutcome UnknownOutcome `yaml:"on_unknown_outcome"`
+	// Reconcile configures the lookup for on_unknown_outcome: reconcile. Read the checklist in
+	// docs/reconciliation.md before you use it.
+	Reconcile Reconcile `yaml:"reconcile"`
 	// ReleaseStatuses lists the response statuses that mean the request was not processed. A
 	// response with one of these statuses releases the key.
 	ReleaseStatuses []StatusSet `yaml:"release_statuses"`
@@ -150,6 +158,7 @@ func DefaultRule() Rule {
 		InFlight:           InFlightReject,
 		WaitTimeout:        10 * time.Second,
 		OnUnknownOutcome:   UnknownHold,
+		Reconcile:          Reconcile{Status: 200},
 		ReleaseStatuses:    []StatusSet{"401", "421", "425", "429"},
 		UnknownStatuses:    []StatusSet{"502", "503", "504"},
 		OnStoreFailure:     StoreReject,
@@ -166,7 +175,12 @@ func DefaultRule() Rule {
 func (r *Rule) Excludes(setting string) []string {
 	const jwt = "identity.jwt."
 	keys := []string{jwt + "jwks_url", jwt + "jwks_file", jwt + "secret_file"}
+	references := []string{"reference.header", "reference.json", "reference.query", "reference.form", "reference.cookie", "reference.path"}
 	switch {
+	case slices.Contains(references, setting):
+		return slices.DeleteFunc(references, func(s string) bool { return s == setting })
+	case setting == "on_unknown_outcome" && r.OnUnknownOutcome != UnknownReconcile:
+		return []string{"reconcile.url", "reconcile.items", "reconcile.match", "reconcile.not_found_status", "reconcile.release_after"}
 	case setting == "identity_header":
 		return append(keys, jwt+"claim", jwt+"issuer", jwt+"audience", "identity.headers")
 	case setting == "identity.headers", setting == jwt+"claim" && r.Identity.JWT.Claim != "":
@@ -203,12 +217,12 @@ func (r *Rule) TenantRequired() bool {
 
 // ReadsBody reports whether the rule may parse request bodies, rather than only hash them.
 func (r *Rule) ReadsBody() bool {
-	return r.Fingerprint.Body != BodyExact || r.KeyInBody()
+	return r.Fingerprint.Body != BodyExact || r.KeyInBody() || r.Reference.inBody()
 }
 
 // KeyInBody reports whether the rule may derive a key from the request body.
 func (r *Rule) KeyInBody() bool {
-	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.JSON != "" || s.Form != "" || len(s.All) > 0 })
+	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.inBody() || len(s.All) > 0 })
 }
 
 // Releases reports whether a response with this status means that the request was not processed.

@@ -37,14 +37,7 @@ type JWT struct {
 
 // A KeySource is a part of a request from which a key is derived. Exactly one field must be set.
 type KeySource struct {
-	// Header is the name of a request header.
-	Header string `yaml:"header"`
-	// JSON is a JSON pointer (RFC 6901) into the body.
-	JSON string `yaml:"json"`
-	// Query is the name of a query parameter.
-	Query string `yaml:"query"`
-	// Form is the name of a form field in the body.
-	Form string `yaml:"form"`
+	Selector `yaml:",inline"`
 	// All combines several values into one key. The source matches only if all of them are present.
 	All []Selector `yaml:"all"`
 	// Fingerprint uses the request's fingerprint as the key. The value is the time window in which
@@ -54,20 +47,6 @@ type KeySource struct {
 	// plain string "pass".
 	Pass bool `yaml:"pass"`
 }
-
-// A Selector selects one component of a combined key. Exactly one field must be set.
-type Selector struct {
-	// Header is the name of a request header.
-	Header string `yaml:"header"`
-	// JSON is a JSON pointer (RFC 6901) into the body.
-	JSON string `yaml:"json"`
-	// Query is the name of a query parameter.
-	Query string `yaml:"query"`
-	// Form is the name of a form field in the body.
-	Form string `yaml:"form"`
-}
-
-func (s *KeySource) selector() Selector { return Selector{s.Header, s.JSON, s.Query, s.Form} }
 
 // ReplayAuth configures an authorization service that is called with the client's headers before a
 // response is replayed.
@@ -163,8 +142,9 @@ type UnknownOutcome string
 
 // Policies for handling unknown outcomes.
 const (
-	UnknownHold    UnknownOutcome = "hold"    // at most once: reject retries until the key expires or is resolved
-	UnknownRelease UnknownOutcome = "release" // at least once: execute the next retry
+	UnknownHold      UnknownOutcome = "hold"      // at most once: reject retries until the key expires or is resolved
+	UnknownRelease   UnknownOutcome = "release"   // at least once: execute the next retry
+	UnknownReconcile UnknownOutcome = "reconcile" // at most once: like hold, but a retry looks the operation up at the upstream
 )
 
 // StoreFailure selects how to handle a request while the store is unavailable.

@@ -25,6 +25,8 @@ func (r *Rule) Validate() setting.Errors {
 	r.checkPolicies(&errs)
 	r.checkFingerprint(&errs)
 	r.checkKeyFrom(&errs)
+	r.checkReference(&errs)
+	r.checkReconcile(&errs)
 	r.checkJWT(&errs)
 	r.checkErrors(&errs)
 	r.checkCORS(&errs)
@@ -149,7 +151,7 @@ func (r *Rule) checkHeaders(errs *setting.Errors) {
 func (r *Rule) checkPolicies(errs *setting.Errors) {
 	oneOf(errs, "missing_header", r.MissingHeader, MissingReject, MissingPassThrough, MissingDerive)
 	oneOf(errs, "in_flight", r.InFlight, InFlightReject, InFlightWait)
-	oneOf(errs, "on_unknown_outcome", r.OnUnknownOutcome, UnknownHold, UnknownRelease)
+	oneOf(errs, "on_unknown_outcome", r.OnUnknownOutcome, UnknownHold, UnknownRelease, UnknownReconcile)
 	oneOf(errs, "on_store_failure", r.OnStoreFailure, StoreReject, StorePassThrough)
 	errs.Require(r.MismatchStatus == 422 || r.MismatchStatus == 409, "mismatch_status", "must be 422 or 409")
 	checkStatuses(errs, "release_statuses", r.ReleaseStatuses)
@@ -248,10 +250,10 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 	anonymous := len(r.IdentityHeaders())+len(r.Fingerprint.Headers)+len(r.Fingerprint.Cookies) == 0 && r.Identity.JWT.Claim == ""
 	for i, s := range r.KeyFrom {
 		at := fmt.Sprintf("key_from[%d]", i)
-		errs.Require(r.checkSelector(errs, at, s.selector())+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, query, form, all, fingerprint, pass")
+		errs.Require(r.checkKeySelector(errs, at, s.Selector)+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, query, form, cookie, path, all, fingerprint, pass")
 		for j, place := range s.All {
 			in := fmt.Sprintf("%s.all[%d]", at, j)
-			errs.Require(r.checkSelector(errs, in, place) == 1, in, "set exactly one of these keys: header, json, query, form")
+			errs.Require(r.checkKeySelector(errs, in, place) == 1, in, "set exactly one of these keys: header, json, query, form, cookie, path")
 		}
 		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "\"pass\" must be the last source, because later sources are never tried")
 		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms; a typical value is 10s")
@@ -261,12 +263,19 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 	}
 }
 
+// checkKeySelector is like checkSelector, for a selector in key_from.
+func (r *Rule) checkKeySelector(errs *setting.Errors, at string, p Selector) int {
+	errs.Require(p.Header == "" || !hasName(r.HeaderName, p.Header), at+".header", "must differ from header_name, because key_from applies only to requests without that header")
+	return r.checkSelector(errs, at, p)
+}
+
 // checkSelector validates p and returns the number of fields set in p.
 func (r *Rule) checkSelector(errs *setting.Errors, at string, p Selector) int {
 	checkHeader(errs, at+".header", p.Header)
-	errs.Require(p.Header == "" || !hasName(r.HeaderName, p.Header), at+".header", "must differ from header_name, because key_from applies only to requests without that header")
 	errs.Require(p.JSON == "" || isPointer(p.JSON), at+".json", notAPointer)
-	return countSet(p.Header, p.JSON, p.Query, p.Form)
+	errs.Require(p.Cookie == "" || httpguts.ValidHeaderFieldName(p.Cookie), at+".cookie", "must be a cookie name, such as cart_id")
+	errs.Require(p.Path == "" || r.hasWildcard(p.Path), at+".path", "must be the name of one of the route's wildcards, such as id for /orders/{id}/pay")
+	return countSet(p.Header, p.JSON, p.Query, p.Form, p.Cookie, p.Path)
 }
 
 // countSet returns the number of nonzero settings.
@@ -391,6 +400,7 @@ func (r *Rule) IneffectiveSettings() setting.Errors {
 	errs.Require(r.Identity.JWT.OnInvalid == defaults.Identity.JWT.OnInvalid || r.Identity.JWT.Claim != "", "identity.jwt.on_invalid", "has no effect without identity.jwt.claim")
 	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect unless a client identity or tenant_header is configured")
 
+	errs.Require(r.Reconcile.Status == defaults.Reconcile.Status || r.OnUnknownOutcome == UnknownReconcile, "reconcile.status", needsReconcile)
 	errs.Require(!r.CORS.Credentials || len(r.CORS.Origins) > 0, "cors.credentials", "has no effect without cors.origins")
 
 	f := r.Fingerprint

@@ -21,12 +21,13 @@ import (
 // Options configures a Monitor. All fields are required.
 type Options struct {
 	Config
-	Probe      func(context.Context) error // checks that the store is usable
-	FailClosed func() bool                 // reports whether any route rejects requests during a store outage
-	Gate       *pause.Gate
-	Background *task.Group
-	Metrics    *metrics.Metrics
-	Log        *zap.Logger
+	Probe           func(context.Context) error // checks that the store is usable
+	FailClosed      func() bool                 // reports whether any route rejects requests during a store outage
+	RouteConditions func() []Condition          // returns the conditions of individual routes
+	Gate            *pause.Gate
+	Background      *task.Group
+	Metrics         *metrics.Metrics
+	Log             *zap.Logger
 }
 
 // A Monitor tracks an instance's readiness and health conditions. It is safe for concurrent use.
@@ -203,5 +204,5 @@ func (m *Monitor) nonFatalConditions() (all []Condition) {
 	if e := m.overload.Load(); e != nil && time.Since(e.last) < outageCooldown {
 		all = append(all, Condition{Code: "overloaded", Since: e.since, Detail: e.detail})
 	}
-	return all
+	return append(all, m.options.RouteConditions()...)
 }

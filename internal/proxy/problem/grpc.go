@@ -14,6 +14,7 @@ import (
 // Metadata keys in the proxy's own gRPC errors.
 const (
 	grpcCodeHeader       = "Idemproxy-Code"
+	grpcKeyHashHeader    = "Idemproxy-Key-Hash"
 	grpcHTTPStatusHeader = "Idemproxy-Status" // the status that an HTTP client would get
 )
 
@@ -38,6 +39,9 @@ func (tmpl template) writeGRPC(w http.ResponseWriter, media, code string, reject
 	h.Set("Grpc-Status", strconv.Itoa(int(tmpl.grpcCode(rejection.Reason))))
 	h.Set("Grpc-Message", strings.ReplaceAll(url.PathEscape(code+": "+rejection.Detail), "%20", " "))
 	h.Set(grpcCodeHeader, code)
+	if rejection.KeyHash != "" {
+		h.Set(grpcKeyHashHeader, string(rejection.KeyHash))
+	}
 	h.Set(grpcHTTPStatusHeader, strconv.Itoa(tmpl.status))
 	switch {
 	case tmpl.retry == "false":

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // A template describes the error response for one rejection reason.
@@ -24,10 +25,11 @@ type template struct {
 
 // HTML page messages that are shared by several rejection reasons.
 const (
-	pageRetry   = "We couldn't process your request. Please go back, reload the page, and try again."
-	pageLogin   = "We couldn't verify your identity. Please log in and try again."
-	pageLater   = "We can't process your request right now. Please wait a moment and reload this page."
-	pageUnknown = "We couldn't confirm whether your request went through. Your order may have been placed, or your changes may have been saved. Please check your account or email, or contact us, before submitting it again."
+	pageRetry       = "We couldn't process your request. Please go back, reload the page, and try again."
+	pageLogin       = "We couldn't verify your identity. Please log in and try again."
+	pageLater       = "We can't process your request right now. Please wait a moment and reload this page."
+	pageReconciling = "We are checking whether your request went through. Please wait a moment and reload this page. Your order may have been placed, so do not start a new one."
+	pageUnknown     = "We couldn't confirm whether your request went through. Your order may have been placed, or your changes may have been saved. Please check your account or email, or contact us, before submitting it again."
 )
 
 // defaultTemplates returns the template for each reason. The first three titles come from
@@ -63,18 +65,20 @@ func defaultTemplates() map[policy.Reason]template {
 // details is an RFC 9457 problem details object with the extension members "code" and "error". A
 // rule can override Code, but not Type.
 type details struct {
-	Type   string `json:"type"`
-	Title  string `json:"title"`
-	Status int    `json:"status"`
-	Detail string `json:"detail"`
-	Code   string `json:"code"`
-	Error  string `json:"error"`
+	Type    string    `json:"type"`
+	Title   string    `json:"title"`
+	Status  int       `json:"status"`
+	Detail  string    `json:"detail"`
+	Code    string    `json:"code"`
+	Error   string    `json:"error"`
+	KeyHash driver.ID `json:"key_hash,omitempty"`
 }
 
 // A simpleError is the response body when errors.format is "simple".
 type simpleError struct {
-	Error string `json:"error"`
-	Code  string `json:"code"`
+	Error   string    `json:"error"`
+	Code    string    `json:"code"`
+	KeyHash driver.ID `json:"key_hash,omitempty"`
 }
 
 // A Writer writes error responses in the format configured for a rule. It is safe for concurrent
@@ -109,6 +113,9 @@ func NewWriter(rule *policy.Rule) *Writer {
 // sent by the client.
 func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
 	tmpl := pw.byReason[rejection.Reason]
+	if rejection.Reason == policy.ReasonOutcomeUnknown && rejection.RetryAfter > 0 { // a later retry can reconcile it
+		tmpl.retry, tmpl.page = "true", pageReconciling
+	}
 	h := w.Header()
 	if rejection.Reason == policy.ReasonInvalidToken {
 		h.Set("WWW-Authenticate", `Bearer error="invalid_token"`) // RFC 6750, section 3
@@ -140,15 +147,15 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 		if tmpl.page == pageUnknown && r.Method == http.MethodGet {
 			tmpl.page = pageLater
 		}
-		body = htmlPage(tmpl.page)
+		body = htmlPage(tmpl.page, rejection.KeyHash)
 	case pw.simple:
 		h.Set("Content-Type", "application/json")
-		body, _ = json.Marshal(simpleError{Error: tmpl.summary, Code: code})
+		body, _ = json.Marshal(simpleError{Error: tmpl.summary, Code: code, KeyHash: rejection.KeyHash})
 	default:
 		h.Set("Content-Type", "application/problem+json")
 		body, _ = json.Marshal(details{
 			Type: "urn:idemproxy:problem:" + string(rejection.Reason), Title: tmpl.title, Status: tmpl.status,
-			Detail: rejection.Detail, Code: code, Error: tmpl.summary,
+			Detail: rejection.Detail, Code: code, Error: tmpl.summary, KeyHash: rejection.KeyHash,
 		})
 	}
 	h.Set("Vary", "Accept, Sec-Fetch-Mode")
@@ -173,8 +180,12 @@ func isNavigation(r *http.Request) bool {
 
 // htmlPage renders text as a mobile-friendly page without scripts. The first sentence becomes the
 // heading.
-func htmlPage(text string) []byte {
+func htmlPage(text string, keyHash driver.ID) []byte {
 	heading, advice, _ := strings.Cut(text, ". ")
+	if keyHash != "" { // base64url needs no escaping
+		advice += `</p>
+<p>If you contact us, please quote this code: <code style="overflow-wrap: anywhere">` + string(keyHash) + `</code>`
+	}
 	return []byte(`<!doctype html>
 <html lang="en">
 <meta charset="utf-8">

@@ -165,3 +165,19 @@ func (s *Span) EndRequest(status int, outcome, code, keyHash, unknownCause strin
 	}
 	s.span.End()
 }
+
+// TraceID returns the hexadecimal ID of the trace that a request belongs to, or "" if there is none. If
+// tracing is disabled, s is nil, and the ID comes from a valid traceparent header.
+func TraceID(s *Span, r *http.Request) string {
+	var parent trace.SpanContext
+	switch {
+	case s != nil:
+		parent = s.span.SpanContext()
+	case len(r.Header["Traceparent"]) == 1:
+		parent = trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), propagation.HeaderCarrier(r.Header)))
+	}
+	if !parent.HasTraceID() {
+		return ""
+	}
+	return parent.TraceID().String()
+}

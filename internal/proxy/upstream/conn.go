@@ -121,6 +121,11 @@ var errIdleClosed = errors.New("upstream closed a keep-alive connection")
 
 // roundTrip sends req on this connection and never retries.
 func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
+	if err := checkSend(req.Context()); err != nil {
+		_ = c.Close()
+		closeBody(req)
+		return nil, notSent(err)
+	}
 	c.written.Store(0)
 	c.pinned = c.pinned || IsConnectionAuth(req.Header["Authorization"])
 	c.unwatch = context.AfterFunc(req.Context(), func() { _ = c.Close() })

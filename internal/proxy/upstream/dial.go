@@ -24,6 +24,17 @@ func WithWaiter(ctx context.Context, w Waiter) context.Context {
 	return context.WithValue(ctx, waiterKey{}, w)
 }
 
+// A SendChecker is a Waiter that can veto its request. CheckSend is called once a connection is ready, just
+// before the first byte is written. If it fails, RoundTrip returns its error together with ErrNotSent.
+type SendChecker interface{ CheckSend() error }
+
+func checkSend(ctx context.Context) error {
+	if c, ok := ctx.Value(waiterKey{}).(SendChecker); ok {
+		return c.CheckSend()
+	}
+	return nil
+}
+
 var errTooManyWaiting = errors.New("upstream is unreachable and too many requests are waiting for it")
 
 func beginWaiting(ctx context.Context) (end func()) {

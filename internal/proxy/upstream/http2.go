@@ -46,6 +46,11 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	for start, retries := time.Now(), 0; ; retries++ {
 		c, err := h.reserve(req.Context())
+		if err == nil {
+			if err = checkSend(req.Context()); err != nil {
+				c.Release()
+			}
+		}
 		if err != nil {
 			closeBody(req)
 			return nil, notSent(err)

@@ -1,0 +1,119 @@
+package policy
+
+import (
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"idemproxy/internal/config/setting"
+)
+
+// RequestInfo identifies a request to operators. It is logged and stored with the request's claim. Every
+// value is limited in length and contains only printable characters; empty means absent or redacted.
+type RequestInfo struct {
+	Method    string
+	Path      string // without the query string and path parameters
+	RequestID string // value of X-Request-Id
+	Reference string // selected by Rule.Reference
+
+	// ReferenceInexact reports that Reference was truncated or altered, or that the upstream may have
+	// normalized it. Such a reference is never used for a lookup, which could miss the operation.
+	ReferenceInexact bool
+	// ReferenceSource names the selector that Reference came from, such as "json:/payment_ref".
+	ReferenceSource string
+}
+
+// Limits on the values in a RequestInfo, in bytes.
+const (
+	maxPathInfo  = 256
+	maxRequestID = 128
+	maxReference = 255
+)
+
+// Describe returns the RequestInfo of req. It never fails: a missing or malformed value is left out.
+func (r *Rule) Describe(req Request) RequestInfo {
+	info := RequestInfo{Method: "OTHER"} // with a method override header, the client can choose any method
+	if method := strings.ToUpper(req.Method); method == "GET" || slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method) {
+		info.Method = method
+	}
+	if !r.RedactPath && !r.keyInPath() {
+		path, _, _ := strings.Cut(req.Target, "?")
+		path, _, _ = strings.Cut(path, ";") // Java servers put the session ID in a path parameter
+		info.Path = printable(path, maxPathInfo)
+	}
+	const requestID = "X-Request-Id"
+	if values := req.Header(requestID); len(values) > 0 && !r.IsKeyHeader(requestID) && !r.isCredentialHeader(requestID) {
+		info.RequestID = printable(values[0], maxRequestID)
+	}
+	if r.Reference == (Selector{}) {
+		return info
+	}
+	found := r.Reference.find(r.Path, req)
+	if found.length == 0 {
+		return info
+	}
+	value, isNumber := found.value, false
+	if found.kind == "json" {
+		value, isNumber = jsonScalar(value)
+	}
+	info.Reference, info.ReferenceSource = printable(value, maxReference), found.kind+":"+found.name
+	// Servers trim strings, and rewrite numbers such as 1e3 and 1.50.
+	info.ReferenceInexact = found.ambiguous || info.Reference != value || value != strings.TrimSpace(value) ||
+		isNumber && strings.Trim(value, "0123456789") != ""
+	return info
+}
+
+// jsonScalar converts a result of jsonAt to its text, and reports whether it is a number.
+func jsonScalar(found string) (text string, isNumber bool) {
+	text, isString := strings.CutPrefix(found, `"`)
+	return text, !isString
+}
+
+// printable replaces the unprintable characters in s with U+FFFD and truncates it to limit bytes.
+func printable(s string, limit int) string {
+	s = strings.Map(func(c rune) rune {
+		if unicode.IsPrint(c) {
+			return c // invalid UTF-8 arrives, and is written back, as U+FFFD
+		}
+		return utf8.RuneError
+	}, s[:min(len(s), limit+utf8.UTFMax)])
+	if len(s) > limit {
+		s = strings.ToValidUTF8(s[:limit], "")
+	}
+	return s
+}
+
+// source returns a name that identifies s, such as "json:/payment_ref".
+func (s Selector) source() string {
+	m := s.find("", Request{Target: "/", Header: func(string) []string { return nil }})
+	return m.kind + ":" + m.name
+}
+
+// hasKeySelector reports whether any selector in key_from satisfies match.
+func (r *Rule) hasKeySelector(match func(Selector) bool) bool {
+	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return match(s.Selector) || slices.ContainsFunc(s.All, match) })
+}
+
+// keyInPath reports whether the path contains a key, or part of one, that is not also the reference.
+func (r *Rule) keyInPath() bool {
+	return r.hasKeySelector(func(s Selector) bool { return s.Path != "" && s != r.Reference })
+}
+
+// IsKeyHeader reports whether the named header carries the key or part of it.
+func (r *Rule) IsKeyHeader(name string) bool {
+	return hasName(r.HeaderName, name) || r.hasKeySelector(func(s Selector) bool { return strings.EqualFold(s.Header, name) })
+}
+
+// isCredentialHeader reports whether the named header authenticates or identifies the client.
+func (r *Rule) isCredentialHeader(name string) bool {
+	return hasName([]string{"Authorization", "Proxy-Authorization", "Cookie"}, name) || hasName(r.ReplayScopeHeaders, name) || hasName(r.IdentityHeaders(), name)
+}
+
+func (r *Rule) checkReference(errs *setting.Errors) {
+	ref := r.Reference
+	errs.Require(r.checkSelector(errs, "reference", ref) <= 1, "reference", "set only one of these keys: header, json, query, form, cookie, path")
+	const logged = "must not be a value that identifies the client, because references are logged; select a business identifier, such as an order number"
+	errs.Require(!r.isCredentialHeader(ref.Header), "reference.header", logged)
+	errs.Require(!slices.Contains(r.Fingerprint.Cookies, ref.Cookie), "reference.cookie", logged)
+}

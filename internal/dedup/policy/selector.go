@@ -1,0 +1,156 @@
+package policy
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+)
+
+// A Selector selects one value from a request. Exactly one field must be set.
+type Selector struct {
+	// Header is the name of a request header.
+	Header string `yaml:"header"`
+	// JSON is a JSON pointer (RFC 6901) into the body.
+	JSON string `yaml:"json"`
+	// Query is the name of a query parameter.
+	Query string `yaml:"query"`
+	// Form is the name of a form field in the body.
+	Form string `yaml:"form"`
+	// Cookie is the name of a cookie.
+	Cookie string `yaml:"cookie"`
+	// Path is the name of a wildcard in the route's path, such as id for /orders/{id}/pay.
+	Path string `yaml:"path"`
+}
+
+// inBody reports whether s selects a value from the request body.
+func (s Selector) inBody() bool { return s.JSON != "" || s.Form != "" }
+
+// A keyMatch is the result of looking up a key source in a request.
+type keyMatch struct {
+	kind, name string
+	location   string // human-readable description of the source
+	value      string
+	length     int  // key length in bytes; 0 if there is no key
+	ambiguous  bool // the value is repeated or malformed
+}
+
+// find looks up the selector in req. Missing and empty values do not count as keys, nor do JSON
+// values other than strings and numbers.
+func (s Selector) find(pattern string, req Request) keyMatch {
+	switch {
+	case s.Header != "":
+		f := keyMatch{kind: "header", name: strings.ToLower(s.Header), location: "the header " + s.Header}
+		return f.withValues(req.Header(s.Header))
+	case s.JSON != "":
+		f := keyMatch{kind: "json", name: s.JSON, location: "the JSON body field " + s.JSON}
+		f.value, f.ambiguous = jsonAt(req.Body, s.JSON)
+		f.length = len(strings.TrimPrefix(f.value, `"`))
+		return f
+	case s.Cookie != "":
+		f := keyMatch{kind: "cookie", name: s.Cookie, location: fmt.Sprintf("the cookie %q", s.Cookie)}
+		return f.withValues(cookies(req.Header, s.Cookie))
+	case s.Path != "":
+		f := keyMatch{kind: "path", name: s.Path, location: "the path segment {" + s.Path + "}"}
+		value, ok := wildcardValues(pattern, req.Target)[s.Path]
+		f.value, f.length, f.ambiguous = value, len(value), !ok
+		return f
+	case s.Query != "":
+		f := keyMatch{kind: "query", name: s.Query, location: fmt.Sprintf("the query parameter %q", s.Query)}
+		_, query, _ := strings.Cut(req.Target, "?")
+		return f.fromQuery(query, s.Query)
+	default:
+		f := keyMatch{kind: "form", name: s.Form, location: fmt.Sprintf("the form field %q", s.Form)}
+		switch media, boundary := formType(req.Header); media {
+		case typeURLEncoded:
+			return f.fromQuery(string(req.Body), s.Form)
+		case typeMultipart:
+			return f.withValues(multipartValues(req.Body, boundary, s.Form))
+		default:
+			return f
+		}
+	}
+}
+
+// withValues returns a copy of f that holds the only element of values. If there are several
+// elements, the copy is marked as ambiguous instead.
+func (f keyMatch) withValues(values []string) keyMatch {
+	f.ambiguous = len(values) > 1
+	if len(values) == 1 {
+		f.value, f.length = values[0], len(values[0])
+	}
+	return f
+}
+
+// fromQuery returns a copy of f with its value taken from the named parameter of a URL-encoded
+// query.
+func (f keyMatch) fromQuery(query, name string) keyMatch {
+	var values []string
+	for piece := range strings.SplitSeq(query, "&") {
+		rawName, rawValue, _ := strings.Cut(piece, "=")
+		if plain, err := url.QueryUnescape(rawName); err != nil || plain != name {
+			continue
+		}
+		value, err := url.QueryUnescape(rawValue)
+		if err != nil || strings.Contains(rawValue, ";") {
+			f.ambiguous = true
+			return f
+		}
+		values = append(values, value)
+	}
+	return f.withValues(values)
+}
+
+// multipartValues returns the values of the named field in a multipart form, ignoring files.
+func multipartValues(body []byte, boundary, name string) (values []string) {
+	parts, _ := multipartForm(body, boundary)
+	for _, p := range parts {
+		if p.name == name && !p.file {
+			values = append(values, string(p.content))
+		}
+	}
+	return values
+}
+
+// wildcardName returns the name of the wildcard in one segment of a path pattern, or "" if the
+// segment is a literal. rest reports whether the wildcard matches all remaining segments.
+func wildcardName(segment string) (name string, rest bool) {
+	name, ok := strings.CutPrefix(segment, "{")
+	if !ok || name == "$}" {
+		return "", false
+	}
+	return strings.CutSuffix(strings.TrimSuffix(name, "}"), "...")
+}
+
+// hasWildcard reports whether the rule's path has a wildcard with the given name.
+func (r *Rule) hasWildcard(name string) bool {
+	return strings.Contains(r.Path, "/{"+name+"}") || strings.Contains(r.Path, "/{"+name+"...}")
+}
+
+// wildcardValues returns the decoded values of a pattern's wildcards in a request target. It returns nil
+// if servers could disagree on them, as they do on dot segments, empty segments, and path parameters.
+func wildcardValues(pattern, target string) map[string]string {
+	path, _, _ := strings.Cut(target, "?")
+	segments := strings.Split(strings.TrimSuffix(path, "/"), "/")[1:]
+	for i, raw := range segments {
+		segment, err := url.PathUnescape(raw)
+		if err != nil || segment == "" || segment == "." || segment == ".." || strings.Contains(raw, ";") {
+			return nil
+		}
+		segments[i] = segment
+	}
+	values := map[string]string{}
+	for i, want := range strings.Split(pattern, "/")[1:] {
+		name, rest := wildcardName(want)
+		literal, _ := url.PathUnescape(want)
+		switch {
+		case rest:
+			values[name] = strings.Join(segments[i:], "/")
+		case want == "" || want == "{$}": // a trailing slash
+		case i >= len(segments) || name == "" && !strings.EqualFold(literal, segments[i]):
+			return nil
+		case name != "":
+			values[name] = segments[i]
+		}
+	}
+	return values
+}
