@@ -244,6 +244,9 @@ func otherCredentials() *policy.Rejection {
 // notStoredRejection returns the rejection that a retry gets if the original response was not
 // stored.
 func (r *Record) notStoredRejection() *policy.Rejection {
+	if r.KnownStatus() == 0 {
+		return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key was executed, but its response was lost. The request will not be executed again.")
+	}
 	return policy.Reject(policy.ReasonResponseNotStored, "The request with this idempotency key completed with status %d, but its response was not stored (%s). The request will not be executed again.", r.Status, r.Cause)
 }
 

@@ -86,5 +86,5 @@ func (l *Ledger) Status(ctx context.Context, rule *policy.Rule, ruleNamed func(s
 	case rule.ReplayAuth.URL != "", owner == nil && credentials != record.ReplayScope:
 		return e.ID, KeyStatus{State: KeyCompleted}, nil
 	}
-	return e.ID, KeyStatus{KeyCompleted, record.Status, record.Time, record.NotStored}, nil
+	return e.ID, KeyStatus{KeyCompleted, record.KnownStatus(), record.Time, record.NotStored}, nil
 }

@@ -3,6 +3,7 @@
 package keyadmin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,7 @@ const (
 func (e KeyError) Error() string {
 	switch e {
 	case ErrKeyFree:
-		return "the key does not exist"
+		return "no entry for this key"
 	case ErrKeyLive:
 		return "a request with this key is in progress"
 	case ErrKeyCompleted:
@@ -57,6 +58,7 @@ var ErrNotAudited = errors.New("the change was applied, but the audit log could 
 type Filter struct {
 	State     dedup.KeyState
 	Route     string
+	Reference string        // only keys that are in progress or unknown have a reference
 	Cause     string        // cause of an unknown outcome, or NoCause
 	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock
 	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
@@ -68,6 +70,7 @@ const NoCause = "none"
 
 func (f Filter) matches(k *KeyDetails) bool {
 	return (f.State == "" || f.State == k.State) && (f.Route == "" || f.Route == k.Route) &&
+		(f.Reference == "" || f.Reference == k.Reference) &&
 		(f.Cause == "" || f.Cause == k.Cause || f.Cause == NoCause && k.State == dedup.KeyUnknown && k.Cause == "") &&
 		(f.OlderThan == 0 || !k.Since.IsZero() && time.Since(k.Since) > f.OlderThan) &&
 		(f.Since == 0 || time.Since(k.Since) <= f.Since)
@@ -127,9 +130,10 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 	return entries, page, nil
 }
 
-// Resolve applies r to keys with unknown outcomes. The caller must have validated r. Keys that
-// cannot be resolved are listed in the return value. If r names only one key and that key cannot be
-// resolved, Resolve also returns the KeyError as its error.
+// Resolve applies r to keys with unknown outcomes. The caller must have validated r. Keys are
+// processed in order until a store error occurs, and those that cannot be resolved are listed in
+// the return value. If r names only one key and that key cannot be resolved, Resolve also returns
+// the KeyError as its error.
 func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error) {
 	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve}
 	if r.Response != nil {
@@ -138,7 +142,7 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 	var err error
 	for _, seen := range r.Keys {
 		var old KeyDetails
-		old, err = k.replace(ctx, seen.ID, func(e driver.Entry, current KeyDetails) (driver.Entry, error) { return r.replacement(seen, e, current) })
+		old, err = k.replace(ctx, seen.ID, r.DryRun, func(e driver.Entry, current KeyDetails) (driver.Entry, error) { return r.replacement(seen, e, current) })
 		if err == nil {
 			done.Resolved++
 			action.add(old)
@@ -152,6 +156,9 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 		if err != nil {
 			break
 		}
+	}
+	if r.DryRun {
+		return done, err
 	}
 	return done, k.audit(ctx, action, err)
 }
@@ -169,13 +176,16 @@ func (r *Resolution) replacement(seen KeyRef, e driver.Entry, current KeyDetails
 	case r.NotExecuted:
 		return driver.Entry{}, nil
 	}
-	return dedup.ResolvedEntry(e, r.Response.record(time.Now()))
+	if response := cmp.Or(seen.Response, r.Response); response != nil {
+		return dedup.ResolvedEntry(e, response.record(time.Now()))
+	}
+	return dedup.ResolvedEntry(e, dedup.LostResponse(time.Now()))
 }
 
 // Remove deletes a recorded response or an unknown outcome, so that the next request with the key
 // is executed. It returns the key's previous details, even if the error is a KeyError.
 func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
-	old, err := k.replace(ctx, seen.ID, func(e driver.Entry, current KeyDetails) (driver.Entry, error) {
+	old, err := k.replace(ctx, seen.ID, false, func(e driver.Entry, current KeyDetails) (driver.Entry, error) {
 		switch {
 		case seen.changed(current):
 			return driver.Entry{}, ErrKeyChanged
@@ -193,8 +203,9 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 }
 
 // replace replaces the entry at id with the entry that next computes from it. It returns the
-// details of the old entry, or ErrKeyChanged if the entry changes concurrently.
-func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
+// details of the old entry, or ErrKeyChanged if the entry changes concurrently. A dry run
+// stops before the write.
+func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)
@@ -204,7 +215,7 @@ func (k Admin) replace(ctx context.Context, id driver.ID, next func(driver.Entry
 		return current, ErrKeyFree
 	}
 	entry, err := next(e, current)
-	if err != nil {
+	if err != nil || dryRun {
 		return current, err
 	}
 	_, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), entry)

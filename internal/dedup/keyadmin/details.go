@@ -11,7 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// KeyDetails describes a key to operators. Only Response can contain client-controlled data.
+// KeyDetails describes a key to operators. Response and the fields that identify the request
+// can contain client-controlled data.
 type KeyDetails struct {
 	ID       driver.ID      `json:"key_hash"`
 	State    dedup.KeyState `json:"state"`
@@ -33,6 +34,9 @@ type KeyDetails struct {
 	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored
 	Size      int       `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
 	Response  *Response `json:"response,omitempty"`            // set only if the caller asked for the response
+
+	// Source describes where the request had its key. Only Find sets it.
+	Source string `json:"key_source,omitempty"`
 }
 
 // A Response holds the header, trailer, and body of a recorded response.
@@ -61,7 +65,7 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, r.Cause
 	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
 	k.Reference, k.ReferenceInexact = r.Request.Reference, r.Request.ReferenceInexact
-	k.Status, k.NotStored = r.Status, r.NotStored
+	k.Status, k.NotStored = r.KnownStatus(), r.NotStored
 	k.Size += int(r.Parts.Length)
 	if withResponse && e.State == driver.Recorded && !r.NotStored {
 		k.Response = &Response{Header: r.Header, Trailer: r.Trailer, Body: r.Body, NotShown: r.Parts.Length}

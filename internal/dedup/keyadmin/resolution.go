@@ -17,19 +17,24 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Resolution is an operator's decision about unknown outcomes: either the requests were not
-// executed, or a single request was executed and had the given response.
+// A Resolution is an operator's decision about unknown outcomes. Exactly one of NotExecuted,
+// Executed, and Response must be set.
 type Resolution struct {
 	Keys        []KeyRef        `json:"keys"`
 	NotExecuted bool            `json:"not_executed,omitempty"` // free the keys, so that a retry is executed
+	Executed    bool            `json:"executed,omitempty"`     // complete the keys; a key without its own response rejects retries
 	Response    *ManualResponse `json:"response,omitempty"`     // record this response for the single key in Keys
 	Force       bool            `json:"force,omitempty"`        // also resolve keys that are in progress
+	DryRun      bool            `json:"dry_run,omitempty"`      // report the result without changing anything
 }
 
 // A KeyRef identifies a key and, optionally, the version of it that the operator inspected.
 type KeyRef struct {
 	ID    driver.ID `json:"key_hash"`
 	Since time.Time `json:"since,omitzero"` // KeyDetails.Since as the operator saw it; zero matches any version
+
+	// Response is the response to record for this key. It requires Resolution.Executed.
+	Response *ManualResponse `json:"response,omitempty"`
 }
 
 // changed reports whether the key has changed since the operator inspected it.
@@ -70,8 +75,13 @@ func (r *Resolution) Validate() error {
 		if _, err := ParseKeyHash(string(k.ID)); err != nil {
 			errs.Add(fmt.Sprintf("keys[%d].key_hash", i), "%v", err)
 		}
+		if k.Response != nil {
+			errs.Require(r.Executed, fmt.Sprintf("keys[%d].response", i), "requires \"executed\"")
+			errs.Nest(fmt.Sprintf("keys[%d].response", i), k.Response.validate())
+		}
 	}
-	errs.Require(r.NotExecuted != (r.Response != nil), "not_executed", "set exactly one of \"not_executed\" or \"response\"")
+	errs.Require(r.Response == nil && r.NotExecuted != r.Executed || r.Response != nil && !r.NotExecuted && !r.Executed,
+		"not_executed", "set exactly one of \"not_executed\", \"executed\", or \"response\"")
 	errs.Require(r.Response == nil || len(r.Keys) <= 1, "response", "can be recorded for only one key at a time")
 	if r.Response != nil {
 		errs.Nest("response", r.Response.validate())

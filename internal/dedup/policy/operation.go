@@ -99,27 +99,6 @@ func (r *Rule) ID(scope Scope, key Key) driver.ID {
 	return scope.ID(key)
 }
 
-// LookupID returns the store ID of a key, given the key and the identity headers as the client sent
-// them. It lets operators look up a key. It fails for rules that derive keys or identify clients by
-// JWT.
-func (r *Rule) LookupID(key string, header Header) (driver.ID, *Rejection) {
-	if r.MissingHeader == MissingDerive {
-		return "", Reject(ReasonInvalidKey, "This route derives its keys from requests, so a key can be looked up only by its key_hash.")
-	}
-	if r.Identity.JWT.Claim != "" {
-		return "", Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash.")
-	}
-	parsed, rejected := parseKey(key, r.MaxKeyLength)
-	if rejected != nil {
-		return "", rejected
-	}
-	scope, rejected := r.Scope(header, nil)
-	if rejected != nil {
-		return "", rejected
-	}
-	return r.ID(scope, parsed), nil
-}
-
 // observed returns the ID that is used in place of id in observe mode, so that entries written in
 // observe mode never collide with those written in enforce mode.
 func observed(id driver.ID) driver.ID {

@@ -36,10 +36,40 @@ func (s *Server) actor(r *http.Request) string {
 	return "control@" + s.Instance + " from " + host
 }
 
+// A csvExport is a handler result that is written as CSV instead of JSON.
+type csvExport []keyadmin.KeyDetails
+
+func (keys csvExport) write(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	w.Header().Set("Content-Disposition", `attachment; filename="idemproxy-keys.csv"`)
+	_ = keyadmin.WriteCSV(w, keys) // fails only if the client has disconnected
+}
+
+// exportKeys returns all keys that match f.
+func (s *Server) exportKeys(r *http.Request, f keyadmin.Filter) (any, error) {
+	switch q := r.URL.Query(); {
+	case q.Get("format") != "csv":
+		return nil, badRequest("format: must be csv or omitted")
+	case q.Has("cursor") || q.Has("limit"):
+		return nil, badRequest("format: a CSV export has no pages; remove cursor and limit")
+	}
+	keys, err := s.keys(r).Export(r.Context(), f)
+	switch {
+	case errors.Is(err, keyadmin.ErrTooManyKeys):
+		return nil, badRequest(err.Error())
+	case err != nil:
+		return nil, err
+	}
+	return csvExport(keys), nil
+}
+
 func (s *Server) listKeys(r *http.Request) (any, error) {
 	f, cursor, limit, err := readFilter(r)
 	if err != nil {
 		return nil, err
+	}
+	if r.URL.Query().Has("format") {
+		return s.exportKeys(r, f)
 	}
 	page, err := s.keys(r).List(r.Context(), f, cursor, limit)
 	if err != nil {
@@ -77,7 +107,7 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
 	var resolution keyadmin.Resolution
-	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}. To record a response for a single key, replace "not_executed" with "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
+	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}. If the requests were executed, replace "not_executed" with "executed", or, to record a response for a single key, with "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
 		return nil, err
 	}
 	if len(resolution.Keys) > maxLimit {
@@ -122,11 +152,11 @@ func readKey(r *http.Request) (driver.ID, error) {
 	return id, nil
 }
 
-var filterParameters = []string{"state", "route", "cause", "older_than", "since", "cursor", "limit"}
+var filterParameters = []string{"state", "route", "reference", "cause", "older_than", "since", "cursor", "limit"}
 
 func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, err error) {
 	q := r.URL.Query()
-	f = keyadmin.Filter{State: dedup.KeyState(q.Get("state")), Route: q.Get("route"), Cause: q.Get("cause")}
+	f = keyadmin.Filter{State: dedup.KeyState(q.Get("state")), Route: q.Get("route"), Reference: q.Get("reference"), Cause: q.Get("cause")}
 	if f.State != "" && !slices.Contains(dedup.KeyStates(), f.State) {
 		return f, "", 0, badRequest(fmt.Sprintf("state: must be one of %v", dedup.KeyStates()))
 	}
@@ -228,9 +258,16 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 	for name, value := range l.Headers {
 		header.Set(name, value)
 	}
-	id, rejection := routes[i].Rule.LookupID(l.Key, header.Values)
+	candidates, rejection := routes[i].Rule.LookupIDs(l.Key, header.Values)
 	if rejection != nil {
 		return nil, badRequest(rejection.Detail)
 	}
-	return keyResult(s.keys(r).Show(r.Context(), id, false))
+	found, err := keyadmin.Find(r.Context(), s.keys(r).Show, candidates)
+	switch {
+	case errors.Is(err, keyadmin.ErrKeyAmbiguous):
+		return keyadmin.KeyPage{Keys: found}, err
+	case err != nil:
+		return nil, err
+	}
+	return found[0], nil
 }

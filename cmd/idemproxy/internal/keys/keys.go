@@ -5,6 +5,7 @@ package keys
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/user"
@@ -86,7 +87,7 @@ func (k *keyFlags) addCommon(cmd *cobra.Command, routeUsage string) {
 
 // addKey registers the flags that identify a single key.
 func (k *keyFlags) addKey(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&k.key, "key", "", "idempotency `key` as sent by the client (use --hash for derived keys)")
+	cmd.Flags().StringVar(&k.key, "key", "", "idempotency `key` as sent by the client, or the value of a key_from source")
 	cmd.Flags().StringArrayVarP(&k.headers, "header", "H", nil, "`header` that identifies the client, as 'Name: value' (repeatable)")
 	cmd.Flags().StringVar(&k.hash, "hash", "", "select the key by its `key_hash`, as shown in logs and in the output of \"idemproxy keys list\"")
 	cmd.MarkFlagsMutuallyExclusive("key", "hash")
@@ -94,16 +95,57 @@ func (k *keyFlags) addKey(cmd *cobra.Command) {
 }
 
 // withKey is like withAPI, but also passes the ID of the selected key to fn.
-func (k *keyFlags) withKey(fn func(keysAPI, driver.ID) error) error {
+func (k *keyFlags) withKey(cmd *cobra.Command, fn func(keysAPI, driver.ID) error) error {
 	cfg, err := k.Load()
 	if err != nil {
 		return err
 	}
-	id, err := k.id(cfg)
+	candidates, err := k.candidates(cfg)
 	if err != nil {
 		return err
 	}
-	return k.withAPI(cfg, func(api keysAPI) error { return fn(api, id) })
+	err = k.withAPI(cfg, func(api keysAPI) error {
+		id, err := choose(cmd, api, candidates)
+		if err != nil {
+			return err
+		}
+		return fn(api, id)
+	})
+	if errors.Is(err, keyadmin.ErrKeyFree) {
+		return errors.New(k.noEntry())
+	}
+	return err
+}
+
+// noEntry describes a miss. It avoids the word "free", because a mistyped key or identity header
+// gives the same result as a key that was never used.
+func (k *keyFlags) noEntry() string {
+	if k.hash != "" {
+		return "no entry for this key_hash"
+	}
+	return "no entry for this key and identity"
+}
+
+// choose returns the ID of the only candidate that has an entry and reports its source. If several
+// have an entry, the operator must choose.
+func choose(cmd *cobra.Command, api keysAPI, candidates []policy.Candidate) (driver.ID, error) {
+	if len(candidates) == 1 {
+		return candidates[0].ID, nil
+	}
+	found, err := keyadmin.Find(cmd.Context(), api.Show, candidates)
+	if errors.Is(err, keyadmin.ErrKeyAmbiguous) {
+		err = fmt.Errorf("%w; select one with --hash", err)
+		for _, key := range found {
+			err = fmt.Errorf("%w\n  %s from %s", err, summary(key, "currently"), key.Source)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	if found[0].State != dedup.KeyFree {
+		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", found[0].Source)
+	}
+	return found[0].ID, nil
 }
 
 // withAPI connects to the store or the control listener and calls fn.
@@ -152,36 +194,36 @@ func operator() string {
 	return name + "@" + host
 }
 
-// id returns the store ID of the key selected by --key or --hash.
-func (k *keyFlags) id(cfg *config.Config) (driver.ID, error) {
+// candidates returns the store IDs that the key selected by --key or --hash may have.
+func (k *keyFlags) candidates(cfg *config.Config) ([]policy.Candidate, error) {
 	if k.hash != "" {
 		id, err := keyadmin.ParseKeyHash(k.hash)
 		if err != nil {
-			return "", cli.Usagef("--hash: %w", err)
+			return nil, cli.Usagef("--hash: %w", err)
 		}
-		return id, nil
+		return []policy.Candidate{{ID: id}}, nil
 	}
 	if k.key == "" {
-		return "", cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
+		return nil, cli.Usagef("no key specified; pass --hash, or --key with --route and the client's identity headers")
 	}
 	// A key's hash depends on its route's settings. Without a configuration file, the built-in
 	// route would be used, and the hash might not match the running instance's.
 	if k.control != "" && k.Path() == "" {
-		return "", cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
+		return nil, cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
 	}
 	rule, err := k.rule(cfg)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	header, err := cli.ParseHeaders("--header", k.headers)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	id, rejection := rule.LookupID(k.key, header.Values)
+	candidates, rejection := rule.LookupIDs(k.key, header.Values)
 	if rejection != nil {
-		return "", cli.Usagef("route %s: %s", rule.Name, rejection.Detail)
+		return nil, cli.Usagef("route %s: %s", rule.Name, rejection.Detail)
 	}
-	return id, nil
+	return candidates, nil
 }
 
 // rule returns the rule of the route named by --route. The flag may be omitted if there is only one

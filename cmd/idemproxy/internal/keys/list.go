@@ -10,83 +10,122 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/keyadmin"
-	"idemproxy/internal/store/driver"
 )
 
 // pageSize is the number of keys per store or control API call.
 const pageSize = 500
 
+const listHelp = `List keys, oldest first.
+
+Keys are shown as hashes, because the keys themselves are never stored. Keys that are in
+progress or unknown also have their request's method, path, request ID, and reference.
+The store is read in pages, so listing does not block requests. Totals by state, cause,
+and route are printed to standard error.
+
+With --json, each line of output is a JSON object. With --csv, the output is a file that
+you can fill in and pass to "idemproxy keys resolve --from-file".
+
+The --route filter also excludes keys whose route is unknown. A key's age is based on the
+clock of the instance that claimed the key or recorded its response.`
+
+// listFlags holds the flags of the list command.
+type listFlags struct {
+	keyFlags
+	filterFlags
+	reference string
+	limit     int
+	csv       bool
+}
+
 func newListCommand() *cobra.Command {
-	var k keyFlags
-	var f filterFlags
-	var limit int
+	var f listFlags
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List keys",
-		Long: `List keys, oldest first.
-
-Keys are shown as hashes, because the keys themselves are never stored. The store is
-read in pages, so listing does not block requests. Totals by state, cause, and route
-are printed to standard error. With --json, each line of output is a JSON object.
-
-The --route filter also excludes keys whose route is unknown. A key's age is based on the
-clock of the instance that claimed the key or recorded its response.`,
+		Long:  listHelp,
 		Example: `  # List unknown outcomes that are more than an hour old
-  idemproxy keys list -c idemproxy.yaml --state unknown --older-than 1h`,
+  idemproxy keys list -c idemproxy.yaml --state unknown --older-than 1h
+
+  # Find an unresolved operation by its reference
+  idemproxy keys list -c idemproxy.yaml --reference order-17
+
+  # Export all unknown outcomes
+  idemproxy keys list -c idemproxy.yaml --state unknown --csv >unknown.csv`,
 		Args: noEmptyFlags,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			filter, err := f.filter(cmd, k.route, dedup.KeyStates()...)
-			if err != nil {
-				return err
-			}
-			if limit < 0 {
-				return cli.Usagef("--limit must not be negative")
-			}
-			cfg, err := k.Load()
-			if err != nil {
-				return err
-			}
-			if k.route != "" && k.control == "" {
-				if _, err := k.rule(cfg); err != nil { // only warn, because the keys of a deleted route may still exist
-					fmt.Fprintln(cmd.ErrOrStderr(), "idemproxy: warning:", err)
-				}
-			}
-			return k.withAPI(cfg, func(api keysAPI) error { return listKeys(cmd, api, filter, limit, k.json) })
-		},
+		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}
-	k.addCommon(cmd, "filter by route `name`")
+	f.addCommon(cmd, "filter by route `name`")
 	f.addState(cmd, dedup.KeyStates()...)
 	f.add(cmd)
-	cmd.Flags().IntVar(&limit, "limit", 1000, "maximum number of keys to list, or 0 for all")
+	cmd.Flags().StringVar(&f.reference, "reference", "", "select unresolved keys whose reference is exactly this `value`")
+	cmd.Flags().IntVar(&f.limit, "limit", 1000, "maximum number of keys to list, or 0 for all; --csv lists all unless this is set")
+	cmd.Flags().BoolVar(&f.csv, "csv", false, "print output as CSV")
+	cmd.MarkFlagsMutuallyExclusive("csv", "json")
 	return cmd
 }
 
-func listKeys(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, limit int, asJSON bool) error {
-	keys, counts, err := oldestKeys(cmd.Context(), api, f, limit)
+func (f *listFlags) run(cmd *cobra.Command) error {
+	filter, err := f.filter(cmd, f.route, dedup.KeyStates()...)
 	if err != nil {
 		return err
 	}
-	out := cmd.OutOrStdout()
-	for i, k := range keys {
-		if asJSON {
-			err = json.NewEncoder(out).Encode(k)
-		} else {
-			err = printRow(out, k, i == 0)
+	filter.Reference = f.reference
+	if f.limit < 0 {
+		return cli.Usagef("--limit must not be negative")
+	}
+	if f.csv && !cmd.Flags().Changed("limit") {
+		f.limit = 0
+	}
+	cfg, err := f.Load()
+	if err != nil {
+		return err
+	}
+	if f.route != "" && f.control == "" {
+		if _, err := f.rule(cfg); err != nil { // only warn, because the keys of a deleted route may still exist
+			fmt.Fprintln(cmd.ErrOrStderr(), "idemproxy: warning:", err)
 		}
-		if err != nil {
+	}
+	return f.withAPI(cfg, func(api keysAPI) error { return f.list(cmd, api, filter) })
+}
+
+// print writes keys in the selected format.
+func (f *listFlags) print(w io.Writer, keys []keyadmin.KeyDetails) error {
+	switch {
+	case f.csv:
+		return keyadmin.WriteCSV(w, keys)
+	case !f.json:
+		return printTable(w, keys)
+	}
+	for _, k := range keys {
+		if err := json.NewEncoder(w).Encode(k); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func (f *listFlags) list(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter) error {
+	keys, counts, err := oldestKeys(cmd.Context(), api, filter, f.limit)
+	if err != nil {
+		return err
+	}
+	if err := f.print(cmd.OutOrStdout(), keys); err != nil {
+		return err
+	}
+	if len(keys) == 0 && f.reference != "" {
+		fmt.Fprintln(cmd.ErrOrStderr(), "No unresolved key matches. Completed keys do not keep their reference, so the request may have succeeded.")
 	}
 	if n := counts.total(); n > len(keys) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "Showing the oldest %d of %d keys. Add filters, or use --limit 0 to list all.\n", len(keys), n)
 	}
-	if !asJSON && counts.total() > 1 {
+	if !f.json && counts.total() > 1 {
 		fmt.Fprintln(cmd.ErrOrStderr(), counts)
 	}
 	return nil
@@ -105,7 +144,7 @@ func oldestKeys(ctx context.Context, api keysAPI, f keyadmin.Filter, limit int) 
 		}
 		keys, cursor, more = append(keys, page.Keys...), page.Next, page.Next != ""
 		if !more || len(keys)/2 > max(limit, pageSize) {
-			keys = sortByAge(keys)
+			keys = keyadmin.SortByAge(keys)
 			kept := min(limit, len(keys))
 			counts.add(keys[kept:])
 			keys = keys[:kept]
@@ -113,23 +152,6 @@ func oldestKeys(ctx context.Context, api keysAPI, f keyadmin.Filter, limit int) 
 	}
 	counts.add(keys)
 	return keys, counts, nil
-}
-
-// sortByAge sorts keys oldest first, with keys of unknown age last. It also removes
-// duplicates, which a scan can return while the store is rehashing.
-func sortByAge(keys []keyadmin.KeyDetails) []keyadmin.KeyDetails {
-	slices.SortStableFunc(keys, func(a, b keyadmin.KeyDetails) int {
-		if a.Since.IsZero() != b.Since.IsZero() {
-			return b.Since.Compare(a.Since)
-		}
-		return a.Since.Compare(b.Since)
-	})
-	seen := make(map[driver.ID]bool, len(keys))
-	return slices.DeleteFunc(keys, func(k keyadmin.KeyDetails) bool {
-		duplicate := seen[k.ID]
-		seen[k.ID] = true
-		return duplicate
-	})
 }
 
 // keyCounts holds the number of keys for each combination of state, cause, and route.
@@ -166,17 +188,25 @@ func (c keyCounts) String() string {
 	return fmt.Sprintf("%d keys: %s", c.total(), strings.Join(parts, ", "))
 }
 
-// printRow prints k as a table row. For the first row, it also prints the column headers.
-func printRow(w io.Writer, k keyadmin.KeyDetails, first bool) error {
-	const line = "%-43s  %-11s  %-10s  %10s  %10s  %10s  %6s  %9s  %-20s  %s\n"
-	if first {
-		fmt.Fprintf(w, line, "KEY_HASH", "STATE", "CAUSE", "AGE", "LEASE LEFT", "TTL LEFT", "STATUS", "BYTES", "ROUTE", "REPLICA")
+// printTable prints keys as a table, or nothing if there are none.
+func printTable(w io.Writer, keys []keyadmin.KeyDetails) error {
+	if len(keys) == 0 {
+		return nil
 	}
-	orDash := func(s string) string { return cmp.Or(s, "-") }
-	if k.NotStored {
-		k.Cause = "" // for a response that was not stored, Cause contains spaces that would break the column layout
+	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(out, "KEY_HASH\tSTATE\tCAUSE\tAGE\tLEASE LEFT\tTTL LEFT\tSTATUS\tBYTES\tROUTE\tREPLICA\tMETHOD\tPATH\tREQUEST ID\tREFERENCE")
+	for _, k := range keys {
+		if k.NotStored {
+			k.Cause = "" // for a response that was not stored, Cause is a sentence
+		}
+		cells := []string{
+			string(k.ID), string(k.State), k.Cause, age(k), remaining(k.LeaseLeft), remaining(k.TTLLeft), status(k), fmt.Sprint(k.Size),
+			k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference,
+		}
+		for i, cell := range cells {
+			cells[i] = cmp.Or(escape(cell), "-")
+		}
+		fmt.Fprintln(out, strings.Join(cells, "\t"))
 	}
-	_, err := fmt.Fprintf(w, line, k.ID, k.State, orDash(cli.Sanitize(k.Cause)), orDash(age(k)), orDash(remaining(k.LeaseLeft)), orDash(remaining(k.TTLLeft)), orDash(status(k)),
-		fmt.Sprint(k.Size), orDash(cli.Sanitize(k.Route)), orDash(cli.Sanitize(k.Instance)))
-	return err
+	return out.Flush()
 }

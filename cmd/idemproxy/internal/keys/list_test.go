@@ -75,7 +75,7 @@ func TestSortByAge(t *testing.T) {
 		return keyadmin.KeyDetails{ID: id, Since: time.Unix(second, 0)}
 	}
 	var got []driver.ID
-	for _, k := range sortByAge([]keyadmin.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("tc", 3)}) {
+	for _, k := range keyadmin.SortByAge([]keyadmin.KeyDetails{{ID: "no age"}, at("b", 2), at("a", 1), at("b", 2), at("tc", 3)}) {
 		got = append(got, k.ID)
 	}
 	if want := []driver.ID{"a", "b", "tc", "no age"}; !slices.Equal(got, want) {

@@ -65,6 +65,7 @@ func filterQuery(f keyadmin.Filter, cursor string, limit int) url.Values {
 	}
 	set("state", string(f.State))
 	set("route", f.Route)
+	set("reference", f.Reference)
 	set("cause", f.Cause)
 	set("cursor", cursor)
 	if f.OlderThan > 0 {

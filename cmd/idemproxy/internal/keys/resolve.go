@@ -19,27 +19,31 @@ import (
 type resolveFlags struct {
 	keyFlags
 	filterFlags
-	notExecuted, yes bool
-	as               int
-	body             string
-	responseHeaders  []string
+	notExecuted, executed, yes bool
+	fromFile                   string
+	dryRun                     bool
+	as                         int
+	body                       string
+	responseHeaders            []string
 }
 
-func newResolveCommand() *cobra.Command {
-	var f resolveFlags
-	cmd := &cobra.Command{
-		Use:   "resolve",
-		Short: "Resolve unknown outcomes manually",
-		Long: `Resolve unknown outcomes after checking whether the upstream executed the request.
+const resolveHelp = `Resolve unknown outcomes after checking whether the upstream executed the request.
 
 If the request was not executed, use --not-executed to release the key for the next retry.
 If it was executed, use --as STATUS to record the response the client should have received.
-Retries then get that response until the route's TTL expires.
+Retries then get that response until the route's TTL expires. If it was executed but you
+do not have the response, use --executed. Retries then get 409 response_not_stored.
 
 Select one key with --key or --hash. To release several unknown outcomes, use --route,
 --cause, --older-than, or --since instead. The command lists the matching keys and prompts
 for confirmation; without a terminal, --yes is required. Keys that change after they are
 listed are skipped.
+
+To decide each key separately, export the keys with "idemproxy keys list --csv", set each
+row's outcome to not-executed or executed, and pass the file to --from-file. An executed
+row can have a response_status, response_headers (one per line), and a response_body.
+The command prints one result per row and does not prompt. An invalid file changes nothing.
+Rows without an outcome are ignored, and keys that changed since the export are skipped.
 
 Resolving a key that is still in progress requires confirmation on a terminal, and is not
 possible with --yes. The instance running the request loses its claim. However, if you
@@ -48,7 +52,14 @@ its response is still recorded.
 
 Completed keys cannot be resolved; use "idemproxy keys purge" to remove them.
 
-Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or configuration.`,
+Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or configuration.`
+
+func newResolveCommand() *cobra.Command {
+	var f resolveFlags
+	cmd := &cobra.Command{
+		Use:   "resolve",
+		Short: "Resolve unknown outcomes manually",
+		Long:  resolveHelp,
 		Example: `  # Release a key whose request was not executed
   idemproxy keys resolve -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a' --not-executed
 
@@ -57,7 +68,10 @@ Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or co
     --as 201 --response-header 'Content-Type: application/json' --body-file payment.json
 
   # Release all keys left unknown by gateway errors in the last 10 minutes
-  idemproxy keys resolve -c idemproxy.yaml --cause gateway --since 10m --not-executed`,
+  idemproxy keys resolve -c idemproxy.yaml --cause gateway --since 10m --not-executed
+
+  # Check a file of decisions without applying it
+  idemproxy keys resolve -c idemproxy.yaml --from-file unknown.csv --dry-run`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}
@@ -65,14 +79,23 @@ Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or co
 	f.addKey(cmd)
 	f.add(cmd)
 	cmd.Flags().BoolVar(&f.notExecuted, "not-executed", false, "release the key because the upstream did not execute the request")
+	cmd.Flags().BoolVar(&f.executed, "executed", false, "mark the request as executed and its response as lost")
 	cmd.Flags().IntVar(&f.as, "as", 0, "record a response with this `status`, such as 201, because the upstream executed the request")
 	cmd.Flags().StringVar(&f.body, "body-file", "", "`file` containing the response body to record, or - for standard input")
 	cmd.Flags().StringArrayVar(&f.responseHeaders, "response-header", nil, "response `header` to record, as 'Name: value' (repeatable)")
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "skip the confirmation prompt")
+	cmd.Flags().StringVar(&f.fromFile, "from-file", "", "CSV `file` with an outcome for each key, or - for standard input")
+	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "with --from-file, print the results without changing anything")
+	for _, name := range []string{"key", "hash", "header", "route", "cause", "older-than", "since", "not-executed", "executed", "as", "body-file", "response-header"} {
+		cmd.MarkFlagsMutuallyExclusive("from-file", name)
+	}
 	return cmd
 }
 
 func (f *resolveFlags) run(cmd *cobra.Command) error {
+	if f.fromFile != "" {
+		return f.resolveFile(cmd)
+	}
 	filter, err := f.validate(cmd)
 	if err != nil {
 		return err
@@ -84,13 +107,13 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 		}
 		return f.withAPI(cfg, func(api keysAPI) error { return f.releaseAll(cmd, api, filter) })
 	}
-	r := keyadmin.Resolution{NotExecuted: f.notExecuted}
-	if !f.notExecuted {
+	r := keyadmin.Resolution{NotExecuted: f.notExecuted, Executed: f.executed}
+	if cmd.Flags().Changed("as") {
 		if r.Response, err = f.response(); err != nil {
 			return err
 		}
 	}
-	return f.withKey(func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
+	return f.withKey(cmd, func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
 }
 
 // validate checks the combination of flags and returns the filter they describe.
@@ -99,19 +122,22 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 	f.state = string(dedup.KeyUnknown)
 	filter, err := f.filter(cmd, f.route, dedup.KeyUnknown)
 	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
+	as := cmd.Flags().Changed("as")
 	switch {
 	case err != nil:
 		return filter, err
-	case f.notExecuted == cmd.Flags().Changed("as"):
-		return filter, cli.Usagef("specify exactly one of --not-executed or --as STATUS")
-	case f.notExecuted && (f.body != "" || len(f.responseHeaders) > 0):
+	case f.dryRun:
+		return filter, cli.Usagef("--dry-run requires --from-file")
+	case f.notExecuted == (f.executed || as), f.executed && as:
+		return filter, cli.Usagef("specify exactly one of --not-executed, --executed, --as STATUS, or --from-file FILE")
+	case !as && (f.body != "" || len(f.responseHeaders) > 0):
 		return filter, cli.Usagef("--body-file and --response-header require --as")
 	case single && filtered:
 		return filter, cli.Usagef("specify either a single key or filters, not both")
 	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
 		return filter, cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than, or --since")
 	case !single && !f.notExecuted:
-		return filter, cli.Usagef("--as applies only to a single key; pass --key or --hash")
+		return filter, cli.Usagef("--as and --executed apply only to a single key; pass --key or --hash, or use --from-file")
 	case !single && !f.yes && !canPrompt(cmd):
 		return filter, errNoTerminal
 	}
@@ -152,7 +178,7 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}
 	if key.State == dedup.KeyInProgress && !f.yes && canPrompt(cmd) {
 		risk := "If you release the key, a retry may be executed concurrently with that request."
-		if r.Response != nil {
+		if !r.NotExecuted {
 			risk = "That request may still complete with a different response."
 		}
 		if !confirm(cmd, "A request with this key is in progress: %s.\n%s Continue?", summary(key, "currently"), risk) {
@@ -185,9 +211,7 @@ func (f *resolveFlags) releaseAll(cmd *cobra.Command, api keysAPI, filter keyadm
 		return errors.New("no matching unknown outcomes; run `idemproxy keys list --state unknown` to see all of them with their causes")
 	}
 	if !f.yes {
-		for i, key := range found {
-			_ = printRow(cmd.ErrOrStderr(), key, i == 0)
-		}
+		_ = printTable(cmd.ErrOrStderr(), found)
 		if !confirm(cmd, `
 Check the upstream first: each of these requests may have been executed (even after a 502)
 or may still be running (even after a 504).

@@ -24,7 +24,11 @@ func newShowCommand() *cobra.Command {
 		Use:   "show",
 		Short: "Show the details of a key",
 		Long: `Show a key's state and age, the instance that claimed it, its remaining lease and TTL,
-and the status and size of its recorded response.
+and the status and size of its recorded response. A key that is in progress or unknown
+also has its request's method, path, request ID, and reference.
+
+If the route derives keys, --key searches the key header and each key_from source, except
+for "all" and "fingerprint". If several keys match, the command lists them and fails.
 
 The response headers and body are printed only with --body.`,
 		Example: `  # Show a key by the value that the client sent
@@ -34,13 +38,17 @@ The response headers and body are printed only with --body.`,
   idemproxy keys show -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return k.withKey(func(api keysAPI, id driver.ID) error {
+			return k.withKey(cmd, func(api keysAPI, id driver.ID) error {
 				key, err := api.Show(cmd.Context(), id, body)
 				if err != nil {
 					return err
 				}
 				if k.json {
 					return cli.PrintJSON(cmd.OutOrStdout(), key)
+				}
+				if key.State == dedup.KeyFree {
+					_, err := fmt.Fprintln(cmd.OutOrStdout(), k.noEntry())
+					return err
 				}
 				return printDetails(cmd.OutOrStdout(), key)
 			})
@@ -62,11 +70,16 @@ func printDetails(w io.Writer, k keyadmin.KeyDetails) error {
 	}
 	row("key_hash", string(k.ID))
 	row("state", string(k.State))
-	if k.State == dedup.KeyFree {
-		return out.Flush()
-	}
 	row("cause", cli.Sanitize(k.Cause))
 	row("route", cli.Sanitize(k.Route))
+	row("method", escape(k.Method))
+	row("path", escape(k.Path))
+	row("request id", escape(k.RequestID))
+	if k.ReferenceInexact {
+		row("reference", escape(k.Reference)+" (truncated or altered)")
+	} else {
+		row("reference", escape(k.Reference))
+	}
 	row("replica", cli.Sanitize(k.Instance))
 	if !k.Since.IsZero() {
 		row("age", age(k)+" (since "+k.Since.Format(time.RFC3339)+")")
@@ -154,5 +167,6 @@ func summary(k keyadmin.KeyDetails, when string) string {
 	add("age", age(k))
 	add("lease left", remaining(k.LeaseLeft))
 	add("status", status(k))
+	add("reference", escape(k.Reference))
 	return fmt.Sprintf("%s (%s %s)", k.ID, when, strings.Join(append([]string{string(k.State)}, details...), ", "))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -33,4 +34,13 @@ func confirm(cmd *cobra.Command, question string, args ...any) bool {
 	answer, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n') // treat a read error as "no"
 	answer = strings.ToLower(strings.TrimSpace(answer))
 	return answer == "y" || answer == "yes"
+}
+
+// escape formats a value that a client chose. If the value has spaces, quotes, or unprintable
+// characters, it is quoted, so that it can neither control the terminal nor imitate other columns.
+func escape(s string) string {
+	if quoted := strconv.Quote(s); quoted[1:len(quoted)-1] != s || strings.Contains(s, " ") {
+		return quoted
+	}
+	return s
 }

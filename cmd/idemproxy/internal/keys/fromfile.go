@@ -1,0 +1,196 @@
+package keys
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"idemproxy/cmd/idemproxy/internal/cli"
+	"idemproxy/internal/dedup/keyadmin"
+	"idemproxy/internal/store/driver"
+)
+
+// Limits of one batch, which is one control API call and one audit log entry.
+const (
+	batchRows  = 250
+	batchBytes = 1 << 20 // of JSON; the control API accepts 2 MiB
+)
+
+// Values of rowResult.Result.
+const (
+	rowResolved     = "resolved"
+	rowWouldResolve = "would-resolve"
+	rowSkipped      = "skipped"
+	rowUnmarked     = "unmarked"
+	rowUnconfirmed  = "unconfirmed" // an error interrupted the command before the row had a result
+)
+
+// A rowResult reports what happened to one row of the file.
+type rowResult struct {
+	Line    int               `json:"line"`
+	ID      driver.ID         `json:"key_hash"`
+	Result  string            `json:"result"`
+	Outcome keyadmin.Outcome  `json:"outcome,omitempty"`
+	Status  int               `json:"response_status,omitempty"`
+	Code    keyadmin.KeyError `json:"code,omitempty"` // why the row was skipped
+
+	key keyadmin.KeyRef
+}
+
+// String formats r as a line of output.
+func (r *rowResult) String() string {
+	text := fmt.Sprintf("line %d: %s %s", r.Line, r.ID, r.Result)
+	switch {
+	case r.Code != "":
+		return text + ": " + r.Code.Error()
+	case r.Status != 0:
+		return fmt.Sprintf("%s: executed, response %d", text, r.Status)
+	case r.Outcome == keyadmin.Executed:
+		return text + ": executed, response lost"
+	case r.Outcome == keyadmin.NotExecuted:
+		return text + ": not executed"
+	}
+	return text
+}
+
+// resolveFile resolves the keys that are marked in the file given with --from-file.
+func (f *resolveFlags) resolveFile(cmd *cobra.Command) error {
+	rows, err := readRows(cmd.InOrStdin(), f.fromFile)
+	if err != nil {
+		return err
+	}
+	cfg, err := f.Load()
+	if err != nil {
+		return err
+	}
+	return f.withAPI(cfg, func(api keysAPI) error {
+		return f.report(cmd, rows, f.resolveRows(cmd, api, rows))
+	})
+}
+
+// readRows reads and validates the whole file, so that a malformed file changes nothing.
+func readRows(stdin io.Reader, file string) ([]*rowResult, error) {
+	var data []byte
+	var err error
+	if file == "-" {
+		data, err = io.ReadAll(stdin)
+	} else {
+		data, err = os.ReadFile(file)
+	}
+	if err != nil {
+		return nil, cli.Usagef("--from-file: %w", err)
+	}
+	rows, err := keyadmin.ReadCSV(data)
+	if err != nil {
+		return nil, cli.Usagef("%s is invalid, so nothing was changed:\n%w", file, err)
+	}
+	if !slices.ContainsFunc(rows, func(r keyadmin.Row) bool { return r.Outcome != "" }) {
+		return nil, cli.Usagef("no row of %s is marked; set the outcome column to %s or %s", file, keyadmin.Executed, keyadmin.NotExecuted)
+	}
+	results := make([]*rowResult, len(rows))
+	for i, row := range rows {
+		results[i] = &rowResult{Line: row.Line, ID: row.Key.ID, Result: rowUnconfirmed, Outcome: row.Outcome, key: row.Key}
+		if row.Outcome == "" {
+			results[i].Result = rowUnmarked
+		} else if row.Key.Response != nil {
+			results[i].Status = row.Key.Response.Status
+		}
+	}
+	return results, nil
+}
+
+// resolveRows applies the marked rows and sets their results. It stops at the first error.
+func (f *resolveFlags) resolveRows(cmd *cobra.Command, api keysAPI, rows []*rowResult) error {
+	all := slices.Concat(batches(rows, keyadmin.Executed), batches(rows, keyadmin.NotExecuted))
+	done, total := 0, len(slices.Concat(all...))
+	for _, batch := range all {
+		if err := resolveBatch(cmd.Context(), api, batch, f.dryRun); err != nil {
+			return err
+		}
+		if done += len(batch); total > batchRows {
+			fmt.Fprintf(cmd.ErrOrStderr(), "processed %d of %d marked rows\n", done, total)
+		}
+	}
+	return nil
+}
+
+// batches splits the rows that have the given outcome into batches.
+func batches(rows []*rowResult, outcome keyadmin.Outcome) (all [][]*rowResult) {
+	size := 0
+	for _, row := range rows {
+		if row.Outcome != outcome {
+			continue
+		}
+		encoded, _ := json.Marshal(row.key) // a key that ReadCSV accepted can be encoded
+		if size += len(encoded); len(all) == 0 || len(all[len(all)-1]) == batchRows || size > batchBytes {
+			all, size = append(all, nil), len(encoded)
+		}
+		all[len(all)-1] = append(all[len(all)-1], row)
+	}
+	return all
+}
+
+// resolveBatch applies rows that have the same outcome and sets their results.
+func resolveBatch(ctx context.Context, api keysAPI, batch []*rowResult, dryRun bool) error {
+	executed := batch[0].Outcome == keyadmin.Executed
+	r := keyadmin.Resolution{Executed: executed, NotExecuted: !executed, DryRun: dryRun}
+	for _, row := range batch {
+		r.Keys = append(r.Keys, row.key)
+	}
+	result, err := api.Resolve(ctx, r)
+	skipped := map[driver.ID]keyadmin.KeyError{}
+	for _, k := range result.Kept {
+		skipped[k.ID] = k.Code
+	}
+	// Keys are processed in order, so an error leaves only the last rows without a result.
+	for _, row := range batch[:min(len(batch), result.Resolved+len(result.Kept))] {
+		switch row.Code = skipped[row.ID]; {
+		case row.Code != "":
+			row.Result = rowSkipped
+		case dryRun:
+			row.Result = rowWouldResolve
+		default:
+			row.Result = rowResolved
+		}
+	}
+	if _, ok := errors.AsType[keyadmin.KeyError](err); ok {
+		return nil // the batch's only row was skipped
+	}
+	return err
+}
+
+// report prints one result per row, and the totals. It returns failure, or an error if a row was
+// skipped.
+func (f *resolveFlags) report(cmd *cobra.Command, rows []*rowResult, failure error) error {
+	counts := map[string]int{}
+	var writeErr error
+	for _, row := range rows {
+		counts[row.Result]++
+		var err error
+		if f.json {
+			err = json.NewEncoder(cmd.OutOrStdout()).Encode(row)
+		} else {
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), row)
+		}
+		writeErr = cmp.Or(writeErr, err)
+	}
+	totals := fmt.Sprintf("%d resolved", counts[rowResolved])
+	if f.dryRun {
+		totals = fmt.Sprintf("Dry run, nothing was changed: %d would be resolved", counts[rowWouldResolve])
+	}
+	fmt.Fprintf(cmd.ErrOrStderr(), "%s, %d skipped, %d unmarked\n", totals, counts[rowSkipped], counts[rowUnmarked])
+	switch {
+	case failure != nil:
+		return fmt.Errorf("%w; %d rows are unconfirmed, and it is safe to run the command again", failure, counts[rowUnconfirmed])
+	case counts[rowSkipped] > 0:
+		return fmt.Errorf("%d of %d marked rows were skipped", counts[rowSkipped], len(rows)-counts[rowUnmarked])
+	}
+	return writeErr
+}

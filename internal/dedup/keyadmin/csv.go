@@ -1,0 +1,199 @@
+package keyadmin
+
+import (
+	"bytes"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"idemproxy/internal/dedup"
+)
+
+// An Outcome is an operator's finding about a request, as written in the outcome column.
+type Outcome string
+
+// Values of the outcome column. A row with an empty outcome is left alone.
+const (
+	NotExecuted Outcome = "not-executed"
+	Executed    Outcome = "executed"
+)
+
+var (
+	keyColumns      = []string{"key_hash", "since", "state", "cause", "route", "replica", "method", "path", "request_id", "reference", "reference_inexact"}
+	operatorColumns = []string{"outcome", "response_status", "response_headers", "response_body"} // empty in an export
+	requiredColumns = []string{"key_hash", "since", "state", "outcome"}
+)
+
+// WriteCSV writes keys as CSV with a header row. An operator fills in the last columns, and ReadCSV
+// reads the result.
+func WriteCSV(w io.Writer, keys []KeyDetails) error {
+	out := csv.NewWriter(w)
+	_ = out.Write(slices.Concat(keyColumns, operatorColumns)) // out.Error reports write errors
+	for _, k := range keys {
+		since := ""
+		if !k.Since.IsZero() {
+			since = k.Since.UTC().Format("2006-01-02T15:04:05.000Z")
+		}
+		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(k.ReferenceInexact)}
+		for i := range row {
+			row[i] = escapeCell(row[i])
+		}
+		_ = out.Write(append(row, make([]string, len(operatorColumns))...))
+	}
+	out.Flush()
+	return out.Error()
+}
+
+// formulaStart matches text that a spreadsheet would evaluate. In many locales, a semicolon also
+// starts a cell. A leading apostrophe matches too, which makes the escaping reversible.
+var formulaStart = regexp.MustCompile(`(^|;)([ "]*[-=+@'－＝＋＠])`)
+
+// escapeCell makes untrusted text safe for spreadsheets and terminals.
+func escapeCell(s string) string {
+	s = strings.Map(func(c rune) rune {
+		if !unicode.IsPrint(c) {
+			return unicode.ReplacementChar
+		}
+		return c
+	}, s)
+	return formulaStart.ReplaceAllString(s, "$1'$2")
+}
+
+// A Row is a row of an export that an operator has filled in.
+type Row struct {
+	Line    int // line of the file on which the row starts
+	Key     KeyRef
+	Outcome Outcome
+}
+
+// maxRowErrors limits the number of invalid rows that ReadCSV reports.
+const maxRowErrors = 20
+
+// ReadCSV parses an export that an operator has filled in. If any row is invalid, it returns no
+// rows and an error that lists the problems by line.
+//
+// It accepts what spreadsheets produce: a byte order mark, CRLF, semicolons as separators, empty
+// rows, and columns that were added or reordered.
+func ReadCSV(data []byte) ([]Row, error) {
+	in := csv.NewReader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\uFEFF"))))
+	if first, _, _ := bytes.Cut(data, []byte("\n")); bytes.Count(first, []byte(";")) > bytes.Count(first, []byte(",")) {
+		in.Comma = ';'
+	}
+	columns, err := readColumns(in)
+	if err != nil {
+		return nil, err
+	}
+	var rows []Row
+	var errs []error
+	lines := map[string]int{} // by key_hash
+	for len(errs) < maxRowErrors {
+		cells, err := in.Read()
+		if err != nil {
+			if !errors.Is(err, io.EOF) {
+				errs = append(errs, err)
+			}
+			break
+		}
+		if strings.TrimSpace(strings.Join(cells, "")) == "" {
+			continue
+		}
+		named := make(map[string]string, len(cells))
+		for i, name := range columns {
+			named[name] = cells[i]
+		}
+		row, err := parseRow(named)
+		row.Line, _ = in.FieldPos(0)
+		if first, repeated := lines[string(row.Key.ID)]; repeated && err == nil {
+			err = fmt.Errorf("key_hash: already listed on line %d", first)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("line %d: %w", row.Line, err))
+			continue
+		}
+		rows, lines[string(row.Key.ID)] = append(rows, row), row.Line
+	}
+	if len(errs) > 0 {
+		return nil, errors.Join(errs...)
+	}
+	return rows, nil
+}
+
+// readColumns reads the header row.
+func readColumns(in *csv.Reader) ([]string, error) {
+	columns, err := in.Read()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	for i, name := range columns {
+		name = strings.ToLower(strings.TrimSpace(name))
+		columns[i] = name
+		known := slices.Contains(operatorColumns, name) || slices.Contains(requiredColumns, name)
+		switch {
+		case known && slices.Contains(columns[:i], name):
+			return nil, fmt.Errorf("line 1: the column %s is repeated", name)
+		case !known && strings.HasPrefix(name, "response"): // ignoring a typo would record an incomplete response
+			return nil, fmt.Errorf("line 1: unknown column %q; the response columns are %s", name, strings.Join(operatorColumns[1:], ", "))
+		}
+	}
+	for _, name := range requiredColumns {
+		if !slices.Contains(columns, name) {
+			return nil, fmt.Errorf("line 1: the column %s is missing; start from the output of `idemproxy keys list --csv`, and save it as UTF-8 CSV", name)
+		}
+	}
+	return columns, nil
+}
+
+// parseRow validates a row, given its cells by column name.
+func parseRow(cells map[string]string) (row Row, err error) {
+	cell := func(name string) string { return strings.TrimSpace(cells[name]) }
+	// A hash can start with a hyphen, which WriteCSV escapes. Some spreadsheets keep the apostrophe.
+	if row.Key.ID, err = ParseKeyHash(strings.TrimPrefix(cell("key_hash"), "'")); err != nil {
+		return row, err
+	}
+	row.Outcome = Outcome(strings.NewReplacer(" ", "-", "_", "-").Replace(strings.ToLower(cell("outcome"))))
+	hasResponse := cell("response_status")+cell("response_headers")+cell("response_body") != ""
+	switch {
+	case row.Outcome != "" && row.Outcome != Executed && row.Outcome != NotExecuted:
+		return row, fmt.Errorf("outcome: must be %s, %s, or empty", Executed, NotExecuted)
+	case hasResponse && row.Outcome != Executed:
+		return row, fmt.Errorf("outcome: must be %s, because the row has a response", Executed)
+	case row.Outcome == "":
+		return row, nil
+	case cell("state") != string(dedup.KeyUnknown):
+		// A request that was still running at the time of the export may have taken effect after
+		// the operator checked the upstream.
+		return row, errors.New("state: only keys that were exported as unknown can be resolved; clear the row's outcome")
+	}
+	// A zero time would match any version of the key.
+	if row.Key.Since, err = time.Parse(time.RFC3339, cell("since")); err != nil || row.Key.Since.IsZero() {
+		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
+	}
+	if hasResponse {
+		row.Key.Response, err = parseResponse(cell("response_status"), cell("response_headers"), cells["response_body"])
+	}
+	return row, err
+}
+
+// parseResponse builds a response from its cells. The headers cell has one header per line.
+func parseResponse(status, headers, body string) (*ManualResponse, error) {
+	r := &ManualResponse{Header: dedup.Fields{}, Body: []byte(body)}
+	r.Status, _ = strconv.Atoi(status) // Validate rejects 0
+	for line := range strings.Lines(headers) {
+		name, value, ok := strings.Cut(line, ":")
+		if !ok {
+			return nil, errors.New("response_headers: each line must have the form 'Name: value'")
+		}
+		r.Header[name] = append(r.Header[name], strings.TrimSpace(value))
+	}
+	if err := r.Validate(); err != nil {
+		return nil, errors.New(strings.NewReplacer("status:", "response_status:", "header:", "response_headers:", "body:", "response_body:").Replace(err.Error()))
+	}
+	return r, nil
+}

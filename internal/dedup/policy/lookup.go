@@ -1,0 +1,75 @@
+package policy
+
+import (
+	"encoding/json/jsontext"
+	"slices"
+
+	"idemproxy/internal/store/driver"
+)
+
+// A Candidate is a store ID that a key may have.
+type Candidate struct {
+	ID     driver.ID
+	Source string // human-readable description of where a request with this ID has the key
+}
+
+// LookupIDs returns the store IDs that a key may have, given its value and the identity headers as
+// the client sent them. It lets operators look up a key. There is one candidate for the key header
+// and one for each key_from source that selects a single value, because equal values from different
+// sources are different keys.
+//
+// LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
+// by JWT.
+func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
+	if r.Identity.JWT.Claim != "" {
+		return nil, Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
+	}
+	scope, rejected := r.Scope(header, nil)
+	if rejected != nil {
+		return nil, rejected
+	}
+	var candidates []Candidate
+	parsed, rejected := parseKey(key, r.MaxKeyLength)
+	if rejected == nil && len(r.HeaderName) > 0 {
+		candidates = append(candidates, Candidate{r.ID(scope, parsed), "the header " + r.HeaderName[0]})
+	}
+	for _, derived := range r.derivations(key) {
+		id := scope.derivedID(derived)
+		if r.Mode == ModeObserve {
+			id = observed(id)
+		}
+		if !slices.ContainsFunc(candidates, func(c Candidate) bool { return c.ID == id }) {
+			candidates = append(candidates, Candidate{id, derived.location})
+		}
+	}
+	switch {
+	case len(candidates) > 0:
+		return candidates, nil
+	case rejected != nil:
+		return nil, rejected
+	}
+	return nil, Reject(ReasonInvalidKey, "This route derives its keys from fingerprints or from several values, so a key can be looked up only by its key_hash or reference.")
+}
+
+// derivations returns every key that a key_from source could derive from a single value.
+func (r *Rule) derivations(value string) (keys []derivedKey) {
+	if r.MissingHeader != MissingDerive || value == "" {
+		return nil
+	}
+	empty := Request{Header: func(string) []string { return nil }}
+	for _, source := range r.KeyFrom {
+		if source.Pass || source.Fingerprint != 0 || len(source.All) > 0 {
+			continue
+		}
+		found := source.find(r.Path, empty) // describes the source even if it has no value
+		key := derivedKey{kind: found.kind, name: found.name, value: value, location: found.location}
+		if found.kind == "json" { // see jsonAt
+			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {
+				keys = append(keys, derivedKey{kind: key.kind, name: key.name, value: value, location: key.location + " (a number)"})
+			}
+			key.value = `"` + value
+		}
+		keys = append(keys, key)
+	}
+	return keys
+}

@@ -1,0 +1,170 @@
+package operations
+
+import (
+	"encoding/csv"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+const referenceRoute = `  - {name: payments, path: /payments, reference: {header: X-Order}}`
+
+// An export is a table of unknown outcomes that a test fills in like an operator.
+type export [][]string
+
+// exportKeys exports the unknown outcomes and checks that the command line and the control API
+// return the same file.
+func exportKeys(t *testing.T, p *harness.ControlledProxy) export {
+	t.Helper()
+	out, err := harness.Command("keys", "list", "-c", p.ConfigFile, "--state", "unknown", "--csv").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	res := p.Call(t, "GET", "/api/keys?state=unknown&format=csv", "")
+	// Keys that were claimed in the same millisecond can be listed in either order.
+	lines := func(b []byte) []string { return slices.Sorted(strings.Lines(string(b))) }
+	if !slices.Equal(lines(res.Body), lines(out)) || !strings.HasPrefix(res.Get("Content-Type"), "text/csv") {
+		t.Errorf("control API returned\n%s\nwant\n%s", res, out)
+	}
+	table, err := csv.NewReader(strings.NewReader(string(out))).ReadAll()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return table
+}
+
+// mark fills in the outcome and response columns of the row that has the given reference.
+func (e export) mark(reference string, cells ...string) {
+	column := slices.Index(e[0], "reference")
+	row := slices.IndexFunc(e, func(row []string) bool { return row[column] == reference })
+	copy(e[row][slices.Index(e[0], "outcome"):], cells)
+}
+
+// resolve saves the table as a spreadsheet would, resolves it, and returns the command's output.
+func (e export) resolve(t *testing.T, p *harness.ControlledProxy, wantExit int, flags ...string) string {
+	t.Helper()
+	var file strings.Builder
+	w := csv.NewWriter(&file)
+	w.UseCRLF = true
+	if err := w.WriteAll(e); err != nil {
+		t.Fatal(err)
+	}
+	cmd := harness.Command(append([]string{"keys", "resolve", "-c", p.ConfigFile, "--from-file", "-"}, flags...)...)
+	cmd.Stdin = strings.NewReader("\uFEFF" + file.String())
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != wantExit {
+		t.Fatalf("keys resolve: got error %v, want exit code %d\n%s", err, wantExit, out)
+	}
+	return string(out)
+}
+
+func order(reference string) harness.Request {
+	return harness.Request{Target: "/payments", Key: "key-" + reference, Body: reference, Header: []string{"X-Order: " + reference}}
+}
+
+func wantOutput(t *testing.T, out string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(out, part) {
+			t.Errorf("output lacks %q:\n%s", part, out)
+		}
+	}
+}
+
+// An operator exports the unknown outcomes, marks each row, and applies the file.
+func TestResolveFromFile(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.DropConnection())
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
+		for _, reference := range []string{"=free", "lost", "found", "changed", "unsure"} {
+			p.Send(t, order(reference)).WantRejected(t, 502, "upstream_failed")
+		}
+		table := exportKeys(t, p)
+		table.mark("'=free", "not-executed")
+		table.mark("changed", "not-executed")
+		table.mark("lost", "executed")
+		table.mark("found", "executed", "201", "Content-Type: application/json\nLocation: /pay/1", `{"id": 1, "a": "b"}`)
+		table.mark("unsure", "maybe")
+		wantOutput(t, table.resolve(t, p, 2), "nothing was changed", "outcome: must be")
+		table.mark("unsure", "")
+		wantOutput(t, table.resolve(t, p, 0, "--dry-run"), "4 would be resolved, 0 skipped, 1 unmarked")
+		if n := len(p.ListKeys(t, "state=unknown")); n != 5 {
+			t.Fatalf("got %d unknown outcomes after an invalid file and a dry run, want 5", n)
+		}
+
+		runResolve(t, p.Proxy, "--key", order("changed").Key, "--not-executed")
+		p.Send(t, order("changed")).WantRejected(t, 502, "upstream_failed")
+		wantOutput(t, table.resolve(t, p, 1), "resolved: not executed\n", "resolved: executed, response lost\n",
+			"resolved: executed, response 201\n", "skipped: the key has changed", " unmarked\n", "3 resolved, 1 skipped, 1 unmarked")
+
+		up.SetHandler(harness.Created)
+		p.Send(t, order("=free")).WantFresh(t, 201)
+		wantOutput(t, table.resolve(t, p, 1), "0 resolved, 4 skipped")
+		p.Send(t, order("lost")).WantRejected(t, 409, "response_not_stored")
+		p.Send(t, order("changed")).WantRejected(t, 409, "outcome_unknown")
+		p.Send(t, order("unsure")).WantRejected(t, 409, "outcome_unknown")
+		if res := p.Send(t, order("found")); res.Status != 201 || string(res.Body) != `{"id": 1, "a": "b"}` || res.Get("Location") != "/pay/1" {
+			t.Errorf("retry got\n%s\nwant the response from the file", res)
+		}
+		for body, n := range map[string]int{"=free": 2, "lost": 1, "found": 1, "changed": 2, "unsure": 1} {
+			up.WantBodyExecutions(t, body, n)
+		}
+		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 4})
+	})
+}
+
+// A large file is applied in batches that the control API accepts and the audit log can hold.
+func TestResolveFromLargeFile(t *testing.T) {
+	const rows = 1000
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.DropConnection())
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
+		for i := range rows {
+			p.Send(t, order(strconv.Itoa(i))).WantRejected(t, 502, "upstream_failed")
+		}
+		table := exportKeys(t, p)
+		outcomes := [][]string{{"not-executed"}, {"executed"}, {"executed", "201", "", strings.Repeat("x", 16<<10)}}
+		for i := range rows {
+			table.mark(strconv.Itoa(i), outcomes[i%len(outcomes)]...)
+		}
+		start := time.Now()
+		wantOutput(t, table.resolve(t, p, 0), fmt.Sprintf("processed %d of %[1]d marked rows", rows), fmt.Sprint(rows, " resolved, 0 skipped"))
+		t.Logf("resolved %d rows in %v", rows, time.Since(start))
+		if unknown, completed := len(p.ListKeys(t, "state=unknown")), len(p.ListKeys(t, "state=completed")); unknown != 0 || completed != rows*2/3 {
+			t.Errorf("got %d unknown and %d completed keys, want 0 and %d", unknown, completed, rows*2/3)
+		}
+		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: rows})
+	})
+}
+
+// The control API finds derived keys and references, and resolves a key whose response is lost.
+func TestLookUpDerivedKey(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.DropConnection())
+	p := harness.StartWithControl(t, harness.Config{
+		UpstreamURL: up.URL,
+		Routes:      `  - {name: payments, path: /payments, reference: {header: X-Order}, missing_header: derive, key_from: [{header: X-Order}]}`,
+	})
+	const lookup = `{"route": "payments", "key": "17"}`
+	derived := harness.Request{Target: "/payments", Body: "derived", Header: []string{"X-Order: 17"}}
+	p.Send(t, derived).WantRejected(t, 502, "upstream_failed")
+	key := harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/lookup", lookup), 200, "")
+	if key["key_source"] != "the header X-Order" || key["reference"] != "17" || key["path"] != "/payments" {
+		t.Errorf("got %v, want the key derived from X-Order", key)
+	}
+	p.Send(t, harness.Request{Target: "/payments", Key: "17"}).WantRejected(t, 502, "upstream_failed")
+	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/lookup", lookup), 409, "key_ambiguous")
+
+	found := p.ListKeys(t, "reference=17")
+	if len(found) != 1 || found[0].Hash != key["key_hash"] {
+		t.Fatalf("got %v, want only %v", found, key)
+	}
+	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/keys/resolve", `{"executed": true, "keys": [{"key_hash": "`+found[0].Hash+`"}]}`), 200, "")
+	p.Send(t, derived).WantRejected(t, 409, "response_not_stored")
+	up.WantBodyExecutions(t, "derived", 1)
+}
