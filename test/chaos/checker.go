@@ -57,6 +57,7 @@ type result struct {
 	injected                       map[string]int // injected faults, by name
 	stages                         map[string]int // failures that originated in the upstream, by stage
 	found                          [anomalyCount]int
+	reconciliation                 reconciliation
 	saved                          int // number of histories saved
 }
 
@@ -77,7 +78,8 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 		}
 	}
 	for key, attempts := range c.attempts {
-		if err := v.add(key, &history{attempts, executions[key], events, r.releases, c.operation(key).fingerprint}); err != nil {
+		op := c.operation(key)
+		if err := v.add(key, &history{attempts, executions[key], events, r.releases, op.fingerprint, op.reconcile}); err != nil {
 			return nil, err
 		}
 	}
@@ -114,6 +116,10 @@ func (v *result) add(key int, h *history) error {
 		v.repeated++
 	}
 	anomalies, keep := h.anomalies(), false
+	if h.reconciles {
+		v.reconciliation.add(h)
+		keep = h.last().code == "outcome_unknown" && v.reconciliation.unknown <= 10
+	}
 	for _, a := range anomalies {
 		v.found[a]++
 		keep = keep || v.fails(a) && v.found[a] <= 10
@@ -128,8 +134,8 @@ func (v *result) add(key int, h *history) error {
 	name := filepath.Join(v.artifactDir(), fmt.Sprintf("key-%d", key))
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	err := os.WriteFile(name+".txt", text, 0o600)
-	if h.fingerprint {
-		return err // skip the visualization, because the model doesn't support keys that expire
+	if h.fingerprint || h.reconciles {
+		return err // skip the visualization, because the model doesn't support keys that become free again
 	}
 	for i, hop := range h.hops() {
 		_, info := porcupine.CheckOperationsVerbose(model(), hop.operations(), time.Minute)
@@ -161,8 +167,12 @@ func (v *result) String() string {
 		}
 		found = append(found, text)
 	}
+	summary := strings.Join(found, ", ")
+	if v.reconciliation.keys > 0 {
+		summary += "\n  " + v.reconciliation.String()
+	}
 	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome, %d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s",
-		v.name, v.keyCount, v.rejected, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), strings.Join(found, ", "))
+		v.name, v.keyCount, v.rejected, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), summary)
 }
 
 // err returns the reason why the run failed, or nil if it passed.
@@ -173,7 +183,7 @@ func (v *result) err() (err error) {
 	// Require a completed redirect chain and an expired fingerprint key only in a run with at least
 	// this many keys. In a smaller run, faults may have disrupted all of them.
 	const enoughKeys = 1000
-	if v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
+	if v.atMostOnce() && !v.reconcileOnly && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
 		err = errors.New("no redirect chain completed, or no fingerprint key expired")
 	}
 	for a := range anomalyCount {
@@ -181,5 +191,5 @@ func (v *result) err() (err error) {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
-	return err
+	return errors.Join(err, v.reconciliation.err())
 }

@@ -21,20 +21,23 @@ import (
 
 // An attempt is one client request and its result. Times are in Unix nanoseconds.
 type attempt struct {
-	key        int // identifies an Idempotency-Key within a scope
-	hop        int // position in the redirect chain; 0 for the original request
-	number     int
-	instance   int
-	otherBody  bool // the body differs from the first body sent with this key
-	slow       bool // the upstream responds only after the client has disconnected
-	begin, end int64
-	unsent     bool   // the connection was refused
-	status     int    // 0 if no complete response arrived
-	code       string // error code of a rejection
-	retryAfter time.Duration
-	replay     bool
-	digest     uint64 // digest of an upstream response
-	header     uint64 // digest of the response's headers
+	key         int // identifies an Idempotency-Key within a scope
+	hop         int // position in the redirect chain; 0 for the original request
+	number      int
+	instance    int
+	otherBody   bool // the body differs from the first body sent with this key
+	slow        bool // the upstream responds only after the client has disconnected
+	begin, end  int64
+	unsent      bool   // the connection was refused
+	status      int    // 0 if no complete response arrived
+	code        string // error code of a rejection
+	retryAfter  time.Duration
+	shouldRetry bool // X-Should-Retry is true
+	replay      bool
+	reconciled  bool
+	item        item   // body of a reconciled response
+	digest      uint64 // digest of an upstream response
+	header      uint64 // digest of the response's headers
 }
 
 // final reports whether the result is final, so that the client need not retry.
@@ -60,6 +63,8 @@ func (a attempt) String() string {
 		return a.code
 	case a.status == 0:
 		return "no complete response"
+	case a.reconciled:
+		return fmt.Sprintf("%d %x, reconciled from execution %x of key %s", a.status, a.digest, a.item.Execution, a.item.Reference)
 	default:
 		return fmt.Sprintf("%d %x, replay %v, other body %v", a.status, a.digest, a.replay, a.otherBody)
 	}
@@ -67,10 +72,11 @@ func (a attempt) String() string {
 
 // clients sends requests and records every attempt.
 type clients struct {
-	instances  []*instance
-	atMostOnce bool // the store never loses a claim
-	http       *http.Client
-	sent       atomic.Int64
+	instances     []*instance
+	atMostOnce    bool // the store never loses a claim
+	reconcileOnly bool // all keys use the reconciling routes
+	http          *http.Client
+	sent          atomic.Int64
 
 	mu       sync.Mutex
 	attempts [][]attempt // indexed by key
@@ -83,8 +89,8 @@ func (c *clients) keyCount() int {
 	return len(c.attempts)
 }
 
-func newClients(instances []*instance, atMostOnce bool) *clients {
-	return &clients{instances: instances, atMostOnce: atMostOnce, http: &http.Client{
+func newClients(r *run) *clients {
+	return &clients{instances: r.instances, atMostOnce: r.atMostOnce(), reconcileOnly: r.reconcileOnly, http: &http.Client{
 		Transport: &http.Transport{MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second},
 		// Each hop is a separate attempt.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -113,7 +119,8 @@ func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 
 // retry sends the operation for a key as an SDK would: it follows redirects and gives up after a
 // few tries. Occasionally it retries even after receiving a response. Some of those retries reuse
-// the key for a different request.
+// the key for a different request. On a reconciling route, it doesn't give up while X-Should-Retry
+// is true.
 func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
 	send := func(a attempt) attempt {
@@ -127,7 +134,7 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 		a.instance = rng.IntN(len(c.instances))
 		return c.send(a, timeout)
 	}
-	for try := range 1 + rng.IntN(4) {
+	for try, tries, persist := 0, 1+rng.IntN(4), false; try < tries || persist; try++ {
 		a := send(first)
 		for a.redirected() && a.hop < op.redirects {
 			if a.status == http.StatusPermanentRedirect && a.hop == first.hop {
@@ -135,11 +142,12 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 			}
 			a = send(attempt{key: key, hop: a.hop + 1})
 		}
-		if first.otherBody || a.final() && rng.IntN(5) > 0 {
+		persist = op.reconcile && a.shouldRetry && ctx.Err() == nil
+		if first.otherBody || !persist && a.final() && rng.IntN(5) > 0 {
 			return
 		}
 		first.otherBody = c.atMostOnce && !op.fingerprint && a.delivered() && rng.IntN(3) == 0
-		backoff := 10 * time.Millisecond << (2 * try)
+		backoff := 10 * time.Millisecond << (2 * min(try, 3))
 		if op.fingerprint && rng.IntN(4) == 0 {
 			backoff = fingerprintWindow // retry around the end of the window
 		}
@@ -176,7 +184,7 @@ func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 		req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
 	}
 	req.Header.Set("X-Account", strconv.Itoa(account))
-	req.Header.Set("X-Key", strconv.Itoa(a.key)) // X-Key and X-Attempt are for the upstream's log
+	req.Header.Set("X-Key", strconv.Itoa(a.key)) // X-Key and X-Attempt are for the upstream's log; X-Key is also the reference
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
 	req.Header.Set("X-Slow", strconv.FormatBool(a.slow))
 	return req
@@ -201,6 +209,10 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	} else {
 		a.digest, a.header = digest(res.StatusCode, res.Header.Get("X-Execution"), body), headerDigest(res.Header)
 	}
+	if a.reconciled = res.Header.Get("X-Idempotent-Reconciled") == "true"; a.reconciled {
+		_ = json.Unmarshal(body, &a.item) // on error, the item names no execution, which the checker reports
+	}
+	a.shouldRetry = res.Header.Get("X-Should-Retry") == "true"
 	ms, _ := strconv.Atoi(res.Header.Get("Retry-After-Ms"))
 	a.retryAfter = time.Duration(ms) * time.Millisecond
 }

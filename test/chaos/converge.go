@@ -26,6 +26,10 @@ func (c *clients) convergeAll(ctx context.Context, events []event) {
 	all.SetLimit(convergeClients)
 	for key := range c.attempts {
 		all.Go(func() error {
+			if c.operation(key).reconcile {
+				c.convergeReconciling(ctx, key)
+				return nil
+			}
 			for hop := range c.operation(key).redirects + 1 {
 				if !c.converge(ctx, key, hop, events, deadline).redirected() {
 					break

@@ -16,6 +16,7 @@ type history struct {
 	events      []event // all faults of the run
 	releases    bool    // on_unknown_outcome is set to "release"
 	fingerprint bool    // the key is derived from a fingerprint
+	reconciles  bool    // on_unknown_outcome is set to "reconcile"
 }
 
 // An anomaly is a kind of guarantee violation. docs/chaos.md defines each one.
@@ -55,6 +56,9 @@ func (h *history) anomalies() (all []anomaly) {
 func (h *history) check() [anomalyCount]bool {
 	if h.fingerprint {
 		return h.checkFingerprint()
+	}
+	if h.reconciles {
+		return h.checkReconciling()
 	}
 	last, operations := h.last(), h.operations()
 	return [anomalyCount]bool{

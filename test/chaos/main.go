@@ -48,6 +48,8 @@ func command(ctx context.Context, args []string) error {
 	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
 	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
 	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "determines the order and duration of faults, but not which requests they hit; random by default")
+	flags.IntVar(&o.clients, "clients", 256, "number of concurrent clients for each store; they spend most of their time waiting")
+	flags.BoolVar(&o.reconcileOnly, "reconcile", false, "send all keys to routes with on_unknown_outcome: reconcile, instead of one in eight")
 	write := flags.Bool("write", false, "write the results to docs/chaos.md and docs/guarantees.md")
 	selftest := flags.Bool("selftest", false, "verify that the checker detects mutants (builds with deliberate bugs)")
 	if err := flags.Parse(args); err != nil {
@@ -58,6 +60,9 @@ func command(ctx context.Context, args []string) error {
 	}
 	if *selftest && (*write || *names != defaultStores) {
 		return errors.New("-selftest can't be combined with -store or -write")
+	}
+	if o.reconcileOnly && (*write || *selftest) {
+		return errors.New("-reconcile can't be combined with -selftest or -write")
 	}
 	stores, err := storagesNamed(*names)
 	if err != nil {

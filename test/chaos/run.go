@@ -20,15 +20,13 @@ import (
 // count have all been reached.
 type options struct {
 	storage
-	time         time.Duration
-	keys, faults int
-	seed         uint64
-	program      string
+	time          time.Duration
+	keys, faults  int
+	seed          uint64
+	program       string
+	clients       int
+	reconcileOnly bool // all keys use the reconciling routes
 }
-
-// clientCount is the number of concurrent clients. It is high because clients spend most of their
-// time waiting.
-const clientCount = 256
 
 // A run holds the processes and state for testing one store.
 type run struct {
@@ -65,10 +63,10 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.start(); err != nil {
 		return nil, err
 	}
-	// If the store can lose claims, clients don't use redirects, fingerprint keys, or mismatched
-	// bodies. A request with a different body, or one for a later redirect hop, could take over a
-	// lost key.
-	c, n := newClients(r.instances, r.atMostOnce()), &nemesis{run: r}
+	// If the store can lose claims, clients don't use redirects, fingerprint keys, reconciling
+	// routes, or mismatched bodies. A request with a different body, or one for a later redirect hop,
+	// could take over a lost key.
+	c, n := newClients(r), &nemesis{run: r}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
 		wait(ctx, 100*time.Millisecond)
@@ -197,7 +195,7 @@ func build(ctx context.Context, program string, args ...string) error {
 func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
-	for i := range clientCount {
+	for i := range r.clients {
 		all.Go(func() { c.operate(ctx, rand.New(rand.NewPCG(r.seed, uint64(i)))) })
 	}
 	all.Go(func() { n.inject(ctx) })

@@ -26,6 +26,7 @@ import (
 type upstream struct {
 	seed     string
 	log      *os.File
+	items    *itemIndex
 	executed atomic.Int64
 }
 
@@ -75,7 +76,14 @@ func serveUpstream(ctx context.Context, addr, log, seed string) error {
 	if err != nil {
 		return err
 	}
-	server := &http.Server{Addr: addr, Handler: &upstream{seed: seed, log: file}, ReadHeaderTimeout: processTimeout, Protocols: &http.Protocols{}}
+	items, err := loadItems(log)
+	if err != nil {
+		return err
+	}
+	mux := http.NewServeMux()
+	mux.Handle("POST /", &upstream{seed: seed, log: file, items: items})
+	mux.Handle("GET /items", items)
+	server := &http.Server{Addr: addr, Handler: mux, ReadHeaderTimeout: processTimeout, Protocols: &http.Protocols{}}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	ended := make(chan error)
@@ -99,12 +107,13 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.executed.Add(1))
 	body := id + "\n" + strings.Repeat(id, len(id)*int(u.executed.Load()%40)) + "\n"
 	hop, status, location := nextHop(r.URL)
-	delay := u.delay(r, stage)
-	line := fmt.Sprintf("%s %s %d %d %d %x %s\n", r.Header.Get("X-Key"), attempt, hop, time.Now().UnixNano(), delay,
-		digest(status, id, []byte(body)), stage)
-	if _, err := u.log.WriteString(line); err != nil {
+	e := execution{hop: hop, at: time.Now().UnixNano(), delay: u.delay(r, stage), digest: digest(status, id, []byte(body)), stage: stage}
+	e.key, _ = strconv.Atoi(r.Header.Get("X-Key"))
+	e.attempt, _ = strconv.Atoi(attempt)
+	if _, err := fmt.Fprintf(u.log, "%d %d %d %d %d %x %s\n", e.key, e.attempt, e.hop, e.at, e.delay, e.digest, e.stage); err != nil {
 		panic(err) // never execute a request without logging it
 	}
+	u.items.add(e)
 	switch stage {
 	case stageBefore, stageAfter:
 		panic(http.ErrAbortHandler)
@@ -115,7 +124,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
-	time.Sleep(delay)
+	time.Sleep(e.delay)
 	if location != "" {
 		w.Header().Set("Location", location)
 	}

@@ -9,6 +9,7 @@ import (
 type operation struct {
 	redirects   int  // number of 307 and 308 responses before the final one
 	fingerprint bool // clients send no key, and the proxy derives one
+	reconcile   bool // the route has on_unknown_outcome: reconcile
 	wait        bool // the route has in_flight: wait
 }
 
@@ -17,7 +18,7 @@ type operation struct {
 func (c *clients) operation(key int) operation {
 	shared := key / 2
 	op := operation{wait: shared%4 == 0}
-	if !c.atMostOnce {
+	if op.reconcile = c.reconcileOnly; op.reconcile || !c.atMostOnce {
 		return op
 	}
 	switch shared / 4 % 8 {
@@ -25,6 +26,8 @@ func (c *clients) operation(key int) operation {
 		op.redirects = 1 + shared%3
 	case 1:
 		op.fingerprint = true
+	case 2:
+		op.reconcile = true
 	}
 	return op
 }
@@ -37,6 +40,9 @@ func (op operation) target(hop int) string {
 	}
 	if op.fingerprint {
 		path += "/fingerprint"
+	}
+	if op.reconcile {
+		path += "/reconcile"
 	}
 	return hopTarget(path, hop, op.redirects)
 }
@@ -58,7 +64,7 @@ func (a attempt) redirected() bool {
 func (h history) hops() (hops []history) {
 	at := func(hop int) *history {
 		for len(hops) <= hop {
-			hops = append(hops, history{events: h.events, releases: h.releases, fingerprint: h.fingerprint})
+			hops = append(hops, history{events: h.events, releases: h.releases, fingerprint: h.fingerprint, reconciles: h.reconciles})
 		}
 		return &hops[hop]
 	}
