@@ -44,19 +44,26 @@ func (h *history) checkReconciling() (found [anomalyCount]bool) {
 	found[forgotten] = h.last().code == "response_not_stored" && h.forgotten()
 	for _, a := range h.attempts {
 		found[changed] = found[changed] || !h.justified(a)
+		recorded := h.showsRecord(a)
 		for _, b := range h.attempts {
-			// The original response may differ from a reconciled one, but all replays must agree.
-			if a.delivered() && b.delivered() && (a.reconciled == b.reconciled || a.replay && b.replay) {
+			later := recorded && a.end < b.begin
+			// Only a response that was not recorded may differ from a reconciled one.
+			if a.delivered() && b.delivered() && (later || recorded && h.showsRecord(b) || !a.reconciled && !b.reconciled) {
 				found[changed] = found[changed] || a.digest != b.digest || a.header != b.header
 			}
-			// Once a response is recorded, the key is neither in progress nor unknown.
-			if a.end < b.begin && (a.replay || h.recordedBeforeDelivery(a)) {
-				found[contradictory] = found[contradictory] || b.step() == stepRejected
-				found[forgotten] = found[forgotten] || b.reconciled && !a.replay
-			}
+			found[contradictory] = found[contradictory] || later && b.step() == stepRejected
 		}
 	}
 	return found
+}
+
+// showsRecord reports whether an attempt's response must be the key's record. Like an original
+// response, a recovered one is delivered even if the store fails to record it.
+func (h *history) showsRecord(a attempt) bool {
+	if a.reconciled {
+		return time.Duration(a.end-a.begin) < storeTimeout/2 && !cutOff(h.events, a)
+	}
+	return a.replay || h.recordedBeforeDelivery(a)
 }
 
 // justified reports whether an attempt got an expected error, or a response that belongs to an
