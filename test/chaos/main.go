@@ -52,6 +52,7 @@ func command(ctx context.Context, args []string) error {
 	flags.BoolVar(&o.reconcileOnly, "reconcile", false, "send all keys to routes with on_unknown_outcome: reconcile, instead of one in eight")
 	write := flags.Bool("write", false, "write the results to docs/chaos.md and docs/guarantees.md")
 	selftest := flags.Bool("selftest", false, "verify that the checker detects mutants (builds with deliberate bugs)")
+	filter := flags.String("mutant", "", "with -selftest, try only the mutants whose names contain this text")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -75,7 +76,7 @@ func command(ctx context.Context, args []string) error {
 	defer os.RemoveAll(dir)
 	fmt.Println("seed:", o.seed)
 	if *selftest {
-		return o.selftest(ctx, dir)
+		return o.selftest(ctx, dir, *filter)
 	}
 	o.program = filepath.Join(dir, "idemproxy")
 	if err := build(ctx, o.program); err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -14,10 +15,13 @@ import (
 type mutant struct {
 	name, store    string
 	want           anomaly
+	reconcileOnly  bool   // all keys use the reconciling routes
 	file, old, new string // the mutation replaces the text "old" with "new" in the source file
 }
 
-func mutants() []mutant { return append(lifecycleMutants(), workloadMutants()...) }
+func mutants() []mutant {
+	return slices.Concat(lifecycleMutants(), workloadMutants(), reconcileMutants())
+}
 
 // lifecycleMutants returns the mutants whose bugs affect every kind of key.
 func lifecycleMutants() []mutant {
@@ -84,9 +88,27 @@ func workloadMutants() []mutant {
 	}
 }
 
-// selftest fails unless the checker detects every mutant.
-func (o options) selftest(ctx context.Context, dir string) error {
-	return fourAtATime(mutants(), func(m mutant) error {
+// reconcileMutants returns the mutants whose bugs affect only reconciling routes.
+func reconcileMutants() []mutant {
+	return []mutant{
+		{
+			name: "ignores release_after", store: "memory", want: executedTwice, reconcileOnly: true,
+			file: "internal/proxy/reconcile/reconcile.go", old: "age < releaseAfter {", new: "false {",
+		},
+		{
+			name: "ignores match", store: "memory", want: changed, reconcileOnly: true,
+			file: "internal/dedup/policy/reconcile.go", old: "text != reference {", new: "false && text != reference {",
+		},
+	}
+}
+
+// selftest fails unless the checker detects every mutant whose name contains filter.
+func (o options) selftest(ctx context.Context, dir, filter string) error {
+	selected := slices.DeleteFunc(mutants(), func(m mutant) bool { return !strings.Contains(m.name, filter) })
+	if len(selected) == 0 {
+		return fmt.Errorf("-mutant: no name contains %q; see test/chaos/selftest.go", filter)
+	}
+	return fourAtATime(selected, func(m mutant) error {
 		if err := m.try(ctx, o, filepath.Join(dir, m.name)); err != nil {
 			return fmt.Errorf("mutant that %s: %w", m.name, err)
 		}
@@ -100,7 +122,7 @@ func (m mutant) try(ctx context.Context, o options, dir string) error {
 		return err
 	}
 	o.storage, o.program = stores[0], filepath.Join(dir, "idemproxy")
-	o.name = "mutant that " + m.name
+	o.name, o.reconcileOnly = "mutant that "+m.name, m.reconcileOnly
 	if err := m.build(ctx, dir, o.program); err != nil {
 		return err
 	}
