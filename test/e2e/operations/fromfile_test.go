@@ -63,7 +63,7 @@ func (e export) resolve(t *testing.T, p *harness.ControlledProxy, wantExit int, 
 	return string(out)
 }
 
-func order(reference string) harness.Request {
+func orderRequest(reference string) harness.Request {
 	return harness.Request{Target: "/payments", Key: "key-" + reference, Body: reference, Header: []string{"X-Order: " + reference}}
 }
 
@@ -82,7 +82,7 @@ func TestResolveFromFile(t *testing.T) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
 		for _, reference := range []string{"=free", "lost", "found", "changed", "unsure"} {
-			p.Send(t, order(reference)).WantRejected(t, 502, "upstream_failed")
+			p.Send(t, orderRequest(reference)).WantRejected(t, 502, "upstream_failed")
 		}
 		table := exportKeys(t, p)
 		table.mark("'=free", "not-executed")
@@ -97,18 +97,18 @@ func TestResolveFromFile(t *testing.T) {
 			t.Fatalf("got %d unknown outcomes after an invalid file and a dry run, want 5", n)
 		}
 
-		runResolve(t, p.Proxy, "--key", order("changed").Key, "--not-executed")
-		p.Send(t, order("changed")).WantRejected(t, 502, "upstream_failed")
+		runResolve(t, p.Proxy, "--key", orderRequest("changed").Key, "--not-executed")
+		p.Send(t, orderRequest("changed")).WantRejected(t, 502, "upstream_failed")
 		wantOutput(t, table.resolve(t, p, 1), "resolved: not executed\n", "resolved: executed, response lost\n",
 			"resolved: executed, response 201\n", "skipped: the key has changed", " unmarked\n", "3 resolved, 1 skipped, 1 unmarked")
 
 		up.SetHandler(harness.Created)
-		p.Send(t, order("=free")).WantFresh(t, 201)
+		p.Send(t, orderRequest("=free")).WantFresh(t, 201)
 		wantOutput(t, table.resolve(t, p, 1), "0 resolved, 4 skipped")
-		p.Send(t, order("lost")).WantRejected(t, 409, "response_not_stored")
-		p.Send(t, order("changed")).WantRejected(t, 409, "outcome_unknown")
-		p.Send(t, order("unsure")).WantRejected(t, 409, "outcome_unknown")
-		if res := p.Send(t, order("found")); res.Status != 201 || string(res.Body) != `{"id": 1, "a": "b"}` || res.Get("Location") != "/pay/1" {
+		p.Send(t, orderRequest("lost")).WantRejected(t, 409, "response_not_stored")
+		p.Send(t, orderRequest("changed")).WantRejected(t, 409, "outcome_unknown")
+		p.Send(t, orderRequest("unsure")).WantRejected(t, 409, "outcome_unknown")
+		if res := p.Send(t, orderRequest("found")); res.Status != 201 || string(res.Body) != `{"id": 1, "a": "b"}` || res.Get("Location") != "/pay/1" {
 			t.Errorf("retry got\n%s\nwant the response from the file", res)
 		}
 		for body, n := range map[string]int{"=free": 2, "lost": 1, "found": 1, "changed": 2, "unsure": 1} {
@@ -125,7 +125,7 @@ func TestResolveFromLargeFile(t *testing.T) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
 		for i := range rows {
-			p.Send(t, order(strconv.Itoa(i))).WantRejected(t, 502, "upstream_failed")
+			p.Send(t, orderRequest(strconv.Itoa(i))).WantRejected(t, 502, "upstream_failed")
 		}
 		table := exportKeys(t, p)
 		outcomes := [][]string{{"not-executed"}, {"executed"}, {"executed", "201", "", strings.Repeat("x", 16<<10)}}

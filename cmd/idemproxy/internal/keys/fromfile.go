@@ -62,7 +62,7 @@ func (r *rowResult) String() string {
 
 // resolveFile resolves the keys that are marked in the file given with --from-file.
 func (f *resolveFlags) resolveFile(cmd *cobra.Command) error {
-	rows, err := readRows(cmd.InOrStdin(), f.fromFile)
+	rows, err := readRows(cmd, f.fromFile)
 	if err != nil {
 		return err
 	}
@@ -76,11 +76,11 @@ func (f *resolveFlags) resolveFile(cmd *cobra.Command) error {
 }
 
 // readRows reads and validates the whole file, so that a malformed file changes nothing.
-func readRows(stdin io.Reader, file string) ([]*rowResult, error) {
+func readRows(cmd *cobra.Command, file string) ([]*rowResult, error) {
 	var data []byte
 	var err error
 	if file == "-" {
-		data, err = io.ReadAll(stdin)
+		data, err = io.ReadAll(cmd.InOrStdin())
 	} else {
 		data, err = os.ReadFile(file)
 	}
@@ -89,10 +89,11 @@ func readRows(stdin io.Reader, file string) ([]*rowResult, error) {
 	}
 	rows, err := keyadmin.ReadCSV(data)
 	if err != nil {
-		return nil, cli.Usagef("%s is invalid, so nothing was changed:\n%w", file, err)
+		fmt.Fprintln(cmd.ErrOrStderr(), err) // one line per invalid row
+		return nil, cli.Usagef("--from-file: the file is invalid; nothing was changed")
 	}
 	if !slices.ContainsFunc(rows, func(r keyadmin.Row) bool { return r.Outcome != "" }) {
-		return nil, cli.Usagef("no row of %s is marked; set the outcome column to %s or %s", file, keyadmin.Executed, keyadmin.NotExecuted)
+		return nil, cli.Usagef("--from-file: no row is marked; set the outcome column to %s or %s", keyadmin.Executed, keyadmin.NotExecuted)
 	}
 	results := make([]*rowResult, len(rows))
 	for i, row := range rows {

@@ -136,7 +136,7 @@ func choose(cmd *cobra.Command, api keysAPI, candidates []policy.Candidate) (dri
 	if errors.Is(err, keyadmin.ErrKeyAmbiguous) {
 		err = fmt.Errorf("%w; select one with --hash", err)
 		for _, key := range found {
-			err = fmt.Errorf("%w\n  %s from %s", err, summary(key, "currently"), key.Source)
+			fmt.Fprintf(cmd.ErrOrStderr(), "  %s from %s\n", summary(key, "currently"), key.Source)
 		}
 	}
 	if err != nil {
