@@ -27,6 +27,11 @@ tests:
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
       - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0x60'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '1x60'}
+      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '120x60'}
+      - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x60'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="found"}', values: '0+1x60'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="absent"}', values: '0x60'}
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
 
@@ -113,3 +118,43 @@ tests:
       - {series: 'idemproxy_store_unavailable{job="p",instance="a"}', values: '1x10'}
     promql_expr_test:
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="IdemproxyStoreDown"}', value: 1}]}
+
+  - name: keys of a crashed instance are reported once by two instances, until they are resolved
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '59x30 0x10'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="b",route="pay"}', values: '59x30 0x10'}
+      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '0+60x30 0x10'}
+      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="b",route="pay"}', values: '0+60x30 0x10'}
+    alert_rule_test:
+      - {alertname: IdemproxyUnresolvedKeys, eval_time: 14m, exp_alerts: []}
+      - alertname: IdemproxyUnresolvedKeys
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: p, route: pay}
+            exp_annotations:
+              summary: 'Route pay has 59 unresolved keys, the oldest for more than 15 minutes.'
+              description: 'Clients that retry get 409 outcome_unknown, and once a key expires, its retry is executed. First list the keys with `idemproxy keys list --state unknown` and check whether the upstream executed them.'
+              runbook: docs/operations.md#keys-remain-unresolved
+      - {alertname: IdemproxyUnresolvedKeys, eval_time: 32m, exp_alerts: []}
+
+  - name: a scan that stopped or never finished is stale, but a new instance without a result is not
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="stopped",instance="a"}', values: '0+60x10 600x80'}
+      - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="never",instance="a"}', values: '0x90'}
+      - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x90'}
+      - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="new"}', values: '0x90'}
+    promql_expr_test:
+      - expr: 'sum by (job) (ALERTS{alertname="IdemproxyUnresolvedScanStale",alertstate="firing"})'
+        eval_time: 80m
+        exp_samples: [{labels: '{job="stopped"}', value: 1}, {labels: '{job="never"}', value: 1}]
+
+  - name: the lookup check misses one operation
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="absent"}', values: '0x10 1x30'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="other",result="inconclusive"}', values: '0+1x40'}
+    promql_expr_test:
+      - {expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})', eval_time: 12m, exp_samples: [{labels: '{alertname="IdemproxyLookupCheckFailing", route="pay"}', value: 1}]}
+      - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}

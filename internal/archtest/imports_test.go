@@ -38,7 +38,7 @@ func rows() map[string]row {
 	return map[string]row{
 		"cmd/idemproxy":             {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/policy metrics proxy proxy/router store store/pgstore"},
 		cmd + "cli":                 {imports: "config proxy/control"},
-		cmd + "daemon":              {imports: cmd + "cli config dedup/keyadmin metrics proxy proxy/control proxy/health proxy/listener store store/driver"},
+		cmd + "daemon":              {imports: cmd + "cli config dedup/census dedup/keyadmin dedup/policy metrics proxy proxy/control proxy/health proxy/listener store store/driver store/memstore"},
 		cmd + "keys":                {imports: cmd + "cli config dedup dedup/keyadmin dedup/policy store store/driver", tests: "proxy/control store/memstore"},
 		cmd + "sampleapi":           {forbids: commandLine},
 		"internal/config":           {imports: "proxy proxy/control proxy/health proxy/limits proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
@@ -69,6 +69,7 @@ func rows() map[string]row {
 		// In addition to the packages in forbids, isForbidden bans all third-party packages except
 		// httpguts from dedup.
 		"internal/dedup":          {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"},
+		"internal/dedup/census":   {imports: "dedup store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/dedup/keyadmin": {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/dedup/policy":   {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":        {forbids: commandLine},

@@ -23,6 +23,7 @@ type Metrics struct {
 	buffered         atomic.Int64
 	maxBuffered      atomic.Int64
 	notReady         atomic.Int64
+	unresolved       *unresolvedCollector
 
 	mu     sync.Mutex
 	routes map[string]*Route
@@ -38,7 +39,7 @@ type operation struct {
 // idemproxy_build_info.
 func New(version string) *Metrics {
 	registry := prometheus.NewRegistry()
-	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
+	m := &Metrics{registry: registry, families: newFamilies(registry), unresolved: newUnresolvedCollector(), routes: make(map[string]*Route)}
 	m.operations = newLabelSet(func(op string) operation {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
@@ -72,6 +73,7 @@ func New(version string) *Metrics {
 		maxBuffered,
 		notReady,
 		build,
+		m.unresolved,
 	)
 	return m
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
@@ -31,6 +32,9 @@ func entries() [][2]string {
 		{"in_flight", "Under load, and while draining. At 0, the instance can be stopped."},
 		{"clients_gone_total", "An increase suggests that client timeouts are shorter than the upstream's latency."},
 		{"# Unknown outcomes"},
+		{"unresolved_keys", "**Always.** Retries with these keys get 409 `outcome_unknown`. Keys of a route that is no longer configured are counted under `route=\"\"`."},
+		{"oldest_unresolved_key_age_seconds", "**Always.** Resolve a key before its `ttl` ends; after that, a retry is executed."},
+		{"unresolved_scan_timestamp_seconds", "To see how current `unresolved_keys` is. A [scan](stores.md#counting-unresolved-keys) takes longer on a large store."},
 		{"unknown_outcomes_total", "**Always.** Each one is an operation that may have been executed but has no response."},
 		{"lost_leases_total", "**Always.** An instance was paused, or partitioned from the store, for longer than `lease`."},
 		{"unrecorded", "**Always.** The store is or was unreachable, or Redis has fewer replicas than `wait_replicas`. Stopping an instance while this is above 0 loses those responses, and retries get `outcome_unknown`."},
@@ -86,6 +90,7 @@ func registered(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
 	m := metrics.New("1.2.3")
 	m.Route("payments").EnableObserveMode()
+	m.UnresolvedKeys(time.Now(), map[string]metrics.Unresolved{"payments": {}})
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	parsed, err := parser.TextToMetricFamilies(strings.NewReader(fetchMetrics(t, m, "")))
 	if err != nil {

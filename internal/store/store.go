@@ -139,10 +139,13 @@ func (c Config) Validate() setting.Errors {
 
 func isDefault(section, defaults any) bool { return reflect.DeepEqual(section, defaults) }
 
+// IsShared reports whether several instances can use the configured store.
+func (c Config) IsShared() bool { return c.Type != "memory" && c.Type != "file" }
+
 // MultiInstanceWarnings returns warnings about settings that are unsafe on Kubernetes, where
 // multiple instances are likely. Paths are relative to the section.
 func (c Config) MultiInstanceWarnings() setting.Errors {
-	if c.Type != "memory" && c.Type != "file" {
+	if c.IsShared() {
 		return nil
 	}
 	return setting.Errors{{Path: "type", Message: "is " + c.Type + ", which is not shared between instances. On Kubernetes, a retry that reaches a different or rescheduled pod is executed again; use redis or postgres"}}

@@ -140,11 +140,15 @@ func (s *Shim) LoseReplies(text string, n int) {
 // the connection or, if stall is true, leaves it open without sending anything. The returned
 // channel is closed once the reply has been dropped.
 func (s *Shim) LoseNextReply(stall bool, texts ...string) <-chan struct{} {
-	done := make(chan struct{})
-	matches := func(request []byte) bool {
+	return s.LoseNextReplyFunc(stall, func(request []byte) bool {
 		request = bytes.ToLower(request)
 		return slices.ContainsFunc(texts, func(text string) bool { return bytes.Contains(request, []byte(text)) })
-	}
+	})
+}
+
+// LoseNextReplyFunc is like LoseNextReply, but selects the request with a function.
+func (s *Shim) LoseNextReplyFunc(stall bool, matches func(request []byte) bool) <-chan struct{} {
+	done := make(chan struct{})
 	s.locked(func() { s.loss = &loss{matches: matches, remaining: 1, stall: stall, notify: func() { close(done) }} })
 	return done
 }

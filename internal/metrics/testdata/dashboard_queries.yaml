@@ -37,6 +37,18 @@ groups:
     expr: "sum by (route) (idemproxy_unrecorded{job=~\".*\",route=~\".*\"})"
   - record: panel_18_0
     expr: "max by (action) (increase(idemproxy_operator_actions_total{job=~\".*\"}[5m]))"
+  - record: panel_42_0
+    expr: "max by (route) (idemproxy_unresolved_keys{job=~\".*\",route=~\".*\"})"
+  - record: panel_43_0
+    expr: "max by (route) (idemproxy_oldest_unresolved_key_age_seconds{job=~\".*\",route=~\".*\"})"
+  - record: panel_44_0
+    expr: "time() - max by (job) (idemproxy_unresolved_scan_timestamp_seconds{job=~\".*\"} \u003e 0)"
+  - record: panel_45_0
+    expr: "sum by (route, result) (increase(idemproxy_reconciliations_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_46_0
+    expr: "sum by (route, result) (increase(idemproxy_lookup_checks_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_47_0
+    expr: "sum by (route, reason) (increase(idemproxy_unusable_references_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_20_0
     expr: "histogram_quantile(0.5, sum by (outcome, le) (rate(idemproxy_overhead_seconds_bucket{job=~\".*\",route=~\".*\"}[5m])))"
   - record: panel_20_1

@@ -150,7 +150,7 @@ const idLength = 43
 // List implements driver.Store. The cursor is the last ID of the previous page.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	// IDs are printable ASCII, so "\x7f" sorts after all of them.
-	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit}
+	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit, filter == driver.Claimed || filter == driver.Unknown}
 	err = s.run(ctx, s.sql.list, args, func(rows []row) error {
 		for _, r := range rows {
 			id := driver.ID(strings.TrimPrefix(r.ID, s.prefix))

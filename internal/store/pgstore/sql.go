@@ -86,9 +86,9 @@ SELECT * FROM changed UNION ALL ` + sqlGet + ` AND NOT EXISTS (SELECT FROM chang
 	sqlDelete = `WITH changed AS (DELETE FROM {table}` + whereExpected + orFound
 
 	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
-	// (both exclusive), the size above which a row's data is omitted, and the maximum number of
-	// rows.
-	sqlList = `SELECT false, ` + columns + `, CASE WHEN octet_length(data) <= $3::integer THEN data END
+	// (both exclusive), the size above which a row's data is omitted, the maximum number of rows,
+	// and whether to omit the data of all recorded responses.
+	sqlList = `SELECT false, ` + columns + `, CASE WHEN octet_length(data) <= $3::integer AND NOT ($5::boolean AND state = 3) THEN data END
 FROM {table} WHERE id > $1::text AND id < $2::text ORDER BY id LIMIT $4::integer`
 
 	// sqlPurge deletes expired rows, skipping locked ones. It takes a row limit and the expiration

@@ -27,7 +27,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	page, next, err := s.scan(ctx, address, at, limit)
+	page, next, err := s.scan(ctx, filter, address, at, limit)
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", storeError(err, false))
 	}
@@ -38,7 +38,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 
 // scan runs one SCAN on the master with the given address, starting from the given SCAN cursor. It
 // returns the entries for the keys found and the List cursor for the next page.
-func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
+func (s *Store) scan(ctx context.Context, filter driver.State, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
 		return nil, "", err
@@ -62,14 +62,15 @@ func (s *Store) scan(ctx context.Context, address string, at uint64, limit int) 
 	case n+1 < len(addresses):
 		next = addresses[n+1] + " 0"
 	}
-	page, err = s.getAll(ctx, master, keys)
+	page, err = s.getAll(ctx, master, keys, filter == driver.Claimed || filter == driver.Unknown)
 	return page, next, err
 }
 
 // getAll fetches the entries for the given Redis keys, skipping keys that do not hold an operation.
 // If a pipelined read fails, getAll retries it individually, because the key's slot may be
-// migrating or the script may not be cached yet.
-func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string) ([]driver.Entry, error) {
+// migrating or the script may not be cached yet. With skipRecorded, the server does not send the
+// recorded responses, which make up most of the data.
+func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string, skipRecorded bool) ([]driver.Entry, error) {
 	const size = headerLength + driver.MaxListedData
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
 	if len(keys) == 0 {
@@ -78,7 +79,7 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string)
 	pipe := master.Pipeline()
 	replies := make([]*redis.Cmd, len(keys))
 	for i, key := range keys {
-		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
+		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size, skipRecorded)
 	}
 	// Ignore the pipeline's error. A failed read has a nil reply, and the loop below retries it.
 	_, _ = pipe.Exec(ctx)

@@ -112,11 +112,12 @@ return redis.call('PEXPIRE', KEYS[1], left)
 `
 
 // luaGet returns an entry's remaining TTL in milliseconds, its value, and its size. The script
-// returns 0 if the entry does not exist. If the size exceeds the script's argument, the value is
-// truncated to the header.
+// returns 0 if the entry does not exist. If the size exceeds the script's first argument, the value
+// is truncated to the header. If the second argument is 1, a recorded entry is reported as missing.
 const luaGet = `
 local size, v = redis.pcall('STRLEN', key), nil
 if type(size) == 'table' then return fail(size) end
+if ARGV[2] == '1' and redis.call('GETRANGE', key, 3, 3) == 'r' then return 0 end
 if size > tonumber(ARGV[1]) then
   v = redis.call('GETRANGE', key, 0, 39)
 else

@@ -13,6 +13,7 @@ import (
 type Problem struct {
 	Type, Title, Detail, Code, Error string
 	Status                           int
+	KeyHash                          string `json:"key_hash"`
 }
 
 // ProblemTitles maps error codes to the titles that the IETF Idempotency-Key draft prescribes.

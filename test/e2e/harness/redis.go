@@ -39,14 +39,14 @@ func (s Redis) Client(t *testing.T) *redis.Client {
 	return c
 }
 
-// OnlyKey returns the single key with the given prefix, ignoring the health check's key.
+// OnlyKey returns the single key with the given prefix, ignoring internal entries.
 func (s Redis) OnlyKey(t *testing.T, prefix string) string {
 	t.Helper()
 	keys, err := s.Client(t).Keys(context.Background(), prefix+"*").Result()
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys = slices.DeleteFunc(keys, func(k string) bool { return k == prefix+"ping" })
+	keys = slices.DeleteFunc(keys, func(k string) bool { return strings.HasPrefix(k, prefix+".") })
 	if len(keys) != 1 {
 		t.Fatalf("got Redis keys %q, want one", keys)
 	}

@@ -1,6 +1,8 @@
 package harness
 
 import (
+	"bytes"
+	"regexp"
 	"testing"
 
 	"idemproxy/test/testenv"
@@ -19,8 +21,11 @@ func StartWithShim(t *testing.T, s Store, conf Config, extraSettings ...string) 
 }
 
 // LoseSwapReply makes the shim drop the reply to the next Swap, the store operation that creates,
-// renews, or ends a claim. The Redis or PostgreSQL server still applies the operation. See
-// [testenv.Shim.LoseNextReply].
+// renews, or ends a claim. The Redis or PostgreSQL server still applies the operation. The
+// background scan for unresolved keys is ignored. See [testenv.Shim.LoseNextReply].
 func LoseSwapReply(shim *testenv.Shim, stall bool) <-chan struct{} {
-	return shim.LoseNextReply(stall, "evalsha", "with changed as")
+	redisSwap := regexp.MustCompile(`[\w-]{43}\r\n\$(0|26)\r\n`) // an operation's ID and the expected version
+	return shim.LoseNextReplyFunc(stall, func(request []byte) bool {
+		return redisSwap.Match(request) || bytes.Contains(request, []byte("WITH changed AS")) && !bytes.Contains(request, []byte(".census"))
+	})
 }

@@ -133,6 +133,7 @@ func TestClientsCannotCreateMetricSeries(t *testing.T) {
 		p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 0})
 	}
 	sendUnique(1)
+	p.AwaitMetricAtLeast(t, scanTimestamp, 1) // the first scan adds series
 	before := len(p.Metrics(t))
 	sendUnique(5)
 	if after := len(p.Metrics(t)); after != before {

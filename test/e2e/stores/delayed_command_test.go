@@ -14,9 +14,10 @@ import (
 // These tests deliver a command to Redis long after idemproxy has stopped waiting for the reply. A
 // network or a Redis proxy can cause such a delay.
 
-// Regular expressions that match the proxy's commands on the wire.
+// Regular expressions that match the proxy's commands on the wire. The 43 characters are an
+// operation's ID, which excludes the claim on an internal entry.
 const (
-	claimCommand   = `\$0\r\n\r\n\$26\r\nid2c`
+	claimCommand   = `[\w-]{43}\r\n\$0\r\n\r\n\$26\r\nid2c`
 	releaseCommand = `\$26\r\nid2c.{22}\r\n\$0\r\n`
 )
 

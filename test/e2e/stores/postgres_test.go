@@ -209,7 +209,9 @@ func TestPostgresSessionSettings(t *testing.T) {
 			up.WantExecutions(t, 21)
 
 			server.Exec(t, "UPDATE "+role+".keys SET expires_at = now()")
-			harness.Eventually(t, "the expired rows are purged", func() bool { return len(server.QueryStrings(t, "SELECT id FROM "+role+".keys")) == 0 })
+			harness.Eventually(t, "the expired rows are purged", func() bool {
+				return len(server.QueryStrings(t, "SELECT id FROM "+role+".keys WHERE id NOT LIKE '%.census'")) == 0
+			})
 			p.AwaitMetrics(t, map[string]float64{`store_failures_total{op="purge"}`: 0, `store_failures_total{op="complete"}`: 0})
 		})
 	}

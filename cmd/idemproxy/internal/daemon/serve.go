@@ -102,6 +102,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	inst.proxy.WatchStore() // connect to the store even if /readyz is never polled
 	go inst.check.run(ctx, inst.proxy)
 	go followAudit(ctx, keyadmin.Admin{Store: inst.store}, inst.proxy, r.metrics, log)
+	go countUnresolved(ctx, inst.store, cfg.Store.IsShared(), r)
 	notified := make(chan struct{})
 	context.AfterFunc(ctx, func() { notifySystemd(log, stateStopping); close(notified) })
 	go func() {

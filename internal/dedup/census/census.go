@@ -1,0 +1,135 @@
+// Package census counts the keys whose outcome is unknown.
+//
+// Only a scan of the store finds all such keys, because a crashed instance reports nothing: its
+// claims become unknown outcomes when their leases expire. One instance at a time scans, at a
+// limited duty cycle, and all instances read its result.
+//
+// The instances coordinate through a single entry, which is always a claim. Its data is the latest
+// result. The scanner renews the lease while it works, and once more when it publishes the result,
+// which delays the next scan. When the lease expires, any instance may take over, so the same rule
+// starts the next scan and replaces a scanner that has crashed.
+package census
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"idemproxy/internal/store/driver"
+)
+
+const (
+	// entryID identifies the entry that holds the scanner's lease and the latest result.
+	entryID driver.ID = ".census"
+	// retention is the entry's TTL, counted from the latest result. The remaining TTL therefore
+	// gives the result's age by the store's clock.
+	retention = 24 * time.Hour
+	// pollInterval is how often each instance reads the entry, and how often the scanner renews
+	// its lease.
+	pollInterval = 5 * time.Second
+	// scanLease is the time after which an unresponsive scanner is replaced.
+	scanLease = 3 * pollInterval
+	// scanInterval is the minimum time from the end of one scan to the start of the next.
+	scanInterval = 9 * time.Second
+)
+
+// A Summary is the result of one complete scan. Its times are converted to the local clock.
+type Summary struct {
+	Finished time.Time
+	// Routes is keyed by the route name in each claim, which is empty if the claim is unreadable.
+	Routes map[string]Count
+}
+
+// A Count describes the unresolved keys of one route.
+type Count struct {
+	Keys   int
+	Oldest time.Time // when the earliest of these outcomes became unknown
+}
+
+// Plus returns the count of the keys in both c and other.
+func (c Count) Plus(other Count) Count {
+	if c.Keys == 0 || other.Keys > 0 && other.Oldest.Before(c.Oldest) {
+		c.Oldest = other.Oldest
+	}
+	c.Keys += other.Keys
+	return c
+}
+
+// storedCount is the stored form of a Count. It holds an age instead of a time, so that the
+// instances' clocks don't have to agree.
+type storedCount struct {
+	Keys int           `json:"keys"`
+	Age  time.Duration `json:"age_ns"` // at the time of publication
+}
+
+// A Census keeps one instance informed about the unresolved keys in a store.
+type Census struct {
+	// Keys is the store to scan.
+	Keys driver.Store
+	// Coordination holds the lease and the latest result. If instances share Keys, this must be
+	// the same store.
+	Coordination driver.Store
+	// Report is called with the latest result each time it is read or published.
+	Report func(Summary)
+}
+
+// Run polls for results, and scans when it wins the lease, until ctx is canceled. It does not
+// report store errors, which the health monitor already logs. While they last, Summary.Finished
+// does not advance.
+func (c Census) Run(ctx context.Context) {
+	for ok := true; ok; ok = driver.Sleep(ctx, pollInterval) {
+		c.poll(ctx)
+	}
+}
+
+// poll reports the latest result. If the lease has expired, poll also tries to run the next scan.
+func (c Census) poll(ctx context.Context) {
+	e, err := c.Coordination.Get(ctx, entryID)
+	if err != nil {
+		return
+	}
+	if summary, ok := decode(e); ok {
+		c.Report(summary)
+	}
+	if e.State == driver.Claimed {
+		return
+	}
+	claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: scanLease}
+	if e.State == driver.Free {
+		claim.TTL = retention
+	}
+	if _, won, err := c.Coordination.Swap(ctx, entryID, e.Version(), claim); err != nil || !won {
+		return
+	}
+	routes, ok := c.scan(ctx, claim.Version())
+	if !ok {
+		return
+	}
+	summary := Summary{Finished: time.Now(), Routes: routes}
+	result := driver.Entry{Lease: scanInterval, TTL: retention, Data: summary.encode()}
+	if _, published, err := c.Coordination.Swap(ctx, entryID, claim.Version(), result); err == nil && published {
+		c.Report(summary)
+	}
+}
+
+func (s Summary) encode() []byte {
+	stored := make(map[string]storedCount, len(s.Routes))
+	for route, count := range s.Routes {
+		stored[route] = storedCount{count.Keys, s.Finished.Sub(count.Oldest)}
+	}
+	data, _ := json.Marshal(stored) // strings and integers always encode
+	return data
+}
+
+// decode returns the result in e, or false if e has no readable result.
+func decode(e driver.Entry) (Summary, bool) {
+	var stored map[string]storedCount
+	if json.Unmarshal(e.Data, &stored) != nil {
+		return Summary{}, false
+	}
+	s := Summary{Finished: time.Now().Add(e.TTL - retention), Routes: make(map[string]Count, len(stored))}
+	for route, count := range stored {
+		s.Routes[route] = Count{count.Keys, s.Finished.Add(-count.Age)}
+	}
+	return s, true
+}

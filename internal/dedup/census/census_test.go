@@ -1,0 +1,149 @@
+package census
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/memstore"
+)
+
+// pageTime is how long a slowStore takes to list a page.
+const pageTime = 10 * time.Millisecond
+
+// A slowStore counts and delays calls to List. It returns every entry twice, as a store may.
+type slowStore struct {
+	driver.Store
+	scans, pages atomic.Int64
+	failures     atomic.Int64 // number of upcoming calls to List that fail
+}
+
+func (s *slowStore) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+	time.Sleep(pageTime)
+	if s.failures.Load() > 0 {
+		s.failures.Add(-1)
+		return nil, "", errors.New("timeout")
+	}
+	if s.pages.Add(1); cursor == "" {
+		s.scans.Add(1)
+	}
+	page, next, err := s.Store.List(ctx, filter, cursor, limit)
+	return append(page, page...), next, err
+}
+
+// newStore returns a store with the given number of pages of records and one unknown outcome.
+func newStore(t *testing.T, pages int) *slowStore {
+	t.Helper()
+	s := memstore.Open(memstore.DefaultConfig())
+	t.Cleanup(func() { _ = s.Close() })
+	data := (&dedup.Record{Route: "pay", Time: time.Now()}).Encode()
+	for i := range pages * pageSize {
+		e := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: retention, Data: data}
+		if i == 0 {
+			e.State = driver.Unknown
+		}
+		if _, _, err := s.Swap(t.Context(), driver.ID(fmt.Sprintf("%043d", i)), driver.Version{}, e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return &slowStore{Store: s}
+}
+
+// An instance runs a Census and keeps its latest summary.
+type instance struct {
+	latest atomic.Pointer[Summary]
+	stop   func()
+}
+
+func start(t *testing.T, s driver.Store) *instance {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	inst := &instance{stop: func() { cancel(); running.Wait() }}
+	running.Go(func() { Census{Keys: s, Coordination: s, Report: func(s Summary) { inst.latest.Store(&s) }}.Run(ctx) })
+	t.Cleanup(inst.stop)
+	return inst
+}
+
+func (inst *instance) wantOneKey(t *testing.T, since time.Time) {
+	t.Helper()
+	s := inst.latest.Load()
+	if s == nil || len(s.Routes) != 1 || s.Routes["pay"].Keys != 1 || s.Routes["pay"].Oldest.Sub(since).Abs() > time.Second {
+		t.Fatalf("got summary %+v, want one key of route pay, unknown since %v", s, since)
+	}
+}
+
+// A scan of this store outlasts the lease, so the test also covers renewal.
+func TestCostDoesNotGrowWithInstances(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const period = 5 * time.Minute
+		s, since := newStore(t, 150), time.Now()
+		var all []*instance
+		for range 20 {
+			all = append(all, start(t, s))
+		}
+		time.Sleep(period)
+		if busy := time.Duration(s.pages.Load()) * pageTime; busy > period/20 {
+			t.Errorf("the instances listed for %v in %v, want at most 5%%", busy, period)
+		}
+		for _, inst := range all {
+			inst.wantOneKey(t, since)
+		}
+	})
+}
+
+func TestSmallStoreIsScannedOncePerInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore(t, 1)
+		for range 20 {
+			start(t, s)
+			time.Sleep(time.Second)
+		}
+		time.Sleep(10*scanInterval - 20*time.Second)
+		if n := s.scans.Load(); n < 5 || n > 10 {
+			t.Errorf("got %d scans in 10 intervals, want 5 to 10", n)
+		}
+	})
+}
+
+func TestDeadScannerIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, since := newStore(t, 20), time.Now()
+		dead := start(t, s)
+		time.Sleep(time.Second)
+		other := start(t, s)
+		dead.stop()
+		time.Sleep(pollInterval)
+		if got := other.latest.Load(); got != nil {
+			t.Errorf("got summary %+v before any scan finished", got)
+		}
+		time.Sleep(scanLease + pollInterval)
+		other.wantOneKey(t, since)
+	})
+}
+
+func TestFailingScansLeaveAStaleSummary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, since := newStore(t, 2), time.Now()
+		s.failures.Store(1)
+		inst := start(t, s)
+		time.Sleep(pollInterval + time.Second)
+		inst.wantOneKey(t, since) // the failed page was retried
+
+		s.failures.Store(1 << 30)
+		time.Sleep(time.Hour)
+		late := start(t, s)
+		synctest.Wait()
+		late.wantOneKey(t, since)
+		if age := time.Since(late.latest.Load().Finished); age < time.Hour {
+			t.Errorf("the summary is %v old, want at least 1h", age)
+		}
+	})
+}

@@ -1,0 +1,87 @@
+package census
+
+import (
+	"context"
+	"hash/maphash"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
+)
+
+const (
+	// pageSize is the number of entries that one call examines. It limits how long the scan holds
+	// a lock or occupies a Redis server.
+	pageSize = 500
+	// pauseFactor is the ratio of the pause after a page to the time that the page took. The scan
+	// thus keeps one connection busy 5% of the time, and slows down when the store does.
+	pauseFactor = 19
+	// maxAttempts is how often a page is tried before the scan is abandoned.
+	maxAttempts = 3
+)
+
+// scan counts the unresolved keys by route, renewing the given lease as it goes. It returns false
+// if the scan is incomplete.
+func (c Census) scan(ctx context.Context, lease driver.Version) (map[string]Count, bool) {
+	t := tally{routes: map[string]Count{}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
+	cursor, renewed := "", time.Now()
+	for failures := 0; failures < maxAttempts; {
+		start, pause := time.Now(), pollInterval
+		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); err != nil {
+			failures++
+		} else {
+			t.add(page)
+			if next == "" {
+				return t.routes, true
+			}
+			cursor, failures = next, 0
+			pause = min(pause, pauseFactor*time.Since(start)) // a longer pause would risk the lease
+		}
+		if !driver.Sleep(ctx, pause) {
+			break
+		}
+		if time.Since(renewed) >= pollInterval {
+			// A failed renewal is harmless unless another instance takes over, which the next
+			// renewal detects.
+			if _, held, err := c.Coordination.Swap(ctx, entryID, lease, driver.Entry{Lease: scanLease}); err == nil && !held {
+				break
+			}
+			renewed = time.Now()
+		}
+	}
+	return nil, false
+}
+
+// A tally accumulates the pages of one scan.
+type tally struct {
+	routes map[string]Count
+	seen   map[uint64]struct{} // hashes of the IDs counted, because List may repeat an entry
+	seed   maphash.Seed
+}
+
+func (t tally) add(page []driver.Entry) {
+	now := time.Now()
+	for _, e := range page {
+		hash := maphash.String(t.seed, string(e.ID))
+		if _, repeated := t.seen[hash]; repeated {
+			continue
+		}
+		t.seen[hash] = struct{}{}
+		route, age := describe(e)
+		t.routes[route] = t.routes[route].Plus(Count{Keys: 1, Oldest: now.Add(-age)})
+	}
+}
+
+// describe returns the route of an unresolved key and how long its outcome has been unknown. Both
+// are zero if the claim is unreadable.
+func describe(e driver.Entry) (route string, age time.Duration) {
+	claim, err := dedup.DecodeRecord(e.Data)
+	if err != nil {
+		return "", 0
+	}
+	age, ok := claim.UnknownFor(e)
+	if !ok {
+		age = time.Since(claim.Time) // version 0.1.0 stored only the time of the claim
+	}
+	return claim.Route, max(age, 0)
+}
