@@ -135,7 +135,7 @@ func (r *Rule) checkLookupURL(errs *setting.Errors) {
 	const at = "reconcile.url"
 	template := r.Reconcile.URL
 	sample := placeholder.ReplaceAllString(template, "x")
-	_, err := url.ParseRequestURI(sample)
+	_, err := url.PathUnescape(sample) // a stray % would merge with the value that follows it
 	if err != nil || !strings.HasPrefix(sample, "/") || strings.HasPrefix(sample, "//") || strings.ContainsFunc(sample, notPrintable) || strings.ContainsAny(sample, `{}#\`) {
 		errs.Add(at, "must be a URL-encoded path and query on the upstream, without scheme or host, such as /payments?ref={reference}")
 		return

@@ -58,9 +58,10 @@ func (r *Rule) Describe(req Request) RequestInfo {
 		value, isNumber = jsonScalar(value)
 	}
 	info.Reference, info.ReferenceSource = printable(value, maxReference), found.kind+":"+found.name
-	// Servers trim strings, and rewrite numbers such as 1e3 and 1.50.
+	// Servers trim strings, rewrite numbers such as 1e3 and 1.50, unquote headers, and decode cookies.
 	info.ReferenceInexact = found.ambiguous || info.Reference != value || value != strings.TrimSpace(value) ||
-		isNumber && strings.Trim(value, "0123456789") != ""
+		isNumber && strings.Trim(value, "0123456789") != "" ||
+		found.kind == "header" && value[0] == '"' || found.kind == "cookie" && strings.ContainsAny(value, `"%+`)
 	return info
 }
 

@@ -18,7 +18,7 @@ type ruleCheck struct {
 }
 
 func TestValidateRejects(t *testing.T) {
-	for i, tc := range slices.Concat(matchChecks(), limitChecks(), headerChecks(), responseChecks(), fingerprintChecks()) {
+	for i, tc := range slices.Concat(matchChecks(), limitChecks(), headerChecks(), responseChecks(), fingerprintChecks(), referenceChecks(), reconcileChecks()) {
 		t.Run(fmt.Sprintf("%d_%s", i, tc.path), func(t *testing.T) {
 			r := newRule(t, nil)
 			tc.change(r)
