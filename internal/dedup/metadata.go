@@ -29,25 +29,49 @@ const metadataPrefix = ":"
 
 // appendNames encodes m as header field names and appends them to names.
 func (m *metadata) appendNames(names []string) []string {
+	var buf strings.Builder // holds all names, so that they share one allocation
 	add := func(key, value string) {
-		if value != "" && value != "0" {
-			names = append(names, metadataPrefix+key+"="+value)
+		if value == "" {
+			return
+		}
+		start := buf.Len()
+		if start == 0 {
+			buf.Grow(m.size())
+		}
+		for _, s := range [...]string{metadataPrefix, key, "=", value} {
+			buf.WriteString(s)
+		}
+		names = append(names, buf.String()[start:])
+	}
+	addNumber := func(key string, n int64) {
+		if n != 0 {
+			add(key, string(strconv.AppendInt(make([]byte, 0, 20), n, 10)))
 		}
 	}
-	add("hold", strconv.FormatInt(m.hold.Milliseconds(), 10))
+	addNumber("hold", m.hold.Milliseconds())
 	add("quota", string(m.slot.quota))
-	add("bucket", strconv.FormatInt(m.slot.bucket, 10))
+	addNumber("bucket", m.slot.bucket)
 	add("from", string(m.redirect.from))
 	add("to", string(m.redirect.to))
 	for _, item := range m.requestItems() {
-		if *item.value != "" {
-			names = append(names, metadataPrefix+item.key+"="+*item.value)
-		}
+		add(item.key, *item.value)
 	}
 	if m.Request.ReferenceInexact {
 		add("inexact", "1")
 	}
 	return names
+}
+
+// size estimates the encoded length of m, for preallocation.
+func (m *metadata) size() int {
+	if *m == (metadata{}) {
+		return 0
+	}
+	n := 96 + len(m.slot.quota) + len(m.redirect.from) + len(m.redirect.to) // 96 is for the keys and numbers
+	for _, item := range m.requestItems() {
+		n += len(*item.value)
+	}
+	return n
 }
 
 // parseName reports whether a field name encodes metadata, and if so stores the

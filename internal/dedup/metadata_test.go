@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"testing"
 	"time"
+
+	"idemproxy/internal/dedup/policy"
 )
 
 // Version 0.1.0 rejects any change to the record layout and may share a store with this version. A
@@ -20,5 +22,32 @@ func TestMetadataIsEncodedAsEmptyHeaderFields(t *testing.T) {
 	}
 	if r, err := DecodeRecord(got); err != nil || r.metadata != meta || len(r.Header) != 1 {
 		t.Errorf("DecodeRecord = %+v, %v; want the original metadata and one header", r, err)
+	}
+}
+
+func TestRequestInfoIsEncodedAsEmptyHeaderFields(t *testing.T) {
+	for _, reference := range []string{"A-1", "0", "a=b=", "=", ":hold=1", "é ü"} {
+		meta := metadata{Request: policy.RequestInfo{
+			Method: "POST", Path: "/a=b", RequestID: "0", Reference: reference, ReferenceInexact: true, ReferenceSource: "json:/ref",
+		}}
+		got := (&Record{metadata: meta}).Encode()
+		plain := (&Record{Header: Fields{
+			":method=POST": nil, ":path=/a=b": nil, ":request=0": nil, ":ref=" + reference: nil, ":inexact=1": nil, ":source=json:/ref": nil,
+		}}).Encode()
+		if !bytes.Equal(got, plain) {
+			t.Errorf("encoded as\n%q, want\n%q", got, plain)
+		}
+		if r, err := DecodeRecord(got); err != nil || r.metadata != meta || len(r.Header) != 0 {
+			t.Errorf("DecodeRecord = %+v, %v; want the reference %q and no headers", r, err, reference)
+		}
+	}
+}
+
+// Version 0.1.0 writes no metadata, and a later version may write items that this one does not know.
+func TestMetadataOfOtherVersionsIsZero(t *testing.T) {
+	for _, header := range []Fields{nil, {":future=1": nil, ":reference=a": nil}} {
+		if r, err := DecodeRecord((&Record{Header: header}).Encode()); err != nil || r.metadata != (metadata{}) || len(r.Header) != 0 {
+			t.Errorf("DecodeRecord with the fields %v = %+v, %v; want no metadata and no headers", header, r, err)
+		}
 	}
 }
