@@ -68,6 +68,7 @@ func newFamilies(registry *prometheus.Registry) families {
 		}),
 	}
 	f.addCounters(auto)
+	f.addReconcileCounters(auto)
 	return f
 }
 
@@ -92,12 +93,6 @@ func (f *families) addCounters(auto factory) {
 		"Claims that the store may have accepted without replying, and that could not be rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
-	f.reconciliations = auto.counter("reconciliations_total",
-		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
-	f.lookupChecks = auto.counter("lookup_checks_total",
-		"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.", "route", "result")
-	f.unusableReferences = auto.counter("unusable_references_total",
-		"Forwarded requests whose reference cannot be used for a lookup, by route and reason.", "route", "reason")
 	f.replayAuths = auto.counter("replay_auths_total",
 		"Permission checks made before a replay (replay_auth), by route and result.", "route", "result")
 	f.jwksFetches = auto.counter("jwks_fetches_total",
@@ -124,6 +119,15 @@ func (f *families) addCounters(auto factory) {
 		"Client queries for the status of a key, by the state returned.", "route", "state")
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
+}
+
+func (f *families) addReconcileCounters(auto factory) {
+	f.reconciliations = auto.counter("reconciliations_total",
+		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
+	f.lookupChecks = auto.counter("lookup_checks_total",
+		"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.", "route", "result")
+	f.unusableReferences = auto.counter("unusable_references_total",
+		"Forwarded requests whose reference cannot be used for a lookup, by route and reason.", "route", "reason")
 }
 
 // A factory creates and registers collectors.

@@ -124,11 +124,7 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 		h.Set("Link", pw.link)
 	}
 	if rejection.RetryAfter > 0 {
-		// Retry-After is in whole seconds (RFC 9110, section 10.2.3) and is never set below 1. SDKs
-		// that support the more precise Retry-After-Ms prefer it.
-		ms := (rejection.RetryAfter + time.Millisecond - 1).Milliseconds()
-		h.Set("Retry-After", strconv.FormatInt(max(1, ms/1000), 10))
-		h.Set("Retry-After-Ms", strconv.FormatInt(ms, 10))
+		setRetryAfter(h, rejection.RetryAfter)
 	}
 	if tmpl.retry != "" {
 		h.Set("X-Should-Retry", tmpl.retry)
@@ -163,6 +159,14 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 	h.Set("Content-Length", strconv.Itoa(len(body)+1))
 	w.WriteHeader(tmpl.status)
 	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
+}
+
+// setRetryAfter sets Retry-After, which is in whole seconds (RFC 9110, section 10.2.3) and never below 1,
+// and the more precise Retry-After-Ms, which some SDKs prefer.
+func setRetryAfter(h http.Header, delay time.Duration) {
+	ms := (delay + time.Millisecond - 1).Milliseconds()
+	h.Set("Retry-After", strconv.FormatInt(max(1, ms/1000), 10))
+	h.Set("Retry-After-Ms", strconv.FormatInt(ms, 10))
 }
 
 // isNavigation reports whether a browser will display the response as a page.
