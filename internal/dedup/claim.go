@@ -70,7 +70,7 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 			c.takenOver = seen != driver.Version{}
 			return driver.Entry{}, nil
 		case found.State == driver.Free:
-			seen, c.slot = driver.Version{}, newSlot(&c.op)
+			seen, c.slot, c.replaces = driver.Version{}, newSlot(&c.op), nil
 		case found.State == driver.Unknown:
 			old, ok := mayTakeOver(c.rule, found)
 			if !ok {
@@ -118,16 +118,20 @@ func (c *Claim) finish(d Decision) Decision {
 }
 
 // RollBack ends a claim whose request will not be forwarded. Unlike Release, it
-// frees the key in the background and retries until the store replies.
+// frees the key in the background and retries until the store replies. A claim that replaced an
+// unknown outcome is left to expire instead, which makes the outcome unknown again; see Release.
 func (c *Claim) RollBack(ctx context.Context) {
 	c.stopRenewing()
+	if c.replaces != nil {
+		return
+	}
 	c.inDoubt = true
 	c.releaseSlot(ctx)
 	c.rollBackIfInDoubt()
 }
 
 func (c *Claim) rollBackIfInDoubt() {
-	if c.inDoubt && !c.ledger.rollBack(c.op.ID, c.token) {
+	if c.inDoubt && c.replaces == nil && !c.ledger.rollBack(c.op.ID, c.token) {
 		c.stuck = true
 	}
 	c.inDoubt = false
@@ -206,7 +210,14 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 }
 
 // Release frees the key of an operation that was provably not executed.
+//
+// If the claim replaced an unknown outcome, Release restores that outcome. The upstream has not accepted
+// the credentials of the lookup, so they may have expired and hidden the item. Freeing the key would
+// let a retry with refreshed credentials execute the operation again.
 func (c *Claim) Release(ctx context.Context) error {
+	if u := c.replaces; u != nil {
+		return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: u.entry.TTL, Data: u.entry.Data})
+	}
 	err := c.end(ctx, driver.Entry{})
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.releaseSlot(ctx)

@@ -20,7 +20,7 @@ import (
 //	claim       free -> claim
 //	renew       claim -> same claim with a new lease
 //	complete    claim -> record or unknown outcome
-//	release     claim -> free
+//	release     claim -> free, or the unknown outcome that a reconciling retry replaced
 //	take over   unknown outcome -> new claim
 type Ledger struct {
 	store     driver.Store

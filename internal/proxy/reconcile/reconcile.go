@@ -112,10 +112,15 @@ func (r *Reconciler) decideAbsent(client context.Context, d dedup.Decision) (_ d
 	if client.Err() != nil { // leave the execution to a retry whose client is still connected
 		return d, metrics.LookupAbsent
 	}
-	if d = r.Ledger.TakeOver(context.Background(), r.Rule, d.Operation, d.Unresolved); d.Claim == nil {
+	switch next := r.Ledger.TakeOver(context.Background(), r.Rule, d.Operation, d.Unresolved); {
+	case next.Claim != nil:
+		return next, metrics.LookupExecuted
+	case next.Err() != nil: // keep holding, because on_store_failure: pass-through would forward every concurrent retry
+		d.Rejection.Err = next.Err()
 		return d, metrics.LookupAbsent
+	default:
+		return next, metrics.LookupAbsent
 	}
-	return d, metrics.LookupExecuted
 }
 
 // recovered returns the record of a response that consists of item.
