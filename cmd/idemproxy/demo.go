@@ -91,6 +91,8 @@ func demoConfig(listen, upstream string) *config.Config {
 	cfg.Log = config.LogConfig{Level: config.LevelWarn, Format: config.FormatConsole}
 	rule := cfg.Defaults
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}
+	rule.Reference, rule.OnUnknownOutcome = policy.Selector{JSON: "/reference"}, policy.UnknownReconcile
+	rule.Reconcile = policy.Reconcile{URL: "/payments?reference={reference}", Items: "/data", Match: "/reference", Status: http.StatusCreated}
 	model := cfg.Defaults
 	model.Name, model.Path, model.Methods = "model", "/v1/chat/completions", []string{http.MethodPost}
 	model.InFlight, model.EventIDs = policy.InFlightWait, true
@@ -116,7 +118,8 @@ func printInstructions(w io.Writer, listen, admin, upstream string) {
   Upstream   UPSTREAM/payments  (a sample payments API that charges for every POST)
   Admin      ADMIN  (/metrics, /healthz, /readyz)
 
-Run these commands in another terminal:
+Open PROXY/ in a browser to pay twice with and without the proxy,
+or run these commands in another terminal:
 
   1. Make a payment. The upstream returns 201 with charge_no 1.
      curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
@@ -138,8 +141,13 @@ Run these commands in another terminal:
   6. Count the charges. Only two of the six requests reached the upstream.
      curl PROXY/payments
 
-  7. Interrupt a streaming LLM response and watch it resume. Open this page in a browser:
-     PROXY/        (without the proxy: UPSTREAM/)
+  7. Lose the response after the charge. The first request gets 502. On the retry, the proxy
+     looks up the reference in the API and returns the charge with X-Idempotent-Reconciled: true.
+     curl -i 'PROXY/payments?drop=first' -H 'Idempotency-Key: order-3' -d '{"amount": 4200, "reference": "order-3"}'
+     curl -i 'PROXY/payments?drop=first' -H 'Idempotency-Key: order-3' -d '{"amount": 4200, "reference": "order-3"}'
+
+  8. Interrupt a streaming LLM response and watch it resume. Open this page in a browser:
+     PROXY/stream        (without the proxy: UPSTREAM/stream)
 
 Press Ctrl-C to stop.
 

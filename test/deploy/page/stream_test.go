@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"sync"
@@ -160,43 +159,5 @@ func TestUpstreamAbortsStream(t *testing.T) {
 	b.until(`document.title === "complete"`)
 	if sent, requests := m.text(); requests != 2 || js[string](b, shown) != sent {
 		t.Errorf("the model got %d requests (want 2) and sent\n%s\nthe page shows\n%s", requests, sent, js[string](b, shown))
-	}
-}
-
-// The page served by `idemproxy demo` shows the complete response exactly once, even if the user
-// interrupts the connection.
-func TestDemo(t *testing.T) {
-	t.Parallel()
-	address := testenv.FreeAddr()
-	demo := exec.Command(suite.binary, "demo", "--listen", address)
-	if err := demo.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = demo.Process.Kill(); _ = demo.Wait() })
-	eventually(t, "the demo is ready", func() bool {
-		res, err := http.Get("http://" + address)
-		if err != nil {
-			return false
-		}
-		res.Body.Close()
-		return res.StatusCode == http.StatusOK
-	})
-	b := open(t, "http://"+address, "/", "")
-	for i := range 2 {
-		b.waitText("#response", []string{"word by word", "I keep generating"}[i])
-		b.click("#button")
-		b.waitText("#broken", fmt.Sprint(i+1))
-		b.screenshot(fmt.Sprint("demo-broken-", i))
-	}
-	b.waitText("#state", "Streaming the response.")
-	b.checkAccessibility("demo")
-	b.waitText("#state", "is complete")
-	b.screenshot("demo-end")
-	text := strings.ReplaceAll(js[string](b, shown), "connection broken", "")
-	if !strings.HasPrefix(text, "Response no. 1. I am generating") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
-		t.Errorf("got text %q, want the whole response exactly once", text)
-	}
-	if requests := js[string](b, "document.querySelector('#requests').textContent"); requests != "1" {
-		t.Errorf("got %s upstream requests, want 1", requests)
 	}
 }

@@ -1,7 +1,6 @@
 package sampleapi
 
 import (
-	_ "embed"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -13,16 +12,12 @@ import (
 
 // llmAPI simulates an LLM API that streams its response as Server-Sent Events.
 //
-//	GET  /                      serves a page that requests a completion and can drop its connection
 //	POST /v1/chat/completions   streams a completion, one event per word
 //	GET  /v1/chat/completions   returns the number of POST requests with the given Idempotency-Key
 type llmAPI struct {
 	mu       sync.Mutex
 	requests map[string]int
 }
-
-//go:embed llm.html
-var demoPage string
 
 const completion = `I am generating this text word by word, like an LLM, and every word costs money. Now break the
 connection! I keep generating, and idemproxy records my output. A moment later, this page retries with the same
@@ -34,7 +29,6 @@ response, and you would pay for all of it again.`
 const wordInterval = 120 * time.Millisecond
 
 func (a *llmAPI) register(mux *http.ServeMux) {
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, demoPage) })
 	mux.HandleFunc("POST /v1/chat/completions", a.stream)
 	mux.HandleFunc("GET /v1/chat/completions", a.count)
 }

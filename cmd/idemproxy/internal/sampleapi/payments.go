@@ -5,6 +5,7 @@ package sampleapi
 
 import (
 	"crypto/rand"
+	"embed"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -14,74 +15,111 @@ import (
 	"time"
 )
 
-// NewServer returns a server for both sample APIs. It writes a line to out for
-// every charge.
+//go:embed pages
+var pages embed.FS
+
+// NewServer returns a server for both sample APIs and their pages. It writes a
+// line to out for every charge.
 func NewServer(out io.Writer) *http.Server {
 	mux := http.NewServeMux()
 	(&paymentsAPI{out: out}).register(mux)
 	(&llmAPI{requests: map[string]int{}}).register(mux)
+	for path, file := range map[string]string{"/{$}": "payments.html", "/stream": "stream.html", "/demo.css": "demo.css"} {
+		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, pages, "pages/"+file) })
+	}
 	return &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 }
 
+// maxRecent is the number of charges that can be listed and looked up.
+const maxRecent = 1000
+
 // paymentsAPI creates a charge for every POST request.
 //
-//	POST /payments            creates a charge and returns it with status 201
-//	POST /payments?slow=3s    creates a charge after a delay
-//	GET  /payments            returns the number of charges
-//	GET  /payments/log        lists recent charges with their Idempotency-Key, one per line
+//	POST /payments                creates a charge and returns it with status 201
+//	POST /payments?slow=3s        creates a charge after a delay
+//	POST /payments?drop=first     closes the connection after a reference's first charge
+//	POST /unguarded/payments      is the same, on a path that no rule of the demo matches
+//	GET  /payments                returns the number of charges
+//	GET  /payments?reference=R    returns the recent charges with that reference
+//	GET  /payments/log            lists recent charges with their Idempotency-Key, one per line
 type paymentsAPI struct {
 	out io.Writer
 
 	mu      sync.Mutex
 	charges int
-	log     []string
+	recent  []payment
+}
+
+type payment struct {
+	ID        string    `json:"id"`
+	ChargeNo  int       `json:"charge_no"`
+	Amount    int64     `json:"amount"`
+	Reference string    `json:"reference,omitempty"`
+	ChargedAt time.Time `json:"charged_at"`
+
+	key string // the request's Idempotency-Key
 }
 
 func (a *paymentsAPI) register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /payments", a.charge)
-	mux.HandleFunc("GET /payments", a.count)
+	mux.HandleFunc("POST /unguarded/payments", a.charge)
+	mux.HandleFunc("GET /payments", a.query)
 	mux.HandleFunc("GET /payments/log", a.list)
 }
 
 func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
-	var payment struct {
-		ID        string    `json:"id"`
-		ChargeNo  int       `json:"charge_no"`
-		Amount    int64     `json:"amount"`
-		ChargedAt time.Time `json:"charged_at"`
-	}
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20)).Decode(&payment); err != nil {
+	p := payment{key: r.Header.Get("Idempotency-Key")}
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20)).Decode(&p); err != nil {
 		writeJSON(w, http.StatusBadRequest, map[string]string{"error": `the body must be JSON, such as {"amount": 1999}`})
 		return
 	}
 	if slow, err := time.ParseDuration(r.URL.Query().Get("slow")); err == nil {
 		time.Sleep(min(slow, 30*time.Second))
 	}
-	payment.ID = "pay_" + strings.ToLower(rand.Text()[:10])
-	payment.ChargedAt = time.Now().UTC()
+	p.ID = "pay_" + strings.ToLower(rand.Text()[:10])
+	p.ChargedAt = time.Now().UTC()
 	a.mu.Lock()
 	a.charges++
-	payment.ChargeNo = a.charges
-	fmt.Fprintf(a.out, "  payments API: charge no. %d, %s, amount %d\n", payment.ChargeNo, payment.ID, payment.Amount)
-	if key := r.Header.Get("Idempotency-Key"); key != "" {
-		line, _ := json.Marshal(payment) // cannot fail for this type
-		a.log = append(a.log[max(0, len(a.log)-999):], key+" "+string(line))
-	}
+	p.ChargeNo = a.charges
+	fmt.Fprintf(a.out, "  payments API: charge no. %d, %s, amount %d\n", p.ChargeNo, p.ID, p.Amount)
+	drop := r.URL.Query().Get("drop") == "first" && len(a.find(p.Reference)) == 0
+	a.recent = append(a.recent[max(0, len(a.recent)+1-maxRecent):], p)
 	a.mu.Unlock()
-	writeJSON(w, http.StatusCreated, payment)
+	if drop {
+		panic(http.ErrAbortHandler) // closes the connection without a response
+	}
+	writeJSON(w, http.StatusCreated, p)
+}
+
+// find returns the recent charges with the given reference. The caller must hold a.mu.
+func (a *paymentsAPI) find(reference string) []payment {
+	found := []payment{} // encoded as [], not null
+	for _, p := range a.recent {
+		if reference != "" && p.Reference == reference {
+			found = append(found, p)
+		}
+	}
+	return found
 }
 
 func (a *paymentsAPI) list(w http.ResponseWriter, _ *http.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, line := range a.log {
-		fmt.Fprintln(w, line)
+	for _, p := range a.recent {
+		if p.key != "" {
+			line, _ := json.Marshal(p) // cannot fail for this type
+			fmt.Fprintf(w, "%s %s\n", p.key, line)
+		}
 	}
 }
 
-func (a *paymentsAPI) count(w http.ResponseWriter, _ *http.Request) {
+func (a *paymentsAPI) query(w http.ResponseWriter, r *http.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if query := r.URL.Query(); query.Has("reference") {
+		writeJSON(w, http.StatusOK, map[string][]payment{"data": a.find(query.Get("reference"))})
+		return
+	}
 	writeJSON(w, http.StatusOK, map[string]int{"charges": a.charges})
 }
 

@@ -1,0 +1,104 @@
+package page
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"idemproxy/test/testenv"
+)
+
+// startDemo runs `idemproxy demo` and returns the proxy's URL.
+func startDemo(t *testing.T) string {
+	t.Helper()
+	address := testenv.FreeAddr()
+	demo := exec.Command(suite.binary, "demo", "--listen", address)
+	if err := demo.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = demo.Process.Kill(); _ = demo.Wait() })
+	eventually(t, "the demo is ready", func() bool {
+		res, err := http.Get("http://" + address)
+		if err != nil {
+			return false
+		}
+		res.Body.Close()
+		return res.StatusCode == http.StatusOK
+	})
+	return "http://" + address
+}
+
+// totalCharges returns the number of charges that the demo's API has created.
+func totalCharges(t *testing.T, url string) int {
+	t.Helper()
+	res, err := http.Get(url + "/payments")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	var body struct {
+		Charges int `json:"charges"`
+	}
+	if err := json.NewDecoder(res.Body).Decode(&body); err != nil {
+		t.Fatal(err)
+	}
+	return body.Charges
+}
+
+// On the demo's first page, a repeated payment is charged twice without the proxy and once with it,
+// even if the first response is lost.
+func TestDemoPayments(t *testing.T) {
+	t.Parallel()
+	url := startDemo(t)
+	b := open(t, url, "/", `network: Failed to load resource: the server responded with a status of (502|409) .*`)
+	for _, tc := range []struct {
+		card    string
+		steps   string // regular expression
+		charges int
+	}{
+		{"#twice-unguarded", `^201: the API created .*\n201: the API created`, 2},
+		{"#twice-guarded", `^201: the API created .*\n201: idemproxy replayed`, 1},
+		{"#lost-unguarded", `^502: .*\n201: the API created`, 2},
+		{"#lost-guarded", `(?s)^502: .*\n201: idemproxy looked up order-\w+ in the API and recovered pay_`, 1},
+	} {
+		before := totalCharges(t, url)
+		b.click(tc.card + " button")
+		b.waitText(tc.card+" .charges", "charge")
+		if got := totalCharges(t, url) - before; got != tc.charges {
+			t.Fatalf("%s: got %d charges, want %d", tc.card, got, tc.charges)
+		}
+		b.waitText(tc.card+" .charges", fmt.Sprint(tc.charges, " charge"))
+		if got := js[string](b, "document.querySelector("+quote(tc.card+" ol")+").innerText"); !regexp.MustCompile(tc.steps).MatchString(got) {
+			t.Errorf("%s: got steps %q, want a match for %q", tc.card, got, tc.steps)
+		}
+	}
+	b.checkAccessibility("payments")
+}
+
+// The demo's streaming page shows the complete response exactly once, even if the user
+// interrupts the connection.
+func TestDemoStream(t *testing.T) {
+	t.Parallel()
+	b := open(t, startDemo(t), "/stream", "")
+	for i := range 2 {
+		b.waitText("#response", []string{"word by word", "I keep generating"}[i])
+		b.click("#button")
+		b.waitText("#broken", fmt.Sprint(i+1))
+		b.screenshot(fmt.Sprint("demo-broken-", i))
+	}
+	b.waitText("#state", "Streaming the response.")
+	b.checkAccessibility("demo")
+	b.waitText("#state", "is complete")
+	b.screenshot("demo-end")
+	text := strings.ReplaceAll(js[string](b, shown), "connection broken", "")
+	if !strings.HasPrefix(text, "Response no. 1. I am generating") || !strings.HasSuffix(text, "all of it again. ") || strings.Count(text, "word by word") != 1 {
+		t.Errorf("got text %q, want the whole response exactly once", text)
+	}
+	if requests := js[string](b, "document.querySelector('#requests').textContent"); requests != "1" {
+		t.Errorf("got %s upstream requests, want 1", requests)
+	}
+}
