@@ -45,7 +45,8 @@ func TestScreenshot(t *testing.T) {
 // takeScreenshot captures the page after about 50 seconds of varying traffic.
 func takeScreenshot(t *testing.T) []byte {
 	u := newUpstream(t)
-	p := start(t, setup{upstream: u.URL, routes: strings.Join(strings.Split(routes, "\n")[:3], "\n")})
+	twoRoutes := strings.Join(strings.Split(routes, "\n")[:3], "\n")
+	p := start(t, setup{upstream: u.URL, routes: strings.Replace(twoRoutes, "ttl: 24h", "ttl: 24h, reference: {json: /ref}", 1)})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
 	p.mustSend(t, 201, "/api/payments", "pay", "{}")
@@ -75,7 +76,7 @@ func takeScreenshot(t *testing.T) []byte {
 		return fmt.Sprintf("Number(/up (\\d+) second/.exec(document.querySelector('#build').textContent)?.[1] ?? 60) >= %d", seconds)
 	}
 	b.until(up(30))
-	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")
+	p.loseResponse(t, "drop-1", "/api/payments", "req-7f3a9c21", "ORDER-1001")
 	b.until(up(50))
 	p.sendHanging(t, u, "/api/payments", "hang-1")
 	b.until("document.querySelectorAll('#keys li, #in-flight li').length === 2")

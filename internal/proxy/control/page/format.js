@@ -54,3 +54,32 @@ export function relativeTime(iso, now) {
   e.title = new Date(iso).toLocaleString();
   return e;
 }
+
+const clock = new Intl.DateTimeFormat("en-US", {
+  month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23", timeZoneName: "short",
+});
+
+// clockTime returns a time element with the date and time in the browser's time zone, such as
+// "Dec 25, 19:37:32 UTC", for comparison with the upstream's logs.
+function clockTime(iso) {
+  const e = element("time", clock.format(new Date(iso)), "clock");
+  e.dateTime = e.title = iso;
+  return e;
+}
+
+// requestFields returns a label and a value for each detail that is known about a key's request.
+// The values come from clients and must only be shown as text.
+export const requestFields = (k) => [
+  [k.reference_inexact ? "Reference (truncated or altered)" : "Reference", k.reference],
+  ["Request", [k.method, k.path].filter(Boolean).join(" ")],
+  ["Request ID", k.request_id],
+].filter(([, value]) => value);
+
+// requestDetails returns an element that shows a key's requestFields and the time of its claim.
+export function requestDetails(k) {
+  const box = element("span", undefined, "request");
+  // bdi keeps right-to-left text in a value from reordering the text around it.
+  for (const [label, value] of requestFields(k)) box.append(element("span", label), " ", element("bdi", value), " ");
+  if (k.since) box.append(element("span", k.state === "completed" ? "Recorded" : "Claimed"), " ", clockTime(k.since));
+  return box;
+}

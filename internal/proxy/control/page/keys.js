@@ -1,8 +1,9 @@
-// The lists of in-flight requests and of unknown outcomes, which can be selected and freed in bulk.
+// The lists of in-flight requests and of unknown outcomes, which can be searched, exported
+// and resolved in bulk.
 
-import { byId, count, element, relativeTime, setText, formatDuration } from "./format.js";
-import { advanceScan, isComplete, groupsOf, maxKeys, oldest, staleFor, total } from "./scan.js";
-import { confirmFree, initResolve } from "./resolve.js";
+import { byId, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
+import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, setSearch, staleFor, total } from "./scan.js";
+import { confirmExecuted, confirmFree, initResolve } from "./resolve.js";
 import { find, initLookup } from "./lookup.js";
 
 export { setRouteOptions } from "./lookup.js";
@@ -19,7 +20,7 @@ function unknownRow(k) {
   const box = element("input");
   box.type = "checkbox";
   box.tabIndex = -1;
-  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "no cause"), element("code", k.key_hash, "hash"));
+  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "no cause"), requestDetails(k), element("code", k.key_hash, "hash"));
   li.append(label);
   return li;
 }
@@ -31,7 +32,7 @@ function inFlightRow(k) {
   button.type = "button";
   button.setAttribute("aria-label", "Details of " + k.key_hash.slice(0, 8));
   button.addEventListener("click", () => find(k.key_hash));
-  li.append(element("time"), element("strong", k.route || "unknown route"), button, element("code", k.key_hash, "hash"));
+  li.append(element("time"), element("strong", k.route || "unknown route"), button, requestDetails(k), element("code", k.key_hash, "hash"));
   return li;
 }
 
@@ -68,11 +69,11 @@ function showSelection() {
   const all = boxes();
   const n = selected().length;
   byId("selection").hidden = all.length === 0;
-  byId("free").hidden = proxy.readOnly();
+  byId("free").hidden = byId("executed").hidden = proxy.readOnly();
   byId("all").checked = n > 0 && n === all.length;
   byId("all").indeterminate = n > 0 && n < all.length;
   setText(byId("all-text"), "All " + count(all.length) + " shown");
-  byId("free").disabled = n === 0;
+  byId("free").disabled = byId("executed").disabled = n === 0;
   setText(byId("free"), n === 0 ? "Free…" : "Free " + count(n) + (n === 1 ? " key…" : " keys…"));
   byId("details").hidden = n !== 1;
   if (!all.some((box) => box.tabIndex === 0) && all.length > 0) all[0].tabIndex = 0; // the whole list is a single tab stop
@@ -112,14 +113,14 @@ function show() {
   options(byId("filter-cause"), unknown.map((group) => group.cause));
   showTotals(unknown);
   const seconds = (k) => (proxy.now() - Date.parse(k.since)) / 1000;
-  const matches = age === "" ? undefined : (k) => (age < 0 ? seconds(k) <= -age : seconds(k) > age);
+  const matches = (k) => matchesSearch(k) && (age === "" || (age < 0 ? seconds(k) <= -age : seconds(k) > age));
   const groups = unknown.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
   const found = oldest(groups, matches);
   fill(byId("keys"), found.slice(0, maxKeys), unknownRow, proxy.now());
   const all = total(unknown);
-  byId("filter").hidden = all === 0;
+  byId("filter").hidden = byId("exporting").hidden = all === 0;
   setText(byId("keys-note"), (isComplete() ? "" : "Still scanning. ") + (all === 0 ? (isComplete() ? "No unknown outcomes." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
-    + (found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
+    + (isSearching() ? " Still searching." : found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
   showSelection();
 
   const n = total(running);
@@ -149,6 +150,26 @@ export async function listKeys() {
   return { unknown: show(), more: !isComplete() };
 }
 
+// exportKeys downloads all unknown outcomes as CSV. A plain link could not send the token.
+async function exportKeys() {
+  setText(byId("export-error"), "");
+  try {
+    const link = element("a");
+    link.href = URL.createObjectURL(await proxy.call("GET", "/api/keys?format=csv&state=unknown"));
+    link.download = "idemproxy-keys.csv";
+    link.click();
+    setTimeout(() => URL.revokeObjectURL(link.href), 60000); // the download starts asynchronously
+  } catch (error) {
+    setText(byId("export-error"), "Could not export the keys. " + error.message);
+  }
+}
+
+// showResolved shows the result of a bulk resolution.
+function showResolved(summary) {
+  setText(byId("resolved"), summary);
+  byId("resolved").focus();
+}
+
 // moveFocus handles the arrow, Home and End keys in the list.
 function moveFocus(event) {
   const all = boxes();
@@ -165,6 +186,10 @@ export function initKeys(p) {
   initLookup(p);
   initResolve(p);
   byId("filter").addEventListener("change", show);
+  byId("search").addEventListener("input", () => {
+    setSearch(byId("search").value);
+    show();
+  });
   byId("all").addEventListener("change", () => {
     for (const box of boxes()) box.checked = byId("all").checked;
     showSelection();
@@ -175,8 +200,7 @@ export function initKeys(p) {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;
   });
   byId("details").addEventListener("click", () => find(selected()[0].key_hash));
-  byId("free").addEventListener("click", () => confirmFree(selected(), (done) => {
-    setText(byId("resolved"), done);
-    byId("resolved").focus();
-  }));
+  byId("free").addEventListener("click", () => confirmFree(selected(), showResolved));
+  byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved));
+  byId("export").addEventListener("click", exportKeys);
 }

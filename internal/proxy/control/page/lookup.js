@@ -1,7 +1,7 @@
 // Looking up and resolving a single key.
 
-import { byId, element, relativeTime, setText, formatDuration } from "./format.js";
-import { confirmFree, record } from "./resolve.js";
+import { byId, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
+import { confirmExecuted, confirmFree, record } from "./resolve.js";
 
 const labels = { free: "free", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
 const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
@@ -16,7 +16,7 @@ function describe(k) {
   const left = k.ttl_left_seconds ? " for another " + formatDuration(k.ttl_left_seconds) : "";
   switch (k.state) {
     case "free":
-      p.append("This key is not in the store. The next request with it will be executed.");
+      p.append("The store has no entry for this key and identity. A request with both would be executed.");
       break;
     case "in-progress":
       p.append("Being executed" + by);
@@ -29,7 +29,7 @@ function describe(k) {
       p.append(". Retries are rejected" + left + ", or until the key is resolved.");
       break;
     case "completed":
-      p.append("Its response has status " + k.status);
+      p.append(k.status ? "Its response has status " + k.status : "The request was executed");
       if (when) p.append(", recorded ", when);
       p.append(k.response_not_stored ? ". The response was not stored" + (k.cause ? " (" + k.cause + ")" : "") + ", so retries are rejected" + left + "." : ". It is replayed to retries" + left + ".");
       break;
@@ -84,7 +84,7 @@ function showFound(k, note) {
   const pill = element("span", labels[k.state] || k.state, "pill");
   pill.dataset.tone = tones[k.state] || "neutral";
   line.append(pill, element("strong", k.route || ""));
-  const parts = [line, describe(k), element("p", k.key_hash, "hash")];
+  const parts = [line, describe(k), requestDetails(k), element("p", k.key_hash, "hash")];
   if (note) parts.unshift(element("p", note, "done"));
   const held = k.state === "unknown" || k.state === "in-progress";
   if (held && proxy.readOnly()) parts.push(element("p", "Set control.token_file to resolve this key here.", "note"));
@@ -94,7 +94,12 @@ function showFound(k, note) {
     free.addEventListener("click", () => confirmFree([k], (done) => showResolved(k, done)));
     parts.push(free);
   }
-  if (k.state === "unknown" && !proxy.readOnly()) parts.push(recordForm(k));
+  if (k.state === "unknown" && !proxy.readOnly()) {
+    const executed = element("button", "Executed, response lost…");
+    executed.type = "button";
+    executed.addEventListener("click", () => confirmExecuted([k], (done) => showResolved(k, done)));
+    parts.push(recordForm(k), executed);
+  }
   const raw = element("details");
   raw.append(element("summary", "Raw JSON"), element("pre", JSON.stringify(k, null, 2)));
   byId("found").replaceChildren(...parts, raw);

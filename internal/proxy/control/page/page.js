@@ -13,6 +13,7 @@ let timer;
 let polls = 0;
 let unknown;
 
+// call sends a request to the control API. It returns the decoded JSON, or a Blob for a CSV export.
 async function call(method, path, body) {
   const headers = token ? { Authorization: "Bearer " + token } : {};
   if (body) headers["Content-Type"] = "application/json";
@@ -22,6 +23,7 @@ async function call(method, path, body) {
   } catch {
     throw new Error("The proxy is unreachable.");
   }
+  if (response.ok && response.headers.get("Content-Type")?.startsWith("text/csv")) return response.blob();
   const result = await response.json().catch(() => ({}));
   if (response.ok) return result;
   if (response.status === 401) lock(token ? "The token was rejected. It does not match the current contents of control.token_file." : "");
@@ -143,6 +145,7 @@ const conditions = {
   upstream: ["bad", "upstream unreachable", "Requests have been failing"],
   paused: ["warn", "paused", "Requests have been waiting"],
   overloaded: ["warn", "overloaded", "Requests have been rejected"],
+  reconcile: ["warn", "lookup not working", "A reconciliation lookup has been failing its check"],
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
 

@@ -1,10 +1,10 @@
 // Resolving keys: the confirmation dialog and the API calls.
 
-import { byId, count, setText } from "./format.js";
+import { byId, count, requestDetails, setText } from "./format.js";
 import { forget } from "./scan.js";
 
 let proxy; // {call, refresh}
-let pending; // {keys, onDone} of the open dialog
+let pending; // {keys, onDone, resolution, summarize} of the open dialog
 
 const keyRef = (k) => ({ key_hash: k.key_hash, since: k.since });
 
@@ -14,33 +14,58 @@ export async function record(k, response) {
   forget([k]);
 }
 
-// confirmFree asks for confirmation, frees the keys and calls onDone with a summary.
-export function confirmFree(keys, onDone) {
-  pending = { keys, onDone };
-  const one = keys.length === 1;
-  const what = one ? "this key" : count(keys.length) + " keys";
-  setText(byId("confirm-title"), "Free " + what + "?");
-  setText(byId("confirm-text"), keys[0].state === "in-progress"
-    ? "A request with this key is in flight. If you free the key, a retry can run concurrently, and the operation would be executed twice. Free it only if you know that the first request has no effect."
-    : (one ? "The next request with this key will be executed. Check the upstream first: the original request" : "The next request with each key will be executed. Check the upstream first: each original request")
-      + " may have been executed even after a 502, or may still be running even after a 504.");
-  setText(byId("confirm-hash"), one ? keys[0].key_hash : "");
-  setText(byId("confirm-yes"), "Free " + (one ? "it" : what));
+// ask opens the confirmation dialog. If the operator confirms, resolution is applied to the keys, and
+// onDone receives summarize's text for the number of resolved keys.
+function ask(keys, onDone, { title, text, button, resolution, summarize }) {
+  pending = { keys, onDone, resolution, summarize };
+  setText(byId("confirm-title"), title);
+  setText(byId("confirm-text"), text);
+  byId("confirm-request").replaceChildren(keys.length === 1 ? requestDetails(keys[0]) : "");
+  setText(byId("confirm-hash"), keys.length === 1 ? keys[0].key_hash : "");
+  setText(byId("confirm-yes"), button);
   setText(byId("confirm-error"), "");
   byId("confirm").showModal();
 }
 
-async function free() {
-  const { keys, onDone } = pending;
+// confirmFree asks for confirmation, frees the keys and calls onDone with a summary.
+export function confirmFree(keys, onDone) {
+  const one = keys.length === 1;
+  const what = one ? "this key" : count(keys.length) + " keys";
+  const inFlight = keys[0].state === "in-progress";
+  ask(keys, onDone, {
+    title: "Free " + what + "?",
+    text: inFlight
+      ? "A request with this key is in flight. If you free the key, a retry can run concurrently, and the operation would be executed twice. Free it only if you know that the first request has no effect."
+      : (one ? "The next request with this key will be executed. Check the upstream first: the original request" : "The next request with each key will be executed. Check the upstream first: each original request")
+        + " may have been executed even after a 502, or may still be running even after a 504.",
+    button: "Free " + (one ? "it" : what),
+    resolution: inFlight ? { not_executed: true, force: true } : { not_executed: true },
+    summarize: (n) => (n === 1 ? "Freed 1 key. Its next request will be executed." : "Freed " + count(n) + " keys. Their next requests will be executed."),
+  });
+}
+
+// confirmExecuted asks for confirmation, marks the keys as executed with their responses lost, and
+// calls onDone with a summary.
+export function confirmExecuted(keys, onDone) {
+  ask(keys, onDone, {
+    title: "Mark " + (keys.length === 1 ? "this key" : count(keys.length) + " keys") + " as executed?",
+    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request but you do not have its response.",
+    button: "Mark as executed",
+    resolution: { executed: true },
+    summarize: (n) => "Marked " + count(n) + (n === 1 ? " key" : " keys") + " as executed.",
+  });
+}
+
+async function resolve() {
+  const { keys, onDone, resolution, summarize } = pending;
   const yes = byId("confirm-yes");
   yes.disabled = true;
   try {
-    const force = keys[0].state === "in-progress" ? { force: true } : {};
-    const done = await proxy.call("POST", "/api/keys/resolve", { keys: keys.map(keyRef), not_executed: true, ...force });
+    const done = await proxy.call("POST", "/api/keys/resolve", { keys: keys.map(keyRef), ...resolution });
     byId("confirm").close();
     forget(keys);
     const skipped = done.kept.length;
-    await onDone((done.resolved === 1 ? "Freed 1 key. Its next request will be executed." : "Freed " + count(done.resolved) + " keys. Their next requests will be executed.")
+    await onDone(summarize(done.resolved)
       + (skipped ? " " + count(skipped) + (skipped === 1 ? " had changed and was skipped." : " had changed and were skipped.") : ""));
   } catch (error) {
     setText(byId("confirm-error"), error.message);
@@ -53,5 +78,5 @@ async function free() {
 export function initResolve(p) {
   proxy = p;
   byId("confirm-no").addEventListener("click", () => byId("confirm").close());
-  byId("confirm-yes").addEventListener("click", free);
+  byId("confirm-yes").addEventListener("click", resolve);
 }

@@ -1,5 +1,7 @@
 // A paginated background scan of the store for keys that are unknown or in flight.
 
+import { requestFields } from "./format.js";
+
 export const maxKeys = 1000; // the most keys that are listed, or resolved in one call
 
 let partial; // results of the scan in progress
@@ -8,21 +10,26 @@ let inFlightAt = 0; // when that scan started listing in-flight keys
 let running; // promise of the scan in progress
 let failure; // error of the last scan
 let nextScanAt = 0; // earliest start of the next scan
+let search = ""; // the text in the search box, in lowercase
+let searchEdits = 0; // number of changes to that text
+let searched = ""; // the search text, if it was unchanged throughout the last complete scan
 
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
 
 // add adds a key to the group for its state, route and cause. A large group keeps only its oldest
-// and newest keys, and counts the rest.
+// and newest keys and those that match the search, and counts the rest.
 function add(groups, k) {
   const name = JSON.stringify([k.state, k.route, k.cause]);
   if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "none", keys: new Map(), dropped: 0 });
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
-  if (group.keys.size <= 3 * maxKeys) return;
+  if (group.keys.size <= 4 * maxKeys) return;
   const all = [...group.keys.values()].sort(older);
-  group.dropped += all.splice(maxKeys, all.length - 2 * maxKeys).length;
-  group.keys = new Map(all.map((k) => [k.key_hash, k]));
+  const middle = all.splice(maxKeys, all.length - 2 * maxKeys);
+  const matches = search ? middle.filter(matchesSearch).slice(0, maxKeys) : [];
+  group.dropped += middle.length - matches.length;
+  group.keys = new Map([...all, ...matches].map((k) => [k.key_hash, k]));
 }
 
 // run scans the store, unknown outcomes first. To limit the load on the store, the next scan is
@@ -30,6 +37,7 @@ function add(groups, k) {
 async function run(call) {
   const began = performance.now();
   const found = new Map();
+  const edits = searchEdits;
   partial = found;
   let stateBegan;
   for (const state of ["unknown", "in-progress"]) {
@@ -42,8 +50,9 @@ async function run(call) {
     } while (after);
   }
   complete = found;
+  searched = searchEdits === edits ? search : "";
   inFlightAt = stateBegan;
-  nextScanAt = performance.now() + 3 * (performance.now() - began);
+  nextScanAt = isSearching() ? 0 : performance.now() + 3 * (performance.now() - began);
 }
 
 // advanceScan starts a scan if one is due and waits up to a second for it. A longer scan continues
@@ -71,6 +80,20 @@ export function forget(keys) {
 
 // isComplete reports whether the results cover the whole store.
 export const isComplete = () => complete !== undefined;
+
+// setSearch sets the text that matchesSearch looks for.
+export function setSearch(text) {
+  search = text.trim().toLowerCase();
+  searchEdits++;
+  if (isSearching()) nextScanAt = 0;
+}
+
+// matchesSearch reports whether a key's hash or request details contain the search text.
+export const matchesSearch = (k) => !search || [k.key_hash, ...requestFields(k).map(([, value]) => value)].some((value) => value.toLowerCase().includes(search));
+
+// isSearching reports whether matches may be missing until the next scan, because the last scan
+// dropped keys before the search text was entered.
+export const isSearching = () => search !== "" && search !== searched && [...complete?.values() || []].some((group) => group.dropped > 0);
 
 // staleFor returns the age of the list of in-flight keys, in seconds.
 export const staleFor = () => (inFlightAt ? (performance.now() - inFlightAt) / 1000 : 0);

@@ -1,0 +1,202 @@
+package page
+
+import (
+	"bytes"
+	"encoding/csv"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/cdproto/browser"
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/chromedp"
+)
+
+const referenceRoutes = `[{name: payments, path: "/api/payments/{rest...}", reference: {json: /ref}}]`
+
+// loseResponse creates an unknown outcome for a request with the given details.
+func (p *proxy) loseResponse(t *testing.T, key, path, requestID, reference string) {
+	t.Helper()
+	body, _ := json.Marshal(map[string]string{"ref": reference}) // cannot fail for this type
+	r, err := http.NewRequest(http.MethodPost, p.url+path, strings.NewReader(string(body)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Header.Set("Content-Type", "application/json")
+	r.Header.Set("Idempotency-Key", key)
+	r.Header.Set("X-Request-Id", requestID)
+	r.Header.Set("X-Account", "acme")
+	res, err := http.DefaultClient.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	res.Body.Close()
+	if res.StatusCode != http.StatusBadGateway {
+		t.Fatalf("%s: got status %d, want 502", key, res.StatusCode)
+	}
+}
+
+// search searches the unknown outcomes and waits until the only row contains want.
+func (b *tab) search(text, want string) {
+	b.t.Helper()
+	b.fill("#search", "matches nothing")
+	b.waitRows(0)
+	b.fill("#search", text)
+	b.waitRows(1)
+	b.waitText("#keys", want)
+}
+
+// The page shows the details of a request as text, and finds a key by each of them.
+func TestRequestDetails(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
+	p.loseResponse(t, "drop-1", "/api/payments/cards?secret=hunter2", "req-7f3a", "ORDER-1001")
+	p.loseResponse(t, "drop-2", "/api/payments/"+url.PathEscape(hostile), hostile, hostile)
+	p.loseResponse(t, "drop-3", "/api/payments/long", "req-long", "\u202e\x1b[2J"+strings.Repeat("x", 1000))
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitRows(3)
+	b.checkAccessibility("details")
+	for _, text := range []string{"hunter2", "drop-", "\u202e", "\x1b"} {
+		if strings.Contains(js[string](b, "document.body.textContent"), text) {
+			t.Errorf("the page contains %q", text)
+		}
+	}
+
+	b.search("order-1001", "POST /api/payments/cards")
+	b.search("post /api/payments/cards", "req-7f3a")
+	b.search("req-7f3a", "ORDER-1001")
+	b.search(js[string](b, "document.querySelector('#keys .hash').textContent"), "ORDER-1001")
+	b.until(`/\d\d:\d\d:\d\d/.test(document.querySelector('#keys .clock').textContent)`)
+	b.search("req-long", "Reference (truncated or altered)")
+	b.search("<img", hostile)
+	b.click("#keys input")
+	b.click("#details")
+	b.waitText("#found .request", hostile)
+	if js[bool](b, "document.querySelector('#keys img, #found img') !== null") {
+		t.Error("a request's details were interpreted as HTML")
+	}
+	b.checkAccessibility("details-found")
+}
+
+// The search finds a key that is neither among the oldest nor among the newest, which are all that
+// the page keeps of a long list.
+func TestSearchLongList(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
+	p.unknownOutcomes(t, 2000, "/api/payments/a", "gateway-old")
+	p.loseResponse(t, "gateway-middle", "/api/payments/a", "req-1", "ORDER-1001")
+	p.unknownOutcomes(t, 2000, "/api/payments/a", "gateway-new")
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitText("#keys-note", "4,001 outcomes are unknown.")
+	b.search("ORDER-1001", "req-1")
+	b.waitText("#keys-note", "4,001 outcomes are unknown.")
+}
+
+// export downloads the page's CSV export and returns its rows.
+func (b *tab) export() [][]string {
+	b.t.Helper()
+	dir, c := b.t.TempDir(), chromedp.FromContext(b.context)
+	if _, err := cdp.Call(b.context, c.Browser, browser.SetDownloadBehavior, browser.SetDownloadBehaviorParams{
+		Behavior: "allow", BrowserContextID: c.BrowserContextID, DownloadPath: dir,
+	}); err != nil {
+		b.t.Fatal(err)
+	}
+	b.click("#export")
+	var raw []byte
+	eventually(b.t, "the export is downloaded", func() bool {
+		raw, _ = os.ReadFile(filepath.Join(dir, "idemproxy-keys.csv")) // missing until the download ends
+		return len(raw) > 0
+	})
+	rows, err := csv.NewReader(bytes.NewReader(raw)).ReadAll()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return rows
+}
+
+// `keys resolve --from-file` accepts the file that the page exports.
+func TestExport(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
+	p.loseResponse(t, "drop-1", "/api/payments/a", "req-1", `=1+1,"x"`)
+	p.mustSend(t, 201, "/api/payments/a", "pay-1", "{}")
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitRows(1)
+	rows := b.export()
+	if len(rows) != 2 || !slices.Contains(rows[1], `'=1+1,"x"`) {
+		t.Fatalf("got rows %q, want a header and the unknown outcome with its formula escaped", rows)
+	}
+	rows[1][slices.Index(rows[0], "outcome")] = "not-executed"
+	var edited bytes.Buffer
+	if err := csv.NewWriter(&edited).WriteAll(rows); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "keys.csv")
+	if err := os.WriteFile(file, edited.Bytes(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command(suite.binary, "keys", "resolve", "--config", p.config, "--from-file", file, "--yes").CombinedOutput(); err != nil {
+		t.Fatalf("keys resolve: %v\n%s", err, out)
+	}
+	b.waitRows(0)
+	p.mustSend(t, 201, "/api/payments/a", "drop-1", "{}")
+}
+
+// A key that is marked as executed, from the list or from its details, is never executed again.
+func TestMarkExecuted(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
+	p.unknownOutcomes(t, 3, "/api/payments/a", "drop")
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitRows(3)
+	b.click("#keys li:first-child input")
+	b.click("#details")
+	b.waitState("unknown")
+	b.click("#found > button:last-of-type")
+	b.waitText("#confirm-request", "POST /api/payments/a")
+	b.click("#confirm-yes")
+	b.waitText("#found .description", "The request was executed")
+	b.waitRows(2)
+	b.click("#all")
+	b.click("#executed")
+	b.waitText("#confirm-title", "Mark 2 keys as executed?")
+	b.click("#confirm-yes")
+	b.waitText("#resolved", "Marked 2 keys as executed.")
+	b.waitRows(0)
+	for _, key := range []string{"drop-0", "drop-1", "drop-2"} {
+		if status, _ := p.send(t, "/api/payments/a", key, "{}"); status != http.StatusConflict || u.executed(key) != 1 {
+			t.Errorf("%s: got status %d and %d executions, want 409 and 1", key, status, u.executed(key))
+		}
+	}
+}
+
+// The page shows a warning when a reconciliation lookup does not find a request that succeeded.
+func TestReconcileWarning(t *testing.T) {
+	t.Parallel()
+	u := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))
+	t.Cleanup(u.Close)
+	p := start(t, setup{upstream: u.URL, routes: `[{name: payments, path: /payments, methods: [POST], response_timeout: 10s, reference: {header: X-Account},
+  on_unknown_outcome: reconcile, reconcile: {url: "/payments?ref={reference}", match: /ref, release_after: 1m}}]`})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	p.mustSend(t, 200, "/payments", "pay-1", "{}")
+	b.waitText("#health", "lookup not working")
+	b.waitText("#notices > [data-tone=warn]", "payments")
+	b.screenshot("reconcile")
+}
