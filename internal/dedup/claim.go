@@ -69,8 +69,10 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 		case swapped:
 			c.takenOver = seen != driver.Version{}
 			return driver.Entry{}, nil
+		case found.State == driver.Free && c.replaces != nil:
+			return driver.Entry{}, errEntryGone
 		case found.State == driver.Free:
-			seen, c.slot, c.replaces = driver.Version{}, newSlot(&c.op), nil
+			seen, c.slot = driver.Version{}, newSlot(&c.op)
 		case found.State == driver.Unknown:
 			old, ok := mayTakeOver(c.rule, found)
 			if !ok {
@@ -118,20 +120,16 @@ func (c *Claim) finish(d Decision) Decision {
 }
 
 // RollBack ends a claim whose request will not be forwarded. Unlike Release, it
-// frees the key in the background and retries until the store replies. A claim that replaced an
-// unknown outcome is left to expire instead, which makes the outcome unknown again; see Release.
+// frees the key in the background and retries until the store replies.
 func (c *Claim) RollBack(ctx context.Context) {
 	c.stopRenewing()
-	if c.replaces != nil {
-		return
-	}
 	c.inDoubt = true
 	c.releaseSlot(ctx)
 	c.rollBackIfInDoubt()
 }
 
 func (c *Claim) rollBackIfInDoubt() {
-	if c.inDoubt && c.replaces == nil && !c.ledger.rollBack(c.op.ID, c.token) {
+	if c.inDoubt && !c.ledger.rollBack(c.op.ID, c.token, c.released()) {
 		c.stuck = true
 	}
 	c.inDoubt = false
@@ -209,16 +207,10 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 	return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: c.op.Hold, Data: c.encodeClaim(cause)})
 }
 
-// Release frees the key of an operation that was provably not executed.
-//
-// If the claim replaced an unknown outcome, Release restores that outcome. The upstream has not accepted
-// the credentials of the lookup, so they may have expired and hidden the item. Freeing the key would
-// let a retry with refreshed credentials execute the operation again.
+// Release frees the key of an operation that was provably not executed. A claim from
+// Ledger.TakeOver restores the unknown outcome instead.
 func (c *Claim) Release(ctx context.Context) error {
-	if u := c.replaces; u != nil {
-		return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: u.entry.TTL, Data: u.entry.Data})
-	}
-	err := c.end(ctx, driver.Entry{})
+	err := c.end(ctx, c.released())
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.releaseSlot(ctx)
 	} else if !errors.Is(err, driver.ErrNotApplied) && !errors.Is(err, ErrFenced) {

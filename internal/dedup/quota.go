@@ -192,7 +192,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 // releaseSlot stops counting the key against the quota. If the store fails, the key is still
 // counted until its original expiration time.
 func (c *Claim) releaseSlot(ctx context.Context) {
-	if c.slot.quota != "" {
+	if c.slot.quota != "" && c.replaces == nil { // a restored unknown outcome keeps its slot
 		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})
 		c.slot = quotaSlot{}
 	}

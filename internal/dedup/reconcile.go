@@ -2,6 +2,7 @@ package dedup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -54,6 +55,9 @@ func reconcilable(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved, response *Record) (Decision, error) {
 	next := resolvedEntry(u.entry, u.claim, response)
 	found, swapped, err := l.store.Swap(ctx, op.ID, u.entry.Version(), next)
+	if err == nil && !swapped && found.State == driver.Free { // freed or expired, but the operation did run
+		found, swapped, err = l.store.Swap(ctx, op.ID, driver.Version{}, next)
+	}
 	if err != nil {
 		return l.replay(op, next, response), fmt.Errorf("record recovered response: %w", err)
 	}
@@ -65,11 +69,29 @@ func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u
 	return l.replay(op, next, response), nil
 }
 
+// errEntryGone reports that an unknown outcome disappeared during its lookup. Another retry may have
+// executed the operation in the meantime, and its short-lived record may have expired already.
+var errEntryGone = errors.New("the unknown outcome no longer exists")
+
 // TakeOver is like Claim, but replaces the unknown outcome u, whose operation the caller has proven
-// not to have executed. If the entry has changed since u was read, TakeOver is the same as Claim.
+// not to have executed. If the entry has changed since u was read, TakeOver claims nothing.
 func (l *Ledger) TakeOver(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved) Decision {
 	c := l.newClaim(rule, op)
 	c.replaces = u
 	found, err := c.acquire(ctx)
+	if errors.Is(err, errEntryGone) {
+		return Decision{Operation: op, Rejection: outcomeUnknown(), Unresolved: u}
+	}
 	return c.finish(l.decide(ctx, c, found, err))
+}
+
+// released returns the entry that replaces the claim if its request is not executed. Normally that frees the
+// key. After TakeOver it is the original unknown outcome, so that the next retry needs a lookup of its own:
+// if the upstream rejects this retry, for example because its session has expired, the lookup with the same
+// credentials may have missed the item for the same reason.
+func (c *Claim) released() driver.Entry {
+	if c.replaces == nil {
+		return driver.Entry{}
+	}
+	return driver.Entry{State: driver.Unknown, TTL: c.replaces.entry.TTL, Data: c.replaces.entry.Data}
 }

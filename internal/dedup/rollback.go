@@ -39,9 +39,10 @@ type rollbacks struct {
 }
 
 type rollback struct {
-	id    driver.ID
-	token driver.Token
-	age   time.Duration // sum of the delays so far
+	id      driver.ID
+	token   driver.Token
+	restore driver.Entry  // replaces the claim; a zero Entry frees the key
+	age     time.Duration // sum of the delays so far
 }
 
 // AwaitRollbacks waits until all claims for requests that were never forwarded have been rolled
@@ -55,7 +56,7 @@ func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
 
 // rollBack releases a claim in the background. It returns false if too many
 // rollbacks are pending.
-func (l *Ledger) rollBack(id driver.ID, token driver.Token) bool {
+func (l *Ledger) rollBack(id driver.ID, token driver.Token, restore driver.Entry) bool {
 	r := &l.rollbacks
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,7 +66,7 @@ func (l *Ledger) rollBack(id driver.ID, token driver.Token) bool {
 	r.count++
 	r.unconfirmed.Add(1)
 	l.ending.Store(token, nil)
-	l.enqueue(rollback{id: id, token: token})
+	l.enqueue(rollback{id: id, token: token, restore: restore})
 	return true
 }
 
@@ -112,7 +113,7 @@ func (l *Ledger) runRollbacks() {
 // attemptRollback makes one attempt to release a claim. It returns false if the attempt must be
 // retried.
 func (l *Ledger) attemptRollback(r rollback) bool {
-	_, _, err := l.store.Swap(context.Background(), r.id, driver.Version{Token: r.token, State: driver.Claimed}, driver.Entry{})
+	_, _, err := l.store.Swap(context.Background(), r.id, driver.Version{Token: r.token, State: driver.Claimed}, r.restore)
 	if err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, driver.ErrUnreadable) {
 		time.Sleep(100 * time.Millisecond) // back off, because an immediate retry would probably fail too
 		return false

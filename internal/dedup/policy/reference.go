@@ -42,10 +42,7 @@ func (r *Rule) Describe(req Request) RequestInfo {
 		path, _, _ = strings.Cut(path, ";") // Java servers put the session ID in a path parameter
 		info.Path = printable(path, maxPathInfo)
 	}
-	const requestID = "X-Request-Id"
-	if values := req.Header(requestID); len(values) > 0 && !r.IsKeyHeader(requestID) && !r.isCredentialHeader(requestID) {
-		info.RequestID = printable(values[0], maxRequestID)
-	}
+	info.RequestID = printable(r.requestID(req.Header), maxRequestID)
 	if r.Reference == (Selector{}) {
 		return info
 	}
@@ -63,6 +60,19 @@ func (r *Rule) Describe(req Request) RequestInfo {
 		isNumber && strings.Trim(value, "0123456789") != "" ||
 		found.kind == "header" && value[0] == '"' || found.kind == "cookie" && strings.ContainsAny(value, `"%+`)
 	return info
+}
+
+// requestID returns the value of X-Request-Id, unless that would reveal the key or the client's identity.
+func (r *Rule) requestID(header Header) string {
+	const name = "X-Request-Id"
+	values := header(name)
+	if len(values) == 0 || r.IsKeyHeader(name) || r.isCredentialHeader(name) {
+		return ""
+	}
+	if key, _ := r.Key(header); string(key) == values[0] { // some clients send one UUID as both
+		return ""
+	}
+	return values[0]
 }
 
 // jsonScalar converts a result of jsonAt to its text, and reports whether it is a number.

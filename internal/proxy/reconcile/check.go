@@ -50,13 +50,15 @@ func (r *Reconciler) Check(succeeded *http.Request, op dedup.Operation) {
 	})
 }
 
-// awaitItem repeats a lookup until it finds the item or checkTimeout has passed, and returns the last result.
+// awaitItem repeats a lookup until it finds the item or checkTimeout has passed, and returns the last
+// conclusive result, if there is one.
 func (r *Reconciler) awaitItem(req *http.Request, reference string) result {
 	ctx, cancel := context.WithTimeout(r.Serving, checkTimeout)
 	defer cancel()
 	last := r.lookup(ctx, req, reference)
 	for last.label != metrics.LookupFound && driver.Sleep(ctx, lookupInterval) {
-		if next := r.lookup(ctx, req, reference); ctx.Err() == nil { // ignore a lookup that the timeout interrupted
+		// A later error, such as a rate limit or the timeout itself, does not undo an earlier answer.
+		if next := r.lookup(ctx, req, reference); next.label != metrics.LookupInconclusive {
 			last = next
 		}
 	}

@@ -89,7 +89,7 @@ func (r *Reconciler) newLookup(client *http.Request, target string) *http.Reques
 // droppedHeaders would make a lookup act on something else, return less, or describe a body that it lacks.
 var droppedHeaders = []string{
 	"X-Original-Url", "X-Original-Uri", "X-Original-Method", "X-Rewrite-Url", "X-Forwarded-Uri", "X-Forwarded-Method", "X-Http-Destinationurl",
-	"Range", "Range-Unit", "Prefer", "Expect", "Digest", "Repr-Digest", "Idempotency-Claim", "Idempotency-Key",
+	"Connection", "Range", "Range-Unit", "Prefer", "Expect", "Digest", "Repr-Digest", "Idempotency-Claim", "Idempotency-Key",
 }
 
 // drops reports whether a header of the client's request is left out of the lookup.
