@@ -36,6 +36,7 @@ requirements() {
 			lighttpd lighttpd
 			nghttpx nghttp2-proxy
 			node nodejs
+			npm npm
 			openssl openssl
 			pgbouncer pgbouncer
 			python3 python3
@@ -81,7 +82,6 @@ requirements() {
 			/usr/lib/python3/dist-packages/requests python3-requests
 			/usr/share/doc/php-curl php-curl
 			javac default-jdk-headless
-			npm npm
 			php php-cli
 			ruby ruby
 		END

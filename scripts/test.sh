@@ -92,6 +92,7 @@ cover)
 	;;
 integration)
 	build $race
+	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 || [ "${CI:-}" != true ]
 	summarize integration_suite
 	;;
 deploy)
