@@ -100,13 +100,13 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' >slow 2>&1 &
 until idemproxy keys list -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
 `,
-	// This script creates two payments with an unknown outcome. The document refers to the first by
-	// its key hash and to the second by its key.
+	// This script creates three payments with an unknown outcome. The document refers to the first by
+	// its key hash and to the second by its key. The third is in the CSV file that an operator edited.
 	"docs/operations.md": `
 cat >idemproxy.yaml <<END
 upstream: {url: "http://127.0.0.1:3000", response_timeout: 100ms}
 store: {type: redis, redis: {url: "redis://127.0.0.1:6379/0"}}
-routes: [{name: payments, path: "/{rest...}", identity_header: X-Account}]
+routes: [{name: payments, path: "/{rest...}", identity_header: X-Account, reference: {header: Idempotency-Key}}]
 END
 echo '{"amount": 1}' >payment.json
 idemproxy demo --api 127.0.0.1:3000
@@ -114,6 +114,8 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?slow=1s' -H 'X-Account: acme' -H 'Idempotency-Key: order-16' -d '{"amount": 1}' | grep upstream_timeout
 idemproxy keys list -c idemproxy.yaml --state unknown --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 curl -s 'http://127.0.0.1:8080/payments?slow=1s' -H 'X-Account: acme' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' | grep upstream_timeout
+curl -s 'http://127.0.0.1:8080/payments?slow=1s' -H 'X-Account: acme' -H 'Idempotency-Key: order-18' -d '{"amount": 1}' | grep upstream_timeout
+idemproxy keys list -c idemproxy.yaml --reference order-18 --csv | sed '2s/,,,,$/,executed,,,/' >checked.csv
 `,
 	"docs/running.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-k1
