@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 
 	"idemproxy/internal/dedup/policy"
 )
@@ -164,7 +165,7 @@ func (d *decoder) decodeScalar(n *node, field reflect.Value, path string) {
 // reflect.VisibleFields, so that the fields of an embedded struct are inlined. Fields that are not
 // configurable get "".
 func fieldNames(t reflect.Type) []string {
-	fields := reflect.VisibleFields(t)
+	fields := visibleFields(t)
 	names := make([]string, len(fields))
 	for i, f := range fields {
 		if name, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); f.IsExported() && name != "-" {
@@ -176,7 +177,20 @@ func fieldNames(t reflect.Type) []string {
 
 // nthField returns the field of the struct v that has index i in the result of fieldNames.
 func nthField(v reflect.Value, i int) reflect.Value {
-	return v.FieldByIndex(reflect.VisibleFields(v.Type())[i].Index)
+	return v.FieldByIndex(visibleFields(v.Type())[i].Index)
+}
+
+var fieldCache sync.Map // maps a reflect.Type to its []reflect.StructField
+
+// visibleFields caches reflect.VisibleFields, which is too slow to call for every field of every route.
+func visibleFields(t reflect.Type) []reflect.StructField {
+	cached, _ := fieldCache.Load(t)
+	fields, ok := cached.([]reflect.StructField)
+	if !ok {
+		fields = reflect.VisibleFields(t)
+		fieldCache.Store(t, fields)
+	}
+	return fields
 }
 
 // join appends key to path.
