@@ -134,7 +134,7 @@ routes:
     header_name: Idempotency-Key # or a list of aliases: [Idempotency-Key, X-Idempotency-Key]
     missing_header: reject   # reject: 400 | pass-through: forward unguarded | derive: see key_from
     key_from: []             # sources for derive, tried in order: [{header: X-GitHub-Delivery}, {json: /id},
-                             # {query: request_id}, {form: token}, {all: [{json: /code}, {json: /reference}]},
+                             # {query: request_id}, {form: token}, {cookie: cart_id}, {path: id}, {all: [{json: /code}, {json: /reference}]},
                              # {fingerprint: 10s}]. fingerprint needs an identity, or fingerprint cookies or headers, to
                              # distinguish clients. End the list with pass instead to forward requests that have no key
     max_key_length: 255      # bytes
@@ -202,6 +202,24 @@ routes:
     in_flight: reject        # reject: 409 | wait: wait for the first response and replay it
     wait_timeout: 10s        # with in_flight: wait; 409 on timeout or shutdown
 
+    # Identifying requests in logs and claims
+    # reference:             # the client's identifier for the operation; not a secret. Set one of these keys
+    #   header: X-Order-Id
+    #   json: /payment_ref
+    #   query: ref
+    #   form: ref
+    #   cookie: cart_id
+    #   path: id             # a wildcard in the route's path
+    # redact_path: true      # for routes with a secret in the path
+
     # Failure handling
     on_unknown_outcome: hold # hold: 409 until the key expires or is resolved | release: the next retry executes again
+                             # reconcile: like hold, but a retry looks the operation up by its reference
+    # reconcile:             # read the checklist in docs/reconciliation.md first
+    #   url: /payments?ref={reference} # GET on the upstream; may contain the route's wildcards
+    #   items: /data         # JSON pointer to an object or array; default: the whole body
+    #   match: /payment_ref  # JSON pointer to the item's field that must equal the reference
+    #   status: 201          # of the recovered response; default: 200
+    #   not_found_status: 404 # also means that there is no item; by default, only an empty array does
+    #   release_after: 10m   # from then on, a retry executes if there is no item; default: never
     on_store_failure: reject # reject: 503 | pass-through: forward unguarded

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -60,9 +61,10 @@ func TestReferenceListsEverySetting(t *testing.T) {
 		switch {
 		case strings.HasPrefix(path, "defaults."):
 		// These settings appear only in comments. A pointer's default (unset) cannot be written,
-		// and the two settings named here would make the file invalid for version 0.1.0.
-		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout":
-			if !strings.Contains(string(text), "  # "+name+": ") {
+		// and the settings named here would make the file invalid for version 0.1.0.
+		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout",
+			path == "routes[0].redact_path", within("routes[0].reference", path), within("routes[0].reconcile", path):
+			if !regexp.MustCompile(`  # +` + name + ": ").Match(text) {
 				t.Errorf("reference has no commented-out example of %s", path)
 			}
 		case cfg.Origin(path) == "default":

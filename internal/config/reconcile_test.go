@@ -1,0 +1,107 @@
+package config
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+)
+
+const reconcilingDefaults = `
+defaults:
+  reference: {json: /ref}
+  on_unknown_outcome: reconcile
+  reconcile: {url: "/p?ref={reference}", items: /data, match: /ref, status: 201, not_found_status: 404, release_after: 5m}
+`
+
+func TestReleaseAfterMustCoverResponseTimeout(t *testing.T) {
+	for _, tc := range []struct {
+		upstream, route string
+		want            string // empty if the configuration is valid
+	}{
+		{"5m", "", ""},
+		{"6m", "response_timeout: 5m", ""},
+		{"6m", "reconcile: {release_after: 0}", ""},
+		{"6m", "on_unknown_outcome: hold", ""},
+		{"6m", "", "defaults.reconcile.release_after: must be at least the route's response_timeout (6m)"},
+		{"1m", "response_timeout: 7m", "defaults.reconcile.release_after: must be at least the route's response_timeout (7m)"},
+		{"1m", "reconcile: {release_after: 59s}", "routes[0].reconcile.release_after: must be at least the route's response_timeout (1m)"},
+	} {
+		text := reconcilingDefaults + "upstream: {response_timeout: " + tc.upstream + "}\nroutes: [{name: a, path: /a, methods: [POST], " + tc.route + "}]"
+		_, err := Load(Sources{Text: text})
+		if (err != nil) != (tc.want != "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("upstream timeout %s, route {%s}: got error %v, want %q", tc.upstream, tc.route, err, tc.want)
+		}
+	}
+}
+
+func TestRoutesInheritReconciliation(t *testing.T) {
+	cfg := load(t, reconcilingDefaults+`
+routes:
+  - {name: same, path: /a, methods: [POST]}
+  - {name: own, path: "/b/{id}", methods: [POST], reference: {path: id}, reconcile: {match: /id}}
+  - {name: held, path: /c, on_unknown_outcome: hold}
+`)
+	same, own, held := cfg.Routes[0], cfg.Routes[1], cfg.Routes[2]
+	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, NotFoundStatus: 404, ReleaseAfter: 5 * time.Minute}
+	if same.Reconcile != want || same.Reference != (policy.Selector{JSON: "/ref"}) {
+		t.Errorf("got %+v and %+v, want the defaults", same.Reference, same.Reconcile)
+	}
+	if want.Match = "/id"; own.Reconcile != want || own.Reference != (policy.Selector{Path: "id"}) {
+		t.Errorf("got %+v and %+v, want the route's reference to replace the default, and its lookup to be merged", own.Reference, own.Reconcile)
+	}
+	if held.Reconcile.URL != "" || held.Reference != same.Reference {
+		t.Errorf("got %+v and %+v, want the default reference and no lookup", held.Reference, held.Reconcile)
+	}
+	for _, w := range cfg.Warnings(nil) {
+		if strings.Contains(w.Warning(), "reconcile") {
+			t.Errorf("unexpected warning: %s", w.Warning())
+		}
+	}
+}
+
+func TestInheritedReconciliationErrorsNameRoute(t *testing.T) {
+	got := loadErrors(t, reconcilingDefaults+"routes: [{name: a, path: /a}]")
+	if !strings.Contains(got, `defaults.on_unknown_outcome: "reconcile" requires methods: [POST]`) || !strings.HasSuffix(got, "(in routes[0])") {
+		t.Errorf("got %s, want an error in the defaults that names the route", got)
+	}
+}
+
+// KeySource embeds Selector, whose fields must behave like KeySource's own.
+func TestSelectorsAreInlined(t *testing.T) {
+	t.Setenv("IDEMPROXY_ROUTES_0_KEY_FROM_0_COOKIE", "cart")
+	t.Setenv("IDEMPROXY_ROUTES_0_KEY_FROM_1_PATH", "id")
+	t.Setenv("IDEMPROXY_ROUTES_0_REFERENCE_QUERY", "order")
+	t.Setenv("IDEMPROXY_ROUTES_0_RECONCILE_RELEASE_AFTER", "1h")
+	cfg := load(t, reconcilingDefaults+`routes: [{name: a, path: "/a/{id}", methods: [POST], missing_header: derive, key_from: [{cookie: basket}]}]`)
+	route := cfg.Routes[0]
+	if want := []policy.KeySource{{Cookie: "cart"}, {Path: "id"}}; !reflect.DeepEqual(route.KeyFrom, want) {
+		t.Errorf("key_from = %+v, want %+v", route.KeyFrom, want)
+	}
+	if route.Reference != (policy.Selector{Query: "order"}) || route.Reconcile.ReleaseAfter != time.Hour {
+		t.Errorf("got %+v and %+v, want the values from the environment", route.Reference, route.Reconcile)
+	}
+	if got := loadErrors(t, "routes: [{name: a, path: /a, key_from: [{selector: {json: /a}}]}]"); !strings.Contains(got, "key_from[0].selector: unknown setting") {
+		t.Errorf("got %s, want the embedded struct to have no key of its own", got)
+	}
+}
+
+func TestPrintedSelectorsCanBeLoaded(t *testing.T) {
+	cfg := load(t, reconcilingDefaults+`
+routes:
+  - {name: a, path: "/a/{id}", methods: [POST], reference: {path: id}, missing_header: derive, key_from: [{cookie: cart}, {all: [{path: id}, {json: /a}]}]}
+  - {name: b, path: /b, on_unknown_outcome: hold}
+`)
+	var printed, again strings.Builder
+	if err := cfg.Print(&printed); err != nil {
+		t.Fatal(err)
+	}
+	if err := load(t, printed.String()).Print(&again); err != nil {
+		t.Fatal(err)
+	}
+	if got := again.String(); got != printed.String() || !strings.Contains(got, "\n        cookie: cart\n") {
+		t.Errorf("printed\n%s\nand, after loading that,\n%s", &printed, got)
+	}
+}
