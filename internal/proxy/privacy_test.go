@@ -28,13 +28,16 @@ func statuses() map[policy.Reason]int {
 	}
 }
 
-// marked returns a request with the marker SEKRIT in every client-controlled position.
+// marked returns a request with the marker SEKRIT in every client-controlled position, other than
+// the method and X-Request-Id, which are logged. The path is logged unless the rule sets redact_path.
 func marked(path, body string, header ...string) string {
 	return "POST /" + path + "/SEKRIT?SEKRIT=SEKRIT HTTP/1.1\r\nHost: SEKRIT.example.com\r\nX-Sekrit: SEKRIT\r\nUser-Agent: SEKRIT\r\nX-Forwarded-For: SEKRIT\r\n" +
 		strings.Join(header, "\r\n") + "\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
 }
 
 const markedKey = "Idempotency-Key: SEKRIT"
+
+func redactPath(r *policy.Rule) { r.RedactPath = true }
 
 // rejectingRules returns rules that together can trigger the rule-specific rejections. Each rule
 // has its own key scope.
@@ -53,7 +56,7 @@ func rejectingRules(t *testing.T) []policy.Rule {
 		ruleFor("/replay-auth/{rest...}", func(r *policy.Rule) { r.ReplayAuth.URL = "http://127.0.0.1:1/" }),
 	}
 	for i := range rules {
-		rules[i].ScopeByRoute = true
+		rules[i].ScopeByRoute, rules[i].RedactPath = true, true
 	}
 	return rules
 }
@@ -82,9 +85,9 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 		return swap()
 	}}
 	f := newTestProxy(t, o)
-	shortTimeout := options(url, ruleFor("/"))
+	shortTimeout := options(url, ruleFor("/", redactPath))
 	shortTimeout.Upstream.ResponseTimeout = 300 * time.Millisecond
-	noMemory := options(url, ruleFor("/"))
+	noMemory := options(url, ruleFor("/", redactPath))
 	noMemory.Limits.MaxBufferedBytes = 1
 
 	seen := map[policy.Reason]bool{}
@@ -132,7 +135,7 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 	wantServed(marked("quota", "SEKRIT", markedKey))
 	wantRejected(f, "too_many_keys", marked("quota", "SEKRIT", markedKey+"-2"))
 	wantRejected(newTestProxy(t, noMemory), "overloaded", marked("x", "SEKRIT", markedKey))
-	wantRejected(newTestProxy(t, options("http://127.0.0.1:1", ruleFor("/"))), "upstream_unreachable", marked("x", "SEKRIT", markedKey))
+	wantRejected(newTestProxy(t, options("http://127.0.0.1:1", ruleFor("/", redactPath))), "upstream_unreachable", marked("x", "SEKRIT", markedKey))
 
 	running := f.dial(marked("slow", "SEKRIT", markedKey+"-slow"))
 	defer running.Close()

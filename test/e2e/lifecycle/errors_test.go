@@ -2,6 +2,7 @@ package lifecycle
 
 import (
 	"encoding/json"
+	"regexp"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -16,10 +17,15 @@ func wantSimpleError(t *testing.T, r *harness.Response, status int, code, messag
 	if r.Status != status || r.Get("Content-Type") != "application/json" {
 		t.Fatalf("got\n%s\nwant a %d JSON response", r, status)
 	}
+	keyHash := regexp.MustCompile(`[\w-]{43}`).Find(r.Body)
+	if concernsKey := code != "missing_key" && code != "upstream_unreachable"; concernsKey && keyHash == nil {
+		t.Errorf("got body %s, want a key_hash", r.Body)
+	}
 	want, _ := json.Marshal(struct {
-		Error string `json:"error"`
-		Code  string `json:"code"`
-	}{message, code})
+		Error   string `json:"error"`
+		Code    string `json:"code"`
+		KeyHash string `json:"key_hash,omitempty"`
+	}{message, code, string(keyHash)})
 	if string(r.Body) != string(want)+"\n" {
 		t.Errorf("got body %s, want %s", r.Body, want)
 	}

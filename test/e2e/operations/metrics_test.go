@@ -147,7 +147,7 @@ func TestOneLogLinePerRequest(t *testing.T) {
 		w.Header().Set("Set-Cookie", "session=marker-of-the-response")
 		harness.Text(201, "marker-of-the-body")(w, r)
 	})
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: payments, path: "/pay/{card}", identity_header: X-Account}`})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: payments, path: "/pay/{card}", redact_path: true, identity_header: X-Account}`})
 	p.AddSecrets("marker-of-the-response", "marker-of-the-body", "4242424242424242", "marker-of-the-path")
 	req := harness.Request{Key: harness.NewKey(), Target: "/pay/4242424242424242?token=marker-of-the-query", Body: "marker-of-the-request", Header: []string{"X-Account: marker-of-the-account", "Authorization: Bearer marker-of-the-credential", "Cookie: c=marker-of-the-cookie"}}
 	first := p.Send(t, req).WantFresh(t, 201)
