@@ -36,7 +36,7 @@ func (m *metadata) appendNames(names []string) []string {
 		}
 		start := buf.Len()
 		if start == 0 {
-			buf.Grow(m.size())
+			buf.Grow(m.metadataSize())
 		}
 		for _, s := range [...]string{metadataPrefix, key, "=", value} {
 			buf.WriteString(s)
@@ -62,8 +62,8 @@ func (m *metadata) appendNames(names []string) []string {
 	return names
 }
 
-// size estimates the encoded length of m, for preallocation.
-func (m *metadata) size() int {
+// metadataSize estimates the encoded length of m, for preallocation.
+func (m *metadata) metadataSize() int {
 	if *m == (metadata{}) {
 		return 0
 	}

@@ -74,7 +74,7 @@ const (
 
 // Encode returns the binary encoding of r. The encoding is deterministic.
 func (r *Record) Encode() []byte {
-	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Instance)+r.metadata.size()+r.Header.size()+r.Trailer.size()+len(r.Body))
+	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Instance)+r.metadataSize()+r.Header.size()+r.Trailer.size()+len(r.Body))
 	flags := byte(0)
 	if r.NotStored {
 		flags |= flagNotStored

@@ -46,7 +46,7 @@ var placeholder = regexp.MustCompile(`\{(\w+)(?:\.\.\.)?\}`)
 // It returns false if no lookup is safe: the reference is missing, inexact, or came from a selector that
 // has since been changed, or a value could escape from its path segment.
 func (r *Rule) LookupTarget(original RequestInfo, target string) (string, bool) {
-	ok := original.Method == "POST" && original.Reference != "" && !original.ReferenceInexact && original.ReferenceSource == r.Reference.source()
+	ok := slices.Contains(r.Methods, original.Method) && original.Reference != "" && !original.ReferenceInexact && original.ReferenceSource == r.Reference.source()
 	wildcards := wildcardValues(r.Path, target)
 	expand := func(template string, inPath bool) string {
 		return placeholder.ReplaceAllStringFunc(template, func(p string) string {
