@@ -135,7 +135,10 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 // the return value. If r names only one key and that key cannot be resolved, Resolve also returns
 // the KeyError as its error.
 func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error) {
-	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve}
+	done, action := ResolveResult{Kept: []SkippedKey{}}, Action{Action: ActionResolve, Outcome: Executed}
+	if r.NotExecuted {
+		action.Outcome = NotExecuted
+	}
 	if r.Response != nil {
 		action.Status = r.Response.Status
 	}

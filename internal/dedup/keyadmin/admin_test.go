@@ -260,3 +260,31 @@ func TestRemoveSkipsChangedKey(t *testing.T) {
 		}
 	})
 }
+
+// A holder that resumes after its lease expired may reach the upstream. Its unknown outcome keeps
+// the time of the claim, but an earlier export must not free it.
+func TestResolveSkipsResumedClaim(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		r, keys := newRule("payments"), keyadmin.Admin{Store: store}
+		op := newOperation(r, "key")
+		must(t, dedup.NewLedger(store, "a").Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), "reset"))
+		current, err := keys.Show(t.Context(), op.ID, false)
+		must(t, err)
+		lapsed := current // the key as it appeared while its holder was stalled
+		lapsed.Cause = ""
+		var file strings.Builder
+		must(t, keyadmin.WriteCSV(&file, []keyadmin.KeyDetails{lapsed}))
+		rows, err := keyadmin.ReadCSV([]byte(strings.Replace(file.String(), "false,,,,", "false,not-executed,,,", 1)))
+		must(t, err)
+		free := func(seen keyadmin.KeyRef) error {
+			_, err := keys.Resolve(t.Context(), keyadmin.Resolution{Keys: []keyadmin.KeyRef{seen}, NotExecuted: true})
+			return err
+		}
+		for _, seen := range []keyadmin.KeyRef{rows[0].Key, lapsed.Ref()} {
+			if err := free(seen); !errors.Is(err, keyadmin.ErrKeyChanged) {
+				t.Errorf("Resolve: got %v, want ErrKeyChanged", err)
+			}
+		}
+		must(t, free(current.Ref()))
+	})
+}

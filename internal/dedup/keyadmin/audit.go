@@ -29,6 +29,9 @@ type Action struct {
 	State  dedup.KeyState `json:"state,omitempty"`    // previous state, if the same for all keys
 	Route  string         `json:"route,omitempty"`    // route, if the same for all keys
 	Status int            `json:"status,omitempty"`   // status code of a manually recorded response
+
+	// Outcome is the finding behind an ActionResolve. Entries written by 0.1.0 have none.
+	Outcome Outcome `json:"outcome,omitempty"`
 }
 
 // add includes a changed key in the action.

@@ -16,7 +16,8 @@ import (
 	"idemproxy/internal/dedup"
 )
 
-// An Outcome is an operator's finding about a request, as written in the outcome column.
+// An Outcome is an operator's finding about a request, as written in the outcome column and the
+// audit log.
 type Outcome string
 
 // Values of the outcome column. A row with an empty outcome is left alone.
@@ -28,7 +29,7 @@ const (
 var (
 	keyColumns      = []string{"key_hash", "since", "state", "cause", "route", "replica", "method", "path", "request_id", "reference", "reference_inexact"}
 	operatorColumns = []string{"outcome", "response_status", "response_headers", "response_body"} // empty in an export
-	requiredColumns = []string{"key_hash", "since", "state", "outcome"}
+	requiredColumns = []string{"key_hash", "since", "state", "cause", "outcome"}
 )
 
 // WriteCSV writes keys as CSV with a header row. An operator fills in the last columns, and ReadCSV
@@ -41,7 +42,8 @@ func WriteCSV(w io.Writer, keys []KeyDetails) error {
 		if !k.Since.IsZero() {
 			since = k.Since.UTC().Format("2006-01-02T15:04:05.000Z")
 		}
-		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(k.ReferenceInexact)}
+		inexact := k.ReferenceInexact || escapeCell(k.Reference) != k.Reference
+		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(inexact)}
 		for i := range row {
 			row[i] = escapeCell(row[i])
 		}
@@ -175,6 +177,7 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	if row.Key.Since, err = time.Parse(time.RFC3339, cell("since")); err != nil || row.Key.Since.IsZero() {
 		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
 	}
+	row.Key.Cause = new(cell("cause"))
 	if hasResponse {
 		row.Key.Response, err = parseResponse(cell("response_status"), cell("response_headers"), cells["response_body"])
 	}

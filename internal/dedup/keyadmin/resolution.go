@@ -33,12 +33,21 @@ type KeyRef struct {
 	ID    driver.ID `json:"key_hash"`
 	Since time.Time `json:"since,omitzero"` // KeyDetails.Since as the operator saw it; zero matches any version
 
+	// Cause is KeyDetails.Cause as the operator saw it; nil matches any cause. Since is constant for
+	// the life of a claim, so only the cause shows that a holder resumed after its lease expired.
+	Cause *string `json:"cause,omitempty"`
+
 	// Response is the response to record for this key. It requires Resolution.Executed.
 	Response *ManualResponse `json:"response,omitempty"`
 }
 
 // changed reports whether the key has changed since the operator inspected it.
-func (k KeyRef) changed(now KeyDetails) bool { return !k.Since.IsZero() && !k.Since.Equal(now.Since) }
+func (k KeyRef) changed(now KeyDetails) bool {
+	return !k.Since.IsZero() && !k.Since.Equal(now.Since) || k.Cause != nil && *k.Cause != now.Cause
+}
+
+// Ref returns a reference to this version of the key.
+func (k KeyDetails) Ref() KeyRef { return KeyRef{ID: k.ID, Since: k.Since, Cause: new(k.Cause)} }
 
 // A ManualResponse is a response supplied by an operator.
 type ManualResponse struct {

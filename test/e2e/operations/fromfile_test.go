@@ -115,6 +115,8 @@ func TestResolveFromFile(t *testing.T) {
 			up.WantBodyExecutions(t, body, n)
 		}
 		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 4})
+		p.AwaitLog(t, "operator changed keys", `"outcome":"not-executed"`)
+		p.AwaitLog(t, "operator changed keys", `"outcome":"executed"`)
 	})
 }
 

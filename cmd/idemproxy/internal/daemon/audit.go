@@ -51,6 +51,7 @@ func logAction(a keyadmin.Action, m *metrics.Metrics, log *zap.Logger) {
 	addString("key_hash", string(a.ID))
 	addString("state", string(a.State))
 	addString("route", a.Route)
+	addString("outcome", string(a.Outcome))
 	if a.Status != 0 {
 		fields = append(fields, zap.Int("status", a.Status))
 	}

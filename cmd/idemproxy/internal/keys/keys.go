@@ -94,8 +94,16 @@ func (k *keyFlags) addKey(cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("header", "hash")
 }
 
+// An access says what a command does with the selected key.
+type access int
+
+const (
+	readKey access = iota
+	changeKey
+)
+
 // withKey is like withAPI, but also passes the ID of the selected key to fn.
-func (k *keyFlags) withKey(cmd *cobra.Command, fn func(keysAPI, driver.ID) error) error {
+func (k *keyFlags) withKey(cmd *cobra.Command, mode access, fn func(keysAPI, driver.ID) error) error {
 	cfg, err := k.Load()
 	if err != nil {
 		return err
@@ -105,7 +113,7 @@ func (k *keyFlags) withKey(cmd *cobra.Command, fn func(keysAPI, driver.ID) error
 		return err
 	}
 	err = k.withAPI(cfg, func(api keysAPI) error {
-		id, err := choose(cmd, api, candidates)
+		id, err := choose(cmd, mode, api, candidates)
 		if err != nil {
 			return err
 		}
@@ -127,8 +135,9 @@ func (k *keyFlags) noEntry() string {
 }
 
 // choose returns the ID of the only candidate that has an entry and reports its source. If several
-// have an entry, the operator must choose.
-func choose(cmd *cobra.Command, api keysAPI, candidates []policy.Candidate) (driver.ID, error) {
+// have an entry, the operator must choose. A change always requires that choice, because the only
+// entry may belong to another source than the operator meant: invoice 17 rather than order 17.
+func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Candidate) (driver.ID, error) {
 	if len(candidates) == 1 {
 		return candidates[0].ID, nil
 	}
@@ -142,10 +151,16 @@ func choose(cmd *cobra.Command, api keysAPI, candidates []policy.Candidate) (dri
 	if err != nil {
 		return "", err
 	}
-	if found[0].State != dedup.KeyFree {
-		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", found[0].Source)
+	key := found[0]
+	switch {
+	case mode == changeKey && key.State == dedup.KeyFree:
+		return "", keyadmin.ErrKeyFree
+	case mode == changeKey:
+		return "", fmt.Errorf("this route has several key sources, and the value matches a key from %s; if that is the key you mean, pass --hash %s instead of --key and --header", key.Source, key.ID)
+	case key.State != dedup.KeyFree:
+		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", key.Source)
 	}
-	return found[0].ID, nil
+	return key.ID, nil
 }
 
 // withAPI connects to the store or the control listener and calls fn.

@@ -52,7 +52,7 @@ func newPurgeCommand() *cobra.Command {
 				return errNoTerminal
 			}
 			if single {
-				return k.withKey(cmd, func(api keysAPI, id driver.ID) error { return k.remove(cmd, api, id, yes) })
+				return k.withKey(cmd, changeKey, func(api keysAPI, id driver.ID) error { return k.remove(cmd, api, id, yes) })
 			}
 			cfg, err := k.Load()
 			if err != nil {

@@ -113,7 +113,7 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 			return err
 		}
 	}
-	return f.withKey(cmd, func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
+	return f.withKey(cmd, changeKey, func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
 }
 
 // validate checks the combination of flags and returns the filter they describe.
@@ -175,7 +175,7 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	if key.State == dedup.KeyFree {
 		return keyadmin.ErrKeyFree
 	}
-	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since}}
+	r.Keys = []keyadmin.KeyRef{{ID: id, Since: key.Since, Cause: &key.Cause}}
 	if key.State == dedup.KeyInProgress && !f.yes && canPrompt(cmd) {
 		risk := "If you release the key, a retry may be executed concurrently with that request."
 		if !r.NotExecuted {
@@ -240,7 +240,7 @@ func release(ctx context.Context, api keysAPI, found []keyadmin.KeyDetails) (key
 	for batch := range slices.Chunk(found, pageSize) {
 		r := keyadmin.Resolution{NotExecuted: true}
 		for _, key := range batch {
-			r.Keys = append(r.Keys, keyadmin.KeyRef{ID: key.ID, Since: key.Since})
+			r.Keys = append(r.Keys, key.Ref())
 		}
 		result, err := api.Resolve(ctx, r)
 		total.Resolved, total.Kept = total.Resolved+result.Resolved, append(total.Kept, result.Kept...)

@@ -38,7 +38,7 @@ The response headers and body are printed only with --body.`,
   idemproxy keys show -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return k.withKey(cmd, func(api keysAPI, id driver.ID) error {
+			return k.withKey(cmd, readKey, func(api keysAPI, id driver.ID) error {
 				key, err := api.Show(cmd.Context(), id, body)
 				if err != nil {
 					return err

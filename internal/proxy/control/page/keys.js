@@ -38,7 +38,7 @@ function inFlightRow(k) {
 
 // fill updates list to show keys. It reuses existing rows to preserve selection and focus.
 function fill(list, keys, make, now) {
-  const name = (k) => k.key_hash + " " + k.since; // a key that was claimed again gets a new row
+  const name = (k) => k.key_hash + " " + k.since + " " + k.cause; // a key that has changed gets a new row
   const names = new Set(keys.map(name));
   const rows = new Map();
   for (const li of [...list.children]) {

@@ -3,7 +3,7 @@
 import { byId, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
 import { confirmExecuted, confirmFree, record } from "./resolve.js";
 
-const labels = { free: "free", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
+const labels = { free: "no entry", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
 const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
 
 let proxy; // {call, now, readOnly, routes, refresh}
@@ -16,7 +16,7 @@ function describe(k) {
   const left = k.ttl_left_seconds ? " for another " + formatDuration(k.ttl_left_seconds) : "";
   switch (k.state) {
     case "free":
-      p.append("The store has no entry for this key and identity. A request with both would be executed.");
+      p.append("The store has no entry for this key and identity.");
       break;
     case "in-progress":
       p.append("Being executed" + by);
@@ -119,7 +119,8 @@ async function lookUp(fetchKey) {
   try {
     showFound(await fetchKey());
   } catch (error) {
-    box.replaceChildren(element("p", error.message, "error"));
+    const matches = (error.result?.keys || []).map((k) => element("p", k.key_hash + " from " + k.key_source, "hash"));
+    box.replaceChildren(element("p", error.message, "error"), ...matches);
   }
   box.removeAttribute("aria-busy");
 }

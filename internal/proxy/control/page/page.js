@@ -29,6 +29,7 @@ async function call(method, path, body) {
   if (response.status === 401) lock(token ? "The token was rejected. It does not match the current contents of control.token_file." : "");
   const error = new Error(result.detail || "The proxy responded with status " + response.status + ".");
   error.status = response.status;
+  error.result = result.result;
   throw error;
 }
 

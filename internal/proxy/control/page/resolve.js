@@ -6,7 +6,7 @@ import { forget } from "./scan.js";
 let proxy; // {call, refresh}
 let pending; // {keys, onDone, resolution, summarize} of the open dialog
 
-const keyRef = (k) => ({ key_hash: k.key_hash, since: k.since });
+const keyRef = (k) => ({ key_hash: k.key_hash, since: k.since, cause: k.cause || "" });
 
 // record stores the response that retries with key k will receive.
 export async function record(k, response) {
