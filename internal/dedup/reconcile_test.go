@@ -43,7 +43,7 @@ func TestUnexecutedTakeoverRestoresUnknownOutcome(t *testing.T) {
 	for name, end := range map[string]func(*dedup.Claim, context.Context) error{
 		"release":   (*dedup.Claim).Release,
 		"401":       (*dedup.Claim).ReleaseUnauthenticated,
-		"roll back": func(c *dedup.Claim, ctx context.Context) error { c.RollBack(ctx); return nil }, //nolint:revive // matches the method expressions
+		"roll back": func(c *dedup.Claim, ctx context.Context) error { c.RollBack(ctx); return nil },
 	} {
 		withStore(t, func(t *testing.T, store driver.Store) {
 			f := newReconcileFixture(t, store)

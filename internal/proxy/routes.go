@@ -112,7 +112,7 @@ func (p *Proxy) activate(r Reloadable) error {
 		}
 		if rule.OnUnknownOutcome == policy.UnknownReconcile {
 			rt.reconciler = reconcile.New(reconcile.Options{
-				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: p.forwarder.sender(rt),
+				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: p.forwarder.sender(rt), //nolint:bodyclose // the Reconciler closes the responses
 				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
 			})
 		}

@@ -76,6 +76,41 @@ groups:
             KEY_HASH` and either `--not-executed` or `--as 201 --body-file FILE`.
           runbook: docs/operations.md#an-outcome-is-unknown
 
+      - alert: IdemproxyUnresolvedKeys
+        expr: |
+          max by (job, route) (idemproxy_unresolved_keys)
+            and max by (job, route) (idemproxy_oldest_unresolved_key_age_seconds) > 900
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Route {{ $labels.route }} has {{ $value }} unresolved keys, the oldest for more than 15 minutes.'
+          description: >-
+            Clients that retry get 409 outcome_unknown, and once a key expires, its retry is executed. First list the keys with `idemproxy
+            keys list --state unknown` and check whether the upstream executed them.
+          runbook: docs/operations.md#keys-remain-unresolved
+
+      - alert: IdemproxyUnresolvedScanStale
+        expr: time() - max by (job) (idemproxy_unresolved_scan_timestamp_seconds) > 1800
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The count of unresolved keys of {{ $labels.job }} is missing or out of date.'
+          description: >-
+            Clients are not affected, but IdemproxyUnresolvedKeys cannot be relied on. First check that `idemproxy keys list --state
+            unknown` can scan the store.
+          runbook: docs/operations.md#the-count-of-unresolved-keys-is-stale
+
+      - alert: IdemproxyLookupCheckFailing
+        expr: sum by (job, route) (increase(idemproxy_lookup_checks_total{result="absent"}[15m])) > 0
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The reconcile lookup of route {{ $labels.route }} did not find an operation that had just succeeded.'
+          description: >-
+            Clients that retry after an unknown outcome may keep getting 409 outcome_unknown, because "not found" is no longer trusted.
+            First send the lookup for a known reference to the upstream, and compare the response with the route's reconcile settings.
+          runbook: docs/operations.md#the-lookup-check-fails
+
       - alert: IdemproxyUnrecorded
         expr: sum by (job, instance) (idemproxy_unrecorded) > 0
         for: 1m
