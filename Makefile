@@ -15,7 +15,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # Leave out debug symbols and golang.org/x/net/trace, which gRPC imports. That package uses
-# text/template, which makes the linker keep every method. The binary shrinks from 50 MB to 24 MB.
+# text/template, which makes the linker keep every method. The binary shrinks to about half its size.
 BUILD := -trimpath -tags grpcnotrace -ldflags '-s -w -X main.version=$(VERSION)'
 
 build: ## build the static binary bin/idemproxy

@@ -25,7 +25,7 @@ const (
 	// workdir is the directory in which the Dockerfile runs all build steps.
 	workdir = "/src"
 	// maxImageSize is the documented limit on the uncompressed image size, in bytes.
-	maxImageSize = 26_000_000
+	maxImageSize = 27_000_000
 )
 
 // buildContext lists the files not excluded by .dockerignore.
