@@ -7,7 +7,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Candidate is a store ID that a key may have.
+// A Candidate is one of the store IDs under which an idempotency key may be stored.
 type Candidate struct {
 	ID     driver.ID
 	Source string // human-readable description of where a request with this ID has the key

@@ -15,7 +15,7 @@ func TestAbsentOperationExecutesAfterReleaseAfter(t *testing.T) {
 		s.verifyLookup(t, p)
 		began := time.Now()
 		pay := s.newPayment().loseRequest(t, p)
-		first := pay.settle(t, p).WantFresh(t, 201)
+		first := pay.retryPastConflict(t, p).WantFresh(t, 201)
 		if elapsed := time.Since(began); elapsed < releaseAfter || first.Get(reconciled) != "" {
 			t.Errorf("want an ordinary response, no sooner than release_after; after %v:\n%s", elapsed, first)
 		}
@@ -56,7 +56,7 @@ func TestLookupMustStartAfterReleaseAfter(t *testing.T) {
 		pay.executions.Add(1) // the original request leaves a queue, after the lookup has read the database
 		outliveReleaseAfter()
 		wantHeld(t, finish(), true)
-		pay.wantRecovered(t, pay.settle(t, p))
+		pay.wantRecovered(t, pay.retryPastConflict(t, p))
 	})
 }
 
@@ -82,7 +82,7 @@ func TestSecondUnknownOutcomeRestartsReleaseAfter(t *testing.T) {
 	pay := s.newPayment().loseRequest(t, p)
 	outliveReleaseAfter()
 	began := time.Now()
-	pay.loseRequest(t, p).settle(t, p).WantFresh(t, 201)
+	pay.loseRequest(t, p).retryPastConflict(t, p).WantFresh(t, 201)
 	if elapsed := time.Since(began); elapsed < releaseAfter {
 		t.Errorf("the third attempt was executed %v after the second", elapsed)
 	}
@@ -97,12 +97,12 @@ func TestRejectedRetryDoesNotFreeKey(t *testing.T) {
 		pay := s.newPayment("Cookie: session=old").loseResponse(t, p)
 		pay.onLookup(emptyList)
 		pay.onPost(harness.Text(401, ""))
-		pay.settle(t, p).WantFresh(t, 401)
+		pay.retryPastConflict(t, p).WantFresh(t, 401)
 
 		pay.Header[0] = "Cookie: session=new"
 		pay.onLookup(pay.list)
 		pay.onPost(pay.execute(harness.Created))
-		pay.wantRecovered(t, pay.settle(t, p))
+		pay.wantRecovered(t, pay.retryPastConflict(t, p))
 	})
 }
 
@@ -112,7 +112,7 @@ func TestReleasedRetryCanBeRepeated(t *testing.T) {
 	s.verifyLookup(t, p)
 	pay := s.newPayment().loseRequest(t, p)
 	pay.onPost(harness.Text(429, ""))
-	pay.settle(t, p).WantFresh(t, 429)
+	pay.retryPastConflict(t, p).WantFresh(t, 429)
 	pay.onPost(pay.execute(harness.Created))
 	pay.retry(t, p).WantFresh(t, 201) // without waiting for release_after again
 	pay.wantExecutions(t, 1)
@@ -141,7 +141,7 @@ func TestMistypedFilterNeverExecutesAgain(t *testing.T) {
 	}
 
 	reload(t, p, releasingRoute(lookupByQuery))
-	pay.wantRecovered(t, pay.settle(t, p))
+	pay.wantRecovered(t, pay.retryPastConflict(t, p))
 	if hasReconcileCondition(t, p) {
 		t.Error("the health condition outlived the mistyped filter")
 	}
@@ -169,7 +169,7 @@ func TestMarkerIsSharedBetweenInstances(t *testing.T) {
 					third.AwaitMetrics(t, map[string]float64{reconciliations("unverified"): 1})
 					s.verifyLookup(t, third)
 				}
-				pay.settle(t, third).WantFresh(t, 201)
+				pay.retryPastConflict(t, third).WantFresh(t, 201)
 				pay.wantExecutions(t, 1)
 			})
 		})

@@ -55,8 +55,10 @@ func TestClaimAndLogIdentifyRequest(t *testing.T) {
 func TestCompletedRecordsCarryNoMetadata(t *testing.T) {
 	t.Parallel()
 	for name, complete := range map[string]func(*testing.T, *harness.ControlledProxy, *payment){
-		"executed":  func(t *testing.T, p *harness.ControlledProxy, pay *payment) { p.Send(t, pay.Request).WantFresh(t, 201) },
-		"recovered": func(t *testing.T, p *harness.ControlledProxy, pay *payment) { pay.loseResponse(t, p).settle(t, p) },
+		"executed": func(t *testing.T, p *harness.ControlledProxy, pay *payment) { p.Send(t, pay.Request).WantFresh(t, 201) },
+		"recovered": func(t *testing.T, p *harness.ControlledProxy, pay *payment) {
+			pay.loseResponse(t, p).retryPastConflict(t, p)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := harness.RedisStore(t)

@@ -97,7 +97,7 @@ func TestInconclusiveLookupKeepsHolding(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{reconciliations("inconclusive"): float64(len(answers))})
 	for _, pay := range payments {
 		pay.onLookup(pay.list)
-		pay.wantRecovered(t, pay.settle(t, p))
+		pay.wantRecovered(t, pay.retryPastConflict(t, p))
 	}
 	for _, r := range s.Requests() {
 		if r.Target == "/elsewhere" {
@@ -113,7 +113,7 @@ func TestLookupTimesOut(t *testing.T) {
 	pay.onLookup(harness.TwoEvents("application/json", harness.NewGate(t))) // the body never ends
 	wantHeld(t, p.Send(t, pay.Request), true)
 	pay.onLookup(pay.list)
-	pay.wantRecovered(t, pay.settle(t, p))
+	pay.wantRecovered(t, pay.retryPastConflict(t, p))
 }
 
 func TestItemAboveMaxResponseBodyIsNotStored(t *testing.T) {

@@ -29,8 +29,8 @@ func TestRetriesReconcileAfterKill(t *testing.T) {
 		killedInFlight := time.Since(began) < releaseAfter // otherwise, the response timeout came first
 		p.Relaunch()
 
-		ran.wantRecovered(t, ran.settle(t, p))
-		lost.settle(t, p).WantFresh(t, 201)
+		ran.wantRecovered(t, ran.retryPastConflict(t, p))
+		lost.retryPastConflict(t, p).WantFresh(t, 201)
 		lost.wantExecutions(t, 1)
 		if elapsed := time.Since(began); killedInFlight && elapsed < harness.ShortLease+releaseAfter {
 			t.Errorf("executed after %v, but release_after starts only when the lease expires", elapsed)
@@ -55,7 +55,7 @@ func TestConcurrentRetriesExecuteOnce(t *testing.T) {
 		finish = unknown.retrySlowly(t, slow, emptyList)
 		unknown.loseResponse(t, fast)
 		wantHeld(t, finish(), true)
-		unknown.wantRecovered(t, unknown.settle(t, slow))
+		unknown.wantRecovered(t, unknown.retryPastConflict(t, slow))
 
 		gate := harness.NewGate(t)
 		running.onPost(running.execute(harness.Gated(gate, harness.Created)))
@@ -148,7 +148,7 @@ func TestTakeoverInDoubtDoesNotPassThrough(t *testing.T) {
 	shim.LoseReplies(pay.ref, 0)
 	wantHeld(t, res, true)
 	pay.wantExecutions(t, 0)
-	pay.settle(t, p).WantFresh(t, 201)
+	pay.retryPastConflict(t, p).WantFresh(t, 201)
 	pay.wantExecutions(t, 1)
 }
 
@@ -198,7 +198,7 @@ func TestRedirectHopIsReconciled(t *testing.T) {
 		}
 		ran.loseResponse(t, p)
 		lost.loseRequest(t, p)
-		for pay, res := range map[*payment]*harness.Response{ran: ran.wantRecovered(t, ran.settle(t, p)), lost: lost.settle(t, p).WantFresh(t, 201)} {
+		for pay, res := range map[*payment]*harness.Response{ran: ran.wantRecovered(t, ran.retryPastConflict(t, p)), lost: lost.retryPastConflict(t, p).WantFresh(t, 201)} {
 			p.Send(t, pay.Request).WantReplayOf(t, res)
 			pay.Target = "/pay"
 			if root := p.Send(t, pay.Request); root.Status != 307 {
@@ -218,7 +218,7 @@ func TestFingerprintKeyIsReconciled(t *testing.T) {
 		ran.Key, lost.Key = "", ""
 		first := ran.wantRecovered(t, ran.loseResponse(t, p).retry(t, p))
 		began := time.Now()
-		lost.loseRequest(t, p).settle(t, p).WantFresh(t, 201)
+		lost.loseRequest(t, p).retryPastConflict(t, p).WantFresh(t, 201)
 		if elapsed := time.Since(began); elapsed < releaseAfter {
 			t.Errorf("executed after %v, before release_after", elapsed)
 		}

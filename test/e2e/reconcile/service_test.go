@@ -189,8 +189,8 @@ func (pay *payment) retry(t *testing.T, p *harness.ControlledProxy) (res *harnes
 	return res
 }
 
-// settle repeats the request until it is no longer rejected with 409.
-func (pay *payment) settle(t *testing.T, p *harness.ControlledProxy) (res *harness.Response) {
+// retryPastConflict repeats the request until it is no longer rejected with 409.
+func (pay *payment) retryPastConflict(t *testing.T, p *harness.ControlledProxy) (res *harness.Response) {
 	t.Helper()
 	harness.Eventually(t, "a final response", func() bool {
 		res = p.Send(t, pay.Request)
