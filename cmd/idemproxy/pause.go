@@ -17,7 +17,7 @@ import (
 
 const pauseHelp = `Restart the upstream without failing requests.
 
-The proxy holds new requests, waits for in-flight requests to finish, and resumes once
+The proxy queues new requests, waits for in-flight requests to finish, and resumes once
 COMMAND has run and the upstream is ready. COMMAND is not run if in-flight requests take
 longer than half of the --for duration. The proxy also resumes if the full --for duration
 elapses or "idemproxy pause" exits.
@@ -112,11 +112,11 @@ func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string
 	if ready != "" && ready[0] != '/' {
 		return cli.Usagef("--ready must be an absolute path, such as /health")
 	}
-	hold, err := c.Pause(ctx, limit)
+	session, err := c.Pause(ctx, limit)
 	if err != nil {
 		return fmt.Errorf("the command was not run: %w", err)
 	}
-	defer hold.Close()
+	defer session.Close()
 	runErr := restart()
 	if runErr != nil {
 		runErr = fmt.Errorf("the command failed: %w", runErr)

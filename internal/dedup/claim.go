@@ -90,15 +90,15 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 }
 
 // lease returns the entry update that starts a new lease. If the holder crashes, the entry remains
-// for Operation.Hold after the lease expires.
+// for Operation.UnknownTTL after the lease expires.
 func (c *Claim) lease() driver.Entry {
-	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.Hold}
+	return driver.Entry{Lease: c.rule.Lease, TTL: c.rule.Lease + c.op.UnknownTTL}
 }
 
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
 func (c *Claim) encodeClaim(cause string) []byte {
-	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.Hold, Request: c.op.Request}})
+	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.UnknownTTL, Request: c.op.Request}})
 }
 
 // encode fills in the fields of r that identify the operation and returns the encoded record.
@@ -229,7 +229,7 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
 	}
-	return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: c.op.Hold, Data: c.encodeClaim(cause)})
+	return c.end(ctx, driver.Entry{State: driver.Unknown, TTL: c.op.UnknownTTL, Data: c.encodeClaim(cause)})
 }
 
 // Release frees the key of an operation that was provably not executed. A claim from
@@ -277,7 +277,7 @@ func (c *Claim) Token() driver.Token { return c.token }
 // TTL returns how long the operation's record lives after its completion.
 func (c *Claim) TTL() time.Duration {
 	if c.undelivered.Load() {
-		return c.op.Hold
+		return c.op.UndeliveredTTL
 	}
 	return c.op.TTL
 }

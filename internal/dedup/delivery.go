@@ -10,16 +10,16 @@ import (
 // A key derived from a fingerprint has a short TTL, called its window. An identical request that
 // arrives after the window is assumed to be a deliberate repeat. That assumption holds only if the
 // client saw the response. So if the client disconnects, the record is kept until the response is
-// first delivered, up to a maximum of Operation.Hold.
+// first delivered, up to a maximum of Operation.UndeliveredTTL.
 
 // MarkUndelivered marks the response as not fully received by the client, which extends the
-// record's TTL to Operation.Hold. It may be called before or after Complete, and concurrently with
+// record's TTL to Operation.UndeliveredTTL. It may be called before or after Complete, and concurrently with
 // Persist. It accesses the store only if the record was already written with a shorter TTL.
 func (c *Claim) MarkUndelivered(ctx context.Context) error {
-	if c.op.Hold == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
+	if c.op.UndeliveredTTL == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
 	}
-	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.op.Hold}); err != nil {
+	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.op.UndeliveredTTL}); err != nil {
 		return fmt.Errorf("extend TTL of undelivered record: %w", err)
 	}
 	return nil
@@ -35,21 +35,21 @@ func (c *Claim) MarkDelivered(ctx context.Context) error {
 }
 
 // AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after sending all of
-// d.Replay. Call AwaitsDelivery before reading from d.Recording, because reading can change the
+// d.Replay. Call AwaitsDelivery before reading from d.Reader, because reading can change the
 // result.
 func (d *Decision) AwaitsDelivery() bool {
 	op := &d.Operation
-	return op.Hold > op.TTL && (d.TTL > op.TTL || d.Recording != nil && d.Recording.Live)
+	return op.UndeliveredTTL > op.TTL && (d.TTL > op.TTL || d.IsLive())
 }
 
 // MarkDelivered lowers the TTL of a delivered record to op.TTL, provided that the record was
-// written by the given holder. It never raises the TTL. The record keeps its token, because the IDs
+// written with the given token. It never raises the TTL. The record keeps its token, because the IDs
 // of its parts contain the token.
-func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, holder driver.Token) error {
+func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, token driver.Token) error {
 	// If the record is a redirect that the client has followed, it must keep its TTL. In that case,
-	// LastHop returns a later hop, whose token does not match holder.
+	// LastHop returns a later hop, whose token differs.
 	e, err := LastHop(ctx, l.store, op.ID)
-	if err == nil && e.Version() == (driver.Version{Token: holder, State: driver.Recorded}) && e.TTL > op.TTL {
+	if err == nil && e.Version() == (driver.Version{Token: token, State: driver.Recorded}) && e.TTL > op.TTL {
 		_, _, err = l.store.Swap(ctx, op.ID, e.Version(), driver.Entry{TTL: op.TTL})
 	}
 	if err != nil {

@@ -36,14 +36,14 @@ func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, ru
 	if d = l.replay(op, first, record); d.Replay == nil {
 		return Decision{}, true
 	}
-	d.Recording = l.recording(op.ID, running.Token, d.Replay)
+	d.Reader = l.newPartReader(op.ID, running.Token, d.Replay)
 	return d, false
 }
 
 // firstPart returns part 0 of a running request's response. The entry's state is Recorded only if
 // the part exists and could be read.
-func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entry {
-	first, err := l.store.Get(ctx, partID(holder, 0))
+func (l *Ledger) firstPart(ctx context.Context, token driver.Token) driver.Entry {
+	first, err := l.store.Get(ctx, partID(token, 0))
 	if err != nil {
 		return driver.Entry{}
 	}
@@ -53,11 +53,11 @@ func (l *Ledger) firstPart(ctx context.Context, holder driver.Token) driver.Entr
 // load reads a store entry. Followers of a live recording share one read, and a miss is cached for
 // half a polling interval, so store traffic does not grow with the number of followers. The read
 // ignores the client's context because canceling a read would close a store connection.
-func (r *Recording) load(id driver.ID) (driver.Entry, error) {
+func (r *PartReader) load(id driver.ID) (driver.Entry, error) {
 	if !r.Live {
 		return r.ledger.store.Get(context.Background(), id)
 	}
-	key := readKey{r.holder, id}
+	key := readKey{r.token, id}
 	read, _ := r.ledger.reads.LoadOrStore(key, sync.OnceValues(func() (driver.Entry, error) {
 		e, err := r.ledger.store.Get(context.Background(), id)
 		if e.State == driver.Recorded { // recorded entries can be large, so do not cache them
@@ -73,19 +73,19 @@ func (r *Recording) load(id driver.ID) (driver.Entry, error) {
 // A readKey identifies a shared read. It includes the token, so that a result from an earlier claim
 // of the same key is never reused.
 type readKey struct {
-	holder driver.Token
-	id     driver.ID
+	token driver.Token
+	id    driver.ID
 }
 
 // pollForEnd checks whether the followed request has finished and sleeps for one interval if it
 // has not.
-func (r *Recording) pollForEnd(ctx context.Context) error {
+func (r *PartReader) pollForEnd(ctx context.Context) error {
 	e, err := r.load(r.id)
 	switch {
 	case errors.Is(err, driver.ErrUnreadable):
 		return err
-	case err != nil: // the next call to Recording.get handles a store outage
-	case e.Token != r.holder:
+	case err != nil: // the next call to PartReader.get handles a store outage
+	case e.Token != r.token:
 		return ErrTruncated
 	case r.ledger.stateOf(e) == driver.Claimed:
 	case e.State != driver.Recorded:
@@ -102,7 +102,7 @@ func (r *Recording) pollForEnd(ctx context.Context) error {
 // end switches from the live recording to e, the final record. If the body is small, the record
 // contains all of it and the parts may already have been removed, so end takes the unread remainder
 // from the record.
-func (r *Recording) end(e driver.Entry) error {
+func (r *PartReader) end(e driver.Entry) error {
 	record, err := DecodeRecord(e.Data)
 	if err != nil {
 		return err

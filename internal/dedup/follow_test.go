@@ -46,7 +46,7 @@ func recordParts(t *testing.T, c *dedup.Claim, p *dedup.Parts, parts ...string) 
 }
 
 // readAll returns the whole body of a recording.
-func readAll(ctx context.Context, r *dedup.Recording) (string, error) {
+func readAll(ctx context.Context, r *dedup.PartReader) (string, error) {
 	for body := ""; ; {
 		part, err := r.Next(ctx)
 		body += string(part)
@@ -77,12 +77,12 @@ func TestFollowersSharePolls(t *testing.T) {
 		for range 100 {
 			wg.Go(func() {
 				d := ledger.Claim(t.Context(), r, op)
-				if d.Recording == nil {
+				if d.Reader == nil {
 					t.Errorf("follower: got %s, want a live replay", outcome(d))
 					return
 				}
-				if body, err := readAll(t.Context(), d.Recording); body != "one, two, three" || err != nil || d.Recording.BufferSize() != dedup.PartSize {
-					t.Errorf("follower: got body %q, error %v, buffer size %d; want the whole body and a one-part buffer", body, err, d.Recording.BufferSize())
+				if body, err := readAll(t.Context(), d.Reader); body != "one, two, three" || err != nil || d.Reader.BufferSize() != dedup.PartSize {
+					t.Errorf("follower: got body %q, error %v, buffer size %d; want the whole body and a one-part buffer", body, err, d.Reader.BufferSize())
 				}
 			})
 			wg.Go(func() {
@@ -121,14 +121,14 @@ func TestMissingPartInvalidatesResponse(t *testing.T) {
 		part := func(n string) driver.ID { return "." + driver.ID(c.Token()) + "." + driver.ID(n) }
 		s.unreadable = part("1")
 		began := time.Now()
-		if rejection := ledger.Claim(t.Context(), r, op).Recording.Begin(t.Context()); rejection == nil || rejection.Reason != policy.ReasonRecordUnreadable || time.Since(began) > 0 {
+		if rejection := ledger.Claim(t.Context(), r, op).Reader.Begin(t.Context()); rejection == nil || rejection.Reason != policy.ReasonRecordUnreadable || time.Since(began) > 0 {
 			t.Errorf("unreadable part: got %v after %v, want record_unreadable immediately", rejection, time.Since(began))
 		}
 		s.unreadable = ""
 		if _, _, err := store.Swap(t.Context(), part("2"), driver.Version{Token: c.Token(), State: driver.Recorded}, driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		if body, err := readAll(t.Context(), ledger.Claim(t.Context(), r, op).Recording); body != "one" || !errors.Is(err, dedup.ErrTruncated) {
+		if body, err := readAll(t.Context(), ledger.Claim(t.Context(), r, op).Reader); body != "one" || !errors.Is(err, dedup.ErrTruncated) {
 			t.Errorf("missing part: got %q, %v; want the first part and ErrTruncated", body, err)
 		}
 		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "response_not_stored" {

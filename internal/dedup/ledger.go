@@ -35,7 +35,7 @@ type Ledger struct {
 	// ending holds the tokens of claims whose result or rollback has not reached the store yet.
 	// This instance reports their keys as in progress.
 	ending sync.Map
-	reads  sync.Map // store reads shared between followers, keyed by readKey; see Recording.load
+	reads  sync.Map // store reads shared between followers, keyed by readKey; see PartReader.load
 }
 
 // NewLedger returns a Ledger backed by store. The instance name is saved in every claim and record.
@@ -62,8 +62,8 @@ type Decision struct {
 	// redirect, Operation has the ID of that hop instead of the key's ID.
 	Operation Operation
 
-	Recording   *Recording    // reads the body of Replay if it is stored in parts
-	Holder      driver.Token  // token of the conflicting claim or the replayed record
+	Reader      *PartReader   // reads the body of Replay if it is stored in parts
+	Token       driver.Token  // token of the conflicting claim or the replayed record
 	SameRequest bool          // the conflicting claim has the same fingerprint
 	TTL         time.Duration // remaining TTL of the replayed record
 	TakenOver   bool          // the new claim replaced an unknown outcome
@@ -176,7 +176,7 @@ func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operat
 	d := inProgress(found.Lease)
 	record, err := DecodeRecord(found.Data)
 	d.cannotFollow = cannotFollow
-	d.Holder, d.SameRequest = found.Token, err == nil && record.Matches(op.Fingerprint)
+	d.Token, d.SameRequest = found.Token, err == nil && record.Matches(op.Fingerprint)
 	return d
 }
 
@@ -235,9 +235,9 @@ func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decisi
 	case record.NotStored:
 		return Decision{Rejection: record.notStoredRejection()}
 	case record.Parts.Count > 0:
-		return Decision{Replay: record, Recording: l.recording(op.ID, found.Token, record), Holder: found.Token, TTL: found.TTL}
+		return Decision{Replay: record, Reader: l.newPartReader(op.ID, found.Token, record), Token: found.Token, TTL: found.TTL}
 	default:
-		return Decision{Replay: record, Holder: found.Token, TTL: found.TTL}
+		return Decision{Replay: record, Token: found.Token, TTL: found.TTL}
 	}
 }
 
@@ -262,6 +262,9 @@ func (r *Record) notStoredRejection() *policy.Rejection {
 func (d *Decision) InProgress() bool {
 	return d.Rejection != nil && d.Rejection.Reason == policy.ReasonInProgress
 }
+
+// IsLive reports whether Replay is a response that is still being recorded.
+func (d *Decision) IsLive() bool { return d.Reader != nil && d.Reader.Live }
 
 // RevealsResponse reports whether the decision discloses any part of a recorded response, or
 // could do so after reconciliation.

@@ -20,7 +20,7 @@ type metadata struct {
 	// Request identifies the request. It is set only in claims and unknown outcomes.
 	Request policy.RequestInfo
 
-	hold     time.Duration // copy of Operation.Hold; set only in claims
+	hold     time.Duration // copy of Operation.UnknownTTL; set only in claims
 	slot     quotaSlot
 	redirect redirectLink
 }

@@ -47,13 +47,13 @@ func (p *Parts) Add(part []byte) {
 	p.Sum = updateChecksum(p.Sum, part)
 }
 
-func partID(holder driver.Token, n int) driver.ID {
-	return driver.ID("." + string(holder) + "." + strconv.Itoa(n))
+func partID(token driver.Token, n int) driver.ID {
+	return driver.ID("." + string(token) + "." + strconv.Itoa(n))
 }
 
 // StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
-	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.Hold + MaxRecordingTime, Data: part}
+	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.UndeliveredTTL + MaxRecordingTime, Data: part}
 	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next); {
 	case err != nil:
 		return fmt.Errorf("write response part: %w", err)
@@ -71,7 +71,7 @@ func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 // is postponed until UnpinParts is called. Parts that cannot be removed expire with their TTL.
 func (c *Claim) RemoveParts(ctx context.Context, last int) {
 	c.mu.Lock()
-	pinned := c.pin.held
+	pinned := c.pin.active
 	c.pin.remove, c.pin.last = pinned, last
 	c.mu.Unlock()
 	if !pinned {
@@ -81,8 +81,8 @@ func (c *Claim) RemoveParts(ctx context.Context, last int) {
 
 // A partPin postpones the removal of a claim's parts.
 type partPin struct {
-	held   bool
-	remove bool // RemoveParts was called while the pin was held
+	active bool
+	remove bool // RemoveParts was called while the pin was active
 	last   int  // the last part number passed to RemoveParts
 }
 
@@ -90,7 +90,7 @@ type partPin struct {
 func (c *Claim) PinParts() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pin.held = true
+	c.pin.active = true
 }
 
 // UnpinParts undoes PinParts and performs any removal that was postponed.
@@ -149,13 +149,13 @@ func (c *Claim) Reopen(ctx context.Context) error {
 	return nil
 }
 
-func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last int) {
+func removeParts(ctx context.Context, s driver.Store, token driver.Token, last int) {
 	var failed atomic.Bool
 	for n := 0; n <= last && !failed.Load(); n += partConcurrency {
 		var wg sync.WaitGroup
 		for i := n; i <= min(last, n+partConcurrency-1); i++ {
 			wg.Go(func() {
-				if _, _, err := s.Swap(ctx, partID(holder, i), driver.Version{Token: holder, State: driver.Recorded}, driver.Entry{}); err != nil {
+				if _, _, err := s.Swap(ctx, partID(token, i), driver.Version{Token: token, State: driver.Recorded}, driver.Entry{}); err != nil {
 					failed.Store(true)
 				}
 			})
@@ -167,26 +167,26 @@ func removeParts(ctx context.Context, s driver.Store, holder driver.Token, last 
 // removeUnfinishedParts removes the parts of a recording whose holder may have crashed, so that no
 // record says how many there are. Parts are written in order, so any missing part is past the end.
 // The search doubles its step, because each probe reads a whole part.
-func removeUnfinishedParts(ctx context.Context, s driver.Store, holder driver.Token) {
+func removeUnfinishedParts(ctx context.Context, s driver.Store, token driver.Token) {
 	end := 0
 	for ; ; end = 2*end + 1 {
-		part, err := s.Get(ctx, partID(holder, end))
+		part, err := s.Get(ctx, partID(token, end))
 		if err != nil || part.State == driver.Free {
 			break
 		}
 	}
-	removeParts(ctx, s, holder, end-1)
+	removeParts(ctx, s, token, end-1)
 }
 
-// A Recording reads a body that is stored in parts, even while the body is still being recorded. A
-// Recording is not safe for concurrent use.
-type Recording struct {
+// A PartReader reads a body that is stored in parts, even while the body is still being recorded. A
+// PartReader is not safe for concurrent use.
+type PartReader struct {
 	Live   bool    // the response is still being recorded
 	Record *Record // part 0 while Live, then the final record
 
 	ledger   *Ledger
 	id       driver.ID
-	holder   driver.Token // token of the claim that wrote the parts
+	token    driver.Token // token of the claim that wrote the parts
 	complete Parts        // totals of the whole body; unset while Live
 	read     Parts        // totals of the parts that Next has returned
 	ready    [][]byte     // prefetched parts
@@ -203,13 +203,13 @@ const (
 // ErrTruncated reports that a response was truncated or cannot be replayed in full.
 var ErrTruncated = errors.New("recorded response is truncated")
 
-func (l *Ledger) recording(id driver.ID, holder driver.Token, r *Record) *Recording {
-	return &Recording{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, holder: holder, complete: r.Parts, ahead: 1}
+func (l *Ledger) newPartReader(id driver.ID, token driver.Token, r *Record) *PartReader {
+	return &PartReader{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, token: token, complete: r.Parts, ahead: 1}
 }
 
 // Begin prefetches the first parts of a completed response. If the parts are unavailable, it
 // returns a rejection, which the caller can still send because the replay has not started.
-func (r *Recording) Begin(ctx context.Context) *policy.Rejection {
+func (r *PartReader) Begin(ctx context.Context) *policy.Rejection {
 	if r.Live {
 		return nil
 	}
@@ -225,7 +225,7 @@ func (r *Recording) Begin(ctx context.Context) *policy.Rejection {
 }
 
 // BufferSize returns the number of bytes that the caller should reserve for prefetched parts.
-func (r *Recording) BufferSize() int64 {
+func (r *PartReader) BufferSize() int64 {
 	if r.caughtUp {
 		return PartSize
 	}
@@ -233,7 +233,7 @@ func (r *Recording) BufferSize() int64 {
 }
 
 // Clone returns an independent reader at the same position.
-func (r *Recording) Clone() *Recording {
+func (r *PartReader) Clone() *PartReader {
 	other := *r
 	other.ready = slices.Clone(r.ready)
 	return &other
@@ -242,7 +242,7 @@ func (r *Recording) Clone() *Recording {
 // Next returns the next part of the body. While the recording is live, Next may return no data and
 // no error. At the end of the body, it returns io.EOF itself, never an error that wraps it. After
 // any other error, the caller must abort the response.
-func (r *Recording) Next(ctx context.Context) ([]byte, error) {
+func (r *PartReader) Next(ctx context.Context) ([]byte, error) {
 	for len(r.ready) == 0 {
 		if r.isDamaged() {
 			return nil, r.invalidate(ctx)
@@ -267,14 +267,14 @@ func (r *Recording) Next(ctx context.Context) ([]byte, error) {
 
 // isDamaged reports whether all parts have been read and their total length or checksum does not
 // match the record.
-func (r *Recording) isDamaged() bool {
+func (r *PartReader) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
 // readAhead prefetches the next parts. If it finds none in a live recording, it checks whether the
 // recording has ended. If it finds none in a complete recording, a part is missing, and readAhead
 // invalidates the response.
-func (r *Recording) readAhead(ctx context.Context) error {
+func (r *PartReader) readAhead(ctx context.Context) error {
 	if !r.Live && !r.caughtUp {
 		r.ahead = min(partConcurrency, r.complete.Count-r.read.Count)
 	}
@@ -304,12 +304,12 @@ func (r *Recording) readAhead(ctx context.Context) error {
 }
 
 // get reads the next r.ahead parts concurrently. It retries store errors for replayRetryTime.
-func (r *Recording) get(ctx context.Context) ([]driver.Entry, error) {
+func (r *PartReader) get(ctx context.Context) ([]driver.Entry, error) {
 	parts, errs := make([]driver.Entry, r.ahead), make([]error, r.ahead)
 	for since := time.Now(); ; {
 		var wg sync.WaitGroup
 		for i := range parts {
-			wg.Go(func() { parts[i], errs[i] = r.load(partID(r.holder, r.read.Count+1+i)) })
+			wg.Go(func() { parts[i], errs[i] = r.load(partID(r.token, r.read.Count+1+i)) })
 		}
 		wg.Wait()
 		err := errors.Join(errs...)
@@ -324,16 +324,16 @@ func (r *Recording) get(ctx context.Context) ([]driver.Entry, error) {
 
 // invalidate marks the response as not stored because a part is missing or corrupt. It returns
 // ErrTruncated.
-func (r *Recording) invalidate(ctx context.Context) error {
+func (r *PartReader) invalidate(ctx context.Context) error {
 	s := r.ledger.store
 	e, err := s.Get(ctx, r.id)
-	if err != nil || e.State != driver.Recorded || e.Token != r.holder {
+	if err != nil || e.State != driver.Recorded || e.Token != r.token {
 		return ErrTruncated
 	}
 	if record, err := DecodeRecord(e.Data); err == nil {
 		next := record.notStored(causeMissing)
 		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(), driver.Entry{State: driver.Recorded, Token: driver.NewToken(), Data: next.Encode()}); swapped {
-			removeParts(ctx, s, r.holder, record.Parts.Count)
+			removeParts(ctx, s, r.token, record.Parts.Count)
 		}
 	}
 	return ErrTruncated

@@ -216,7 +216,9 @@ func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
 // ancestorTTL returns the TTL that a hop's ancestors need in order to outlive the hop. In the worst
 // case, the hop's lease expires, its key is held for the hold time, and an operator records a
 // response at the last moment. That response is then kept for a second hold time.
-func (c *Claim) ancestorTTL() time.Duration { return chainMargin + c.rule.Lease + 2*c.op.Hold }
+func (c *Claim) ancestorTTL() time.Duration {
+	return chainMargin + c.rule.Lease + c.op.UnknownTTL + c.op.UndeliveredTTL
+}
 
 // extendAncestors raises the TTL of a hop's ancestors to ancestorTTL, unless this
 // claim has done so recently.

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/chained"
 )
 
 // Chained proxies work if each has its own store. If they share one, the inner proxy rejects the
@@ -30,7 +31,7 @@ func TestChainedProxies(t *testing.T) {
 				t.Errorf("shared store: got %d %s, want 421 nested_proxy", res.StatusCode, body)
 			}
 		}
-		if executed.Load() != 0 || inner.logs.FilterField(zap.Error(errNested)).Len() != 2 {
+		if executed.Load() != 0 || inner.logs.FilterField(zap.Error(chained.ErrNested)).Len() != 2 {
 			t.Errorf("shared store: got %d executions and log %v, want no executions and 2 errors", executed.Load(), inner.logs.All())
 		}
 		for _, replayed := range []string{"", "true"} {

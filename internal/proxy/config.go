@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"idemproxy/internal/config/setting"
+	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/listener"
 	"idemproxy/internal/proxy/router"
 )
@@ -49,7 +50,7 @@ func DefaultServerConfig() ServerConfig {
 		SendTimeout:       60 * time.Second,
 		IdleTimeout:       120 * time.Second,
 		ShutdownGrace:     30 * time.Second,
-		TrustedProxies:    []string{trustLoopback, trustPrivate},
+		TrustedProxies:    []string{forward.TrustLoopback, forward.TrustPrivate},
 	}
 }
 
@@ -71,7 +72,7 @@ func (c ServerConfig) Validate() setting.Errors {
 	isPlain := c.StatusPath != "/" && router.CleanPath(c.StatusPath) == c.StatusPath && !strings.ContainsAny(c.StatusPath, "?#%{}* ")
 	errs.Require(c.StatusPath == "" || isPlain, "status_path", "must be a literal path other than /, such as /.idempotency")
 	for i, entry := range c.TrustedProxies {
-		_, err := trustedRanges(entry)
+		_, err := forward.ParseTrustedProxies(entry)
 		errs.Require(err == nil, fmt.Sprintf("trusted_proxies[%d]", i), "%v", err)
 	}
 	return errs

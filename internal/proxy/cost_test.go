@@ -19,8 +19,12 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/admission"
 	"idemproxy/internal/proxy/bearer"
+	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/proxy/validation"
 )
 
 // A costlyRequest is a POST request that is built to take as much work as possible.
@@ -143,12 +147,13 @@ func (c costlyRequest) parser(t testing.TB, rules []policy.Rule, routes *router.
 	if r.Host = c.host; c.header != nil {
 		r.Header = c.header
 	}
-	rule, headers, cors := &rules[0], newRuleHeaders(&rules[0]), newCORS(&rules[0])
-	trusted, _ := newTrustedProxies([]string{"0.0.0.0/0"})
+	rule, cors := &rules[0], newCORS(&rules[0])
+	validator := validation.New(rule, assumeValidToken(rule), nil)
+	trusted, _ := forward.ParseTrustedProxies("0.0.0.0/0")
+	forwarder := forward.New(&upstream.Upstream{URL: new(url.URL)}, false, trusted).Route(rule)
 	request := policy.Request{Method: r.Method, Target: c.target, Header: r.Header.Values, Body: []byte(c.body)}
 	return func() {
 		_ = router.Normalize(r)
-		_, _ = new(routeTable).statusRoute(r.URL)
 		if r.Header.Get("Origin") != "" && routes.MatchPreflight(r) != nil {
 			cors.HandlerFunc(httptest.NewRecorder(), &http.Request{Method: http.MethodOptions, Header: r.Header})
 		}
@@ -159,11 +164,11 @@ func (c costlyRequest) parser(t testing.TB, rules []policy.Rule, routes *router.
 		if routes.Match(r, fields) == nil {
 			t.Fatal("the request matches no route")
 		}
-		headers.spoofedIn(r.Header)
+		_, _ = validator.Validate(r, func() ([]byte, *policy.Rejection) { return nil, admission.Overloaded() })
 		_, _ = tokens.For(rule).Verify(r)
 		_, _ = rule.Operation(policy.Scope{}, "", request)
 		rule.Describe(request)
-		trusted.setForwarded(&httputil.ProxyRequest{In: r, Out: &http.Request{URL: new(url.URL), Header: http.Header{}}})
+		forwarder.Rewrite(&httputil.ProxyRequest{In: r, Out: &http.Request{URL: new(url.URL), Header: http.Header{}}})
 	}
 }
 

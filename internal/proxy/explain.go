@@ -5,6 +5,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/validation"
 )
 
 // An Explanation describes how the proxy would handle a request.
@@ -37,20 +38,21 @@ func Explain(rules []policy.Rule, r *http.Request, body []byte) Explanation {
 	}
 	matched := routes.Match(r, fields)
 	if matched != nil {
-		rt := &route{rule: matched.Rule, headers: newRuleHeaders(matched.Rule)}
-		v := validator{route: rt, verify: rt.assumeValidToken, readBody: func() ([]byte, *policy.Rejection) { return body, nil }}
-		req, rejection := v.validate(r)
-		e = Explanation{Route: matched.Index, Rejection: rejection, HasKey: req.key != "", Operation: req.op.Operation}
+		v := validation.New(matched.Rule, assumeValidToken(matched.Rule), nil)
+		req, rejection := v.Validate(r, func() ([]byte, *policy.Rejection) { return body, nil })
+		e = Explanation{Route: matched.Index, Rejection: rejection, HasKey: req.Key != "", Operation: req.Operation.Operation}
 	}
 	e.Others = routes.Mismatches(r, fields, matched)
 	return e
 }
 
-// assumeValidToken returns a placeholder subject if the request has a bearer token.
-func (rt *route) assumeValidToken(r *http.Request) (*policy.Subject, *policy.Rejection) {
-	claim := rt.rule.Identity.JWT.Claim
-	if claim == "" || r.Header.Get("Authorization") == "" {
-		return nil, nil
+// assumeValidToken returns a verifier that gives a placeholder subject to any request with a bearer token.
+func assumeValidToken(rule *policy.Rule) func(*http.Request) (*policy.Subject, *policy.Rejection) {
+	return func(r *http.Request) (*policy.Subject, *policy.Rejection) {
+		claim := rule.Identity.JWT.Claim
+		if claim == "" || r.Header.Get("Authorization") == "" {
+			return nil, nil
+		}
+		return &policy.Subject{Claim: claim}, nil
 	}
-	return &policy.Subject{Claim: claim}, nil
 }

@@ -75,16 +75,16 @@ func TestPanics(t *testing.T) {
 			o.Limits = limits.Config{MaxConcurrent: 1, MaxBufferedBytes: setting.MiB} // a leaked slot would block the retry
 			o.Store = panicsOnce(o.Store, tc.at)
 			f := newTestProxy(t, o)
-			guarded, unguarded := f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport
+			guarded, unguarded := f.forwarder.Upstream.Guarded, f.unmatched.proxy.Transport
 			if tc.at == "" {
-				f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport = panickingTransport{}, panickingTransport{}
+				f.forwarder.Upstream.Guarded, f.unmatched.proxy.Transport = panickingTransport{}, panickingTransport{}
 			}
 			res, body := f.send(post(tc.path, "SEKRIT"))
 			if res.StatusCode != 502 || !strings.Contains(body, `"code":"upstream_failed"`) || strings.Contains(body, "SEKRIT") {
 				t.Errorf("got %d %s, want 502 upstream_failed without client data", res.StatusCode, body)
 			}
 			f.active.requests.Wait(t.Context())
-			f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport = guarded, unguarded
+			f.forwarder.Upstream.Guarded, f.unmatched.proxy.Transport = guarded, unguarded
 			panics := f.logs.FilterMessageSnippet("panic").All()
 			if len(panics) != 1 || panics[0].Level != zap.ErrorLevel || panics[0].ContextMap()["panic"] != tc.value || !strings.Contains(panics[0].Stack, "guard_test.go") {
 				t.Errorf("got log %v, want one error with panic %q and a stack trace", panics, tc.value)
@@ -121,7 +121,7 @@ func (breakingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // response appended.
 func TestPanicDuringResponse(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}), ruleFor("/pay")))
-	f.forwarder.upstream.Guarded, f.unmatched.proxy.Transport = breakingTransport{}, breakingTransport{}
+	f.forwarder.Upstream.Guarded, f.unmatched.proxy.Transport = breakingTransport{}, breakingTransport{}
 	for _, path := range []string{"/pay", "/other"} {
 		c := f.dial(post(path, "k", "Connection: close"))
 		defer c.Close()
@@ -206,8 +206,8 @@ func TestMemoryWaitIsLimited(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer p.forwarder.upstream.Close()
-		p.forwarder.upstream.Guarded = largeTransport{}
+		defer p.forwarder.Upstream.Close()
+		p.forwarder.Upstream.Guarded = largeTransport{}
 		others := p.limits.Reserve()
 		others.Grow(1<<20 - 32<<10)
 		w, r, began := httptest.NewRecorder(), httptest.NewRequest("POST", "/x", nil), time.Now()

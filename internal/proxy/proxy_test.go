@@ -54,7 +54,7 @@ func newTestProxy(t *testing.T, o Options) *testProxy {
 	f.server.Start()
 	t.Cleanup(func() {
 		f.finish()
-		p.forwarder.upstream.Close()
+		p.forwarder.Upstream.Close()
 		o.Store.Close()
 		if text := strings.ToUpper(fmt.Sprint(logs.All())); strings.Contains(text, "SEKRIT") {
 			t.Errorf("the log contains client data: %s", text)

@@ -18,7 +18,6 @@ func TestDraining(t *testing.T) {
 		w.WriteHeader(http.StatusEarlyHints)
 		w.WriteHeader(http.StatusCreated)
 	}), ruleFor("/pay"))
-	o.Server.StatusPath = "/status"
 	f := newTestProxy(t, o)
 	f.health.Drain()
 	for name, version := range map[string]func(*http.Protocols, bool){"h1": (*http.Protocols).SetHTTP1, "h2": (*http.Protocols).SetUnencryptedHTTP2} {
@@ -33,7 +32,6 @@ func TestDraining(t *testing.T) {
 			{"replayed", "POST /pay", name, 201, 0},
 			{"rejected", "POST /pay", "", 400, 0},
 			{"unguarded", "POST /other", "", 201, 1},
-			{"status", "GET /status", name, 200, 0},
 		} {
 			hints := 0
 			ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {

@@ -9,12 +9,14 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/bearer"
+	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/livefile"
 	"idemproxy/internal/proxy/problem"
 	"idemproxy/internal/proxy/reconcile"
 	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/validation"
 )
 
 // Reloadable holds the Options that Reload can change.
@@ -29,9 +31,9 @@ type Reloadable struct {
 type route struct {
 	rule       *policy.Rule
 	metrics    *metrics.Route
-	headers    ruleHeaders
+	validator  *validation.Validator
+	forwarder  *forward.Route
 	problems   *problem.Writer
-	tokens     *bearer.Verifier
 	reconciler *reconcile.Reconciler // nil unless on_unknown_outcome is reconcile
 	cors       *cors.Cors            // nil if the upstream handles CORS
 	cookies    cookieWatch
@@ -112,8 +114,8 @@ func (p *Proxy) activate(r Reloadable) error {
 	for i := range r.Routes {
 		rule := &r.Routes[i]
 		rt := &route{
-			rule: rule, metrics: p.options.Metrics.Route(rule.Name), headers: newRuleHeaders(rule),
-			tokens: tokens.For(rule), cors: newCORS(rule), cookies: cookieWatch{log: p.options.Log},
+			rule: rule, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
+			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule), cookies: cookieWatch{log: p.options.Log},
 		}
 		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
 			return err
@@ -123,7 +125,7 @@ func (p *Proxy) activate(r Reloadable) error {
 		}
 		if rule.OnUnknownOutcome == policy.UnknownReconcile {
 			rt.reconciler = reconcile.New(reconcile.Options{
-				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: p.forwarder.sender(rt), //nolint:bodyclose // the Reconciler closes the responses
+				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: rt.forwarder.Send,
 				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
 			})
 		}

@@ -45,7 +45,7 @@ func (a *activity) cancel(cause error) {
 }
 
 // Listen binds the main and admin addresses. It returns listener.ErrLoop if the proxy is its own upstream.
-func (p *Proxy) Listen() error { return p.server.Listen(p.forwarder.upstream) }
+func (p *Proxy) Listen() error { return p.server.Listen(p.forwarder.Upstream) }
 
 // Addr returns the address of the main listener. It is valid after Listen has succeeded.
 func (p *Proxy) Addr() net.Addr { return p.server.Addr() }
@@ -60,7 +60,7 @@ func (p *Proxy) Conditions() (ready bool, all []health.Condition) { return p.hea
 // WatchStore polls the store until it is usable; see [health.Monitor.WatchStore].
 func (p *Proxy) WatchStore() { p.health.WatchStore() }
 
-// Pause holds new requests back; see [pause.Gate.Pause].
+// Pause makes new requests wait; see [pause.Gate.Pause].
 func (p *Proxy) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
 	return p.gate.Pause(ctx, limit, requester)
 }
@@ -89,8 +89,8 @@ func (p *Proxy) Serve(ctx context.Context) (err error) {
 	}
 	p.drain()
 	p.server.Close()
-	p.forwarder.upstream.Close()
-	p.authClient.CloseIdleConnections()
+	p.forwarder.Upstream.Close()
+	p.replayAuth.Close()
 	return err
 }
 

@@ -44,12 +44,12 @@ func TestStalledClientsDuringPause(t *testing.T) {
 			for _, req := range []harness.Request{
 				{Target: "/pay", Key: harness.NewKey(), Body: "xx"},
 				{Target: "/free", Body: "xx"},
-				{Target: "/free", Body: strings.Repeat("x", 100_000)},
+				{Target: "/pay", Key: harness.NewKey(), Body: strings.Repeat("x", 100_000)},
 			} {
 				p.Dial(t).Send(t, strings.TrimSuffix(string(req.Bytes()), "x"))
 			}
 		}
-		p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 10)
+		p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 20)
 		if exit, _, stderr := harness.Run(t, "pause", "--listen", p.Addr, "--for", "20s", "true"); exit != 0 {
 			t.Errorf("pause: got exit code %d, want 0: %s", exit, stderr)
 		}

@@ -42,12 +42,12 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "responds before it records", store: "file", want: contradictory,
-			file: "internal/proxy/execution.go", old: "return claim.Complete(ctx, record, steps...)",
-			new: "time.AfterFunc(100*time.Millisecond, func() { _ = claim.Complete(ctx, record, steps...) }); return nil",
+			file: "internal/proxy/verdict.go", old: "return claim.Complete(ctx, response, steps...)",
+			new: "time.AfterFunc(100*time.Millisecond, func() { _ = claim.Complete(ctx, response, steps...) }); return nil",
 		},
 		{
 			name: "tries only once to record", store: "redis", want: forgotten,
-			file: "internal/proxy/execution.go", old: "e.persist(end)", new: "",
+			file: "internal/proxy/execution.go", old: "e.persist(write)", new: "",
 		},
 		{
 			name: "never rolls back a claim", store: "redis", want: rejectedWithoutCause,
@@ -61,7 +61,7 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "does not record Date", store: "memory", want: changed,
-			file: "internal/proxy/execution.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
+			file: "internal/proxy/response.go", old: "dropped := e.route.rule.DropResponseHeaders", new: `dropped := ([]string{"Date"})`,
 		},
 	}
 }

@@ -21,9 +21,11 @@ type Operation struct {
 	ReplayScope ReplayScope
 	// TTL is how long a record is kept after the request completes.
 	TTL time.Duration
-	// Hold is how long the key is kept if its outcome is unknown or its response has not been
-	// delivered. It exceeds TTL only for a key derived from a fingerprint.
-	Hold time.Duration
+	// UnknownTTL is how long the key is held if its outcome is unknown.
+	UnknownTTL time.Duration
+	// UndeliveredTTL is how long a record is kept if its response has not been delivered. It exceeds TTL
+	// only for a key derived from a fingerprint.
+	UndeliveredTTL time.Duration
 
 	QuotaID     driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
 	KeyLocation string      // describes where a derived key was found; empty for a client-supplied key
@@ -34,7 +36,7 @@ type Operation struct {
 	IdentityFrom *Selector
 }
 
-// minFingerprintHold is the minimum Hold of a key derived from a fingerprint.
+// minFingerprintHold is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
 const minFingerprintHold = 10 * time.Minute
 
 // KeyLifetime returns the longest time that a key can stay in the store after the last write by
@@ -62,7 +64,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	if rejection != nil {
 		return Operation{}, rejection
 	}
-	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, Hold: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
+	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, UnknownTTL: r.TTL, UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -77,7 +79,8 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		}
 		op.ID, op.KeyLocation = scope.derivedID(derived), derived.location
 		if derived.TTL != 0 {
-			op.TTL, op.Hold = derived.TTL, max(derived.TTL, minFingerprintHold)
+			op.TTL, op.UnknownTTL = derived.TTL, max(derived.TTL, minFingerprintHold)
+			op.UndeliveredTTL = op.UnknownTTL
 		}
 	}
 	op.ReplayScope = r.ReplayScope(op.ID, req.Header, scope.Subject)

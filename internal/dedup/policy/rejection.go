@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 )
 
@@ -73,4 +74,9 @@ func (r *Rejection) Unwrap() error { return r.Err }
 // Reject returns a Rejection with a formatted Detail and no RetryAfter.
 func Reject(reason Reason, format string, args ...any) *Rejection {
 	return &Rejection{Reason: reason, Detail: fmt.Sprintf(format, args...)}
+}
+
+// TooLarge returns the rejection for a request body that exceeds limit.
+func TooLarge(limit setting.Size) *Rejection {
+	return Reject(ReasonRequestTooLarge, "The request body is larger than %d bytes. The request was not forwarded.", int64(limit))
 }

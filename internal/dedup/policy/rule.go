@@ -3,6 +3,7 @@
 package policy
 
 import (
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -232,6 +233,28 @@ func (r *Rule) IdentityHeaders() []string {
 	}
 	return r.Identity.Headers
 }
+
+// RequestHeaders returns the names of the request headers that the rule relies on.
+func (r *Rule) RequestHeaders() []string {
+	names := slices.Concat([]string{r.TenantHeader}, r.HeaderName, r.IdentityHeaders(), MethodOverrides, slices.Collect(maps.Keys(r.Headers)))
+	for _, source := range r.KeyFrom {
+		names = append(names, source.Header)
+		for _, selector := range source.All {
+			names = append(names, selector.Header)
+		}
+	}
+	for _, selector := range r.Identity.From {
+		names = append(names, selector.Header)
+	}
+	if r.Identity.JWT.Claim != "" {
+		names = append(names, "Authorization")
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
+}
+
+// FoldHeaderName returns name in lowercase and with hyphens for underscores. CGI and similar interfaces
+// cannot tell apart the names that have the same result.
+func FoldHeaderName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
 
 // TenantRequired reports whether requests without a tenant are rejected.
 func (r *Rule) TenantRequired() bool {

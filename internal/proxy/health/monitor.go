@@ -43,7 +43,7 @@ type Monitor struct {
 	watching    atomic.Int64 // calls to WatchStore since polling began; 0 if not polling
 	unreachable atomic.Pointer[outage]
 	overload    atomic.Pointer[outage]
-	preStops    waitList
+	preStops    atomic.Int64 // running requests for /prestop
 }
 
 // NewMonitor returns a Monitor that polls the store on demand until the serving context is done.

@@ -1,5 +1,5 @@
 // Package limits caps the number of concurrent guarded requests, the memory used to buffer their
-// bodies (see Reservation), and the memory of all connections and requests (see Holder).
+// bodies (see Reservation), and the memory of all connections and requests (see Account).
 package limits
 
 import (
@@ -22,8 +22,8 @@ var ErrFull = errors.New("limits.max_buffered_bytes reached")
 // Limits tracks concurrent requests and buffered bytes. Unlike the semaphore in golang.org/x/sync,
 // it can be resized. It is safe for concurrent use.
 type Limits struct {
-	metrics *metrics.Metrics
-	maxHeld int64 // limit on held
+	metrics        *metrics.Metrics
+	maxClientBytes int64 // limit on clientBytes
 
 	replaying atomic.Int64 // bytes of the replays that are waiting for a reservation
 
@@ -34,26 +34,26 @@ type Limits struct {
 	waitingBytes int64     // reserved bytes that belong to waiting requests
 	reserved     int64     // total bytes reserved
 	queue        list.List // FIFO queue of *waiter
-	holders      []*Holder
-	held         int64 // total bytes of the holders
+	accounts     []*Account
+	clientBytes  int64 // total bytes of the accounts
 
-	byBytes, byBuffers ranking // for held and for reserved
+	byBytes, byBuffers ranking // for clientBytes and for reserved
 }
 
 // A waiter is a queued request to grow a reservation by n bytes.
 type waiter struct {
-	n, held int64         // bytes requested and bytes already reserved
-	decided chan struct{} // closed when the request is granted or denied
-	granted bool
+	n, reserved int64         // bytes requested and bytes already reserved
+	decided     chan struct{} // closed when the request is granted or denied
+	granted     bool
 }
 
 // New returns Limits configured by c. The store may use up to storeMemory bytes of this process.
 func New(c Config, storeMemory int64, m *metrics.Metrics) *Limits {
 	others := min(storeMemory, 1<<60) + min(int64(c.MaxBufferedBytes.OrMemoryShare()), 1<<60)
-	l := &Limits{metrics: m, maxHeld: clientMemory(debug.SetMemoryLimit(-1), int64(memory.TotalMemory()), others)}
-	l.byBytes.size = func(h *Holder) int64 { return h.bytes }
-	l.byBuffers.size = func(h *Holder) int64 { return h.buffered.Load() }
-	m.MaxClientMemory(l.maxHeld)
+	l := &Limits{metrics: m, maxClientBytes: clientMemory(debug.SetMemoryLimit(-1), int64(memory.TotalMemory()), others)}
+	l.byBytes.size = func(a *Account) int64 { return a.bytes }
+	l.byBuffers.size = func(a *Account) int64 { return a.buffered.Load() }
+	m.MaxClientMemory(l.maxClientBytes)
 	l.SetConfig(c)
 	return l
 }
@@ -69,32 +69,32 @@ func (l *Limits) SetConfig(c Config) {
 	l.grant()
 }
 
-// Done releases the slot acquired by Holder.Admit.
+// Done releases the slot acquired by Account.Admit.
 func (l *Limits) Done() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests--
 }
 
-// Reserve returns an empty reservation that belongs to no client; see also Holder.Reserve.
+// Reserve returns an empty reservation that belongs to no client; see also Account.Reserve.
 func (l *Limits) Reserve() Reservation { return Reservation{limits: l} }
 
 // A Reservation is the memory that one request may use for bodies. It is not safe for concurrent
 // use.
 type Reservation struct {
-	limits *Limits
-	holder *Holder // nil if disconnecting a client would not free the memory
-	bytes  int64
+	limits  *Limits
+	account *Account // nil if disconnecting a client would not free the memory
+	bytes   int64
 }
 
 // Grow reserves n more bytes without blocking. It returns false if the bytes are not available or
 // if other reservations are queued; but see smallReservation.
 func (r *Reservation) Grow(n int64) bool { return r.growWithin(1, n) }
 
-// HoldForStream resizes the reservation to hold n bytes of a streamed response and reports whether
+// ResizeForStream resizes the reservation for n bytes of a streamed response and reports whether
 // it succeeded. It releases memory if the reservation is much larger than n. Because a stream may
 // last for hours, the reservation can grow only while total usage stays within half of the limit.
-func (r *Reservation) HoldForStream(n int64) bool {
+func (r *Reservation) ResizeForStream(n int64) bool {
 	switch {
 	case n > r.bytes:
 		return r.acquire(2, max(n, min(2*r.bytes, n+smallReservation), firstStep)-r.bytes)
@@ -194,11 +194,11 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	l := r.limits
-	w := &waiter{n: n, held: r.bytes, decided: make(chan struct{})}
+	w := &waiter{n: n, reserved: r.bytes, decided: make(chan struct{})}
 	l.mu.Lock()
 	// If the reservation can never fit, fail without waiting, because queued reservations may need
 	// the bytes that r holds.
-	if w.held+n > int64(l.config.MaxBufferedBytes) {
+	if w.reserved+n > int64(l.config.MaxBufferedBytes) {
 		l.mu.Unlock()
 		return ErrFull
 	}
@@ -256,8 +256,8 @@ func (l *Limits) reclaimForQueue() {
 func (r *Reservation) add(n int64) {
 	r.bytes += n
 	r.limits.metrics.Buffered(n)
-	if r.holder != nil {
-		r.holder.buffered.Add(n)
+	if r.account != nil {
+		r.account.buffered.Add(n)
 	}
 }
 
@@ -293,7 +293,7 @@ func (l *Limits) fits(n int64) bool { return l.reserved+n <= int64(l.config.MaxB
 func (l *Limits) grant() {
 	for elem := l.queue.Front(); elem != nil; elem = l.queue.Front() {
 		w := elem.Value.(*waiter)
-		possible := w.held+w.n <= int64(l.config.MaxBufferedBytes)
+		possible := w.reserved+w.n <= int64(l.config.MaxBufferedBytes)
 		if possible && !l.fits(w.n) {
 			return
 		}

@@ -75,8 +75,8 @@ func TestBytesAreGrantedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimits(0, 10)
 		first, large, small, leaving := l.Reserve(), l.Reserve(), l.Reserve(), l.Reserve()
-		if !first.Grow(8) || first.Grow(3) || small.HoldForStream(1) {
-			t.Error("with a limit of 10, want Grow(8) to succeed, then Grow(3) and HoldForStream(1) to fail")
+		if !first.Grow(8) || first.Grow(3) || small.ResizeForStream(1) {
+			t.Error("with a limit of 10, want Grow(8) to succeed, then Grow(3) and ResizeForStream(1) to fail")
 		}
 		if startGrow(t.Context(), &first, 3)() != "denied" {
 			t.Error("growing to 11 bytes with a limit of 10 was not denied")

@@ -16,40 +16,40 @@ const (
 	minIdle = 100 * time.Millisecond
 )
 
-// scanInterval is how long a ranking is reused. Ranking all holders for each request of a flood would
+// scanInterval is how long a ranking is reused. Ranking all accounts for each request of a flood would
 // make the lock a bottleneck.
 const scanInterval = 5 * time.Millisecond
 
-// A ranking lists the stalled holders in the order in which they are disconnected to free one kind of
+// A ranking lists the stalled accounts in the order in which they are disconnected to free one kind of
 // memory. It is guarded by Limits.mu.
 type ranking struct {
-	size    func(*Holder) int64
+	size    func(*Account) int64
 	scanned time.Duration // according to clock
 	stalled []candidate
-	freeing int64 // memory of the holders that are being disconnected
+	freeing int64 // memory of the accounts that are being disconnected
 }
 
 type candidate struct {
-	*Holder
+	*Account
 	size  int64
 	stall time.Duration
 	cost  float64 // bytes times seconds
 }
 
-func (r *ranking) scan(holders []*Holder, now time.Duration) {
+func (r *ranking) scan(accounts []*Account, now time.Duration) {
 	r.scanned, r.freeing, r.stalled = now, 0, nil
-	for _, h := range holders {
-		switch size, stall := r.size(h), h.stall(now); {
-		case h.reclaimed != 0:
-			if now-h.reclaimed < patience { // after that, the memory belongs to an execution that continues
+	for _, a := range accounts {
+		switch size, stall := r.size(a), a.stall(now); {
+		case a.reclaimed != 0:
+			if now-a.reclaimed < patience { // after that, the memory belongs to an execution that continues
 				r.freeing += size
 			}
 		case size > 0 && stall >= urgentPatience:
 			cost := float64(size) * stall.Seconds()
-			if h.Idle.duration(now) >= patience {
+			if a.Idle.duration(now) >= patience {
 				cost *= 1e9 // closing an idle connection does the least harm
 			}
-			r.stalled = append(r.stalled, candidate{h, size, stall, cost})
+			r.stalled = append(r.stalled, candidate{a, size, stall, cost})
 		}
 	}
 	slices.SortFunc(r.stalled, func(a, b candidate) int { return cmp.Compare(b.cost, a.cost) })
@@ -61,7 +61,7 @@ func (r *ranking) scan(holders []*Holder, now time.Duration) {
 func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 	now := clock()
 	if now-r.scanned >= scanInterval {
-		r.scan(l.holders, now)
+		r.scan(l.accounts, now)
 		time.AfterFunc(scanInterval, func() { l.expire(r, now) })
 	}
 	var victims []candidate
@@ -70,7 +70,7 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 		if i == len(r.stalled) {
 			return false
 		}
-		if c := r.stalled[i]; c.stall >= minStall && c.reclaimed == 0 && c.client != nil && c.Holder.stall(now) >= minStall {
+		if c := r.stalled[i]; c.stall >= minStall && c.reclaimed == 0 && c.client != nil && c.Account.stall(now) >= minStall {
 			victims, need = append(victims, c), need-c.size
 		}
 	}
@@ -93,10 +93,10 @@ func (l *Limits) expire(r *ranking, scanned time.Duration) {
 	}
 }
 
-// stall returns how long the proxy has been waiting for the holder's client.
-func (h *Holder) stall(now time.Duration) time.Duration {
-	if idle := h.Idle.duration(now); idle >= minIdle {
+// stall returns how long the proxy has been waiting for the account's client.
+func (a *Account) stall(now time.Duration) time.Duration {
+	if idle := a.Idle.duration(now); idle >= minIdle {
 		return idle
 	}
-	return max(h.Reading.duration(now), h.Writing.duration(now))
+	return max(a.Reading.duration(now), a.Writing.duration(now))
 }

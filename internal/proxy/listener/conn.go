@@ -1,7 +1,6 @@
 package listener
 
 import (
-	"context"
 	"errors"
 	"net"
 	"net/http"
@@ -98,7 +97,7 @@ type clientConn struct {
 	timeout time.Duration
 	closed  *atomic.Bool // points to Server.closed
 	tls     bool
-	memory  limits.Holder
+	memory  limits.Account
 	pacer   pacer // also counts the running handlers
 
 	endSpare func() // nil unless the connection was accepted without memory; see spareDelay
@@ -141,7 +140,7 @@ func (c *clientConn) keep(n int64) {
 // Read implements net.Conn. It accounts for a header that net/http is still reading, and reads a
 // large one only while there is memory for it.
 func (c *clientConn) Read(p []byte) (int, error) {
-	for c.largeHeader.Load() && c.endSpare == nil && !c.pacer.closed.Load() && !c.memory.Grow(0, limits.ShareConnection) {
+	for c.largeHeader.Load() && c.endSpare == nil && !c.pacer.closed.Load() && !c.memory.HasCapacity(limits.ShareConnection) {
 		time.Sleep(memoryPoll)
 	}
 	n, err := c.Conn.Read(p)
@@ -254,13 +253,6 @@ type connAddr struct {
 func isWriting(c net.Conn) bool {
 	addr, ok := c.LocalAddr().(connAddr)
 	return ok && addr.conn.isWriting()
-}
-
-// Disconnect resets the connection of the request that has the given context.
-func Disconnect(ctx context.Context) {
-	if addr, ok := ctx.Value(http.LocalAddrContextKey).(connAddr); ok {
-		addr.conn.reset()
-	}
 }
 
 // ResetOnAbort calls serve. If the client uses HTTP/1.0 and serve panics or the process is killed,

@@ -34,7 +34,7 @@ func streamWindow(l *limits.Limits) int64 { return min(max(l.ClientMemory()/1024
 // A Request accounts for the memory of one request, and tracks whether the proxy is waiting for its
 // client. The caller reports its writes to the client through the Writing field.
 type Request struct {
-	limits.Holder
+	limits.Account
 	// Rejected means that there is no memory for the request. Its header may be incomplete, so the
 	// caller must reject it.
 	Rejected bool
@@ -56,7 +56,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	l := s.options.Limits
 	q.server, q.request, q.writer, q.header = s, r, w, headerCost(r)
 	if r.ContentLength != 0 {
-		q.body = trackedBody{ReadCloser: r.Body, holder: &q.Holder}
+		q.body = trackedBody{ReadCloser: r.Body, account: &q.Account}
 		r.Body = &q.body
 		if r.ProtoMajor == 2 {
 			q.body.window = streamWindow(l)
@@ -72,7 +72,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 		defer q.conn.pacer.started()
 		connHeaders = q.conn.addRequests(1, q.header)
 	}
-	l.Open(&q.Holder, q)
+	l.Open(&q.Account, q)
 	if q.header > ordinaryHeaderCost {
 		share = limits.ShareCostly
 	}
@@ -181,13 +181,13 @@ func (q *Request) Disconnect() {
 	}
 }
 
-// A trackedBody reports waits for a request body to the request's holder.
+// A trackedBody reports waits for a request body to the request's account.
 type trackedBody struct {
 	io.ReadCloser
-	holder *limits.Holder
-	window int64      // memory for the HTTP/2 receive window, until the body has ended
-	mu     sync.Mutex // a transport may still be reading when the handler drains the body
-	ended  atomic.Bool
+	account *limits.Account
+	window  int64      // memory for the HTTP/2 receive window, until the body has ended
+	mu      sync.Mutex // a transport may still be reading when the handler drains the body
+	ended   atomic.Bool
 }
 
 // Read implements io.Reader.
@@ -196,11 +196,11 @@ func (b *trackedBody) Read(p []byte) (int, error) {
 		return b.ReadCloser.Read(p)
 	}
 	defer b.mu.Unlock()
-	b.holder.Reading.Begin()
+	b.account.Reading.Begin()
 	n, err := b.ReadCloser.Read(p)
-	b.holder.Reading.End(n)
+	b.account.Reading.End(n)
 	if err == io.EOF && !b.ended.Swap(true) && b.window > 0 {
-		b.holder.Add(-b.window)
+		b.account.Add(-b.window)
 	}
 	return n, err
 }

@@ -1,12 +1,10 @@
-// Package pause holds new requests back while the upstream restarts.
+// Package pause makes new requests wait while the upstream restarts.
 package pause
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,20 +15,52 @@ import (
 	"idemproxy/internal/proxy/upstream"
 )
 
+// An Upstream is the part of [upstream.Upstream] that a Gate uses.
+type Upstream interface {
+	Close()
+	WaitReady(ctx context.Context, path string) error
+}
+
 // A Gate admits requests to the upstream, except during a pause. It is safe for concurrent use.
 type Gate struct {
-	upstream *upstream.Upstream
+	upstream Upstream
 	log      *zap.Logger
 	inFlight task.Counter // requests that have called Ticket.Enter but not yet Ticket.Leave
 	current  atomic.Pointer[Pause]
-
-	mu    sync.Mutex
-	paced map[*Ticket]struct{} // admitted requests that have read from or written to their client
 }
 
 // NewGate returns an open Gate in front of up.
-func NewGate(up *upstream.Upstream, log *zap.Logger) *Gate {
-	return &Gate{upstream: up, log: log, paced: map[*Ticket]struct{}{}}
+func NewGate(up Upstream, log *zap.Logger) *Gate { return &Gate{upstream: up, log: log} }
+
+// A Ticket tracks whether one request needs the upstream. Leave may be called concurrently.
+type Ticket struct {
+	gate    *Gate
+	entered atomic.Bool
+}
+
+// Ticket returns a Ticket for a request that has not been admitted yet.
+func (g *Gate) Ticket() Ticket { return Ticket{gate: g} }
+
+// Enter admits the request, or returns false during a pause. A new pause waits until all admitted
+// requests have called Leave. Enter is idempotent.
+func (t *Ticket) Enter() bool {
+	if t.entered.Load() {
+		return true
+	}
+	t.gate.inFlight.Add(1) // increment before checking for a pause, so that a concurrent Pause cannot miss this request
+	if t.gate.Current() != nil {
+		t.gate.inFlight.Add(-1)
+		return false
+	}
+	t.entered.Store(true)
+	return true
+}
+
+// Leave undoes Enter. It does nothing if the request has not entered.
+func (t *Ticket) Leave() {
+	if t.entered.Swap(false) {
+		t.gate.inFlight.Add(-1)
+	}
 }
 
 // A Pause is a period during which the gate is closed.
@@ -45,55 +75,13 @@ type Pause struct {
 // Current returns the active pause, or nil.
 func (g *Gate) Current() *Pause { return g.current.Load() }
 
-// InFlight returns the number of admitted requests that still need the upstream. It omits
-// unguarded requests whose clients have stalled.
-func (g *Gate) InFlight() int64 {
-	n := g.inFlight.Load()
-	for _, t := range g.pacedTickets() {
-		if t.isExpendable() {
-			n--
-		}
-	}
-	return max(0, n)
-}
-
-func (g *Gate) pacedTickets() []*Ticket {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return slices.Collect(maps.Keys(g.paced))
-}
-
-// drain waits until no request is in flight or ctx is done, and reports whether none is. Meanwhile,
-// it interrupts the requests whose clients have fallen behind by more than grace.
-func (g *Gate) drain(ctx context.Context, grace time.Duration) bool {
-	interrupted := 0
-	defer func() {
-		if interrupted > 0 {
-			g.log.Warn("pause interrupted stalled requests", zap.Int("requests", interrupted))
-		}
-	}()
-	for ctx.Err() == nil {
-		for _, t := range g.pacedTickets() {
-			if t.interruptIfStalled(grace) {
-				interrupted++
-			}
-		}
-		poll, cancel := context.WithTimeout(ctx, grace/30)
-		drained := g.inFlight.Wait(poll)
-		cancel()
-		if drained {
-			return true
-		}
-	}
-	return false
-}
+// InFlight returns the number of admitted requests that still need the upstream.
+func (g *Gate) InFlight() int64 { return g.inFlight.Load() }
 
 // Pause closes the gate and waits for the requests in flight to finish. If the wait takes more than
 // half of limit, or if ctx is done first, Pause reopens the gate and returns an error. The pause
 // lasts until the returned function or Resume is called, or until limit has elapsed. The requester
 // argument identifies the operator in the log.
-//
-// Pause interrupts requests whose clients have stalled; see [Ticket.BeginTransfer].
 func (g *Gate) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
 	active, cancel := context.WithCancel(context.Background())
 	p := &Pause{Context: active, Start: time.Now(), Limit: limit}
@@ -112,9 +100,9 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, requester string)
 
 	ctx, stop := context.WithTimeout(ctx, limit/2)
 	defer stop()
-	if !g.drain(ctx, min(stallGrace, limit/4)) {
+	if !g.inFlight.Wait(ctx) {
 		running := g.inFlight.Load()
-		g.log.Warn("pause failed", zap.Int64("requests", running), zap.String("hint", "requests such as long polls or large transfers were still running"))
+		g.log.Warn("pause failed", zap.Int64("requests", running), zap.String("hint", "requests such as long polls, large transfers, or stalled uploads were still running"))
 		p.end()
 		return nil, fmt.Errorf("%d in-flight requests did not finish within %v (half of the pause duration); retry with a longer pause", running, limit/2)
 	}

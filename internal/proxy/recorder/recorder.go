@@ -148,7 +148,7 @@ func (r *recorder) accept(b []byte) {
 		r.abandon(CauseTooLarge)
 	case time.Since(r.Sent) > dedup.MaxRecordingTime:
 		r.abandon(fmt.Sprintf("took longer than %v", dedup.MaxRecordingTime))
-	case !r.Memory.HoldForStream(r.memoryNeeded()):
+	case !r.Memory.ResizeForStream(r.memoryNeeded()):
 		r.abandon(CauseNoMemory)
 	case followable || r.state == stateSpilling:
 		if followable && r.flushDue == nil {
@@ -232,7 +232,7 @@ func (r *recorder) awaitClient() {
 		if delivered {
 			return
 		}
-		r.ranAhead = r.Memory.HoldForStream(catchUpMemory)
+		r.ranAhead = r.Memory.ResizeForStream(catchUpMemory)
 	}
 }
 

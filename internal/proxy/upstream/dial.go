@@ -124,10 +124,10 @@ func (u *Upstream) PointsTo(l *net.TCPListener) bool {
 }
 
 const (
-	// probeHoldTime is how long a new connection must stay open for the upstream to count as ready.
+	// probeOpenTime is how long a new connection must stay open for the upstream to count as ready.
 	// Connecting is not enough, because the port forwarder of a stopped container accepts
 	// connections and then closes them.
-	probeHoldTime = time.Second
+	probeOpenTime = time.Second
 	// probeTimeout limits one readiness request.
 	probeTimeout = 10 * time.Second
 )
@@ -178,7 +178,7 @@ func (u *Upstream) probeConn(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	_ = c.SetReadDeadline(time.Now().Add(probeHoldTime)) // fails only on a closed connection, which Read reports
+	_ = c.SetReadDeadline(time.Now().Add(probeOpenTime)) // fails only on a closed connection, which Read reports
 	if _, err := c.Read(make([]byte, 1)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return errors.New("upstream accepted the connection but closed it immediately")
 	}

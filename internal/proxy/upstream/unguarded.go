@@ -1,9 +1,7 @@
 package upstream
 
 import (
-	"bytes"
 	"errors"
-	"io"
 	"net/http"
 	"slices"
 
@@ -21,10 +19,6 @@ type unguardedHTTP1 struct{ *http1 }
 
 // RoundTrip implements http.RoundTripper.
 func (u unguardedHTTP1) RoundTrip(req *http.Request) (*http.Response, error) {
-	req, err := withSmallBody(req)
-	if err != nil {
-		return nil, err
-	}
 	res, err := u.http1.RoundTrip(req)
 	if errors.Is(err, errIdleClosed) && repeatable(req) {
 		if retry := rewind(req); retry != nil {
@@ -52,33 +46,12 @@ func (u unguardedHTTP2) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// BuffersBody reports whether u.Unguarded reads the whole body of req before it sends anything.
-func (u *Upstream) BuffersBody(req *http.Request) bool {
+// PrefersBufferedBody reports whether the caller should read the body of req into memory and set GetBody
+// before it uses u.Unguarded. Buffering keeps a slow client from tying up the upstream and allows a retry on a
+// second connection if nothing was written to the first.
+func (u *Upstream) PrefersBufferedBody(req *http.Request) bool {
 	_, isHTTP1 := u.Unguarded.(unguardedHTTP1)
-	return isHTTP1 && hasSmallBody(req)
-}
-
-func hasSmallBody(req *http.Request) bool {
-	return !noBody(req) && req.GetBody == nil && 0 < req.ContentLength && req.ContentLength <= maxSmallBody &&
-		req.Header.Get("Expect") == "" && len(req.Trailer) == 0
-}
-
-// withSmallBody returns req with its body buffered in memory, if the body is small. Buffering keeps
-// a slow client from tying up the upstream and allows a retry on a second connection if nothing
-// was written to the first.
-func withSmallBody(req *http.Request) (*http.Request, error) {
-	if !hasSmallBody(req) {
-		return req, nil
-	}
-	defer closeBody(req)
-	body := make([]byte, req.ContentLength)
-	if _, err := io.ReadFull(req.Body, body); err != nil {
-		return nil, notSent(err)
-	}
-	small := *req
-	small.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
-	small.Body, _ = small.GetBody()
-	return &small, nil
+	return isHTTP1 && 0 < req.ContentLength && req.ContentLength <= maxSmallBody && req.Header.Get("Expect") == "" && len(req.Trailer) == 0
 }
 
 // repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override,

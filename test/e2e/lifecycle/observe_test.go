@@ -63,20 +63,18 @@ func TestObserveForwardsAndReportsOutcomes(t *testing.T) {
 
 		up.SetHandler(harness.Gated(g, harness.Created))
 		req.Key = harness.NewKey()
-		const claims = `store_duration_seconds_count{op="claim"}`
-		before := p.Metric(t, "idemproxy_"+claims)
 		running := p.SendAsync(req)
 		g.AwaitArrival(t)
-		p.AwaitMetricAtLeast(t, claims, before+1)
 		second := p.SendAsync(req)
 		g.AwaitArrival(t) // the duplicate is forwarded while the original is in flight
-		p.AwaitMetricAtLeast(t, claims, before+2)
 		p.AwaitObserved(t, "executed", 1)
 		g.Open()
 		running.Wait(t)
 		second.Wait(t)
 		executions += 2
-		p.AwaitObserved(t, "in_progress", 1)
+		harness.Eventually(t, "the concurrent duplicate to be counted", func() bool {
+			return p.Metric(t, `idemproxy_would_total{outcome="replayed",route="payments"}`)+p.Metric(t, `idemproxy_would_total{outcome="in_progress",route="payments"}`) == 3
+		})
 		p.AwaitObserved(t, "executed", 2)
 
 		p.AwaitMetrics(t, map[string]float64{

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -87,56 +88,35 @@ func TestPauseIgnoresUnforwardedRequests(t *testing.T) {
 	up.WantBodyExecutions(t, "xy", len(conns))
 }
 
-// Neither /prestop nor a pause waits for stalled or dripping uploads. The pause also ends them, so
-// that a graceful restart of the upstream doesn't wait for them instead.
-func TestPauseInterruptsStalledUploads(t *testing.T) {
-	t.Parallel()
-	var truncated atomic.Int64
-	up, p := startStallProxy(t, func(_ http.ResponseWriter, r *harness.UpstreamRequest) {
-		if r.Err != nil {
-			truncated.Add(1)
-		}
-	})
-	uploads := 0
-	for _, client := range harness.HTTPClients(t) {
-		for _, target := range []string{"/free", "/observed"} {
-			stalled, _ := beginUpload(t, client, "http://"+p.Addr+target, harness.MiB)
-			_, _ = stalled.Write(make([]byte, harness.MiB-1))
-			dripping, _ := beginUpload(t, client, "http://"+p.Addr+target, -1)
-			go func() {
-				for err := error(nil); err == nil; time.Sleep(20 * time.Millisecond) {
-					_, err = dripping.Write([]byte("x"))
-				}
-			}()
-			uploads += 2
-		}
-	}
-	harness.Eventually(t, "forwarded", func() bool { return len(up.Requests()) == uploads })
-	wantPreStop(t, preStop(p.Proxy, "0s"), 200, "no requests")
-	if n := truncated.Load(); n > 0 {
-		t.Errorf("/prestop interrupted %d uploads", n)
-	}
-	wantPause(t, p, "40s", 200)
-	harness.Eventually(t, "interrupted", func() bool { return truncated.Load() == int64(uploads) })
-}
-
-// A pause waits for an upload that makes progress, even for longer than a client may stall.
-func TestPauseWaitsForSteadyUploads(t *testing.T) {
+// A forwarded upload makes a pause fail cleanly for as long as it stalls. Once it continues, a pause waits
+// for it to finish.
+func TestPauseWaitsForForwardedUploads(t *testing.T) {
 	t.Parallel()
 	up, p := startStallProxy(t, harness.Created)
+	var uploads []*io.PipeWriter
 	var statuses []<-chan int
 	for _, client := range harness.HTTPClients(t) {
-		w, status := beginUpload(t, client, "http://"+p.Addr+"/free", -1)
-		statuses = append(statuses, status)
-		go func() {
-			defer w.Close()
-			for range 50 {
-				_, _ = w.Write(make([]byte, 32<<10))
-				time.Sleep(100 * time.Millisecond)
-			}
-		}()
+		for _, target := range []string{"/free", "/observed"} {
+			w, status := beginUpload(t, client, "http://"+p.Addr+target, -1)
+			_, _ = w.Write(make([]byte, 32<<10))
+			uploads, statuses = append(uploads, w), append(statuses, status)
+		}
 	}
-	harness.Eventually(t, "forwarded", func() bool { return len(up.Requests()) == len(statuses) })
+	harness.Eventually(t, "forwarded", func() bool { return len(up.Requests()) == len(uploads) })
+	want := fmt.Sprintf("%d in-flight requests did not finish", len(uploads))
+	if res := p.Call(t, "POST", "/pause?for=1s", ""); !strings.Contains(string(res.Body), want) {
+		t.Errorf("pause: got %s, want %q", res, want)
+	}
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+
+	go func() {
+		for t.Context().Err() == nil && strings.Count(p.Log.String(), "pause started") < 2 {
+			time.Sleep(10 * time.Millisecond)
+		}
+		for _, w := range uploads {
+			w.Close()
+		}
+	}()
 	wantPause(t, p, "2m", 200)
 	for _, status := range statuses {
 		if got := harness.Receive(t, "response", status); got != 201 {
@@ -145,13 +125,13 @@ func TestPauseWaitsForSteadyUploads(t *testing.T) {
 	}
 }
 
-// Clients that don't read their responses cannot make a pause fail. Their guarded executions still
-// run to the end.
+// Clients that don't read their recorded responses cannot make a pause fail, because their executions run to
+// the end without them.
 func TestPauseDespiteUnreadResponses(t *testing.T) {
 	t.Parallel()
 	var completed atomic.Int64
-	up, p := startStallProxy(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		if _, err := w.Write(make([]byte, responseSize)); err == nil && (r.Target == "/pay" || r.Target == "/unrecorded") {
+	up, p := startStallProxy(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		if _, err := w.Write(make([]byte, responseSize)); err == nil {
 			completed.Add(1)
 		}
 	})
@@ -162,18 +142,16 @@ func TestPauseDespiteUnreadResponses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, target := range []string{"/free", "/observed", "/pay", "/unrecorded"} {
-		p.Open(t, harness.Request{Target: target, Key: harness.NewKey(), Body: "x"})
-		harness.NewFrameClient(t, p.Proxy).Post(t, 1, target, harness.NewKey(), "x", true) // blocked by flow control
-		c := harness.NewFrameClient(t, p.Proxy)                                            // blocked by TCP
-		if err := errors.Join(c.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30}), c.WriteWindowUpdate(0, 1<<30)); err != nil {
-			t.Fatal(err)
-		}
-		c.Post(t, 1, target, harness.NewKey(), "x", true)
+	p.Open(t, harness.Request{Key: harness.NewKey(), Body: "x"})
+	harness.NewFrameClient(t, p.Proxy).Post(t, 1, "/pay", harness.NewKey(), "x", true) // blocked by flow control
+	c := harness.NewFrameClient(t, p.Proxy)                                            // blocked by TCP
+	if err := errors.Join(c.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30}), c.WriteWindowUpdate(0, 1<<30)); err != nil {
+		t.Fatal(err)
 	}
-	harness.Eventually(t, "forwarded", func() bool { return len(up.Requests()) == 13 })
+	c.Post(t, 1, "/pay", harness.NewKey(), "x", true)
+	harness.Eventually(t, "forwarded", func() bool { return len(up.Requests()) == 4 })
 	wantPause(t, p, "1m", 200)
-	harness.Eventually(t, "executed to the end", func() bool { return completed.Load() == 7 })
+	harness.Eventually(t, "executed to the end", func() bool { return completed.Load() == 4 })
 	if err := replay.Reader.ReadBody(head); err != nil {
 		t.Errorf("the pause interrupted a replay: %v", err)
 	}
@@ -187,15 +165,19 @@ func TestPauseWaitsForExecutionOfStalledClient(t *testing.T) {
 		_, _ = w.Write(make([]byte, responseSize))
 		g.Wait()
 	})
+	var conns []*harness.Conn
 	for _, target := range []string{"/pay", "/unrecorded"} {
 		req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-		if _, err := p.Open(t, req).Reader.ReadHead(req); err != nil {
+		c := p.Open(t, req)
+		if _, err := c.Reader.ReadHead(req); err != nil {
 			t.Fatal(err)
 		}
+		conns = append(conns, c)
 	}
-	if res := p.Call(t, "POST", "/pause?for=4s", ""); !strings.Contains(string(res.Body), "2 in-flight requests did not finish") {
+	if res := p.Call(t, "POST", "/pause?for=1s", ""); !strings.Contains(string(res.Body), "2 in-flight requests did not finish") {
 		t.Errorf("pause: got %s, want it to wait for both executions", res)
 	}
 	g.Open()
+	conns[1].Close() // an unrecorded response is read at its client's pace
 	wantPause(t, p, "1m", 200)
 }

@@ -65,18 +65,19 @@ func TestPreStopWaitsForRunningRequests(t *testing.T) {
 	}
 }
 
-// A flood of /prestop calls from one host blocks neither another host's call nor the probes.
+// The number of waiting /prestop calls is limited, and a flood of them does not block the probes.
 func TestPreStopFlood(t *testing.T) {
-	parallelOnLinux(t) // other systems do not have 127.0.0.2
+	t.Parallel()
 	_, p := harness.StartWithRawUpstream(t, harness.MemoryStore(), harness.RawCreated, harness.PaymentsRoute)
-	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	var conns []net.Conn
 	statuses := make(chan string, 257)
 	for range cap(statuses) {
-		c, err := stranger.Dial("tcp", p.AdminAddr)
+		c, err := net.Dial("tcp", p.AdminAddr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
+		conns = append(conns, c)
 		io.WriteString(c, "GET /prestop?delay=5m HTTP/1.1\r\nHost: x\r\n\r\n")
 		go func() {
 			response, _ := io.ReadAll(c)
@@ -86,10 +87,13 @@ func TestPreStopFlood(t *testing.T) {
 	if got := harness.Receive(t, "a rejection", statuses); !strings.HasPrefix(got, "HTTP/1.1 429") {
 		t.Errorf("got %q, want 429", got)
 	}
-	wantPreStop(t, preStop(p, "0s"), 200, "no requests")
 	if status := p.Probe("/readyz"); status != 200 {
 		t.Errorf("/readyz: got %d, want 200", status)
 	}
+	for _, c := range conns {
+		c.Close()
+	}
+	harness.Eventually(t, "/prestop to succeed again", func() bool { return preStop(p, "0s").Wait(t).Status == 200 })
 }
 
 // By the time /prestop returns, a drained instance has closed its idle connections, so that none

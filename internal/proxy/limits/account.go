@@ -16,8 +16,8 @@ func clientMemory(goLimit, machine, others int64) int64 {
 	return min(max(limit, 16<<20), 1<<40)
 }
 
-// ClientMemory returns the limit on the memory that all Holders may use, in bytes.
-func (l *Limits) ClientMemory() int64 { return l.maxHeld }
+// ClientMemory returns the limit on the memory that all Accounts may use, in bytes.
+func (l *Limits) ClientMemory() int64 { return l.maxClientBytes }
 
 // A Share is the fraction of the client memory, in 32nds, up to which a kind of use is
 // admitted. What lies above a share is kept for the uses with larger shares.
@@ -39,117 +39,120 @@ func (s Share) patience() time.Duration {
 	return patience
 }
 
-// A Client is the connection or request that a Holder accounts for.
+// A Client is the connection or request that an Account belongs to.
 type Client interface {
 	// Disconnect aborts the exchange with the client, which frees its memory soon afterward. It is
-	// called on its own goroutine, possibly after Holder.Close.
+	// called on its own goroutine, possibly after Account.Close.
 	Disconnect()
 }
 
-// A Holder accounts for the memory of one client connection or request.
+// An Account tracks the memory of one client connection or request.
 //
 // A limit alone would let one client lock out all others. When memory runs out, Limits therefore
 // disconnects the clients that have kept the most memory waiting for the longest time. A client for
-// which the proxy is not waiting is never disconnected. A Holder is safe for concurrent use.
-type Holder struct {
+// which the proxy is not waiting is never disconnected. An Account is safe for concurrent use.
+type Account struct {
 	// Reading and Writing measure how long the proxy has been waiting for the client. Idle does the
 	// same for a connection that has no request.
 	Reading, Writing, Idle Stall
 
 	limits   *Limits
-	buffered atomic.Int64 // bytes in the holder's reservations
+	buffered atomic.Int64 // bytes in the account's reservations
 
 	// The remaining fields are guarded by limits.mu.
 	client    Client // nil once closed
-	index     int    // position in limits.holders
+	index     int    // position in limits.accounts
 	bytes     int64
 	reclaimed time.Duration // when Disconnect was called, according to clock; 0 if it was not
 }
 
-// Open starts accounting for client in h, which must be unused. The caller must call h.Close.
-func (l *Limits) Open(h *Holder, client Client) {
+// Open starts accounting for client in a, which must be unused. The caller must call a.Close.
+func (l *Limits) Open(a *Account, client Client) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	h.limits, h.client, h.index = l, client, len(l.holders)
-	l.holders = append(l.holders, h)
+	a.limits, a.client, a.index = l, client, len(l.accounts)
+	l.accounts = append(l.accounts, a)
 }
 
-// Close frees the holder's memory, except for its reservations. It is idempotent.
-func (h *Holder) Close() {
-	l := h.limits
+// Close frees the account's memory, except for its reservations. It is idempotent.
+func (a *Account) Close() {
+	l := a.limits
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if h.client == nil {
+	if a.client == nil {
 		return
 	}
-	h.add(-h.bytes)
-	last := len(l.holders) - 1
-	l.holders[h.index], l.holders[last].index = l.holders[last], h.index
-	l.holders[last], l.holders, h.client = nil, l.holders[:last], nil
+	a.add(-a.bytes)
+	last := len(l.accounts) - 1
+	l.accounts[a.index], l.accounts[last].index = l.accounts[last], a.index
+	l.accounts[last], l.accounts, a.client = nil, l.accounts[:last], nil
 }
 
 // Grow adds n bytes if the total then stays within share, if necessary by disconnecting stalled
-// clients. It reports whether it did. Grow(0, share) checks that the current total is within share.
-func (h *Holder) Grow(n int64, share Share) bool {
-	h.limits.mu.Lock()
-	defer h.limits.mu.Unlock()
-	if !h.limits.ensureCapacity(n, share) {
+// clients. It reports whether it did.
+func (a *Account) Grow(n int64, share Share) bool {
+	a.limits.mu.Lock()
+	defer a.limits.mu.Unlock()
+	if !a.limits.ensureCapacity(n, share) {
 		return false
 	}
-	h.add(n)
+	a.add(n)
 	return true
 }
+
+// HasCapacity reports whether the current total is within share, if necessary after disconnecting stalled clients.
+func (a *Account) HasCapacity(share Share) bool { return a.Grow(0, share) }
 
 // Admit reports whether another concurrent request is allowed, and if so, adds n bytes for forwarding
 // it. The caller must then call Limits.Done when the request finishes.
 //
 // The memory of an execution cannot be reclaimed, so executions must leave some for connections and
 // replays. A few are always admitted, so that a flood of new connections cannot lock them out.
-func (h *Holder) Admit(n int64) bool {
+func (a *Account) Admit(n int64) bool {
 	const bytesPerGuaranteedRequest = 2 << 20
-	l := h.limits
+	l := a.limits
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.config.MaxConcurrent > 0 && l.requests >= l.config.MaxConcurrent {
 		return false
 	}
-	if !l.ensureCapacity(n, ShareExecution) && int64(l.requests) >= l.maxHeld/bytesPerGuaranteedRequest {
+	if !l.ensureCapacity(n, ShareExecution) && int64(l.requests) >= l.maxClientBytes/bytesPerGuaranteedRequest {
 		return false
 	}
 	l.requests++
-	h.add(n)
+	a.add(n)
 	return true
 }
 
 // Add accounts for n bytes that are in use regardless of the limit, or frees -n bytes.
-func (h *Holder) Add(n int64) {
-	h.limits.mu.Lock()
-	defer h.limits.mu.Unlock()
-	if n > 0 && h.client != nil {
-		h.limits.ensureCapacity(n, ShareConnection)
+func (a *Account) Add(n int64) {
+	a.limits.mu.Lock()
+	defer a.limits.mu.Unlock()
+	if n > 0 && a.client != nil {
+		a.limits.ensureCapacity(n, ShareConnection)
 	}
-	h.add(n)
+	a.add(n)
 }
 
-func (h *Holder) add(n int64) {
-	if h.client != nil {
-		h.bytes += n
-		h.limits.held += n
-		if h.reclaimed != 0 && n < 0 {
-			h.limits.byBytes.freeing = max(0, h.limits.byBytes.freeing+n)
+func (a *Account) add(n int64) {
+	if a.client != nil {
+		a.bytes += n
+		a.limits.clientBytes += n
+		if a.reclaimed != 0 && n < 0 {
+			a.limits.byBytes.freeing = max(0, a.limits.byBytes.freeing+n)
 		}
-		h.limits.metrics.ClientMemory(h.limits.held)
+		a.limits.metrics.ClientMemory(a.limits.clientBytes)
 	}
 }
 
-// Reserve returns an empty reservation for the bodies of the holder's request.
-func (h *Holder) Reserve() Reservation { return Reservation{limits: h.limits, holder: h} }
+// Reserve returns an empty reservation for the bodies of the account's request.
+func (a *Account) Reserve() Reservation { return Reservation{limits: a.limits, account: a} }
 
 // ensureCapacity reports whether n more bytes fit within share. It does not wait for disconnected clients
 // to free their memory, so the total may briefly exceed the share by a quarter. l.mu must be held.
 func (l *Limits) ensureCapacity(n int64, share Share) bool {
-	limit := l.maxHeld / int64(ShareGuarded) * int64(share)
-	excess := l.held + n - limit
+	limit := l.maxClientBytes / int64(ShareGuarded) * int64(share)
+	excess := l.clientBytes + n - limit
 	return excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
 }
 

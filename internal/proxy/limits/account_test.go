@@ -9,7 +9,7 @@ import (
 
 // A testClient frees its memory when it is disconnected.
 type testClient struct {
-	Holder
+	Account
 	body         Reservation
 	disconnected bool
 }
@@ -22,7 +22,7 @@ func (c *testClient) Disconnect() {
 
 func newClient(l *Limits, bytes int64) *testClient {
 	c := new(testClient)
-	l.Open(&c.Holder, c)
+	l.Open(&c.Account, c)
 	c.Add(bytes)
 	c.body = c.Reserve()
 	return c
@@ -30,14 +30,14 @@ func newClient(l *Limits, bytes int64) *testClient {
 
 func TestSharesKeepMemoryForGuardedRequests(t *testing.T) {
 	l := newLimits(0, 1<<20)
-	l.maxHeld = 1600
+	l.maxClientBytes = 1600
 	c := newClient(l, 0)
 	if !c.Grow(1200, ShareUnguarded) || c.Grow(1, ShareUnguarded) || !c.Grow(400, ShareGuarded) || c.Grow(1, ShareGuarded) {
 		t.Error("want three quarters for unguarded requests, and the rest for guarded ones")
 	}
 	c.Close()
-	if c.Add(-400); l.held != 0 || len(l.holders) != 0 {
-		t.Errorf("got %d bytes in %d holders after Close, want none", l.held, len(l.holders))
+	if c.Add(-400); l.clientBytes != 0 || len(l.accounts) != 0 {
+		t.Errorf("got %d bytes in %d accounts after Close, want none", l.clientBytes, len(l.accounts))
 	}
 }
 
@@ -63,7 +63,7 @@ func TestClientMemory(t *testing.T) {
 func TestReclaimOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimits(0, 1<<20)
-		l.maxHeld = 1600
+		l.maxClientBytes = 1600
 		running, moving, idle, small, large := newClient(l, 600), newClient(l, 500), newClient(l, 100), newClient(l, 100), newClient(l, 300)
 		idle.Idle.Begin()
 		small.Reading.Begin()

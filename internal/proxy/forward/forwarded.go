@@ -1,4 +1,4 @@
-package proxy
+package forward
 
 import (
 	"fmt"
@@ -7,23 +7,26 @@ import (
 	"net/http/httputil"
 	"net/netip"
 	"strings"
+
+	"idemproxy/internal/dedup/policy"
 )
 
 // Keywords that trusted_proxies accepts in addition to addresses.
 const (
-	trustLoopback = "loopback" // 127.0.0.0/8 and ::1
-	trustPrivate  = "private"  // RFC 1918 and RFC 4193
+	TrustLoopback = "loopback" // 127.0.0.0/8 and ::1
+	TrustPrivate  = "private"  // RFC 1918 and RFC 4193
 )
 
-// trustedProxies lists the networks whose forwarding headers are passed on to the upstream.
-type trustedProxies []netip.Prefix
+// TrustedProxies lists the networks whose forwarding headers are passed on to the upstream.
+type TrustedProxies []netip.Prefix
 
-func newTrustedProxies(entries []string) (trustedProxies, error) {
-	var all trustedProxies
+// ParseTrustedProxies parses IP addresses, CIDR ranges, and the keywords TrustLoopback and TrustPrivate.
+func ParseTrustedProxies(entries ...string) (TrustedProxies, error) {
+	var all TrustedProxies
 	for _, entry := range entries {
 		ranges, err := trustedRanges(entry)
 		if err != nil {
-			return nil, fmt.Errorf("trusted proxies: %w", err)
+			return nil, err
 		}
 		all = append(all, ranges...)
 	}
@@ -33,9 +36,9 @@ func newTrustedProxies(entries []string) (trustedProxies, error) {
 func trustedRanges(entry string) ([]netip.Prefix, error) {
 	ranges := []string{entry}
 	switch entry {
-	case trustLoopback:
+	case TrustLoopback:
 		ranges = []string{"127.0.0.0/8", "::1/128"}
-	case trustPrivate:
+	case TrustPrivate:
 		ranges = []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"}
 	}
 	prefixes := make([]netip.Prefix, 0, len(ranges))
@@ -53,7 +56,7 @@ func trustedRanges(entry string) ([]netip.Prefix, error) {
 }
 
 // has reports whether the peer at remote, a host:port address, is trusted.
-func (t trustedProxies) has(remote string) bool {
+func (t TrustedProxies) has(remote string) bool {
 	peer, err := netip.ParseAddrPort(remote)
 	if err != nil {
 		return false
@@ -70,7 +73,7 @@ func (t trustedProxies) has(remote string) bool {
 // setForwarded sets X-Forwarded-Host and X-Forwarded-Proto, and appends the peer to X-Forwarded-For
 // and to an existing Forwarded header (RFC 7239). Incoming values of these headers are kept only if
 // the peer is a trusted proxy.
-func (t trustedProxies) setForwarded(pr *httputil.ProxyRequest) {
+func (t TrustedProxies) setForwarded(pr *httputil.ProxyRequest) {
 	in, out := pr.In.Header, pr.Out.Header
 	if !t.has(pr.In.RemoteAddr) {
 		maps.DeleteFunc(out, func(name string, _ []string) bool { return name[0] == 'X' && isForwardingHeader(name) })
@@ -94,7 +97,7 @@ func (t trustedProxies) setForwarded(pr *httputil.ProxyRequest) {
 // isForwardingHeader reports whether name is X-Real-IP or an X-Forwarded-* header, including
 // spellings with underscores.
 func isForwardingHeader(name string) bool {
-	plain := fold(name)
+	plain := policy.FoldHeaderName(name)
 	return strings.HasPrefix(plain, "x-forwarded-") || plain == "x-real-ip"
 }
 

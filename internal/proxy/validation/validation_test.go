@@ -1,7 +1,6 @@
-package proxy
+package validation
 
 import (
-	"bufio"
 	"net/http"
 	"strings"
 	"testing"
@@ -9,24 +8,12 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// parseRequest builds a server-side request from a request line and header lines. The request line
-// must omit the HTTP version.
-func parseRequest(t testing.TB, line string, headers ...string) *http.Request {
-	t.Helper()
-	r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\n" + strings.Join(headers, "\r\n") + "\r\n\r\n")))
-	if err != nil {
-		t.Fatalf("%s: %v", line, err)
-	}
-	return r
-}
-
 func TestSpoofedHeaders(t *testing.T) {
-	rule := ruleFor("/x", func(r *policy.Rule) {
-		r.HeaderName = policy.Names{"Idempotency-Key", "X_Request_Id"}
-		r.TenantHeader = "X-Tenant"
-		r.Identity.Headers = []string{"X-Account-Id", "X-User"}
-		r.KeyFrom = []policy.KeySource{{All: []policy.Selector{{JSON: "/id"}, {Header: "X-Event"}}}}
-	})
+	rule := policy.DefaultRule()
+	rule.HeaderName = policy.Names{"Idempotency-Key", "X_Request_Id"}
+	rule.TenantHeader = "X-Tenant"
+	rule.Identity.Headers = []string{"X-Account-Id", "X-User"}
+	rule.KeyFrom = []policy.KeySource{{All: []policy.Selector{{JSON: "/id"}, {Header: "X-Event"}}}}
 	for _, tc := range []struct {
 		headers []string
 		want    bool
@@ -47,11 +34,16 @@ func TestSpoofedHeaders(t *testing.T) {
 		{[]string{"X-Request_Id: r"}, true},
 		{[]string{"X_Other: o", "Idempotency-Keys: a", "IdempotencyKey: a", "Authorization_: x"}, false},
 	} {
-		if got := newRuleHeaders(&rule).spoofedIn(parseRequest(t, "POST /x", tc.headers...).Header); got != tc.want {
+		h := http.Header{}
+		for _, line := range tc.headers {
+			name, value, _ := strings.Cut(line, ": ")
+			h.Add(name, value)
+		}
+		if got := newRuleHeaders(&rule).spoofedIn(h); got != tc.want {
 			t.Errorf("%q: spoofedIn = %v, want %v", tc.headers, got, tc.want)
 		}
 	}
-	plain := ruleFor("/x")
+	plain := policy.DefaultRule()
 	if newRuleHeaders(&plain).spoofedIn(http.Header{"": {"a"}, "_": {"a"}}) {
 		t.Error("headers unrelated to the rule were reported as spoofed")
 	}

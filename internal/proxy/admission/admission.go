@@ -1,0 +1,214 @@
+// Package admission decides whether an instance has the capacity for a request, and owns the resources
+// that the request takes. The request path says what a request is about to do, and does not know which
+// limits apply.
+package admission
+
+import (
+	"context"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/listener"
+	"idemproxy/internal/proxy/pause"
+	"idemproxy/internal/proxy/upstream"
+)
+
+// A Controller has the resources that all requests share. All fields are required.
+type Controller struct {
+	Server      *listener.Server
+	Limits      *limits.Limits
+	Gate        *pause.Gate
+	Upstream    *upstream.Upstream
+	BodyTimeout time.Duration   // server.body_timeout
+	Serving     context.Context // waits end when it is done
+}
+
+// An Admission owns everything that one request takes from the instance: client memory, memory for
+// bodies, a slot under max_concurrent, and its ticket for the pause gate. It is not safe for concurrent
+// use, except for ReleaseUpstream.
+type Admission struct {
+	controller *Controller
+	writer     http.ResponseWriter
+	request    *http.Request
+
+	client  listener.Request   // accounts for the client memory
+	form    atomic.Int64       // the part of the client memory that PeekForm has taken
+	bodies  limits.Reservation // counts toward limits.max_buffered_bytes
+	ticket  pause.Ticket
+	hasSlot bool
+
+	bodyRead bool
+	waited   time.Duration
+}
+
+// Begin starts accounting for r in a, and replaces r.Body. w must be the server's own ResponseWriter. The
+// caller must call a.End before its handler returns.
+func (c *Controller) Begin(a *Admission, w http.ResponseWriter, r *http.Request) {
+	a.controller, a.writer, a.request, a.ticket = c, w, r, c.Gate.Ticket()
+	c.Server.Begin(&a.client, w, r)
+	a.bodies = a.client.Reserve()
+}
+
+// End frees all of the request's resources.
+func (a *Admission) End() {
+	a.Release()
+	a.client.End()
+}
+
+// Release frees the resources that a request needs only until its response has been written.
+func (a *Admission) Release() {
+	a.releaseSlot()
+	a.bodies.Release()
+	a.ticket.Leave()
+}
+
+func (a *Admission) releaseSlot() {
+	if a.hasSlot {
+		a.hasSlot = false
+		a.controller.Limits.Done()
+	}
+}
+
+// Overloaded returns the rejection for a request that exceeds a concurrency or memory limit.
+func Overloaded() *policy.Rejection {
+	return &policy.Rejection{Reason: policy.ReasonOverloaded, RetryAfter: time.Second, Detail: "The proxy is handling too many requests. The request was not forwarded. Retry with the same key."}
+}
+
+// Exhausted reports whether there is no memory for the request, which must then be rejected.
+func (a *Admission) Exhausted() bool { return a.client.Rejected }
+
+// AdmitExecution reports whether the request may claim its key and be forwarded.
+func (a *Admission) AdmitExecution() bool {
+	a.hasSlot = a.client.Admit(listener.ExecutionCost)
+	return a.hasSlot
+}
+
+// AdmitReconciliation reports whether the request may ask the upstream about an unknown outcome now.
+func (a *Admission) AdmitReconciliation() bool { return a.hasSlot && a.AcquireUpstream() }
+
+// AdmitUnguarded returns nil if the request may be forwarded unguarded. It waits for any pause to end.
+func (a *Admission) AdmitUnguarded() *policy.Rejection {
+	if !a.client.AdmitUnguarded() {
+		return Overloaded()
+	}
+	if rejection := a.readSmallBody(); rejection != nil {
+		return rejection
+	}
+	return a.awaitUpstream()
+}
+
+// AdmitReplayAuth returns nil if the request may call the replay_auth endpoint for d. It waits for any
+// pause to end, because the paused upstream may also be the authorization service.
+func (a *Admission) AdmitReplayAuth(d dedup.Decision) *policy.Rejection {
+	if !a.AcquireUpstream() && d.Replay != nil && !a.reserveReplay(d) {
+		return Overloaded()
+	}
+	return a.awaitUpstream()
+}
+
+// AdmitReplay returns nil if there is memory to replay d. A replay does not need the upstream, so it
+// delays neither new keys nor a pause.
+func (a *Admission) AdmitReplay(d dedup.Decision) *policy.Rejection {
+	a.releaseSlot()
+	a.ReleaseUpstream()
+	// Following a live stream can take an hour, and max_concurrent does not limit it.
+	if !a.reserveReplay(d) || d.IsLive() && !a.client.HasCapacity(limits.ShareCostly) {
+		return Overloaded()
+	}
+	return nil
+}
+
+// reserveReplay replaces the memory for the request body with the memory that a replay of d needs.
+func (a *Admission) reserveReplay(d dedup.Decision) bool {
+	a.bodies.Release()
+	switch {
+	case d.Reader == nil:
+		return a.bodies.GrowForReplay(int64(len(d.Replay.Body)))
+	case d.Reader.Live:
+		return a.bodies.ResizeForStream(d.Reader.BufferSize())
+	default:
+		return a.bodies.GrowForReplay(d.Reader.BufferSize())
+	}
+}
+
+// Bodies returns the request's memory for bodies, for a stream that resizes it as needed.
+func (a *Admission) Bodies() *limits.Reservation { return &a.bodies }
+
+// Streaming accounts for the given number of copy buffers.
+func (a *Admission) Streaming(buffers int64) { a.client.Add(buffers * listener.CopyCost) }
+
+// Writing returns the Stall to which the caller must report its writes to the client.
+func (a *Admission) Writing() *limits.Stall { return &a.client.Writing }
+
+// AcquireUpstream reports whether the request may use the upstream now. If so, a pause waits until the
+// request calls ReleaseUpstream. It is idempotent.
+func (a *Admission) AcquireUpstream() bool { return a.ticket.Enter() }
+
+// ReleaseUpstream reports that the request does not need the upstream. It is idempotent.
+func (a *Admission) ReleaseUpstream() { a.ticket.Leave() }
+
+// awaitUpstream is like AcquireUpstream, but waits for any pause to end.
+func (a *Admission) awaitUpstream() *policy.Rejection {
+	for !a.AcquireUpstream() {
+		if rejection := a.AwaitResume(nil); rejection != nil {
+			return rejection
+		}
+	}
+	return nil
+}
+
+// AwaitResume waits until any pause ends or recheck fires. It returns a rejection if the client
+// disconnects, too many requests are waiting, or the proxy shuts down.
+func (a *Admission) AwaitResume(recheck <-chan time.Time) *policy.Rejection {
+	paused, client, serving := a.controller.Gate.Current(), a.request.Context(), a.controller.Serving
+	if paused == nil {
+		return nil
+	}
+	end := a.BeginWaiting()
+	if end == nil {
+		return Overloaded()
+	}
+	defer end()
+	select {
+	case <-paused.Done():
+	case <-recheck:
+	case <-client.Done():
+	case <-serving.Done():
+	}
+	switch {
+	case client.Err() != nil:
+		return Overloaded()
+	case serving.Err() != nil && paused.Err() == nil:
+		rejection := Overloaded()
+		rejection.Detail = "The proxy is shutting down. The request was not forwarded. Retry with the same key."
+		return rejection
+	}
+	return nil
+}
+
+// BeginWaiting is called before the request waits for a pause to end or for another request. It returns
+// a function to call when the wait is over, or nil if too many requests are waiting. A waiting request
+// gives up its slot but keeps its body, because it may still be executed.
+func (a *Admission) BeginWaiting() (end func()) {
+	a.ReleaseUpstream()
+	began, resume := time.Now(), func() {}
+	if a.bodyRead {
+		if resume = a.bodies.BeginWaiting(); resume == nil {
+			return nil
+		}
+	}
+	return func() {
+		resume()
+		a.waited += time.Since(began)
+	}
+}
+
+// Waited returns the total duration of the waits that began with BeginWaiting.
+func (a *Admission) Waited() time.Duration { return a.waited }
+
+// BeginRedialing is like BeginWaiting, for an execution that waits for an unreachable upstream.
+func (a *Admission) BeginRedialing() (end func()) { return a.bodies.BeginWaiting() }

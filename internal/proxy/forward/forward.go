@@ -1,0 +1,150 @@
+// Package forward prepares the requests that the proxy sends on behalf of a client.
+package forward
+
+import (
+	"io"
+	"log"
+	"maps"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"sync"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/upstream"
+)
+
+// A Forwarder has the state that all requests to the upstream share. It is safe for concurrent use.
+type Forwarder struct {
+	Upstream *upstream.Upstream
+	Buffers  httputil.BufferPool
+
+	preserveHost bool
+	trusted      TrustedProxies
+	silent       *log.Logger // discards ReverseProxy's messages; the proxy reports errors itself
+}
+
+// New returns a Forwarder for up. If preserveHost is true, the upstream receives the client's Host header.
+func New(up *upstream.Upstream, preserveHost bool, trusted TrustedProxies) *Forwarder {
+	return &Forwarder{up, newBuffers(), preserveHost, trusted, log.New(io.Discard, "", 0)}
+}
+
+// ReverseProxy returns a ReverseProxy with the settings that all requests share.
+func (f *Forwarder) ReverseProxy(transport http.RoundTripper) *httputil.ReverseProxy {
+	return &httputil.ReverseProxy{Rewrite: f.rewrite, Transport: transport, BufferPool: f.Buffers, ErrorLog: f.silent}
+}
+
+// Serve calls rp.ServeHTTP and reports whether the response was aborted. ReverseProxy
+// signals an abort by panicking with http.ErrAbortHandler.
+func Serve(rp *httputil.ReverseProxy, w http.ResponseWriter, r *http.Request) (aborted bool) {
+	defer func() {
+		switch value := recover(); value {
+		case nil:
+		case http.ErrAbortHandler:
+			aborted = true
+		default:
+			panic(value)
+		}
+	}()
+	rp.ServeHTTP(w, r)
+	return false
+}
+
+// rewrite prepares the outbound request. ReverseProxy has already removed the hop-by-hop headers,
+// including those listed in Connection.
+func (f *Forwarder) rewrite(pr *httputil.ProxyRequest) {
+	out, base := pr.Out, f.Upstream.URL
+	out.URL.Scheme, out.URL.Host = base.Scheme, base.Host
+	// The transport sets Content-Length itself. Deleting it here may save memory, because a Go map
+	// must grow once it holds more than eight entries.
+	delete(out.Header, "Content-Length")
+	keepTarget(pr)
+	if f.preserveHost {
+		out.Host = pr.In.Host
+	} else {
+		out.Host = base.Host
+	}
+	f.trusted.setForwarded(pr)
+	out.Trailer = pr.In.Trailer // share the map, because trailer values arrive only after the body
+}
+
+// keepTarget preserves the request target byte for byte. By default, ReverseProxy drops query
+// parameters that Go cannot parse, and net/url re-encodes some paths.
+func keepTarget(pr *httputil.ProxyRequest) {
+	u := pr.Out.URL
+	u.RawQuery, u.ForceQuery = pr.In.URL.RawQuery, pr.In.URL.ForceQuery
+	if t := router.Target(pr.In); t != u.RequestURI() && !strings.HasPrefix(t, "//") {
+		u.Opaque, u.RawQuery, u.ForceQuery = t, "", false
+	}
+}
+
+// A Route prepares the requests that match one rule.
+type Route struct {
+	forwarder *Forwarder
+	rule      *policy.Rule
+	headers   []string // the rule's RequestHeaders
+}
+
+// Route returns the Route for rule.
+func (f *Forwarder) Route(rule *policy.Rule) *Route { return &Route{f, rule, rule.RequestHeaders()} }
+
+// Rewrite prepares the outbound request. It restores the headers that the rule depends on,
+// which ReverseProxy removes if the client lists them in Connection. It removes the idempotency key header
+// unless forward_key is set.
+func (rt *Route) Rewrite(pr *httputil.ProxyRequest) {
+	if len(pr.In.Header["Connection"]) > 0 {
+		for _, name := range rt.headers {
+			name = http.CanonicalHeaderKey(name)
+			if values := pr.In.Header[name]; len(values) > 0 {
+				pr.Out.Header[name] = values
+			}
+		}
+	}
+	if !rt.rule.ForwardKey {
+		for _, name := range rt.rule.HeaderName {
+			pr.Out.Header.Del(name)
+		}
+	}
+	rt.forwarder.rewrite(pr)
+}
+
+// Outbound returns the request that the upstream would receive for in.
+func (rt *Route) Outbound(in *http.Request) *http.Request {
+	pr := &httputil.ProxyRequest{In: in, Out: in.Clone(in.Context())}
+	pr.Out.RequestURI = ""
+	RemoveHopByHop(pr.Out.Header)
+	for _, name := range [...]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
+		pr.Out.Header.Del(name) // as ReverseProxy does before it calls Rewrite
+	}
+	rt.Rewrite(pr)
+	return pr.Out
+}
+
+// Send sends a request without a body to the upstream, as if a client had sent it.
+func (rt *Route) Send(in *http.Request) (*http.Response, error) {
+	return rt.forwarder.Upstream.Unguarded.RoundTrip(rt.Outbound(in))
+}
+
+// RemoveHopByHop removes hop-by-hop headers (RFC 9110, section 7.6.1), as ReverseProxy does.
+func RemoveHopByHop(h http.Header) {
+	for _, value := range h["Connection"] {
+		for name := range strings.SplitSeq(value, ",") {
+			h.Del(strings.TrimSpace(name))
+		}
+	}
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.IsHopByHop(name) })
+}
+
+// buffers is a pool of the 32 KiB buffers that ReverseProxy uses to copy bodies.
+type buffers struct{ pool sync.Pool }
+
+func newBuffers() *buffers {
+	return &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
+}
+
+// Get implements httputil.BufferPool.
+func (b *buffers) Get() []byte { return b.pool.Get().(*[32 << 10]byte)[:] }
+
+// Put implements httputil.BufferPool.
+func (b *buffers) Put(buf []byte) { b.pool.Put((*[32 << 10]byte)(buf)) }

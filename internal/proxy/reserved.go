@@ -1,0 +1,60 @@
+package proxy
+
+import (
+	"io"
+	"net/http"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/chained"
+)
+
+// Response headers enabled by the expose_expiry setting. Both values are HTTP dates (RFC 9110,
+// section 5.6.7), rounded down to the second.
+const (
+	expiresHeader  = "Idempotency-Expires"
+	originalHeader = "X-Idempotent-Original-Date"
+)
+
+func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
+
+// filterResponse removes reserved fields, which only the proxy may set, from the headers and trailers of
+// an upstream response.
+func (x *exchange) filterResponse(res *http.Response) {
+	removeReserved(x.route.rule, res.Header)
+	removeReserved(x.route.rule, res.Trailer)
+	if res.StatusCode != http.StatusSwitchingProtocols {
+		res.Body = &upstreamBody{res.Body, x, res}
+	}
+}
+
+func removeReserved(rule *policy.Rule, h http.Header) {
+	delete(h, chained.NotForwardedHeader)
+	if rule.ReplayHeader != "" {
+		h.Del(rule.ReplayHeader)
+	}
+	if rule.ExposeExpiry {
+		h.Del(expiresHeader)
+		h.Del(originalHeader)
+	}
+}
+
+// An upstreamBody acts on the end of a response body, whichever way the response is delivered. It filters
+// the trailers, and releases the upstream so that a pause need not wait for the delivery.
+type upstreamBody struct {
+	io.ReadCloser
+	exchange *exchange
+	response *http.Response
+}
+
+// Read implements io.Reader.
+func (b *upstreamBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err == io.EOF {
+		removeReserved(b.exchange.route.rule, b.response.Trailer)
+	}
+	if err != nil {
+		b.exchange.admission.ReleaseUpstream()
+	}
+	return n, err
+}

@@ -1,0 +1,262 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"mime"
+	"net/http"
+	"strconv"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/recorder"
+	"idemproxy/internal/proxy/upstream"
+)
+
+var errReadResponse = errors.New("read response")
+
+// receive chooses how a response is recorded and delivered. Every path ends the claim by calling end:
+//
+//   - A small response is buffered, and delivered after the claim has ended.
+//   - A response that is not recorded, or that cannot be stored, is relayed after the claim has ended.
+//   - Any other response is delivered while it arrives, and the claim ends with its body.
+func (e *execution) receive(res *http.Response) (err error) {
+	rule, limit := e.route.rule, maxBufferedResponse(e.route.rule)
+	var body []byte
+	fits := true
+	if e.verdict.action != release && !isStream(res) && res.ContentLength <= limit {
+		if body, fits, err = e.admission.ReadResponse(e.ctx, res, limit+1, e.responseTimeout()-time.Since(e.sent)); err != nil {
+			return fmt.Errorf("%w: %w", errReadResponse, err)
+		}
+		if fits && int64(len(body)) <= limit {
+			e.recordBuffered(res, body)
+			return nil
+		}
+	}
+	e.streamed = true
+	e.timeout.Stop() // a stream may last as long as its client stays; see relay and package recorder
+	switch {
+	case e.verdict.action != record:
+		e.end(nil)
+	case rule.RecordResponse == policy.RecordStatus:
+		res.Body = &statusOnlyBody{ReadCloser: res.Body, execution: e, response: res, missing: res.ContentLength - int64(len(body))}
+	case rule.ExceedsResponseLimit(res.ContentLength):
+		e.endUnstored(res, recorder.CauseTooLarge)
+	case !fits:
+		e.endUnstored(res, recorder.CauseNoMemory)
+	default:
+		e.recordStream(res, body)
+		return nil
+	}
+	e.relay(res, body)
+	return nil
+}
+
+// isStream reports whether res is a sequence of events that must be delivered as they arrive.
+// A response with a Content-Length has already been generated, so it is never a stream.
+func isStream(res *http.Response) bool {
+	if res.ContentLength >= 0 {
+		return false
+	}
+	kind, _, _ := mime.ParseMediaType(res.Header.Get("Content-Type"))
+	return kind == "text/event-stream" || kind == "application/x-ndjson"
+}
+
+// maxBufferedResponse returns the size of the largest response body that is read in full before it
+// is delivered.
+func maxBufferedResponse(rule *policy.Rule) int64 {
+	if rule.ExceedsResponseLimit(recorder.MaxInlineBody) {
+		return int64(rule.MaxResponseBody)
+	}
+	return recorder.MaxInlineBody
+}
+
+// recordBuffered ends the claim with a response whose whole body has been read, and prepares it for delivery.
+func (e *execution) recordBuffered(res *http.Response, body []byte) {
+	res.Body.Close()
+	res.Body = io.NopCloser(bytes.NewReader(body))
+	setLength(res, len(body))
+	e.verdict = e.classify(res, body)
+	if response := e.newRecord(res, body); e.end(response) && e.verdict.action == record && !response.NotStored && e.route.rule.ExposeExpiry {
+		res.Header.Set(expiresHeader, httpDate(response.Time.Add(e.claim.TTL())))
+	}
+	maps.Copy(e.w.Header(), res.Header) // moving the headers here saves ReverseProxy from copying each value
+	res.Header = nil
+}
+
+// setLength sets the Content-Length of a buffered response. A response with trailers gets none,
+// because HTTP/1.1 sends trailers only with a chunked body.
+func setLength(res *http.Response, length int) {
+	switch {
+	case len(res.Trailer) > 0:
+		res.ContentLength = -1
+		res.Header.Del("Content-Length")
+	case res.StatusCode != http.StatusNoContent && res.StatusCode != http.StatusNotModified:
+		res.ContentLength = int64(length)
+		res.Header.Set("Content-Length", strconv.Itoa(length))
+	}
+}
+
+// newRecord returns the record of a response. The body argument is nil if the body is stored in
+// parts.
+func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
+	header := e.bindCookies(res.Header)
+	if dropped := e.route.rule.DropResponseHeaders; len(dropped) > 0 {
+		header = header.Clone()
+		for _, name := range dropped {
+			header.Del(name)
+		}
+	}
+	return &dedup.Record{
+		Time: time.Now(), Status: res.StatusCode, Trace: e.span.ID(),
+		Header: dedup.Fields(header), Trailer: dedup.Fields(res.Trailer), Body: body,
+	}
+}
+
+// endUnstored is like end, but records only the status and the reason why the response was not stored.
+func (e *execution) endUnstored(res *http.Response, cause string, steps ...func(context.Context) error) bool {
+	e.outcome.notStored = cause
+	go e.claim.KeepRecordAlive(e.ctx)
+	return e.end(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, steps...)
+}
+
+// failBody adds the error that ended a response body prematurely to the outcome, and changes the verdict.
+func (e *execution) failBody(err error) {
+	if cut := context.Cause(e.ctx); cut != nil {
+		err = cut
+	}
+	e.outcome.err = errors.Join(e.outcome.err, upstream.RedactError(err))
+	e.verdict.action, e.verdict.cause = markUnknown, metrics.CauseBody
+	if errors.Is(err, errResponseTimeout) {
+		e.verdict.cause = metrics.CauseTimeout
+	}
+}
+
+// recordStream arranges for res to be recorded during delivery. prefix has the bytes that were already
+// read from the body.
+func (e *execution) recordStream(res *http.Response, prefix []byte) {
+	e.admission.Streaming(2) // one buffer for the recorder, and one for delivery
+	e.recorded = recorder.Record(e.r.Context(), res, prefix, recorder.Options{
+		Execution: &recordedExecution{execution: e, response: res, stream: isStream(res)},
+		Claim:     e.claim, Rule: e.route.rule, Memory: e.admission.Bodies(), Sent: e.sent, Timeout: e.responseTimeout(),
+		Buffers: e.proxy.forwarder.Buffers, Background: e.proxy.active.background, Log: e.proxy.options.Log,
+	})
+	res.Body, res.ContentLength = e.recorded, -1 // -1 makes ReverseProxy flush after each write
+}
+
+// closeRecording waits for the recorder, if there is one, and adds its result to the outcome.
+func (e *execution) closeRecording() {
+	if e.recorded != nil {
+		e.recorded.Close() // ReverseProxy does not close the body if it panics
+		clientGone, err := e.recorded.Result()
+		e.outcome.clientGone, e.outcome.err, e.recorded = clientGone, errors.Join(e.outcome.err, err), nil
+	}
+}
+
+// A recordedExecution implements recorder.Execution. The recorder's goroutine owns the execution until
+// closeRecording returns.
+type recordedExecution struct {
+	*execution
+	response   *http.Response
+	stream     bool // see isStream
+	abandoned  bool
+	reopenable bool // the store acknowledged the record of an abandoned stream
+}
+
+func (e *recordedExecution) Head() *dedup.Record { return e.newRecord(e.response, nil) }
+
+func (e *recordedExecution) CutOff() { e.cancel(errResponseTimeout) }
+
+func (e *recordedExecution) Complete(response *dedup.Record, before ...func(context.Context) error) {
+	e.end(response, before...)
+}
+
+func (e *recordedExecution) Abandon(cause string, before ...func(context.Context) error) {
+	e.abandoned, e.reopenable = true, e.endUnstored(e.response, cause, before...) && e.stream
+}
+
+// Fail records an incomplete response as an unknown outcome. After a call to Abandon, the key is
+// already marked completed. In that case, Fail changes the outcome to unknown only if the response
+// is a stream that the proxy itself canceled, because canceling interrupts the upstream's work.
+func (e *recordedExecution) Fail(err error) {
+	e.failBody(err)
+	if e.abandoned {
+		if e.ctx.Err() == nil || !e.reopenable {
+			return
+		}
+		if err := e.claim.Reopen(context.Background()); err != nil {
+			e.outcome.err = errors.Join(e.outcome.err, err)
+			return
+		}
+		e.span, e.outcome.notStored = nil, "" // the upstream's span has already ended
+	}
+	e.end(nil)
+}
+
+// A statusOnlyBody ends the claim when the upstream's body ends, before the client can see that end.
+// The status is not recorded any earlier, because an upstream that sends 200 and then crashes may not
+// have finished its work.
+type statusOnlyBody struct {
+	io.ReadCloser
+	execution *execution
+	response  *http.Response
+	missing   int64 // bytes remaining until Content-Length is reached; negative if the length is unknown
+}
+
+// Read implements io.Reader.
+func (b *statusOnlyBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if b.missing -= int64(n); b.missing == 0 && err == nil { // the last byte completes the response for the client
+		if _, err = io.Copy(io.Discard, b.ReadCloser); err == nil {
+			err = io.EOF
+		}
+	}
+	switch e := b.execution; {
+	case err == nil, e.ended:
+	case err == io.EOF: //nolint:errorlint // only a bare io.EOF means that the body is complete
+		e.end(e.newRecord(b.response, nil))
+	default:
+		e.failBody(err)
+		e.end(nil)
+	}
+	return n, err
+}
+
+// relay arranges for res to be delivered at the client's pace. prefix has the bytes that were already read
+// from the body. If the client disconnects, the proxy waits up to response_timeout for the upstream to finish.
+func (e *execution) relay(res *http.Response, prefix []byte) {
+	if res.ContentLength == 0 && res.Header.Get("Grpc-Status") != "" {
+		return // don't flush a gRPC status without a body, because its HEADERS frame has to end the HTTP/2 stream
+	}
+	e.admission.Streaming(1)
+	b := &relayedBody{
+		Reader: io.MultiReader(bytes.NewReader(prefix), res.Body), upstream: res.Body,
+		startTimeout: func() { e.timeout.Reset(e.responseTimeout()) },
+	}
+	b.unwatch = context.AfterFunc(e.r.Context(), b.startTimeout)
+	res.Body, res.ContentLength = b, -1 // -1 makes ReverseProxy flush after each write
+}
+
+// A relayedBody is a response body that is read at the client's pace.
+type relayedBody struct {
+	io.Reader
+	upstream     io.Closer
+	startTimeout func()
+	unwatch      func() bool // stops watching for a disconnect; returns false if the client has already disconnected
+}
+
+// Close reads and discards the rest of the body, so that a client disconnect doesn't interrupt the
+// upstream's work.
+func (b *relayedBody) Close() error {
+	if b.unwatch() {
+		b.startTimeout()
+	}
+	_, _ = io.Copy(io.Discard, b.Reader)
+	return b.upstream.Close()
+}

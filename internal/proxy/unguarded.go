@@ -1,0 +1,126 @@
+package proxy
+
+import (
+	"net/http"
+	"net/http/httputil"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/forward"
+)
+
+// unmatched holds the state for serving requests that match no route.
+type unmatched struct {
+	proxy   *httputil.ReverseProxy
+	metrics *metrics.Route
+	log     *zap.Logger // sampled to one line a minute
+}
+
+func (p *Proxy) newUnmatched() unmatched {
+	rp := p.forwarder.ReverseProxy(p.forwarder.Upstream.Unguarded)
+	rp.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
+		_, rejection := p.unguardedFailure(r, err)
+		p.table.Load().problems.Write(w, r, rejection)
+	}
+	sampled := zap.New(zapcore.NewSamplerWithOptions(p.options.Log.Core(), time.Minute, 1, 0))
+	return unmatched{rp, p.options.Metrics.Route(""), sampled}
+}
+
+// forward proxies a request that matches no route. hasKey is true if the request has an idempotency
+// key and an unsafe method, which suggests that a route is missing.
+func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
+	if rejection := w.admission.AdmitUnguarded(); rejection != nil {
+		p.rejectUnmatched(w, r, rejection)
+		return
+	}
+	p.unmatched.metrics.PassedThrough()
+	if hasKey {
+		p.options.Metrics.UnmatchedKey()
+		p.unmatched.log.Warn("request with an idempotency key matches no route",
+			zap.String("hint", "such requests are forwarded unguarded and are counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
+	}
+	w.enableFullDuplex(r)
+	p.unmatched.proxy.ServeHTTP(w, r)
+}
+
+// rejectUnmatched ends a request that matches no route and was not admitted.
+func (p *Proxy) rejectUnmatched(w *responseWriter, r *http.Request, rejection *policy.Rejection) {
+	if r.Context().Err() != nil {
+		panic(http.ErrAbortHandler)
+	}
+	if w.admission.Exhausted() {
+		p.health.Overloaded()
+		p.unmatched.log.Warn("client memory exhausted",
+			zap.String("hint", "unguarded requests get 503; give the proxy more memory or add instances, and see idemproxy_client_memory_bytes"))
+	}
+	p.unmatched.metrics.Rejected(string(rejection.Reason), 0)
+	limitUnreadBody(w, r)
+	p.table.Load().problems.Write(w, r, rejection)
+}
+
+// unguardedFailure is like classifyFailure, for an unguarded request. It logs the error, or aborts the
+// request if its client has disconnected.
+func (p *Proxy) unguardedFailure(r *http.Request, err error) (verdict, *policy.Rejection) {
+	if r.Context().Err() != nil {
+		panic(http.ErrAbortHandler)
+	}
+	v, rejection := p.classifyFailure(err)
+	p.options.Log.Warn("upstream failed", zap.Error(rejection.Err))
+	return v, rejection
+}
+
+// passThrough forwards a request unguarded even though it matches an enforcing route. body is used only
+// if it has been read.
+func (x *exchange) passThrough(body []byte) {
+	if !x.admitUnguarded() {
+		return
+	}
+	if x.admission.BodyRead() {
+		x.r, _ = forward.WithBody(x.r.Context(), x.r, body)
+	}
+	span, up := x.span.Upstream(), x.proxy.forwarder.Upstream
+	rp := x.proxy.forwarder.ReverseProxy(up.Unguarded)
+	if x.outcome.id != "" {
+		// A request with a key must never be resent, so use the guarded transport.
+		rp.Transport, rp.FlushInterval = up.Guarded, -1
+	}
+	rp.Rewrite = func(pr *httputil.ProxyRequest) {
+		x.route.forwarder.Rewrite(pr)
+		span.Inject(pr.Out.Header)
+	}
+	rp.ModifyResponse = func(res *http.Response) error {
+		x.filterResponse(res)
+		return nil
+	}
+	x.forwardUnguarded(rp)
+	span.EndUpstream(x.w.status, x.w.status == 0)
+}
+
+// admitUnguarded reports whether the request may be forwarded unguarded, and otherwise answers it. During
+// a pause, it waits for the pause to end.
+func (x *exchange) admitUnguarded() bool {
+	rejection := x.admission.AdmitUnguarded()
+	if rejection != nil {
+		x.rejectAfterWait(rejection)
+	}
+	return rejection == nil
+}
+
+// forwardUnguarded forwards an admitted request with rp. If the upstream does not respond, it writes an error
+// response and returns the verdict.
+func (x *exchange) forwardUnguarded(rp *httputil.ReverseProxy) (failure verdict) {
+	rp.ErrorHandler = func(_ http.ResponseWriter, r *http.Request, err error) {
+		var rejection *policy.Rejection
+		failure, rejection = x.proxy.unguardedFailure(r, err)
+		x.outcome.reason = rejection.Reason
+		x.route.problems.Write(x.w, x.r, rejection)
+	}
+	x.w.enableFullDuplex(x.r)
+	x.outcome.result = passedThrough
+	x.outcome.aborted = forward.Serve(rp, x.w, x.r)
+	return failure
+}

@@ -1,0 +1,171 @@
+// Package validation checks a request before its key is claimed, and determines the operation that the
+// request performs. Enforce mode, observe mode, and the explain command all use it.
+package validation
+
+import (
+	"net/http"
+	"strings"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/router"
+)
+
+// A Validator validates the requests of one route. It is safe for concurrent use.
+type Validator struct {
+	rule    *policy.Rule
+	headers ruleHeaders
+	verify  func(*http.Request) (*policy.Subject, *policy.Rejection)
+	parsers Parsers
+}
+
+// New returns a Validator for rule. verify checks a request's bearer token, and returns a nil subject if
+// the rule uses none.
+func New(rule *policy.Rule, verify func(*http.Request) (*policy.Subject, *policy.Rejection), parsers Parsers) *Validator {
+	return &Validator{rule, newRuleHeaders(rule), verify, parsers}
+}
+
+// A Result describes a validated request. If the request is rejected, some fields may be unset.
+type Result struct {
+	Key       policy.Key      // empty if the client sent none
+	Body      []byte          // nil if the body was not needed
+	Operation dedup.Operation // has no ID if the request is forwarded unguarded
+}
+
+// Validate checks the key, framing, identity, and body of r, in that order. readBody must return the whole
+// body. It is called only if the headers are valid and the request may be guarded.
+func (v *Validator) Validate(r *http.Request, readBody func() ([]byte, *policy.Rejection)) (result Result, rejection *policy.Rejection) {
+	rule, op := v.rule, &result.Operation
+	if result.Key, rejection = v.key(r); rejection != nil {
+		return result, rejection
+	}
+	if result.Key == "" && len(rule.KeyFrom) == 0 {
+		return result, v.checkTrailer(r) // the body is unread, so only the announced trailer names can be checked
+	}
+	scope, rejection := v.scope(r)
+	if rejection != nil {
+		return result, rejection
+	}
+	request := policy.Request{Method: r.Method, Target: router.Target(r), Header: r.Header.Values}
+	if result.Key == "" {
+		// The checks for guarded requests, including max_request_body, apply only if a key might be derived.
+		if op.Unguarded = rule.UnguardedReason(scope, request); op.Unguarded != "" {
+			op.Request = rule.Describe(request)
+			return result, v.checkTrailer(r)
+		}
+		if rejection := v.checkHeader(r, true); rejection != nil {
+			return result, rejection
+		}
+	}
+	if r.ContentLength > int64(rule.MaxRequestBody) {
+		return result, policy.TooLarge(rule.MaxRequestBody)
+	}
+	if result.Body, rejection = readBody(); rejection != nil {
+		return result, rejection
+	}
+	if rejection := v.checkTrailer(r); rejection != nil {
+		return result, rejection
+	}
+	if rule.ReadsBody() {
+		defer v.parsers.Acquire(len(result.Body))()
+	}
+	request.Body = result.Body
+	op.Operation, rejection = rule.Operation(scope, result.Key, request)
+	op.Request = rule.Describe(request)
+	return result, rejection
+}
+
+// key returns the key that the client sent, if any, and checks the request's headers.
+func (v *Validator) key(r *http.Request) (policy.Key, *policy.Rejection) {
+	key, rejection := v.rule.Key(r.Header.Values)
+	switch {
+	case rejection != nil:
+		return key, rejection
+	case key == "" && v.rule.MissingHeader == policy.MissingReject:
+		return key, policy.Reject(policy.ReasonMissingKey,
+			"This request requires the %s header. Set it to a unique value that identifies this operation. Send the same value when you retry.", v.rule.HeaderName[0])
+	}
+	return key, v.checkHeader(r, key != "")
+}
+
+func (v *Validator) scope(r *http.Request) (policy.Scope, *policy.Rejection) {
+	subject, rejection := v.verify(r)
+	if rejection != nil {
+		return policy.Scope{}, rejection
+	}
+	return v.rule.Scope(r.Header.Values, subject)
+}
+
+// Parsers is a semaphore that limits concurrent parsing of large bodies. Parsing briefly uses
+// several times a body's size in memory. A nil semaphore sets no limit.
+type Parsers chan struct{}
+
+// largeBody is the size, in bytes, above which parsing a body requires the semaphore.
+const largeBody = 64 << 10
+
+// Acquire waits until a body of the given size may be parsed.
+func (p Parsers) Acquire(size int) (release func()) {
+	if p == nil || size <= largeBody {
+		return func() {}
+	}
+	p <- struct{}{}
+	return func() { <-p }
+}
+
+// checkHeader rejects a request that uses an alternative spelling of one of the rule's headers. It
+// also rejects a guarded request that uses an unsupported protocol feature.
+func (v *Validator) checkHeader(r *http.Request, guarded bool) *policy.Rejection {
+	detail := ""
+	switch {
+	case v.headers.spoofedIn(r.Header):
+		detail = "A header name uses underscores in place of hyphens, or vice versa. Some servers treat both spellings as the same header, so send only the standard spelling."
+	case guarded && r.Header.Get("Upgrade") != "":
+		detail = "Connection upgrades are not supported for idempotent requests on this route. Remove the Upgrade header."
+	case guarded && !r.ProtoAtLeast(1, 1) && r.Header.Get("Content-Length") == "":
+		detail = "An HTTP/1.0 request to this route requires a Content-Length header."
+	default:
+		return nil
+	}
+	return &policy.Rejection{Reason: policy.ReasonBadRequest, Detail: detail}
+}
+
+// checkTrailer rejects a request whose trailers contain a field that is allowed only in the
+// headers. Some servers merge trailers into the headers (RFC 9110, section 6.5.1).
+func (v *Validator) checkTrailer(r *http.Request) *policy.Rejection {
+	for name := range r.Trailer {
+		switch plain := policy.FoldHeaderName(name); {
+		case v.headers.folded[plain], plain == "host", plain == "authorization", plain == "content-length", plain == "transfer-encoding", plain == "trailer":
+			return policy.Reject(policy.ReasonBadRequest, "The request's trailers contain a field that is allowed only as a header. The request was not forwarded.")
+		}
+	}
+	return nil
+}
+
+// ruleHeaders are the request headers that a rule relies on.
+type ruleHeaders struct {
+	names         map[string]bool // header names in lowercase
+	folded        map[string]bool // header names in lowercase, with underscores replaced by hyphens
+	hasUnderscore bool            // at least one name contains an underscore
+}
+
+func newRuleHeaders(rule *policy.Rule) ruleHeaders {
+	r := ruleHeaders{names: map[string]bool{}, folded: map[string]bool{}}
+	for _, name := range rule.RequestHeaders() {
+		r.names[strings.ToLower(name)] = true
+		r.folded[policy.FoldHeaderName(name)] = true
+		r.hasUnderscore = r.hasUnderscore || strings.Contains(name, "_")
+	}
+	return r
+}
+
+// spoofedIn reports whether h contains a different spelling of one of the rule's headers. CGI and
+// similar interfaces treat hyphens and underscores alike, so Idempotency_Key would be a second,
+// unchecked key.
+func (r ruleHeaders) spoofedIn(h http.Header) bool {
+	for name := range h {
+		if (r.hasUnderscore || strings.Contains(name, "_")) && r.folded[policy.FoldHeaderName(name)] && !r.names[strings.ToLower(name)] {
+			return true
+		}
+	}
+	return false
+}
