@@ -18,7 +18,6 @@ server:
   max_connections: 0         # further connections wait to be accepted; 0 = limited only by memory (docs/reference/limits.md)
   drain_delay: 0s            # after SIGTERM, keep serving but report not ready, so that load balancers can react
   shutdown_grace: 30s        # time after drain_delay for in-flight requests to finish and be recorded
-  status_path: ""            # path at which clients can GET a key's status, such as /.idempotency; "" = disabled
   # Peers whose X-Forwarded-* and Forwarded headers are trusted: CIDRs, addresses, loopback, private
   trusted_proxies: [loopback, private]
 

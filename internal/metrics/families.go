@@ -22,7 +22,6 @@ type families struct {
 	storeFailures                                     *prometheus.CounterVec
 	configReloads                                     *prometheus.CounterVec
 	waits                                             *prometheus.CounterVec
-	statusQueries                                     *prometheus.CounterVec
 	operators                                         *prometheus.CounterVec
 	inFlight                                          *prometheus.GaugeVec
 	waiting                                           *prometheus.GaugeVec
@@ -125,8 +124,6 @@ func (f *families) addCounters(auto factory) {
 		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")
 	f.operators = auto.counter("operator_actions_total",
 		"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.", "action")
-	f.statusQueries = auto.counter("status_requests_total",
-		"Client queries for the status of a key, by the state returned.", "route", "state")
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 }

@@ -12,9 +12,6 @@ const (
 	outcomeFailed        = "failed"
 )
 
-// StateRejected is the "state" label value for rejected key status queries.
-const StateRejected = "rejected"
-
 // Values of the "cause" label of idemproxy_unknown_outcomes_total.
 const (
 	// CauseTimeout means that the request was forwarded but timed out before a complete response

@@ -135,16 +135,6 @@ func TestEvents(t *testing.T) {
 				"idemproxy_waits_total{result=replayed,route=payments}": 1,
 			},
 		},
-		"status": {
-			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.StatusQuery("free")
-				r.StatusQuery(metrics.StateRejected)
-			},
-			map[string]float64{
-				"idemproxy_status_requests_total{route=payments,state=free}":     1,
-				"idemproxy_status_requests_total{route=payments,state=rejected}": 1,
-			},
-		},
 		"store": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
 				m.StoreOperation(metrics.OpClaim, ms, false)

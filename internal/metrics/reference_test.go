@@ -60,7 +60,6 @@ func entries() [][2]string {
 		{"stalled_clients_disconnected_total", "If it rises, the instance is under attack or needs more memory."},
 		{"waiting", "When using `in_flight: wait`."},
 		{"waits_total", "`timed_out`: `wait_timeout` is shorter than the upstream's latency. `queue_full`: too many requests are waiting. `took_over`: the key was released during the wait."},
-		{"status_requests_total", "When using `server.status_path`."},
 		{"# Authentication, reconciliation, configuration, and logging"},
 		{"jwks_fetches_total", "When `invalid_token` or `identity_unavailable` rejections rise. Without successful fetches, the cached keys go stale."},
 		{"replay_auths_total", "When retries are rejected. `denied` is the authorization service's decision; `unavailable` means that the check failed."},

@@ -29,9 +29,9 @@ type Route struct {
 	unrecorded  prometheus.Gauge
 	upstream    prometheus.Observer
 
-	conflicts, rejects, causes, auths, waits, statusQueries labelSet[prometheus.Counter]
-	would                                                   func() labelSet[prometheus.Counter]
-	reconciliations, lookupChecks, unusableReferences       labelSet[prometheus.Counter]
+	conflicts, rejects, causes, auths, waits          labelSet[prometheus.Counter]
+	would                                             func() labelSet[prometheus.Counter]
+	reconciliations, lookupChecks, unusableReferences labelSet[prometheus.Counter]
 }
 
 // outcome holds the metrics of one outcome of a guarded request.
@@ -60,23 +60,18 @@ func newRoute(name string, f families) *Route {
 		stuckKeys: f.stuckKeys.WithLabelValues(name), unrecorded: f.unrecorded.WithLabelValues(name),
 		inFlight: f.inFlight.WithLabelValues(name), waiting: f.waiting.WithLabelValues(name), upstream: f.upstream.WithLabelValues(name),
 
-		conflicts:     counters(f.conflicts, route, conflicts),
-		rejects:       counters(f.rejects, route, rejects),
-		causes:        counters(f.unknownOutcomes, route, Causes()),
-		auths:         counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
-		waits:         counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
-		statusQueries: counters(f.statusQueries, route, []string{"free", "in-progress", "unknown", "completed", StateRejected}),
-		would:         sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
+		conflicts: counters(f.conflicts, route, conflicts),
+		rejects:   counters(f.rejects, route, rejects),
+		causes:    counters(f.unknownOutcomes, route, Causes()),
+		auths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
+		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
+		would:     sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
 
 		reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupInconclusive, LookupUnverified, LookupExecuted}),
 		lookupChecks:       counters(f.lookupChecks, route, []string{LookupFound, LookupAbsent, LookupInconclusive}),
 		unusableReferences: counters(f.unusableReferences, route, []string{ReferenceMissing, ReferenceInexact}),
 	}
 }
-
-// StatusQuery counts a client's query for the status of a key. The state is the one that was
-// returned to the client, or StateRejected.
-func (r *Route) StatusQuery(state string) { r.statusQueries.get(state).Inc() }
 
 // RequestStarted increments the in-flight gauge. It must be paired with RequestFinished.
 func (r *Route) RequestStarted() { r.inFlight.Inc() }

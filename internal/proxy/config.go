@@ -2,13 +2,11 @@ package proxy
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/listener"
-	"idemproxy/internal/proxy/router"
 )
 
 // ServerConfig configures the listener for client requests.
@@ -33,9 +31,6 @@ type ServerConfig struct {
 	// ShutdownGrace limits how long a shutdown waits for running requests to finish and be
 	// recorded.
 	ShutdownGrace time.Duration `yaml:"shutdown_grace"`
-	// StatusPath is a path at which clients can query the state of their own keys. Empty disables
-	// the endpoint.
-	StatusPath string `yaml:"status_path"`
 	// TrustedProxies lists the peers whose X-Forwarded-*, X-Real-IP, and Forwarded headers are kept.
 	// Entries are CIDRs, IP addresses, "loopback", or "private".
 	TrustedProxies []string `yaml:"trusted_proxies"`
@@ -69,8 +64,6 @@ func (c ServerConfig) Validate() setting.Errors {
 	}
 	errs.Require(c.DrainDelay >= 0, "drain_delay", "must not be negative")
 	errs.Require(c.MaxConnections >= 0, "max_connections", "must not be negative; 0 means no limit")
-	isPlain := c.StatusPath != "/" && router.CleanPath(c.StatusPath) == c.StatusPath && !strings.ContainsAny(c.StatusPath, "?#%{}* ")
-	errs.Require(c.StatusPath == "" || isPlain, "status_path", "must be a literal path other than /, such as /.idempotency")
 	for i, entry := range c.TrustedProxies {
 		_, err := forward.ParseTrustedProxies(entry)
 		errs.Require(err == nil, fmt.Sprintf("trusted_proxies[%d]", i), "%v", err)

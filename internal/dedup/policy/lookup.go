@@ -20,12 +20,18 @@ type Candidate struct {
 // sources are different keys.
 //
 // LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
-// by JWT.
+// by JWT, and rules whose scope depends on the request's URL or body.
 func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 	if r.Identity.JWT.Claim != "" {
 		return nil, Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}
-	scope, rejected := r.LookupScope(header, nil)
+	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s Selector) bool { return !s.InHeader() }) {
+		return nil, Reject(ReasonInvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
+	}
+	scope, rejected := r.Scope(header, nil)
+	if rejected == nil {
+		scope, rejected = r.completeScope(scope, Request{Header: header})
+	}
 	if rejected != nil {
 		return nil, rejected
 	}

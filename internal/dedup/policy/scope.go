@@ -48,7 +48,7 @@ func (s *Subject) principal() *string {
 // Scope rejects the request with missing_identity if a required value is absent, and with
 // invalid_identity if a value is repeated, too long, or not printable ASCII.
 //
-// The scope lacks the parts that may need the path or body; Operation and LookupScope add them.
+// The scope lacks the parts that may need the path or body; Operation and LookupIDs add them.
 func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
 	s := Scope{Version: r.Version, Route: r.routeScope()}
 	var rejected *Rejection
@@ -80,19 +80,6 @@ func (r *Rule) routeScope() string {
 		return r.Name
 	}
 	return ""
-}
-
-// LookupScope is like Scope, for a query about an earlier request of which only the headers are
-// known. It rejects the query if the scope depends on any other part of that request.
-func (r *Rule) LookupScope(header Header, subject *Subject) (Scope, *Rejection) {
-	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s Selector) bool { return !s.InHeader() }) {
-		return Scope{}, Reject(ReasonInvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
-	}
-	s, rejected := r.Scope(header, subject)
-	if rejected != nil {
-		return Scope{}, rejected
-	}
-	return r.completeScope(s, Request{Header: header})
 }
 
 // completeScope adds the values of scope_by_path and identity.from to s.

@@ -91,8 +91,6 @@ groups:
     expr: "sum by (route) (idemproxy_waiting{job=~\".*\",route=~\".*\"})"
   - record: panel_31_0
     expr: "sum by (route, result) (rate(idemproxy_waits_total{job=~\".*\",route=~\".*\"}[5m]))"
-  - record: panel_31_1
-    expr: "sum by (route, state) (rate(idemproxy_status_requests_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_32_0
     expr: "idemproxy_buffered_bytes{job=~\".*\"}"
   - record: panel_32_1

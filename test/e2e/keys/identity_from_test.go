@@ -57,22 +57,25 @@ func TestIdentityFrom(t *testing.T) {
 func TestIdentityFromWithClientKeys(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "status_path: /status", Routes: `
+	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
   - {name: cookie, path: /cookie, identity: {from: [{cookie: session}]}}
   - {name: body, path: /body, identity: {from: [{json: /token}]}}
   - {name: paths, path: "/paths/{id}", scope_by_path: true}`})
-	key, alice, bob := harness.NewKey(), []string{"Cookie: session=alice"}, []string{"Cookie: session=bob"}
+	key := harness.NewKey()
 	p.Send(t, harness.Request{Target: "/cookie", Key: key}).WantRejected(t, 400, "missing_identity")
 	p.Send(t, harness.Request{Target: "/body", Key: key, Body: `{"token":"a","token":"b"}`}).WantRejected(t, 400, "invalid_identity")
-	p.SendAndReplay(t, harness.Request{Target: "/cookie", Key: key, Header: alice}, 201)
-	for state, header := range map[string][]string{"completed": alice, "free": bob} {
-		if res := p.Send(t, harness.Request{Method: "GET", Target: "/status?route=cookie", Key: key, Header: header}); !strings.Contains(string(res.Body), state) {
-			t.Errorf("got %s, want the state %q", res, state)
+	p.SendAndReplay(t, harness.Request{Target: "/cookie", Key: key, Header: []string{"Cookie: session=alice"}}, 201)
+	lookup := func(route, session string) *harness.Response {
+		return p.Call(t, "POST", "/api/lookup", fmt.Sprintf(`{"route": %q, "key": %q, "headers": {"Cookie": "session=%s"}}`, route, key, session))
+	}
+	for session, state := range map[string]string{"alice": "completed", "bob": "free"} {
+		if got := harness.DecodeControl[harness.KeyInfo](t, lookup("cookie", session), 200, ""); got.State != state {
+			t.Errorf("%s: got %+v, want the state %q", session, got, state)
 		}
 	}
-	// A status query lacks the original body and path, so reporting "free" would be wrong.
+	// A lookup lacks the original body and path, so reporting "free" would be wrong.
 	for _, route := range []string{"body", "paths"} {
-		p.Send(t, harness.Request{Method: "GET", Target: "/status?route=" + route, Key: key}).WantRejected(t, 400, "invalid_identity")
+		harness.DecodeControl[harness.Object](t, lookup(route, "alice"), 400, "bad_request")
 	}
 	up.WantExecutions(t, 1)
 }

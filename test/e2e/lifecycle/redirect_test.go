@@ -165,18 +165,15 @@ func TestTokenRefreshAfterRedirect(t *testing.T) {
 	})
 }
 
-func TestStatusAndControlAPIFollowRedirects(t *testing.T) {
+func TestControlAPIFollowsRedirects(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, addingSlash(harness.DropConnection()))
-		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Server: "status_path: /.idempotency"})
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute})
 		req := harness.Request{Key: harness.NewKey()}
 		redirect := p.Send(t, req).WantFresh(t, 307)
 		root := p.ListKeys(t, "state=completed")[0]
 		p.Send(t, withTarget(req, "/pay/")).WantRejected(t, 502, "upstream_failed")
 
-		if got := queryStatus(t, p.Proxy, req); got.State != "unknown" {
-			t.Errorf("status endpoint: got %+v, want unknown", got)
-		}
 		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "GET", "/api/keys/"+root.Hash, ""), 200, ""); got.State != "unknown" {
 			t.Errorf("control API: got %+v, want unknown", got)
 		}
@@ -189,8 +186,8 @@ func TestStatusAndControlAPIFollowRedirects(t *testing.T) {
 		up.SetHandler(addingSlash(harness.Created))
 		p.Send(t, req).WantReplayOf(t, redirect)
 		p.SendAndReplay(t, withTarget(req, "/pay/"), 201)
-		if got := queryStatus(t, p.Proxy, req); got.Status != 201 {
-			t.Errorf("status endpoint: got %+v, want 201", got)
+		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "GET", "/api/keys/"+root.Hash, ""), 200, ""); got.Status != 201 {
+			t.Errorf("control API: got %+v, want 201", got)
 		}
 		up.WantExecutions(t, 3)
 		if n := p.PurgeKeys(t, "state=completed"); n != 2 {

@@ -1,0 +1,42 @@
+package dedup
+
+import "idemproxy/internal/store/driver"
+
+// A KeyState is the state of a key as shown to operators.
+type KeyState string
+
+// Possible states of a key.
+const (
+	KeyFree       KeyState = "free"
+	KeyInProgress KeyState = "in-progress"
+	KeyUnknown    KeyState = "unknown" // the outcome was marked as unknown, or the claim's lease has expired
+	KeyCompleted  KeyState = "completed"
+	// KeyUnreadable is the state of a record that cannot be decoded, for example because its
+	// encryption key is missing or a newer version wrote it.
+	KeyUnreadable KeyState = "unreadable"
+)
+
+// KeyStates returns the states that can be used to filter a list of keys.
+func KeyStates() []KeyState {
+	return []KeyState{KeyInProgress, KeyUnknown, KeyCompleted, KeyUnreadable}
+}
+
+// EntryState returns the store state that corresponds to s. For any state not in KeyStates it
+// returns driver.Free, which matches all entries in a listing.
+func (s KeyState) EntryState() driver.State {
+	switch s {
+	case KeyInProgress:
+		return driver.Claimed
+	case KeyUnknown:
+		return driver.Unknown
+	case KeyCompleted, KeyUnreadable:
+		return driver.Recorded
+	default:
+		return driver.Free
+	}
+}
+
+// KeyStateOf returns the KeyState that corresponds to a store state.
+func KeyStateOf(s driver.State) KeyState {
+	return [...]KeyState{driver.Free: KeyFree, driver.Claimed: KeyInProgress, driver.Unknown: KeyUnknown, driver.Recorded: KeyCompleted}[s]
+}
