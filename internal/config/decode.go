@@ -77,11 +77,13 @@ func (d *decoder) decodeStruct(n *node, field reflect.Value, path string) {
 	}
 }
 
-// reportUnknown records an error for an unknown key, suggesting the closest valid name if there is
-// one.
+// reportUnknown records an error for an unknown key. The error names the replacement of a removed
+// setting, or else the closest valid name if there is one.
 func (d *decoder) reportUnknown(p pair, path string, names []string) {
 	known := slices.DeleteFunc(slices.Sorted(slices.Values(names)), func(s string) bool { return s == "" })
-	switch suggestion := nearest(p.key, known); {
+	switch removal, suggestion := removalMessage(envName(path)), nearest(p.key, known); {
+	case removal != "":
+		d.errorf(p.origin, path, "%s", removal)
 	case suggestion != "":
 		d.failed[join(parent(path), suggestion)] = true
 		d.errorf(p.origin, path, "unknown setting; did you mean %s?", suggestion)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"reflect"
 	"regexp"
 	"slices"
@@ -50,7 +51,8 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 		if suggestion := suggestVariable(name, known); suggestion != "" {
 			message += "did you mean " + suggestion + "? "
 		}
-		d.diags = append(d.diags, Diagnostic{Origin{Source: "environment " + name}, "", message + "see docs/reference/configuration.md"})
+		message = cmp.Or(removalMessage(name), message+"see docs/reference/configuration.md")
+		d.diags = append(d.diags, Diagnostic{Origin{Source: "environment " + name}, "", message})
 	}
 }
 

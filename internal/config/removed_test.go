@@ -1,0 +1,39 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestRemovedSettings(t *testing.T) {
+	const routeSetting = "defaults.reconcile.obsolete"
+	removedSettings[routeSetting] = "use the successor"
+	defer delete(removedSettings, routeSetting)
+
+	const (
+		removed   = "this setting was removed; delete it, whatever its value; instead, "
+		useRetry  = removed + "a client learns the state of its key by retrying the request"
+		successor = removed + "use the successor"
+	)
+	for _, tc := range []struct{ name, text, variable, want string }{
+		{name: "file", text: "server:\n  status_path: /status", want: ":2:3: server.status_path: " + useRetry},
+		{name: "former default", text: "server:\n  status_path: \"\"", want: ":2:3: server.status_path: " + useRetry},
+		{name: "no value", text: "server:\n  status_path:", want: ":2:3: server.status_path: " + useRetry},
+		{name: "variable", variable: "IDEMPROXY_SERVER_STATUS_PATH", want: "environment IDEMPROXY_SERVER_STATUS_PATH: " + useRetry},
+		{name: "defaults", text: "defaults:\n  reconcile:\n    obsolete: 1", want: ":3:5: defaults.reconcile.obsolete: " + successor},
+		{name: "route", text: "routes:\n- name: a\n  path: /a\n  reconcile:\n    obsolete: 1", want: ":5:5: routes[0].reconcile.obsolete: " + successor},
+		{name: "variable of the defaults", variable: "IDEMPROXY_DEFAULTS_RECONCILE_OBSOLETE", want: successor},
+		{name: "variable of a route", variable: "IDEMPROXY_ROUTES_12_RECONCILE_OBSOLETE", want: successor},
+		{name: "other section", text: "admin:\n  status_path: /status", want: "admin.status_path: unknown setting"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			if tc.variable != "" {
+				t.Setenv(tc.variable, "")
+			}
+			_, err := Load(Sources{Text: tc.text})
+			if err == nil || !strings.Contains(err.Error(), tc.want) || strings.Contains(err.Error(), "\n") {
+				t.Errorf("got %v, want one error that contains %q", err, tc.want)
+			}
+		})
+	}
+}
