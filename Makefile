@@ -66,7 +66,7 @@ test-forms: ## test the form recipes with Rails, Django, Laravel and WordPress i
 test-differential: ## compare direct and proxied requests to FastAPI, Flask, Express and Go servers
 	scripts/test.sh differential
 
-test-compat: build ## test an upgrade from 0.1.0 and a rollback on shared stores (needs the git history)
+test-compat: build ## test an upgrade from 0.2.0 and a rollback on shared stores (needs the git history)
 	scripts/test-compat.sh
 
 abuse: ## attack a proxy with 128 MiB of memory while a client pays; ABUSE=-write updates docs/development/abuse.md

@@ -39,7 +39,7 @@ func checkStore(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, e
 		case err == nil:
 			return nil, mismatchError(cfg, mismatches)
 		case errors.Is(err, keysettings.ErrNoSettings):
-			return warn("nothing to compare: %v; this is expected before the first start, and after an upgrade from 0.1.0", err)
+			return warn("nothing to compare: %v; this is expected before the first start", err)
 		case errors.Is(err, driver.ErrUnreadable):
 			return warn("key settings were not checked: %v", err)
 		case failure == nil || ctx.Err() == nil: // prefer the store's error to the deadline's

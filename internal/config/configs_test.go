@@ -61,7 +61,7 @@ func TestReferenceListsEverySetting(t *testing.T) {
 		switch {
 		case strings.HasPrefix(path, "defaults."):
 		// These settings appear only in comments. A pointer's default (unset) cannot be written,
-		// and the settings named here would make the file invalid for version 0.1.0.
+		// and the settings named here are shown as commented examples.
 		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout",
 			path == "routes[0].record_response", path == "routes[0].in_flight_status", within("routes[0].release_if", path),
 			path == "routes[0].preset", within("routes[0].identity.from", path), path == "routes[0].scope_by_path",

@@ -9,13 +9,10 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// metadata is the ledger's internal bookkeeping in a Record. All fields are zero in a record
-// written by version 0.1.0.
+// metadata is the ledger's internal bookkeeping in a Record.
 //
-// Version 0.1.0 rejects any change to the record layout, so each item is encoded as a header field
-// with the name ":key=value" and no values. No real field name starts with a colon, and net/http
-// writes nothing for a field without values, so the metadata does not affect replays by version
-// 0.1.0.
+// Older instances reject any change to the record layout, so each item is encoded as a header field
+// with the name ":key=value" and no values. No real field name starts with a colon.
 type metadata struct {
 	// Request identifies the request. It is set only in claims and unknown outcomes.
 	Request policy.RequestInfo

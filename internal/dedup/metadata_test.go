@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// Version 0.1.0 rejects any change to the record layout and may share a store with this version. A
+// The previous version rejects any change to the record layout and may share a store with this one. A
 // record with metadata must therefore be encoded like a plain record with extra header fields that
 // have no values.
 func TestMetadataIsEncodedAsEmptyHeaderFields(t *testing.T) {
@@ -43,7 +43,7 @@ func TestRequestInfoIsEncodedAsEmptyHeaderFields(t *testing.T) {
 	}
 }
 
-// Version 0.1.0 writes no metadata, and a later version may write items that this one does not know.
+// A record may have no metadata, and a later version may write items that this one does not know.
 func TestMetadataOfOtherVersionsIsZero(t *testing.T) {
 	for _, header := range []Fields{nil, {":future=1": nil, ":reference=a": nil}} {
 		if r, err := DecodeRecord((&Record{Header: header}).Encode()); err != nil || r.metadata != (metadata{}) || len(r.Header) != 0 {

@@ -8,8 +8,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Version 0.1.0 stored neither the hold time nor the reference. Either omission prevents a lookup.
-func TestClaimWithoutMetadataIsNotReconcilable(t *testing.T) {
+func TestClaimWithoutReferenceIsNotReconcilable(t *testing.T) {
 	rule := policy.DefaultRule()
 	rule.Name, rule.Path, rule.OnUnknownOutcome = "payments", "/pay", policy.UnknownReconcile
 	rule.Reference, rule.Reconcile.URL = policy.Selector{JSON: "/ref"}, "/pay?ref={reference}"
@@ -17,9 +16,8 @@ func TestClaimWithoutMetadataIsNotReconcilable(t *testing.T) {
 	op := Operation{Operation: policy.Operation{Target: "/pay", Request: request}}
 	for name, stored := range map[string]metadata{
 		"complete":     {hold: time.Hour, Request: request},
-		"no hold time": {Request: request},
 		"no reference": {hold: time.Hour},
-		"0.1.0":        {},
+		"no metadata":  {},
 	} {
 		claim := Record{Time: time.Now(), Route: rule.Name, metadata: stored}
 		u := reconcilable(&rule, op, driver.Entry{State: driver.Unknown, TTL: time.Minute, Data: claim.Encode()})

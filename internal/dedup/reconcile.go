@@ -22,10 +22,10 @@ type Unresolved struct {
 }
 
 // UnknownFor returns how long the outcome in e has been unknown, by the store's clock. r must be the
-// decoded Data of e. It returns false for a claim from version 0.1.0, which did not store its hold time.
-func (r *Record) UnknownFor(e driver.Entry) (time.Duration, bool) {
+// decoded Data of e.
+func (r *Record) UnknownFor(e driver.Entry) time.Duration {
 	// Whether the outcome was marked or its lease expired, the TTL equaled the hold time at that moment.
-	return max(0, r.hold-e.TTL), r.hold > 0
+	return max(0, r.hold-e.TTL)
 }
 
 // reconcilable returns the unknown outcome in e if op may reconcile it, and nil otherwise. The lookup runs
@@ -38,12 +38,11 @@ func reconcilable(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 	if err != nil || claim.Route != rule.Name || claim.Fingerprint != op.Fingerprint || claim.ReplayScope != op.ReplayScope {
 		return nil
 	}
-	age, known := claim.UnknownFor(e)
 	target, safe := rule.LookupTarget(claim.Request, op.Target)
-	if !known || !safe {
+	if !safe {
 		return nil
 	}
-	return &Unresolved{Reference: claim.Request.Reference, LookupTarget: target, Age: age, entry: e, claim: claim}
+	return &Unresolved{Reference: claim.Request.Reference, LookupTarget: target, Age: claim.UnknownFor(e), entry: e, claim: claim}
 }
 
 // Recover replaces an unknown outcome with the response that a lookup found, and returns the decision to

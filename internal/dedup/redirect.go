@@ -94,8 +94,8 @@ func nextHop(root driver.ID, e driver.Entry) driver.ID {
 	if r.redirect.from != "" || len(r.Header["Location"]) == 0 {
 		return r.redirect.to
 	}
-	// Redirects recorded by version 0.1.0 or by an operator have no redirectLink, so use the
-	// Location header. A relative path cannot be resolved, because the original target is unknown.
+	// Redirects recorded by an operator have no redirectLink, so use the Location header.
+	// A relative path cannot be resolved, because the original target is unknown.
 	location, err := url.Parse(r.Header["Location"][0])
 	if err != nil || !strings.HasPrefix(location.Path, "/") {
 		return ""

@@ -20,7 +20,7 @@ func claimAt(t *testing.T, ledger *dedup.Ledger, target string) dedup.Decision {
 	return ledger.Claim(t.Context(), r, dedup.Operation{Operation: op})
 }
 
-// recordRedirect records a 308 from /old to /new without redirect metadata, as version 0.1.0 does.
+// recordRedirect records a 308 from /old to /new without redirect metadata, as an operator does.
 func recordRedirect(t *testing.T, ledger *dedup.Ledger) {
 	t.Helper()
 	must(t, claimAt(t, ledger, "/old").Claim.Complete(t.Context(), &dedup.Record{Status: 308, Header: dedup.Fields{"Location": {"/new"}}}))

@@ -22,9 +22,7 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 func resolvedEntry(unknown driver.Entry, claim, response *Record) driver.Entry {
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
 	response.Route, response.Instance, response.slot = claim.Route, claim.Instance, claim.slot
-	// Claims written by version 0.1.0 do not store their hold time. Reconstruct it from the
-	// remaining TTL and the age of the claim.
-	ttl := cmp.Or(claim.hold, unknown.TTL+max(0, response.Time.Sub(claim.Time)))
+	ttl := cmp.Or(claim.hold, unknown.TTL) // a claim without metadata keeps its expiration
 	// Use a new token so that the original holder, if it resumes, cannot mistake this record for
 	// one that it wrote.
 	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}

@@ -51,8 +51,7 @@ func newEncoding(c Config) (*encoding, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Use single-segment frames, which always declare their content size. idemproxy 0.1.0 needs
-	// that size to read a frame.
+	// Use single-segment frames, which always declare their content size, because decompress needs it.
 	deflater, err := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
 		zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
 	if err != nil {
@@ -154,9 +153,6 @@ func (c *encoding) decompress(b []byte) ([]byte, error) {
 	var header zstd.Header
 	if err := header.Decode(b); err != nil {
 		return nil, err
-	}
-	if !header.HasFCS {
-		header.FrameContentSize = 256 // idemproxy 0.1.0 omitted the size for content under 256 bytes
 	}
 	if header.FrameContentSize > maxDecompressed(len(b)) {
 		return nil, zstd.ErrDecoderSizeExceeded

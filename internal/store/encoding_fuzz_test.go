@@ -2,12 +2,14 @@ package store
 
 import (
 	"bytes"
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
 
 	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
 )
 
 // allEncodings returns an encoding for each combination of the encryption settings.
@@ -41,10 +43,6 @@ func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above sett
 				t.Fatalf("writer %d, reader %d: wrote %d bytes, read %d: %v", i, j, len(data), len(got), err)
 			}
 		}
-		var header zstd.Header
-		if frame, ok := cutMagic(stored, compressedMagic); ok && (header.Decode(frame) != nil || !header.HasFCS) {
-			t.Fatal("the frame has no content size, so 0.1.0 cannot read it")
-		}
 	}
 }
 
@@ -65,17 +63,15 @@ func TestRoundTripAboveTheRatioLimit(t *testing.T) {
 	checkRoundTrip(t, allEncodings(t), append([]byte(compressedMagic), make([]byte, 12<<20)...), 0)
 }
 
-// Version 0.1.0 wrote small frames without a content size.
-func TestFrameWithoutContentSize(t *testing.T) {
-	old, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20))
+// Nothing limits the memory for a frame that does not declare its content size.
+func TestFrameWithoutContentSizeIsUnreadable(t *testing.T) {
+	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := allEncodings(t)[0]
-	for size := 1; size < 1100; size++ {
-		data := make([]byte, size)
-		if got, err := c.decode("id", old.EncodeAll(data, []byte(compressedMagic))); err != nil || !bytes.Equal(got, data) {
-			t.Fatalf("wrote %d bytes, read %d: %v", size, len(got), err)
-		}
+	frame := w.EncodeAll(make([]byte, 200), []byte(compressedMagic)) // by default, a small frame omits the size
+	if got, err := c.decode("id", frame); !errors.Is(err, driver.ErrUnreadable) {
+		t.Errorf("read %d bytes with error %v, want ErrUnreadable", len(got), err)
 	}
 }

@@ -108,7 +108,7 @@ func logAnonymousMemory(t *testing.T, p *harness.Proxy, fn func()) {
 	fn()
 }
 
-// writeStoreFile returns a file store, in the format of 0.1.0, with n keys that expire at the given
+// writeStoreFile returns a file store with n keys that expire at the given
 // time. The file takes about 150 bytes per key. Its IDs are internal, so the proxy never parses the data.
 func writeStoreFile(t *testing.T, n int, expiry time.Time) harness.Store {
 	path := filepath.Join(t.TempDir(), "idemproxy.db")

@@ -20,7 +20,7 @@ const (
 	operationsPerStage = 100
 )
 
-// TestUpgradeAndRollbackUnderLoad replaces two 0.1.0 instances with this version one at a time,
+// TestUpgradeAndRollbackUnderLoad replaces two 0.2.0 instances with this version one at a time,
 // and then rolls them back. Meanwhile, clients send every operation to both instances, and retry
 // operations from earlier stages.
 func TestUpgradeAndRollbackUnderLoad(t *testing.T) {

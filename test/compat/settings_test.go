@@ -16,10 +16,13 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-const rollbackHeading = "### Rolling back to 0.1.0"
+const (
+	rollbackHeading = "### Rolling back to 0.2.0"
+	removedHeading  = "### Removed"
+)
 
 // TestRollbackNotesListNewSettings checks that the tables in CHANGELOG.md list exactly the
-// settings, values, and combinations that this version accepts and 0.1.0 rejects.
+// settings, values, and combinations that this version accepts and 0.2.0 rejects.
 func TestRollbackNotesListNewSettings(t *testing.T) {
 	old := readSchema(t, oldBinary())
 	want := slices.Concat(additions(old, readSchema(t, newBinary()), ""), newCombinations(t, old.Properties["routes"].Items))
@@ -27,7 +30,7 @@ func TestRollbackNotesListNewSettings(t *testing.T) {
 	listed := listedSettings(t)
 	for _, setting := range slices.Compact(want) {
 		if !listed[setting] {
-			t.Errorf("0.1.0 rejects %q; add it to a table under %q in CHANGELOG.md", setting, rollbackHeading)
+			t.Errorf("0.2.0 rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
 		}
 		delete(listed, setting)
 	}
@@ -36,15 +39,50 @@ func TestRollbackNotesListNewSettings(t *testing.T) {
 	}
 }
 
-// listedSettings returns the comma-separated items in the first column of the rollback tables.
-func listedSettings(t *testing.T) map[string]bool {
+// TestRemovedSettings checks that CHANGELOG.md lists each setting and value that only 0.2.0 has,
+// and that the error for a removed setting names its replacement.
+func TestRemovedSettings(t *testing.T) {
+	old := readSchema(t, oldBinary())
+	removed := additions(readSchema(t, newBinary()), old, "")
+	slices.Sort(removed)
+	notes := changelogSection(t, removedHeading)
+	for _, setting := range slices.Compact(removed) {
+		if !strings.Contains(notes, "`"+setting+"`") {
+			t.Errorf("this version lacks %q; list it under %q in CHANGELOG.md", setting, removedHeading)
+		}
+		if strings.Contains(setting, ": ") { // the error for a value lists the remaining ones
+			continue
+		}
+		config := flowYAML([]choice{{path: setting, value: `""`}})
+		if section, _, _ := strings.Cut(setting, "."); old.Properties[section] == nil {
+			config = "routes: [{name: a, path: /a, " + config + "}]"
+		}
+		file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+		harness.WriteFile(t, file, "{"+config+"}")
+		out, err := command(newBinary(), "validate", file).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), setting+": this setting was removed") {
+			t.Errorf("add %q to internal/config/removed.go; validate printed:\n%s", setting, out)
+		}
+	}
+}
+
+// changelogSection returns the text under a heading in the latest version's part of CHANGELOG.md.
+func changelogSection(t *testing.T, heading string) string {
 	t.Helper()
 	changelog, err := os.ReadFile("../../CHANGELOG.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(changelog), "\n"+rollbackHeading+"\n")
+	latest, _, _ := strings.Cut(string(changelog), "\n## 0.2.0 ")
+	_, section, _ := strings.Cut(latest, "\n"+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
+	return section
+}
+
+// listedSettings returns the comma-separated items in the first column of the rollback tables.
+func listedSettings(t *testing.T) map[string]bool {
+	t.Helper()
+	section := changelogSection(t, rollbackHeading)
 	listed := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(section, -1) {
 		for item := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
@@ -156,7 +194,7 @@ func choices(s *schema, path string) (all []choice) {
 	return all
 }
 
-// newCombinations returns the pairs of 0.1.0's route settings that only this version accepts. The
+// newCombinations returns the pairs of 0.2.0's route settings that only this version accepts. The
 // schema doesn't describe combinations, so both binaries validate a route for every pair.
 func newCombinations(t *testing.T, route *schema) (added []string) {
 	t.Helper()
@@ -192,13 +230,12 @@ func rejectedRoutes(t *testing.T, binary string, routes [][]choice) map[int]bool
 	harness.WriteFile(t, file, config)
 	out, _ := command(binary, "validate", "--json", file).Output() // exits with 2 if a route is invalid
 
-	// 0.1.0 calls the errors "faults".
-	var report struct{ Errors, Faults []struct{ Setting string } }
+	var report struct{ Errors []struct{ Setting string } }
 	if err := json.Unmarshal(out, &report); err != nil {
 		t.Fatalf("%s validate: %v\n%s", binary, err, out)
 	}
 	rejected := map[int]bool{}
-	for _, e := range slices.Concat(report.Errors, report.Faults) {
+	for _, e := range report.Errors {
 		index, _, _ := strings.Cut(strings.TrimPrefix(e.Setting, "routes["), "]")
 		i, err := strconv.Atoi(index)
 		if err != nil {

@@ -79,9 +79,5 @@ func describe(e driver.Entry) (route string, age time.Duration) {
 	if err != nil {
 		return "", 0
 	}
-	age, ok := claim.UnknownFor(e)
-	if !ok {
-		age = time.Since(claim.Time) // version 0.1.0 stored only the time of the claim
-	}
-	return claim.Route, max(age, 0)
+	return claim.Route, claim.UnknownFor(e)
 }

@@ -30,7 +30,7 @@ type Action struct {
 	Route  string         `json:"route,omitempty"`    // route, if the same for all keys
 	Status int            `json:"status,omitempty"`   // status code of a manually recorded response
 
-	// Outcome is the finding behind an ActionResolve. Entries written by 0.1.0 have none.
+	// Outcome is the finding behind an ActionResolve.
 	Outcome Outcome `json:"outcome,omitempty"`
 }
 

@@ -215,7 +215,7 @@ func (r *Rule) Excludes(setting string) []string {
 	case setting == "tenant_header" && r.TenantHeader == "":
 		return []string{"require_tenant"}
 	case setting == "missing_header" && r.MissingHeader != MissingDerive:
-		// This includes pass-through, so that routes written for 0.1.0 don't start to derive keys.
+		// This includes pass-through, so that such a route derives keys only if it has its own key_from.
 		return []string{"key_from"}
 	case setting == "fingerprint.enabled" && !r.Fingerprint.Enabled:
 		return []string{"fingerprint.headers", "fingerprint.cookies", "fingerprint.ignore"}

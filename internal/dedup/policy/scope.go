@@ -220,7 +220,7 @@ func (s Scope) hash(domain string, more ...string) string {
 	for _, part := range more {
 		b = appendPart(b, part)
 	}
-	for _, segment := range s.Segments { // last, so that IDs without segments are those of version 0.1.0
+	for _, segment := range s.Segments { // last, so that scope_by_path on a literal path gives the IDs of scope_by_route
 		b = appendPart(b, segment)
 	}
 	sum := sha256.Sum256(b)

@@ -51,7 +51,7 @@ func TestClaimAndLogIdentifyRequest(t *testing.T) {
 	})
 }
 
-// Version 0.1.0 would replay the metadata of a completed record to clients, so this test reads the stored bytes.
+// A replay never shows the metadata of a record, so this test reads the stored bytes.
 func TestCompletedRecordsCarryNoMetadata(t *testing.T) {
 	t.Parallel()
 	for name, complete := range map[string]func(*testing.T, *harness.ControlledProxy, *payment){

@@ -15,9 +15,9 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// CHANGELOG.md promises that every version can read the data of all earlier versions. If a version
+// CHANGELOG.md promises that each version can read the data of the previous minor version. If a version
 // couldn't, a retry after an upgrade would be executed again. The testdata/released directory holds
-// a snapshot of each store as written by each released version.
+// a snapshot of each store as written by that version.
 
 var newVersion = flag.String("release", "", "save store snapshots for this version in testdata/released")
 

@@ -133,26 +133,3 @@ func TestSecretPathIsNotLogged(t *testing.T) {
 	send(`{"challenge":2}`).Wait(t)
 	p.AwaitLog(t, `"route":"events"`)
 }
-
-// Events that were handled under 0.1.0's configuration stay deduplicated if the route keeps its
-// name and key_from.
-func TestUpgradeKeepsIDs(t *testing.T) {
-	t.Parallel()
-	shipped := readFile(t, shippedFile)
-	const hookID = "- all: [{header: X-GitHub-Hook-ID}, {header: X-GitHub-Delivery}]"
-	for _, test := range []struct {
-		sender sender
-		config string
-	}{{stripe, shipped}, {shopify, shipped}, {github, strings.Replace(shipped, hookID, "", 1)}} {
-		t.Run(test.sender.name, func(t *testing.T) {
-			t.Parallel()
-			e, ev := startWith(t, test.sender, readFile(t, "testdata/webhooks-0.1.0.yaml")), test.sender.newEvent()
-			e.Send(t, ev.next()).WantFresh(t, 200)
-			e.Stop()
-			harness.WriteFile(t, e.ConfigFile, test.config)
-			e.Relaunch()
-			wantDuplicate(t, e.Send(t, ev.next()))
-			e.wantHandled(t, 1)
-		})
-	}
-}

@@ -1,7 +1,7 @@
 {{- /*
 Checks the new configuration against the store before an upgrade. Hooks run before the release's objects
 are updated, so the Job has its own ConfigMap, and tolerates Secrets and a ServiceAccount that don't exist yet.
-The check also runs if the value is missing, as it is after `helm upgrade --reuse-values` from 0.1.0.
+Only an explicit `preflight.enabled: false` turns the check off.
 */ -}}
 {{- if and (ne (toString (.Values.preflight).enabled) "false") (has (include "idemproxy.store" .) (list "redis" "postgres")) -}}
 {{- include "idemproxy.check" . -}}

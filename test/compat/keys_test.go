@@ -1,0 +1,55 @@
+package compat
+
+import (
+	"fmt"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+const (
+	deriveFrom = `header_name: [], missing_header: derive, key_from: `
+	formPreset = `preset: form, key_from: [{fingerprint: 1h}]` // the longer window outlasts the test
+)
+
+// keySettings covers the settings that determine a request's ID, its fingerprint, or what is recorded.
+var keySettings = map[string]string{
+	"version":                 `version: "2"`,
+	"tenant":                  `tenant_header: X-Account`,
+	"scope_by_route":          `scope_by_route: true`,
+	"scope_by_path":           `scope_by_path: true`,
+	"identity.from":           `identity: {from: [{header: X-Account}]}`,
+	"key from a cookie":       deriveFrom + `[{cookie: session}]`,
+	"key from several values": deriveFrom + `[{all: [{path: id}, {header: X-Account}]}]`,
+	"webhook":                 `preset: webhook, key_from: [{json: /id}]`,
+	"form with identity.from": formPreset + `, identity: {from: [{cookie: session}]}`,
+	"form with a header":      formPreset + `, identity_header: X-Account`,
+	"JSON fingerprint":        `fingerprint: {body: json, headers: [X-Account], cookies: [session]}`,
+	"reconciliation":          `methods: [POST], reference: {json: /id}, on_unknown_outcome: reconcile, reconcile: {url: "/find?id={reference}", match: /id}`,
+	"status only":             `record_response: status`,
+}
+
+// TestKeysAreUnchanged executes a request on one version and retries it on the other, which has the
+// same configuration.
+func TestKeysAreUnchanged(t *testing.T) {
+	var routes string
+	targets := map[string]string{}
+	for name, settings := range keySettings {
+		i := len(targets)
+		routes += fmt.Sprintf("\n  - {name: r%d, path: \"/r%d/{id}\", %s}", i, i, settings)
+		targets[name] = fmt.Sprintf("/r%d/a", i)
+	}
+	forEachDirection(t, routes, "", func(t *testing.T, p pair) {
+		for name, target := range targets {
+			t.Run(name, func(t *testing.T) {
+				req, client := event(target), harness.Unique("client")
+				req.Key, req.Header = harness.NewKey(), append(req.Header, "X-Account: "+client, "Cookie: session="+client)
+				p.writer.Send(t, req).WantFresh(t, 201)
+				if res := p.reader.Send(t, req); res.Status != 201 {
+					t.Errorf("want the recorded 201; the response:\n%s", res)
+				}
+				p.up.WantBodyExecutions(t, req.Body, 1)
+			})
+		}
+	})
+}
