@@ -20,13 +20,8 @@ type Metrics struct {
 
 	operations       labelSet[operation]
 	actions, reloads labelSet[prometheus.Counter]
-	buffered         atomic.Int64
-	maxBuffered      atomic.Int64
-	notReady         atomic.Int64
-	unresolved       *unresolvedCollector
-	usage            usageCollector
-
-	clientMemory, maxClientMemory, disconnected atomic.Int64
+	unresolved       atomic.Pointer[scanResult]
+	usage            atomic.Pointer[map[string]float64]
 
 	mu     sync.Mutex
 	routes map[string]*Route
@@ -42,7 +37,7 @@ type operation struct {
 // idemproxy_build_info.
 func New(version string) *Metrics {
 	registry := prometheus.NewRegistry()
-	m := &Metrics{registry: registry, families: newFamilies(registry), unresolved: newUnresolvedCollector(), routes: make(map[string]*Route)}
+	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
 	m.operations = newLabelSet(func(op string) operation {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
@@ -51,49 +46,14 @@ func New(version string) *Metrics {
 	for _, result := range []string{"success", "failure"} {
 		m.families.jwksFetches.WithLabelValues(result)
 	}
-	buffered := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "idemproxy_buffered_bytes",
-		Help: "Bytes of request and response bodies currently buffered for guarded requests.",
-	}, func() float64 { return float64(m.buffered.Load()) })
-	maxBuffered := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "idemproxy_max_buffered_bytes",
-		Help: "Effective limit on idemproxy_buffered_bytes.",
-	}, func() float64 { return float64(m.maxBuffered.Load()) })
-	notReady := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "idemproxy_not_ready",
-		Help: "Whether /readyz is responding with 503 (1) or not (0).",
-	}, func() float64 { return float64(m.notReady.Load()) })
-	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name:        "idemproxy_build_info",
-		Help:        "A constant 1, labeled with the idemproxy version and the Go version used to build it.",
-		ConstLabels: prometheus.Labels{"version": version, "goversion": runtime.Version()},
-	})
-	build.Set(1)
+	m.families.build.WithLabelValues(version, runtime.Version()).Set(1)
 	m.registry.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		buffered,
-		maxBuffered,
-		notReady,
-		build,
-		m.unresolved,
-		&m.usage,
+		prometheus.CollectorFunc(m.collectUnresolved),
+		prometheus.CollectorFunc(m.collectUsage),
 	)
-	m.registerClientMemory()
 	return m
-}
-
-func (m *Metrics) registerClientMemory() {
-	m.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "idemproxy_client_memory_bytes",
-		Help: "Estimated memory of client connections and requests, apart from idemproxy_buffered_bytes.",
-	}, func() float64 { return float64(m.clientMemory.Load()) }), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "idemproxy_max_client_memory_bytes",
-		Help: "Limit on idemproxy_client_memory_bytes.",
-	}, func() float64 { return float64(m.maxClientMemory.Load()) }), prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "idemproxy_stalled_clients_disconnected_total",
-		Help: "Idle connections and stalled requests that were closed to free memory.",
-	}, func() float64 { return float64(m.disconnected.Load()) }))
 }
 
 // Handler serves the metrics in the Prometheus text format, or as OpenMetrics if the scraper
@@ -131,35 +91,31 @@ func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) 
 
 // Buffered adds delta to the number of buffered body bytes. Pass a negative delta when a buffer is
 // released.
-func (m *Metrics) Buffered(delta int64) { m.buffered.Add(delta) }
+func (m *Metrics) Buffered(delta int64) { m.families.buffered.Add(float64(delta)) }
 
 // MaxBuffered sets the gauge for the limit on buffered body bytes.
-func (m *Metrics) MaxBuffered(bytes int64) { m.maxBuffered.Store(bytes) }
+func (m *Metrics) MaxBuffered(bytes int64) { m.families.maxBuffered.Set(float64(bytes)) }
 
 // ClientMemory sets the gauge for the memory of client connections and requests.
-func (m *Metrics) ClientMemory(bytes int64) { m.clientMemory.Store(bytes) }
+func (m *Metrics) ClientMemory(bytes int64) { m.families.clientMemory.Set(float64(bytes)) }
 
 // MaxClientMemory sets the gauge for the limit on that memory.
-func (m *Metrics) MaxClientMemory(bytes int64) { m.maxClientMemory.Store(bytes) }
+func (m *Metrics) MaxClientMemory(bytes int64) { m.families.maxClientMemory.Set(float64(bytes)) }
 
 // ClientDisconnected counts a connection or request that was closed to free memory.
-func (m *Metrics) ClientDisconnected() { m.disconnected.Add(1) }
+func (m *Metrics) ClientDisconnected() { m.families.disconnected.Inc() }
 
 // Ready records whether the instance is ready.
-func (m *Metrics) Ready(ready bool) {
-	if ready {
-		m.notReady.Store(0)
-	} else {
-		m.notReady.Store(1)
-	}
-}
+func (m *Metrics) Ready(ready bool) { setFlag(m.families.notReady, !ready) }
 
 // StoreAvailable records the result of the latest store probe.
-func (m *Metrics) StoreAvailable(available bool) {
-	if available {
-		m.families.storeDown.Set(0)
+func (m *Metrics) StoreAvailable(available bool) { setFlag(m.families.storeDown, !available) }
+
+func setFlag(gauge prometheus.Gauge, on bool) {
+	if on {
+		gauge.Set(1)
 	} else {
-		m.families.storeDown.Set(1)
+		gauge.Set(0)
 	}
 }
 
