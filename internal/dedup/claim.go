@@ -356,13 +356,8 @@ func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) er
 	defer time.AfterFunc(10*time.Second, func() { c.ledger.ending.Delete(c.token) })
 	for delay := 50 * time.Millisecond; ; delay = min(2*delay, 500*time.Millisecond) {
 		err := end(ctx)
-		if err == nil || errors.Is(err, ErrFenced) {
+		if err == nil || errors.Is(err, ErrFenced) || !driver.Sleep(ctx, delay) {
 			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(delay):
 		}
 	}
 }

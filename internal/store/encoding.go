@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -99,16 +100,11 @@ func (s encoded) List(ctx context.Context, filter driver.State, cursor string, l
 	return entries, next, err
 }
 
-// Check implements driver.Checker.
-func (s encoded) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
-
 // encode compresses and then encrypts data, if those features are enabled. Compression is skipped
 // if it would not save space. However, data that happens to start with a magic prefix is always
 // compressed, so that decode does not misinterpret the prefix.
 func (c *encoding) encode(id driver.ID, data []byte) []byte {
-	_, looksCompressed := cutMagic(data, compressedMagic)
-	_, looksSealed := cutMagic(data, sealedMagic)
-	ambiguous := looksCompressed || looksSealed
+	ambiguous := bytes.HasPrefix(data, []byte(compressedMagic)) || bytes.HasPrefix(data, []byte(sealedMagic))
 	if ambiguous || c.compressAbove > 0 && int64(len(data)) > int64(c.compressAbove) {
 		if wrapped := c.compress(data); ambiguous || len(wrapped) < len(data) {
 			data = wrapped
@@ -133,14 +129,14 @@ func (c *encoding) compress(data []byte) []byte {
 }
 
 func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
-	if _, sealed := cutMagic(b, sealedMagic); !sealed && !c.acceptPlain {
+	if !bytes.HasPrefix(b, []byte(sealedMagic)) && !c.acceptPlain {
 		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, enable store.encryption.accept_plain until such records have expired: %w", driver.ErrUnreadable)
 	}
 	b, err := c.ring.open(id, b)
 	if err != nil {
 		return nil, err
 	}
-	if rest, ok := cutMagic(b, compressedMagic); ok {
+	if rest, ok := bytes.CutPrefix(b, []byte(compressedMagic)); ok {
 		if b, err = c.decompress(rest); err != nil {
 			return nil, fmt.Errorf("decompress record: %w: %w", driver.ErrUnreadable, err)
 		}
@@ -158,11 +154,4 @@ func (c *encoding) decompress(b []byte) ([]byte, error) {
 		return nil, zstd.ErrDecoderSizeExceeded
 	}
 	return c.decompressor.DecodeAll(b, make([]byte, 0, header.FrameContentSize))
-}
-
-func cutMagic(b []byte, magic string) ([]byte, bool) {
-	if len(b) < len(magic) || string(b[:len(magic)]) != magic {
-		return b, false
-	}
-	return b[len(magic):], true
 }

@@ -21,10 +21,8 @@ type instrumented struct {
 // including timeouts, count as failures, except for driver.ErrClosed and context.Canceled, which do
 // not reflect the store's health.
 func Instrument(s driver.Store, m *metrics.Metrics) driver.Store {
-	if e, ok := s.(encoded); ok {
-		if pg, ok := e.Store.(*pgstore.Store); ok {
-			pg.OnPurge(func(took time.Duration, err error) { m.StoreOperation(metrics.OpPurge, took, err != nil) })
-		}
+	if pg, ok := unwrap(s).(*pgstore.Store); ok {
+		pg.OnPurge(func(took time.Duration, err error) { m.StoreOperation(metrics.OpPurge, took, err != nil) })
 	}
 	return instrumented{s, m}
 }
@@ -76,17 +74,9 @@ func (s instrumented) List(ctx context.Context, filter driver.State, cursor stri
 }
 
 // Check implements driver.Checker.
-func (s instrumented) Check(ctx context.Context) ([]string, error) { return check(ctx, s.Store) }
+func (s instrumented) Check(ctx context.Context) ([]string, error) { return Check(ctx, s) }
 
 func (s instrumented) report(op string, start time.Time, err error) {
 	failed := err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, context.Canceled)
 	s.metrics.StoreOperation(op, time.Since(start), failed)
-}
-
-// check calls s.Check if s implements driver.Checker.
-func check(ctx context.Context, s driver.Store) ([]string, error) {
-	if checker, ok := s.(driver.Checker); ok {
-		return checker.Check(ctx)
-	}
-	return nil, nil
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/rand"
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
@@ -30,7 +29,7 @@ func newRingKey(id string, key []byte) (ringKey, error) {
 	if err != nil {
 		return ringKey{}, fmt.Errorf("encryption key: %w", err)
 	}
-	aead, err := cipher.NewGCM(block)
+	aead, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		return ringKey{}, fmt.Errorf("encryption key: %w", err)
 	}
@@ -46,19 +45,16 @@ func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 		return plain
 	}
 	key := r[0]
-	b := make([]byte, 0, len(sealedMagic)+1+len(key.id)+key.aead.NonceSize()+len(plain)+key.aead.Overhead())
+	b := make([]byte, 0, len(sealedMagic)+1+len(key.id)+len(plain)+key.aead.Overhead())
 	b = append(b, sealedMagic...)
 	b = append(b, byte(len(key.id)))
 	b = append(b, key.id...)
-	nonce := b[len(b) : len(b)+key.aead.NonceSize()]
-	rand.Read(nonce) // never returns an error
-	b = b[:len(b)+len(nonce)]
-	return key.aead.Seal(b, nonce, plain, additionalData(id, key.id))
+	return key.aead.Seal(b, nil, plain, additionalData(id, key.id)) // appends a random nonce, then the ciphertext
 }
 
 // open decrypts the output of seal. Unencrypted data is returned unchanged.
 func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
-	rest, sealed := cutMagic(b, sealedMagic)
+	rest, sealed := bytes.CutPrefix(b, []byte(sealedMagic))
 	if !sealed {
 		return b, nil
 	}
@@ -71,11 +67,7 @@ func (r keyRing) open(id driver.ID, b []byte) ([]byte, error) {
 		if key.id != keyID {
 			continue
 		}
-		size := key.aead.NonceSize()
-		if len(rest) < size {
-			return nil, fmt.Errorf("decrypt record: data is truncated: %w", driver.ErrUnreadable)
-		}
-		plain, err := key.aead.Open(nil, rest[:size], rest[size:], additionalData(id, keyID))
+		plain, err := key.aead.Open(nil, nil, rest, additionalData(id, keyID))
 		if err != nil {
 			return nil, fmt.Errorf("decrypt record: %w: it was modified, copied from another entry, or encrypted with a different key that has the same id", driver.ErrUnreadable)
 		}

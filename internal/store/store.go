@@ -5,7 +5,7 @@
 package store
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"reflect"
 	"strings"
@@ -64,12 +64,8 @@ func DefaultConfig() Config {
 // Open does not wait for a server. If the server is down, individual calls fail until it is
 // reachable again.
 func Open(c Config) (driver.Store, error) {
-	var errs []error
-	for _, f := range c.Validate() {
-		errs = append(errs, fmt.Errorf("store.%s: %s", f.Path, f.Message))
-	}
-	if len(errs) > 0 {
-		return nil, fmt.Errorf("open store: %w", errors.Join(errs...))
+	if err := c.Validate().Err(); err != nil {
+		return nil, fmt.Errorf("open store: %w", err)
 	}
 	encoding, err := newEncoding(c)
 	if err != nil {
@@ -92,29 +88,38 @@ func Open(c Config) (driver.Store, error) {
 	return encoded{s, encoding}, nil
 }
 
+// unwrap returns the implementation inside the wrappers that Open and Instrument add.
+func unwrap(s driver.Store) driver.Store {
+	switch s := s.(type) {
+	case instrumented:
+		return unwrap(s.Store)
+	case encoded:
+		return unwrap(s.Store)
+	}
+	return s
+}
+
+// Check returns the result of s's driver.Checker, if it has one.
+func Check(ctx context.Context, s driver.Store) (warnings []string, err error) {
+	if checker, ok := unwrap(s).(driver.Checker); ok {
+		return checker.Check(ctx)
+	}
+	return nil, nil
+}
+
 // Evicted returns the number of evictions observed on the store's server since s was opened,
 // including evictions of other applications' keys. It is always 0 for stores other than Redis.
 func Evicted(s driver.Store) int64 {
-	switch s := s.(type) {
-	case instrumented:
-		return Evicted(s.Store)
-	case encoded:
-		return Evicted(s.Store)
-	case *redisstore.Store:
-		return s.Evicted()
+	if redis, ok := unwrap(s).(*redisstore.Store); ok {
+		return redis.Evicted()
 	}
 	return 0
 }
 
 // Usage returns the usage of each limit of s. It returns nil if s does not know its limits.
 func Usage(s driver.Store) []driver.Usage {
-	switch s := s.(type) {
-	case instrumented:
-		return Usage(s.Store)
-	case encoded:
-		return Usage(s.Store)
-	case driver.Meter:
-		return s.Usage()
+	if meter, ok := unwrap(s).(driver.Meter); ok {
+		return meter.Usage()
 	}
 	return nil
 }

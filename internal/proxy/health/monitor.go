@@ -151,10 +151,7 @@ func (m *Monitor) WatchStore() {
 		for m.serving.Err() == nil {
 			calls := m.watching.Load()
 			_, err := m.checkStore()
-			select {
-			case <-m.serving.Done():
-			case <-time.After(probeInterval):
-			}
+			driver.Sleep(m.serving, probeInterval)
 			if err == nil && m.watching.CompareAndSwap(calls, 0) {
 				return
 			}

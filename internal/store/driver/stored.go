@@ -102,12 +102,11 @@ func After(now int64, d time.Duration) int64 {
 	return math.MaxInt64
 }
 
-// Millis converts d to milliseconds, the resolution of every store. It rounds up and returns at
-// least 1.
+// Millis converts d to milliseconds, the resolution of every store. It rounds up, and returns at
+// least 1 unless d is 0, which in an Entry means "keep the stored value".
 func Millis(d time.Duration) int64 {
-	ms := int64(d / time.Millisecond)
-	if d%time.Millisecond > 0 {
-		ms++
+	if d == 0 {
+		return 0
 	}
-	return max(ms, 1)
+	return max(1, int64((d-1)/time.Millisecond)+1)
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"idemproxy/internal/store/driver"
 )
 
 const (
@@ -96,15 +98,8 @@ func (h *health) recordPurge(took time.Duration, err error) {
 
 // purgeLoop deletes expired rows periodically until the store is closed.
 func (s *Store) purgeLoop(interval time.Duration) {
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	var from time.Time
-	for n := 1; ; n++ {
-		select {
-		case <-s.ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for n := 1; driver.Sleep(s.ctx, interval); n++ {
 		if n%fullPurgeEvery == 0 {
 			from = time.Time{}
 		}

@@ -126,17 +126,9 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 	case expected == (driver.Version{}):
 		c.kind, c.lease, c.ttl = insert, updated.LeaseEnd, updated.Expiry
 	default:
-		c.kind, c.lease, c.ttl = update, millis(next.Lease), millis(next.TTL)
+		c.kind, c.lease, c.ttl = update, driver.Millis(next.Lease), driver.Millis(next.TTL)
 	}
 	return c
-}
-
-// millis is like driver.Millis, but returns 0 if d is 0.
-func millis(d time.Duration) int64 {
-	if d == 0 {
-		return 0
-	}
-	return driver.Millis(d)
 }
 
 // Get implements driver.Store.

@@ -45,28 +45,20 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 	args := append(make([]any, 0, 6), encodeVersion(expected), encodeVersion(version))
 	claims := version.State == driver.Claimed
 	if expected.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
-		args = append(args, millis(next.TTL), append([]byte{}, next.Data...), millis(next.Lease))
+		args = append(args, driver.Millis(next.TTL), append([]byte{}, next.Data...), driver.Millis(next.Lease))
 		if next.Data == nil {
 			args = append(args, 1)
 		}
 		return args, nil
 	}
-	ttl, margin := millis(next.TTL), int64(0)
+	ttl, margin := driver.Millis(next.TTL), int64(0)
 	if claims {
-		ttl = max(ttl, millis(next.Lease))
-		margin = ttl - millis(next.Lease)
+		ttl = max(ttl, driver.Millis(next.Lease))
+		margin = ttl - driver.Millis(next.Lease)
 	}
 	value := make([]byte, 0, headerLength+len(next.Data))
 	value = fmt.Appendf(value, "%s%014d", args[1], margin)
 	return append(args, ttl, append(value, next.Data...)), nil
-}
-
-// millis converts d to milliseconds for a script, preserving 0.
-func millis(d time.Duration) int64 {
-	if d == 0 {
-		return 0
-	}
-	return driver.Millis(d)
 }
 
 // decode parses the entry in a reply from luaGet or luaSwap.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -52,7 +53,7 @@ func (s *Store) scan(ctx context.Context, filter driver.State, address string, a
 		return nil, "", nil
 	}
 	master := masters[addresses[n]]
-	keys, at, err := master.Scan(ctx, at, globEscape(s.keyPrefix)+"*", int64(limit)).Result()
+	keys, at, err := master.Scan(ctx, at, globSpecial.ReplaceAllString(s.keyPrefix, `\$0`)+"*", int64(limit)).Result()
 	if err != nil {
 		return nil, "", err
 	}
@@ -102,14 +103,5 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string,
 // another application whose prefix begins with this store's prefix.
 func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
 
-// globEscape escapes prefix so that it matches literally in a SCAN pattern.
-func globEscape(prefix string) string {
-	var b strings.Builder
-	for i := range len(prefix) {
-		if strings.IndexByte(`*?[]\^-`, prefix[i]) >= 0 {
-			b.WriteByte('\\')
-		}
-		b.WriteByte(prefix[i])
-	}
-	return b.String()
-}
+// globSpecial matches the characters that must be escaped to match literally in a SCAN pattern.
+var globSpecial = regexp.MustCompile(`[*?\[\]\\^-]`)

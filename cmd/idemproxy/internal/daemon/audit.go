@@ -9,6 +9,7 @@ import (
 	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
+	"idemproxy/internal/store/driver"
 )
 
 // auditInterval is how often the audit log is polled.
@@ -18,25 +19,19 @@ const auditInterval = 5 * time.Second
 // action. Every instance polls independently. Polling also lets an idle instance detect a store
 // outage.
 func followAudit(ctx context.Context, keys keyadmin.Admin, p *proxy.Proxy, m *metrics.Metrics, log *zap.Logger) {
-	ticker := time.NewTicker(auditInterval)
-	defer ticker.Stop()
-	for last := -1; ; {
-		if actions, err := keys.Actions(ctx); err == nil {
-			newest := 0
-			for _, a := range actions {
-				if newest = a.Number; last >= 0 && a.Number > last {
-					logAction(a, m, log)
-				}
-			}
-			last = newest
-		} else {
+	for last, ok := -1, true; ok; ok = driver.Sleep(ctx, auditInterval) {
+		actions, err := keys.Actions(ctx)
+		if err != nil {
 			p.WatchStore()
+			continue
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
+		newest := 0
+		for _, a := range actions {
+			if newest = a.Number; last >= 0 && a.Number > last {
+				logAction(a, m, log)
+			}
 		}
+		last = newest
 	}
 }
 

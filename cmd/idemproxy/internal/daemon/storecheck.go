@@ -34,11 +34,7 @@ type storeCheck struct {
 // the store can lose acknowledged writes and the proxy is not configured to accept that risk.
 func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
 	check := &storeCheck{store: s, metrics: m, log: log, capacity: &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}}}
-	checker, ok := s.(driver.Checker)
-	if !ok {
-		return check, nil
-	}
-	warnings, err := checker.Check(ctx)
+	warnings, err := store.Check(ctx, s)
 	if errors.Is(err, driver.ErrUnsafe) {
 		return nil, err
 	}
@@ -52,29 +48,18 @@ func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *za
 
 // run repeats the check until ctx is canceled.
 func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
-	checker, ok := c.store.(driver.Checker)
-	if !ok {
-		return
-	}
-	ticker := time.NewTicker(checkInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			warnings, err := checker.Check(ctx)
-			if err != nil {
-				// Have the health monitor poll the store. It logs store failures, so err is not
-				// logged here.
-				p.WatchStore()
-			}
-			if errors.Is(err, driver.ErrUnsafe) {
-				warnings = append(warnings, err.Error())
-			}
-			c.report(warnings)
-			c.capacity.update(store.Usage(c.store))
+	for driver.Sleep(ctx, checkInterval) {
+		warnings, err := store.Check(ctx, c.store)
+		if err != nil {
+			// Have the health monitor poll the store. It logs store failures, so err is not
+			// logged here.
+			p.WatchStore()
 		}
+		if errors.Is(err, driver.ErrUnsafe) {
+			warnings = append(warnings, err.Error())
+		}
+		c.report(warnings)
+		c.capacity.update(store.Usage(c.store))
 	}
 }
 
