@@ -31,25 +31,9 @@ func (s Secret) String() string {
 	return hiddenSecret
 }
 
-// GoString returns the redacted value in quotes, for %#v.
-func (s Secret) GoString() string { return fmt.Sprintf("%q", s.String()) }
-
 // Format implements fmt.Formatter so that every verb, including %x and %d, prints the redacted
 // value.
-func (s Secret) Format(f fmt.State, verb rune) {
-	switch {
-	case verb == 'q' || verb == 'v' && f.Flag('#'):
-		_, _ = io.WriteString(f, s.GoString())
-	default:
-		_, _ = io.WriteString(f, s.String())
-	}
-}
+func (s Secret) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, s.String()) }
 
-// MarshalText returns the redacted value. It never fails.
+// MarshalText returns the redacted value, for JSON and YAML too. It never fails.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
-
-// MarshalJSON returns the redacted value as a JSON string. It never fails.
-func (s Secret) MarshalJSON() ([]byte, error) { return []byte(s.GoString()), nil }
-
-// MarshalYAML returns the redacted value. It never fails.
-func (s Secret) MarshalYAML() (any, error) { return s.String(), nil }

@@ -19,27 +19,28 @@ const (
 	GiB Size = 1 << 30
 )
 
-// sizeUnits lists longer suffixes first, so that "KiB" is not matched as "B".
+// sizeUnits lists the largest unit first, and "B" last so that "KiB" is not matched as "B".
 var sizeUnits = []struct {
 	suffix string
 	bytes  Size
-}{{"KiB", KiB}, {"MiB", MiB}, {"GiB", GiB}, {"B", 1}}
+}{{"GiB", GiB}, {"MiB", MiB}, {"KiB", KiB}, {"B", 1}}
 
-// ParseSize parses a Size. It rejects negative numbers, fractions, unknown units, and values that
-// overflow int64.
-func ParseSize(s string) (Size, error) {
-	digits, unit := s, Size(1)
+// UnmarshalText implements encoding.TextUnmarshaler. It rejects negative numbers, fractions, unknown
+// units, and values that overflow int64.
+func (s *Size) UnmarshalText(text []byte) error {
+	digits, unit := string(text), Size(1)
 	for _, u := range sizeUnits {
-		if rest, ok := strings.CutSuffix(s, u.suffix); ok {
+		if rest, ok := strings.CutSuffix(digits, u.suffix); ok {
 			digits, unit = strings.TrimSpace(rest), u.bytes
 			break
 		}
 	}
 	n, err := strconv.ParseUint(digits, 10, 63)
 	if err != nil || Size(n) > math.MaxInt64/unit {
-		return 0, fmt.Errorf("invalid size; use a whole number with an optional unit, as in 65536, 64KiB, 1MiB, or 2GiB")
+		return fmt.Errorf("invalid size; use a whole number with an optional unit, as in 65536, 64KiB, 1MiB, or 2GiB")
 	}
-	return Size(n) * unit, nil
+	*s = Size(n) * unit
+	return nil
 }
 
 // OrMemoryShare returns s if s is positive. If not, it returns one-third of the Go memory limit,
@@ -52,30 +53,15 @@ func (s Size) OrMemoryShare() Size {
 	return min(Size(debug.SetMemoryLimit(-1))/3, 256*MiB)
 }
 
-// UnmarshalText implements encoding.TextUnmarshaler using ParseSize.
-func (s *Size) UnmarshalText(text []byte) error {
-	n, err := ParseSize(string(text))
-	if err == nil {
-		*s = n
-	}
-	return err
-}
-
 // MarshalText implements encoding.TextMarshaler using String.
 func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // String formats s in the largest unit that divides it evenly, such as 64KiB.
 func (s Size) String() string {
-	switch {
-	case s == 0:
-		return "0"
-	case s%GiB == 0:
-		return fmt.Sprintf("%dGiB", int64(s/GiB))
-	case s%MiB == 0:
-		return fmt.Sprintf("%dMiB", int64(s/MiB))
-	case s%KiB == 0:
-		return fmt.Sprintf("%dKiB", int64(s/KiB))
-	default:
-		return strconv.FormatInt(int64(s), 10)
+	for _, u := range sizeUnits {
+		if s != 0 && u.bytes > 1 && s%u.bytes == 0 {
+			return fmt.Sprintf("%d%s", s/u.bytes, u.suffix)
+		}
 	}
+	return strconv.FormatInt(int64(s), 10)
 }

@@ -31,9 +31,10 @@ func TestSize(t *testing.T) {
 		{"9223372036854775807", 1<<63 - 1, ""},
 		{"8589934591GiB", 8589934591 << 30, ""},
 	} {
-		got, err := setting.ParseSize(tc.text)
+		var got setting.Size
+		err := got.UnmarshalText([]byte(tc.text))
 		if err != nil || got != tc.want {
-			t.Errorf("ParseSize(%q) = %d, %v; want %d", tc.text, got, err, tc.want)
+			t.Errorf("UnmarshalText(%q) = %d, %v; want %d", tc.text, got, err, tc.want)
 			continue
 		}
 		if tc.prints == "" {

@@ -35,19 +35,16 @@ func (r *Rule) Key(header Header) (Key, *Rejection) {
 }
 
 func parseKey(value string, maxLength int) (Key, *Rejection) {
-	if value == "" {
-		return "", Reject(ReasonInvalidKey, "The idempotency key is empty.")
-	}
 	raw := value
-	if value[0] == '"' {
+	if strings.HasPrefix(value, `"`) {
 		inner, at, ok := unquote(value)
 		if !ok {
 			return "", Reject(ReasonInvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651). The error is at byte %d.", at)
 		}
-		if inner == "" {
-			return "", Reject(ReasonInvalidKey, "The idempotency key is empty.")
-		}
 		value = inner
+	}
+	if value == "" {
+		return "", Reject(ReasonInvalidKey, "The idempotency key is empty.")
 	}
 	if len(value) > maxLength {
 		return "", Reject(ReasonInvalidKey, "The idempotency key is longer than %d characters (max_key_length).", maxLength)

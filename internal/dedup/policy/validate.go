@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"encoding/json/jsontext"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -364,11 +365,7 @@ const notAPointer = "must be a JSON pointer (RFC 6901), such as /event/id; wildc
 
 // isPointer reports whether s is a nonempty JSON pointer without * segments.
 func isPointer(s string) bool {
-	if !strings.HasPrefix(s, "/") || strings.Contains(s+"/", "/*/") {
-		return false
-	}
-	plain := strings.NewReplacer("~0", "", "~1", "").Replace(s)
-	return !strings.Contains(plain, "~")
+	return s != "" && jsontext.Pointer(s).IsValid() && !strings.Contains(s+"/", "/*/")
 }
 
 // isURL reports whether s is an absolute URL that is safe to use in a Link header.
