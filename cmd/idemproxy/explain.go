@@ -97,9 +97,9 @@ The command sends no request, does not connect to the store, and never prints he
 // buildRequest builds an HTTP request from the command-line arguments. It reads the request body
 // from the file named by body and returns both the request and the file's contents.
 func buildRequest(ctx context.Context, method, target string, headers []string, body string) (*http.Request, []byte, error) {
-	content, err := cli.ReadBody(body)
+	content, err := cli.ReadInput(body)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("read body: %w", err)
 	}
 	r, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(content))
 	if err == nil {

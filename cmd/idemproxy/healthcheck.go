@@ -39,7 +39,7 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if target == "" {
 				var err error
-				if target, err = probeURL(flags.Path(), ready); err != nil {
+				if target, err = probeURL(&flags, ready); err != nil {
 					return err
 				}
 			}
@@ -63,17 +63,10 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 // probeURL returns the URL of the liveness or readiness endpoint. It ignores validation errors
 // outside the admin section, because a running instance that fails to reload an invalid file keeps
 // serving with its previous configuration.
-func probeURL(file string, ready bool) (string, error) {
-	cfg, err := config.Load(config.Sources{File: file})
-	if configErr := (*config.Error)(nil); errors.As(err, &configErr) {
-		for _, d := range configErr.Diagnostics {
-			if d.Path == "" || strings.HasPrefix(d.Path, "admin") {
-				return "", fmt.Errorf("cannot determine the admin address because the configuration is invalid (fix it or pass --url): %s", d)
-			}
-		}
-		cfg = configErr.Partial
-	} else if err != nil {
-		return "", err
+func probeURL(flags *cli.ConfigFlags, ready bool) (string, error) {
+	cfg, err := flags.LoadIgnoring(func(path string) bool { return !strings.HasPrefix(path, "admin") })
+	if err != nil { // not wrapped, because a container's health check must not exit with 2
+		return "", fmt.Errorf("cannot determine the admin address because the configuration is invalid (fix it or pass --url): %v", err)
 	}
 	if cfg.Admin.Listen == "" {
 		return "", errors.New("the admin listener is disabled because admin.listen is empty")

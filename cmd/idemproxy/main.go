@@ -45,7 +45,16 @@ func run(args []string, stdout, stderr io.Writer) int {
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
+	parsed := false // until the command line has been accepted, every error is a usage error
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		err := cmd.ValidateFlagGroups() // cobra would do this only after the hook
+		parsed = err == nil
+		return err
+	}
 	command, err := root.ExecuteC()
+	if err != nil && !parsed {
+		err = cli.Usagef("%w", err)
+	}
 	stderr = command.ErrOrStderr() // the serve command replaces stderr with a queue that must be flushed
 	code := report(stderr, command, err)
 	if queue, ok := stderr.(interface{ Flush() }); ok {
@@ -72,40 +81,14 @@ Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
 		SilenceUsage:  true,
 	}
 	root.AddCommand(daemon.NewServeCommand(buildVersion()), newDemo(), newValidate(), newExplain(), newHealthcheck(), newDrain(), newPause(), keys.NewCommand(), newSchema(), newVersion())
-	wrapRunErrors(root)
 	addVersionFlag(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	registerCompletions(root)
 	return root
 }
 
-// A runError wraps an error from a command that was invoked correctly. Errors from cobra itself are
-// not wrapped and are treated as usage errors.
-type runError struct{ error }
-
-func (e runError) Unwrap() error { return e.error }
-
 // A reportedError is a configuration error that the command has already printed.
 type reportedError struct{ error }
-
-// wrapRunErrors makes every subcommand of parent wrap its errors in a runError. Usage errors are
-// left unwrapped.
-func wrapRunErrors(parent *cobra.Command) {
-	for _, sub := range parent.Commands() {
-		wrapRunErrors(sub)
-		run := sub.RunE
-		if run == nil {
-			continue
-		}
-		sub.RunE = func(cmd *cobra.Command, args []string) error {
-			err := run(cmd, args)
-			if err == nil || cli.IsUsage(err) {
-				return err
-			}
-			return runError{err}
-		}
-	}
-}
 
 // report prints err to stderr and returns the corresponding exit code.
 func report(stderr io.Writer, command *cobra.Command, err error) int {
@@ -118,7 +101,7 @@ func report(stderr io.Writer, command *cobra.Command, err error) int {
 	case errors.As(err, &configErr):
 		fmt.Fprintln(stderr, configErr)
 		return exitUsage
-	case errors.As(err, new(runError)):
+	case !cli.IsUsage(err):
 		fmt.Fprintln(stderr, "idemproxy: "+oneLine(err))
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() { // "idemproxy pause" exits with the code of the command it ran
 			return exit.ExitCode()

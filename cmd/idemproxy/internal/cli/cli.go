@@ -48,20 +48,17 @@ func ParseHeaders(flag string, lines []string) (http.Header, error) {
 	return header, nil
 }
 
-// ReadBody reads an HTTP body from the named file, or from standard input if the name is "-". It
-// returns nil if the name is empty.
-func ReadBody(file string) (content []byte, err error) {
+// ReadInput reads the named file, or standard input if the name is "-". It returns nil if the name
+// is empty.
+func ReadInput(file string) ([]byte, error) {
 	switch file {
 	case "":
+		return nil, nil
 	case "-":
-		content, err = io.ReadAll(os.Stdin)
+		return io.ReadAll(os.Stdin)
 	default:
-		content, err = os.ReadFile(file)
+		return os.ReadFile(file)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("read body: %w", err)
-	}
-	return content, nil
 }
 
 // PrintJSON writes v to w as indented JSON.

@@ -2,7 +2,9 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -47,25 +49,16 @@ func (c *ConfigFlags) Path() string { return cmp.Or(c.File, os.Getenv(config.Fil
 // Load loads and validates the configuration. If no file is specified, it uses a built-in route
 // that matches every path.
 func (c *ConfigFlags) Load() (*config.Config, error) {
-	if file := c.Path(); file != "" {
-		return config.Load(config.Sources{File: file, Flags: c.overrides})
-	}
-	return config.Load(config.Sources{Text: builtinConfig, Flags: c.overrides})
+	return config.Load(config.Sources{File: c.Path(), Text: builtinConfig, Flags: c.overrides})
 }
 
-// LoadWithoutUpstream is like Load, but accepts a file whose upstream.url is empty or invalid. The
-// image's default file is such a file when the proxy was started with --upstream.
-func (c *ConfigFlags) LoadWithoutUpstream() (*config.Config, error) {
+// LoadIgnoring is like Load, but ignores the errors in the settings whose paths satisfy ignore. It
+// is for commands that use only a part of the configuration.
+func (c *ConfigFlags) LoadIgnoring(ignore func(path string) bool) (*config.Config, error) {
 	cfg, err := c.Load()
-	if err == nil {
-		return cfg, nil
+	matters := func(d config.Diagnostic) bool { return d.Path == "" || !ignore(d.Path) }
+	if invalid, ok := errors.AsType[*config.Error](err); ok && !slices.ContainsFunc(invalid.Diagnostics, matters) {
+		return invalid.Partial, nil
 	}
-	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.String("upstream", "", "")
-	_ = flags.Set("upstream", "http://upstream.invalid") // a string flag accepts any value
-	relaxed := ConfigFlags{File: c.File, overrides: map[string]*pflag.Flag{"upstream.url": flags.Lookup("upstream")}}
-	if cfg, relaxedErr := relaxed.Load(); relaxedErr == nil {
-		return cfg, nil
-	}
-	return nil, err
+	return cfg, err
 }

@@ -6,8 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -66,24 +64,14 @@ func (f *resolveFlags) resolveFile(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	cfg, err := f.Load()
-	if err != nil {
-		return err
-	}
-	return f.withAPI(cfg, func(api keysAPI) error {
+	return f.withAPI(func(api keysAPI) error {
 		return f.report(cmd, rows, f.resolveRows(cmd, api, rows))
 	})
 }
 
 // readRows reads and validates the whole file, so that a malformed file changes nothing.
 func readRows(cmd *cobra.Command, file string) ([]*rowResult, error) {
-	var data []byte
-	var err error
-	if file == "-" {
-		data, err = io.ReadAll(cmd.InOrStdin())
-	} else {
-		data, err = os.ReadFile(file)
-	}
+	data, err := cli.ReadInput(file)
 	if err != nil {
 		return nil, cli.Usagef("--from-file: %w", err)
 	}

@@ -59,6 +59,7 @@ change and counts it in its metrics.`,
 // keyFlags holds the flags that the subcommands share.
 type keyFlags struct {
 	cli.ConfigFlags
+	cfg                *config.Config // set before the command runs
 	control, tokenFile string
 	listen             string
 	json               bool
@@ -67,8 +68,12 @@ type keyFlags struct {
 	headers          []string
 }
 
-// Load loads the configuration. These commands never contact the upstream, so they don't need its URL.
-func (k *keyFlags) Load() (*config.Config, error) { return k.LoadWithoutUpstream() }
+// load loads the configuration. These commands never contact the upstream, so they don't need its
+// URL, which the image's default file lacks if the proxy was started with --upstream.
+func (k *keyFlags) load(*cobra.Command, []string) (err error) {
+	k.cfg, err = k.LoadIgnoring(func(path string) bool { return path == "upstream.url" })
+	return err
+}
 
 // noEmptyFlags rejects positional arguments and empty flag values. This prevents --key "$KEY" from
 // selecting all of the route's keys when KEY is unset.
@@ -81,9 +86,10 @@ func noEmptyFlags(cmd *cobra.Command, args []string) (err error) {
 	return cmp.Or(err, cli.FlagsOnly(cmd, args))
 }
 
-// addCommon registers the flags that every subcommand accepts.
+// addCommon registers the flags that every subcommand accepts, and makes cmd load the configuration.
 func (k *keyFlags) addCommon(cmd *cobra.Command, routeUsage string) {
 	k.Register(cmd)
+	cmd.PreRunE = k.load
 	cmd.Flags().StringVar(&k.route, "route", "", routeUsage)
 	cmd.Flags().StringVar(&k.control, "control", "", "`URL` of a control listener to use instead of connecting to the store")
 	cmd.Flags().StringVar(&k.tokenFile, "token-file", "", "`file` containing the control API token")
@@ -111,15 +117,11 @@ const (
 
 // withKey is like withAPI, but also passes the ID of the selected key to fn.
 func (k *keyFlags) withKey(cmd *cobra.Command, mode access, fn func(keysAPI, driver.ID) error) error {
-	cfg, err := k.Load()
+	candidates, err := k.candidates()
 	if err != nil {
 		return err
 	}
-	candidates, err := k.candidates(cfg)
-	if err != nil {
-		return err
-	}
-	err = k.withAPI(cfg, func(api keysAPI) error {
+	err = k.withAPI(func(api keysAPI) error {
 		id, err := choose(cmd, mode, api, candidates)
 		if err != nil {
 			return err
@@ -171,14 +173,14 @@ func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Ca
 }
 
 // withAPI connects to the store or the control listener and calls fn.
-func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
-	inProcess := isInProcess(cfg)
-	if k.listen != "" && (!inProcess || cfg.Control.Listen != "") {
+func (k *keyFlags) withAPI(fn func(keysAPI) error) error {
+	inProcess := !k.cfg.Store.IsShared()
+	if k.listen != "" && (!inProcess || k.cfg.Control.Listen != "") {
 		return cli.Usagef("--listen has no effect, because the configuration has a shared store or control.listen")
 	}
-	if k.control == "" && inProcess && cfg.Control.Listen != "" {
-		k.control = cli.DialAddr(cfg.Control.Listen)
-		k.tokenFile = cmp.Or(k.tokenFile, cfg.Control.TokenFile)
+	if k.control == "" && inProcess && k.cfg.Control.Listen != "" {
+		k.control = cli.DialAddr(k.cfg.Control.Listen)
+		k.tokenFile = cmp.Or(k.tokenFile, k.cfg.Control.TokenFile)
 	}
 	if k.control != "" {
 		c, err := cli.NewClient(k.control, k.tokenFile)
@@ -188,15 +190,12 @@ func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
 		return fn(remoteAPI{c})
 	}
 	if inProcess {
-		return k.withLocalAPI(cfg, fn)
+		return k.withLocalAPI(fn)
 	}
 	// Allow at least 10 seconds. The configured timeout is tuned for proxied requests and may be
 	// too short for these commands.
-	cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second)
-	if cfg.Store.Type == "postgres" {
-		cfg.Store.Postgres.AutoMigrate = false // only the proxy may create tables
-	}
-	s, err := store.Open(cfg.Store)
+	k.cfg.Store.Timeout = max(k.cfg.Store.Timeout, 10*time.Second)
+	s, err := store.Open(k.cfg.Store.WithoutMaintenance())
 	if err != nil {
 		return err
 	}
@@ -204,17 +203,12 @@ func (k *keyFlags) withAPI(cfg *config.Config, fn func(keysAPI) error) error {
 	return fn(keyadmin.Admin{Store: s, By: operator()})
 }
 
-// isInProcess reports whether only the running proxy can access the store.
-func isInProcess(cfg *config.Config) bool {
-	return cfg.Store.Type != "redis" && cfg.Store.Type != "postgres"
-}
-
 // withLocalAPI connects to the local socket of a running instance and calls fn. Each instance has
 // its own keys, so a configuration selects only the instance that listens on its address.
-func (k *keyFlags) withLocalAPI(cfg *config.Config, fn func(keysAPI) error) error {
+func (k *keyFlags) withLocalAPI(fn func(keysAPI) error) error {
 	listen := k.listen
-	if listen == "" && (k.Path() != "" || cfg.Origin("server.listen") != "default") {
-		listen = cfg.Server.Listen
+	if listen == "" && (k.Path() != "" || k.cfg.Origin("server.listen") != "default") {
+		listen = k.cfg.Server.Listen
 	}
 	c, err := cli.NewLocalClient(listen)
 	switch {
@@ -223,7 +217,7 @@ func (k *keyFlags) withLocalAPI(cfg *config.Config, fn func(keysAPI) error) erro
 	case k.Path() == "":
 		return cli.Usagef("no store configured: %w; or pass --config FILE, or --control URL (and --token-file)", err)
 	default:
-		return cli.Usagef("the %s store is accessible only through the proxy running on %s: %w; or set control.listen, or pass --control URL (and --token-file)", cfg.Store.Type, listen, err)
+		return cli.Usagef("the %s store is accessible only through the proxy running on %s: %w; or set control.listen, or pass --control URL (and --token-file)", k.cfg.Store.Type, listen, err)
 	}
 }
 
@@ -240,7 +234,7 @@ func operator() string {
 }
 
 // candidates returns the store IDs that the key selected by --key or --hash may have.
-func (k *keyFlags) candidates(cfg *config.Config) ([]policy.Candidate, error) {
+func (k *keyFlags) candidates() ([]policy.Candidate, error) {
 	if k.hash != "" {
 		id, err := keyadmin.ParseKeyHash(k.hash)
 		if err != nil {
@@ -253,10 +247,10 @@ func (k *keyFlags) candidates(cfg *config.Config) ([]policy.Candidate, error) {
 	}
 	// A key's hash depends on its route's settings. Without a configuration file, the built-in
 	// route would be used, and the hash might not match the running instance's.
-	if (k.control != "" || isInProcess(cfg)) && k.Path() == "" {
+	if (k.control != "" || !k.cfg.Store.IsShared()) && k.Path() == "" {
 		return nil, cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
 	}
-	rule, err := k.rule(cfg)
+	rule, err := k.rule()
 	if err != nil {
 		return nil, err
 	}
@@ -273,13 +267,13 @@ func (k *keyFlags) candidates(cfg *config.Config) ([]policy.Candidate, error) {
 
 // rule returns the rule of the route named by --route. The flag may be omitted if there is only one
 // route.
-func (k *keyFlags) rule(cfg *config.Config) (*policy.Rule, error) {
+func (k *keyFlags) rule() (*policy.Rule, error) {
 	var names []string
-	for i := range cfg.Routes {
-		if r := &cfg.Routes[i]; r.Name == k.route || k.route == "" && len(cfg.Routes) == 1 {
+	for i := range k.cfg.Routes {
+		if r := &k.cfg.Routes[i]; r.Name == k.route || k.route == "" && len(k.cfg.Routes) == 1 {
 			return r, nil
 		}
-		names = append(names, cfg.Routes[i].Name)
+		names = append(names, k.cfg.Routes[i].Name)
 	}
 	if k.route == "" {
 		return nil, cli.Usagef("--route is required; available routes: %s", strings.Join(names, ", "))

@@ -83,16 +83,12 @@ func (f *listFlags) run(cmd *cobra.Command) error {
 	if f.csv && !cmd.Flags().Changed("limit") {
 		f.limit = 0
 	}
-	cfg, err := f.Load()
-	if err != nil {
-		return err
-	}
 	if f.route != "" && f.control == "" {
-		if _, err := f.rule(cfg); err != nil { // only warn, because the keys of a deleted route may still exist
+		if _, err := f.rule(); err != nil { // only warn, because the keys of a deleted route may still exist
 			fmt.Fprintln(cmd.ErrOrStderr(), "idemproxy: warning:", err)
 		}
 	}
-	return f.withAPI(cfg, func(api keysAPI) error { return f.list(cmd, api, filter) })
+	return f.withAPI(func(api keysAPI) error { return f.list(cmd, api, filter) })
 }
 
 // print writes keys in the selected format.

@@ -54,11 +54,7 @@ func newPurgeCommand() *cobra.Command {
 			if single {
 				return k.withKey(cmd, changeKey, func(api keysAPI, id driver.ID) error { return k.remove(cmd, api, id, yes) })
 			}
-			cfg, err := k.Load()
-			if err != nil {
-				return err
-			}
-			return k.withAPI(cfg, func(api keysAPI) error { return k.purge(cmd, api, filter, yes) })
+			return k.withAPI(func(api keysAPI) error { return k.purge(cmd, api, filter, yes) })
 		},
 	}
 	k.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")

@@ -101,11 +101,7 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 		return err
 	}
 	if f.key == "" && f.hash == "" {
-		cfg, err := f.Load()
-		if err != nil {
-			return err
-		}
-		return f.withAPI(cfg, func(api keysAPI) error { return f.releaseAll(cmd, api, filter) })
+		return f.withAPI(func(api keysAPI) error { return f.releaseAll(cmd, api, filter) })
 	}
 	r := keyadmin.Resolution{NotExecuted: f.notExecuted, Executed: f.executed}
 	if cmd.Flags().Changed("as") {
@@ -146,9 +142,9 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 
 // response builds the response to record from the --as, --response-header, and --body-file flags.
 func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
-	body, err := cli.ReadBody(f.body)
+	body, err := cli.ReadInput(f.body)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read body: %w", err)
 	}
 	if f.body != "" && len(body) == 0 { // an empty file usually means that an earlier command failed to write the body
 		return nil, cli.Usagef("--body-file names an empty file; omit the flag if the response has no body")
