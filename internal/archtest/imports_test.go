@@ -49,7 +49,7 @@ func rows() map[string]row {
 		"internal/proxy/forward":     {imports: "proxy/router proxy/upstream dedup/policy", forbids: commandLine},
 		"internal/proxy/replayauth":  {imports: "proxy/forward proxy/limits proxy/router proxy/upstream dedup/policy", forbids: commandLine},
 		"internal/proxy/validation":  {imports: "proxy/router dedup dedup/policy", forbids: commandLine},
-		"internal/proxy/bearer":      {imports: "proxy/livefile dedup/policy metrics", forbids: commandLine},
+		"internal/proxy/bearer":      {imports: "proxy/livefile proxy/upstream dedup/policy metrics", forbids: commandLine},
 		"internal/proxy/control":     {imports: core + "proxy/health proxy/livefile dedup/keyadmin", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/health":      {imports: "proxy/pause proxy/task store/driver metrics", tests: "dedup store/memstore", forbids: commandLine},
 		"internal/proxy/keysettings": {imports: "proxy/router dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},

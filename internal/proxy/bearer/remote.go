@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/upstream"
 )
 
 const (
@@ -141,32 +140,20 @@ func (k *remoteKeys) start() <-chan singleflight.Result {
 // fetch downloads and parses the keys. Its errors include only the URL's host, because the path or
 // query may contain a secret.
 func (k *remoteKeys) fetch() (*keySet, error) {
-	jwksURL, err := url.Parse(k.url)
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url, nil)
 	if err != nil {
 		return nil, errors.New("identity.jwt.jwks_url is not a valid URL")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
-	defer cancel()
-	text, err := k.get(ctx)
-	if failed, ok := errors.AsType[*url.Error](err); ok {
-		err = failed.Err
-	}
-	var keys *keySet
-	if err == nil {
-		keys, err = parseJWKS(text)
-	}
+	keys, err := k.get(req)
 	if err != nil {
-		text, _, _ := strings.Cut(err.Error(), `"`) // net/http quotes the bytes it read, which may be secret
-		return nil, fmt.Errorf("identity.jwt.jwks_url on %s: %s", jwksURL.Host, text)
+		return nil, fmt.Errorf("identity.jwt.jwks_url on %s: %v", req.URL.Host, upstream.RedactError(err))
 	}
 	return keys, nil
 }
 
-func (k *remoteKeys) get(ctx context.Context) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url, nil)
-	if err != nil {
-		return nil, err
-	}
+func (k *remoteKeys) get(req *http.Request) (*keySet, error) {
 	req.Header.Set("Accept", "application/jwk-set+json, application/json")
 	res, err := k.client.Do(req)
 	if err != nil {
@@ -183,5 +170,5 @@ func (k *remoteKeys) get(ctx context.Context) ([]byte, error) {
 	if len(text) > maxJWKS {
 		return nil, fmt.Errorf("response exceeds %d bytes", maxJWKS)
 	}
-	return text, nil
+	return parseJWKS(text)
 }

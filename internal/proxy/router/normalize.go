@@ -10,7 +10,7 @@ import (
 )
 
 // normalizations are the ways in which common servers interpret an ambiguous path; see isAmbiguous.
-// The caller applies CleanPath to each result.
+// The caller applies cleanPath to each result.
 var normalizations = []func(string) string{
 	func(p string) string { return p },
 	resolveDots,
@@ -25,9 +25,9 @@ func isAmbiguous(p string) bool {
 	return strings.Contains(p, "//") || strings.Contains(p, "/.") || strings.Contains(p, ";") || strings.HasSuffix(p, "\n")
 }
 
-// CleanPath merges slashes and resolves dot segments, as nginx does. It also drops a trailing
+// cleanPath merges slashes and resolves dot segments, as nginx does. It also drops a trailing
 // slash.
-func CleanPath(p string) string {
+func cleanPath(p string) string {
 	if p == "" || p[0] != '/' {
 		p = "/" + p
 	}
@@ -89,7 +89,7 @@ func decodeDots(p string) string {
 func keepDots(p string) string {
 	return mapSegments(decodeDots(p), func(s string) string {
 		if s == "." || s == ".." {
-			return "..." // a placeholder that CleanPath leaves alone
+			return "..." // a placeholder that cleanPath leaves alone
 		}
 		return s
 	})

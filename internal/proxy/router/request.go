@@ -53,11 +53,11 @@ func (rs *Router) appendMethods(methods []string, r *http.Request) []string {
 // interpret returns the interpretations of r's host and path.
 func (rs *Router) interpret(r *http.Request, form Fields) request {
 	path, raw := r.URL.Path, r.URL.RawPath
-	clean := CleanPath(path)
+	clean := cleanPath(path)
 	req := request{Request: r, form: form, path: rs.extent.abbreviate(clean)}
 	req.noFormat = req.path
 	if plain := withoutFormat(clean); plain != clean {
-		req.noFormat = rs.extent.abbreviate(CleanPath(plain))
+		req.noFormat = rs.extent.abbreviate(cleanPath(plain))
 	}
 	if rs.extent.host > 0 {
 		if host := cleanHost(r.Host); len(host) <= rs.extent.host {
@@ -69,7 +69,7 @@ func (rs *Router) interpret(r *http.Request, form Fields) request {
 		return req
 	}
 	add := func(path string, escaped bool) {
-		if s := (spelling{rs.extent.abbreviate(CleanPath(path)), escaped}); !slices.Contains(req.alternatives, s) {
+		if s := (spelling{rs.extent.abbreviate(cleanPath(path)), escaped}); !slices.Contains(req.alternatives, s) {
 			req.alternatives = append(req.alternatives, s)
 		}
 	}

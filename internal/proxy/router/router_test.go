@@ -213,7 +213,7 @@ func TestMatchMethodOverride(t *testing.T) {
 	}
 }
 
-// referenceClean is a simple reference implementation of CleanPath, based on RFC 3986, section
+// referenceClean is a simple reference implementation of cleanPath, based on RFC 3986, section
 // 5.2.4.
 func referenceClean(p string) string {
 	var kept []string
@@ -231,7 +231,7 @@ func referenceClean(p string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// FuzzCleanPath checks that CleanPath agrees with referenceClean, is idempotent, and ignores
+// FuzzCleanPath checks that cleanPath agrees with referenceClean, is idempotent, and ignores
 // redundant slashes and dot segments.
 func FuzzCleanPath(f *testing.F) {
 	for _, p := range []string{
@@ -241,16 +241,16 @@ func FuzzCleanPath(f *testing.F) {
 		f.Add(p)
 	}
 	f.Fuzz(func(t *testing.T, p string) {
-		got := CleanPath(p)
+		got := cleanPath(p)
 		if want := referenceClean(p); got != want {
-			t.Fatalf("CleanPath(%q) = %q, want %q", p, got, want)
+			t.Fatalf("cleanPath(%q) = %q, want %q", p, got, want)
 		}
-		if again := CleanPath(got); again != got {
-			t.Fatalf("CleanPath(%q) = %q, but cleaning that again gives %q", p, got, again)
+		if again := cleanPath(got); again != got {
+			t.Fatalf("cleanPath(%q) = %q, but cleaning that again gives %q", p, got, again)
 		}
 		for _, variant := range []string{"/." + "/" + p, "//" + p, p + "/", p + "/.", p + "/x/.."} {
-			if other := CleanPath(variant); other != got {
-				t.Fatalf("CleanPath(%q) = %q, but CleanPath(%q) = %q", p, got, variant, other)
+			if other := cleanPath(variant); other != got {
+				t.Fatalf("cleanPath(%q) = %q, but cleanPath(%q) = %q", p, got, variant, other)
 			}
 		}
 	})
