@@ -77,7 +77,7 @@ func rows() map[string]row {
 		// In addition to the packages in forbids, isForbidden bans all third-party packages except
 		// httpguts from dedup.
 		"internal/dedup":          {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"},
-		"internal/dedup/census":   {imports: "dedup store/driver", tests: "store/memstore", forbids: noHTTP},
+		"internal/dedup/census":   {imports: "dedup store/driver", tests: "dedup/policy store/memstore", forbids: noHTTP},
 		"internal/dedup/keyadmin": {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/dedup/policy":   {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":        {forbids: commandLine},

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
 )
 
 // The previous version rejects any change to the record layout and may share a store with this one. A
@@ -49,5 +50,13 @@ func TestMetadataOfOtherVersionsIsZero(t *testing.T) {
 		if r, err := DecodeRecord((&Record{Header: header}).Encode()); err != nil || r.metadata != (metadata{}) || len(r.Header) != 0 {
 			t.Errorf("DecodeRecord with the fields %v = %+v, %v; want no metadata and no headers", header, r, err)
 		}
+	}
+}
+
+// A record that expired before the unknown outcome would have let a retry execute.
+func TestResolvedClaimWithoutMetadataKeepsItsExpiration(t *testing.T) {
+	unknown := driver.Entry{State: driver.Unknown, TTL: time.Hour, Data: (&Record{Time: time.Now()}).Encode()}
+	if e, err := ResolvedEntry(unknown, LostResponse(time.Now())); err != nil || e.TTL != unknown.TTL {
+		t.Errorf("got TTL %v and error %v, want %v", e.TTL, err, unknown.TTL)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
@@ -43,12 +44,15 @@ func newStore(t *testing.T, pages int) *slowStore {
 	t.Helper()
 	s := memstore.Open(memstore.DefaultConfig())
 	t.Cleanup(func() { _ = s.Close() })
+	rule := policy.DefaultRule()
+	rule.Name = "pay"
+	op := dedup.Operation{Operation: policy.Operation{ID: driver.ID(fmt.Sprintf("%043d", 0)), TTL: retention, UnknownTTL: retention}}
+	if err := dedup.NewLedger(s, "a").Claim(t.Context(), &rule, op).Claim.MarkUnknown(t.Context(), "reset"); err != nil {
+		t.Fatal(err)
+	}
 	data := (&dedup.Record{Route: "pay", Time: time.Now()}).Encode()
-	for i := range pages * pageSize {
+	for i := 1; i < pages*pageSize; i++ {
 		e := driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: retention, Data: data}
-		if i == 0 {
-			e.State = driver.Unknown
-		}
 		if _, _, err := s.Swap(t.Context(), driver.ID(fmt.Sprintf("%043d", i)), driver.Version{}, e); err != nil {
 			t.Fatal(err)
 		}
