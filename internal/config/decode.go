@@ -40,8 +40,6 @@ func (d *decoder) decode(n *node, field reflect.Value, path string) {
 		return // an empty section keeps its defaults
 	case n.kind == null:
 		d.errorf(n.origin, path, "has no value; set one, or remove the key to use the default")
-	case isScalar(t) && n.kind != scalar:
-		d.errorf(n.origin, path, "must be %s, not %s", scalar, n.kind)
 	case isScalar(t):
 		d.decodeScalar(n, field, path)
 	case t.Kind() == reflect.Slice:
@@ -140,6 +138,10 @@ func (d *decoder) decodeMap(n *node, field reflect.Value, path string) {
 
 // decodeScalar expands environment variables in a scalar and stores the result in field.
 func (d *decoder) decodeScalar(n *node, field reflect.Value, path string) {
+	if n.kind != scalar {
+		d.errorf(n.origin, path, "must be %s, not %s", scalar, n.kind)
+		return
+	}
 	_, decodes := field.Addr().Interface().(encoding.TextUnmarshaler)
 	if n.bool && field.Kind() == reflect.String && !decodes {
 		d.errorf(n.origin, path, "must be a string, not a boolean; quote the value to use it as a string")

@@ -145,11 +145,7 @@ func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entr
 func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operation, root driver.Entry, record *Record) Decision {
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
-	link := record.redirect
-	// The target alone cannot distinguish the original request from the first hop if the record has
-	// no link or if the redirect leads to the same target. In that case, compare fingerprints.
-	ambiguous := link.from == "" || link.from == id && link.to == id
-	if ambiguous && record.Matches(op.Fingerprint) || !ambiguous && link.from == id {
+	if record.isOriginalRequest(id, op) {
 		return l.replayRedirect(ctx, op, root, record)
 	}
 	chain, err := ReadChain(ctx, l.store, root)
@@ -185,6 +181,17 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 		}
 	}
 	return Decision{Operation: op.hop(id, chain)}
+}
+
+// isOriginalRequest reports whether op, whose target has the given hopID, is a retry of the request
+// that received the redirect r.
+func (r *Record) isOriginalRequest(id driver.ID, op Operation) bool {
+	// The target alone cannot distinguish the original request from the first hop if the record has
+	// no link or if the redirect leads to the same target. In that case, compare fingerprints.
+	if link := r.redirect; link.from == "" || link.from == id && link.to == id {
+		return r.Matches(op.Fingerprint)
+	}
+	return r.redirect.from == id
 }
 
 // An Operation is a policy.Operation together with its position in a redirect chain.

@@ -85,20 +85,19 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		case <-ctx.Done():
 			return inProgress(c.rule.Lease)
 		}
-		found, err := c.acquire(context.WithoutCancel(ctx))
-		switch {
-		case err == nil && found.State == driver.Free:
+		switch found, err := c.acquire(context.WithoutCancel(ctx)); {
+		case errors.Is(err, driver.ErrUnreadable), errors.Is(err, errChainChanged):
+			l.waiters.share(queueID, q, found, err)
+		case err != nil: // the store may recover before the wait times out, so keep polling
+			c.reset()
+		case found.State == driver.Free:
 			if ctx.Err() != nil { // the caller has stopped waiting, so roll the claim back
 				c.inDoubt = true
 				return inProgress(c.rule.Lease)
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
-		case err == nil && found.State == driver.Claimed && (queueID != c.op.ID || l.firstPart(ctx, found.Token).State != driver.Recorded):
-		case err != nil && !errors.Is(err, driver.ErrUnreadable) && !errors.Is(err, errChainChanged):
-			// The store may recover before the wait times out, so keep polling.
-			c.reset()
-		default:
-			l.waiters.share(queueID, q, found, err)
+		case found.State != driver.Claimed, queueID == c.op.ID && l.firstPart(ctx, found.Token).State == driver.Recorded:
+			l.waiters.share(queueID, q, found, nil)
 		}
 	}
 }

@@ -70,11 +70,16 @@ type Filter struct {
 const NoCause = "none"
 
 func (f Filter) matches(k *KeyDetails) bool {
-	return (f.State == "" || f.State == k.State) && (f.Route == "" || f.Route == k.Route) &&
-		(f.Reference == "" || f.Reference == k.Reference) && (f.Status == 0 || f.Status == k.Status) &&
-		(f.Cause == "" || f.Cause == k.Cause || f.Cause == NoCause && k.State == dedup.KeyUnknown && k.Cause == "") &&
+	return zeroOr(f.State, k.State) && zeroOr(f.Route, k.Route) && zeroOr(f.Reference, k.Reference) && zeroOr(f.Status, k.Status) &&
+		(zeroOr(f.Cause, k.Cause) || f.Cause == NoCause && k.State == dedup.KeyUnknown && k.Cause == "") &&
 		(f.OlderThan == 0 || !k.Since.IsZero() && time.Since(k.Since) > f.OlderThan) &&
 		(f.Since == 0 || time.Since(k.Since) <= f.Since)
+}
+
+// zeroOr reports whether a filter's field is unset or equal to value.
+func zeroOr[T comparable](field, value T) bool {
+	var zero T
+	return field == zero || field == value
 }
 
 // A KeyPage is one page of a key listing.

@@ -12,25 +12,47 @@ import (
 // none. It also returns "" if the route's version changed, because a version change is meant to
 // discard the keys. It returns "version" if requests move to another route with a different version.
 func (r *Rule) ChangesKeys(next *Rule) string {
-	token, other := r.Identity.JWT, next.Identity.JWT
-	lenient := token.OnInvalid == InvalidMissing || other.OnInvalid == InvalidMissing
-	token.OnInvalid = other.OnInvalid
-	derives := len(r.KeyFrom) > 0
 	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
+	switch identity := r.changesIdentity(next); {
+	case r.Version != next.Version && r.isSameRoute(next):
+		return ""
+	case r.Version != next.Version:
+		return "version"
+	case r.changesKeyHeaders(next):
+		return "header_name"
+	case identity != "":
+		return identity
+	case r.pathScopeShape() != next.pathScopeShape(), r.routeScope() != next.routeScope() && (r.ScopeByPath || next.ScopeByPath):
+		return "scope_by_path"
+	case r.routeScope() != next.routeScope():
+		return "scope_by_route"
+	case !slices.EqualFunc(sources, next.KeyFrom[:min(len(sources), len(next.KeyFrom))], sameSource):
+		return "key_from"
+	case r.keyedByFingerprint() && !reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers}, []any{next.Fingerprint, next.Query, next.Headers}):
+		return "fingerprint"
+	default:
+		return ""
+	}
+}
+
+// changesKeyHeaders reports whether the next rule's header_name may make a retry take its key from a
+// different place, or have no key. Removing a header is safe only if none is added and requests
+// without a key are rejected.
+func (r *Rule) changesKeyHeaders(next *Rule) bool {
 	// lacks reports whether rule b accepts a key header that rule a does not.
 	lacks := func(a, b *Rule) bool {
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
 	}
 	removed, added := lacks(next, r), lacks(r, next)
+	return removed && (added || next.MissingHeader != MissingReject) || added && len(r.KeyFrom) > 0
+}
+
+// changesIdentity is like ChangesKeys, but checks only the settings that identify the tenant and the client.
+func (r *Rule) changesIdentity(next *Rule) string {
+	token, other := r.Identity.JWT, next.Identity.JWT
+	lenient := token.OnInvalid == InvalidMissing || other.OnInvalid == InvalidMissing
+	token.OnInvalid = other.OnInvalid
 	switch {
-	case r.Version != next.Version && r.isSameRoute(next):
-		return ""
-	case r.Version != next.Version:
-		return "version"
-	case removed && (added || next.MissingHeader != MissingReject), added && derives:
-		// A retry may now take its key from a different place, or have no key. Removing a header is
-		// safe only if none is added and requests without a key are rejected.
-		return "header_name"
 	case r.TenantHeader != next.TenantHeader:
 		return "tenant_header"
 	case !slices.Equal(r.IdentityHeaders(), next.IdentityHeaders()) && r.IdentityHeader != next.IdentityHeader:
@@ -44,14 +66,6 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return "identity.jwt"
 	case !r.Identity.keepsFrom(next.Identity):
 		return "identity.from"
-	case r.pathScopeShape() != next.pathScopeShape(), r.routeScope() != next.routeScope() && (r.ScopeByPath || next.ScopeByPath):
-		return "scope_by_path"
-	case r.routeScope() != next.routeScope():
-		return "scope_by_route"
-	case derives && !slices.EqualFunc(sources, next.KeyFrom[:min(len(sources), len(next.KeyFrom))], sameSource):
-		return "key_from"
-	case r.keyedByFingerprint() && !reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers}, []any{next.Fingerprint, next.Query, next.Headers}):
-		return "fingerprint"
 	default:
 		return ""
 	}

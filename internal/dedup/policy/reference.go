@@ -55,11 +55,15 @@ func (r *Rule) Describe(req Request) RequestInfo {
 		value, isNumber = jsonScalar(value)
 	}
 	info.Reference, info.ReferenceSource = printable(value, maxReference), found.kind+":"+found.name
-	// Servers trim strings, rewrite numbers such as 1e3 and 1.50, unquote headers, and decode cookies.
-	info.ReferenceInexact = found.ambiguous || info.Reference != value || value != strings.TrimSpace(value) ||
-		isNumber && strings.Trim(value, "0123456789") != "" ||
-		found.kind == "header" && value[0] == '"' || found.kind == "cookie" && strings.ContainsAny(value, `"%+`)
+	info.ReferenceInexact = found.ambiguous || info.Reference != value || mayBeNormalized(found.kind, value, isNumber)
 	return info
+}
+
+// mayBeNormalized reports whether the upstream may change a value from the given kind of selector.
+// Servers trim strings, rewrite numbers such as 1e3 and 1.50, unquote headers, and decode cookies.
+func mayBeNormalized(kind, value string, isNumber bool) bool {
+	return value != strings.TrimSpace(value) || isNumber && strings.Trim(value, "0123456789") != "" ||
+		kind == "header" && value[0] == '"' || kind == "cookie" && strings.ContainsAny(value, `"%+`)
 }
 
 // requestID returns the value of X-Request-Id, unless that would reveal the key or the client's identity.

@@ -195,7 +195,7 @@ func DefaultRule() Rule {
 
 // Excludes returns the settings that are replaced or disabled by the given setting. If a route
 // specifies the given setting, it does not inherit the excluded settings from the defaults section.
-func (r *Rule) Excludes(setting string) []string {
+func (r *Rule) Excludes(setting string) []string { //nolint:gocyclo // a flat table with one case per setting
 	const jwt = "identity.jwt."
 	keys := []string{jwt + "jwks_url", jwt + "jwks_file", jwt + "secret_file"}
 	references := []string{"reference.header", "reference.json", "reference.query", "reference.form", "reference.cookie", "reference.path"}

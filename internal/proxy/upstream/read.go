@@ -25,17 +25,8 @@ var errHeaderTooLarge = fmt.Errorf("response header exceeds %d bytes", maxHeader
 func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 	trace := httptrace.ContextClientTrace(req.Context())
 	for first := true; ; first = false {
-		c.limit.N = maxHeaderBytes
-		if err := c.maskTransferEncodings(); err != nil {
-			if first && c.reused && c.reader.Buffered() == 0 && !errors.Is(err, net.ErrClosed) {
-				err = fmt.Errorf("%w: %w", errIdleClosed, err)
-			}
-			return nil, err
-		}
-		res, err := http.ReadResponse(c.reader, req)
+		res, err := c.readHeader(req, first)
 		switch {
-		case err != nil && c.limit.N <= 0:
-			return nil, errHeaderTooLarge
 		case err != nil:
 			return nil, err
 		case res.ProtoMajor != 1 || res.StatusCode < 100 || res.StatusCode == http.StatusSwitchingProtocols && req.Header.Get("Upgrade") == "":
@@ -57,6 +48,22 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 			c.signalContinue(true)
 		}
 	}
+}
+
+// readHeader reads the header of one response, which is the first response to req if first is true.
+func (c *conn) readHeader(req *http.Request, first bool) (*http.Response, error) {
+	c.limit.N = maxHeaderBytes
+	if err := c.maskTransferEncodings(); err != nil {
+		if first && c.reused && c.reader.Buffered() == 0 && !errors.Is(err, net.ErrClosed) {
+			err = fmt.Errorf("%w: %w", errIdleClosed, err)
+		}
+		return nil, err
+	}
+	res, err := http.ReadResponse(c.reader, req)
+	if err != nil && c.limit.N <= 0 {
+		return nil, errHeaderTooLarge
+	}
+	return res, err
 }
 
 // signalContinue tells the writer of an "Expect: 100-continue" request whether to send the body.

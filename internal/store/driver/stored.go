@@ -33,10 +33,9 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	if !s.Alive(now) {
 		s = &Stored{}
 	}
-	isDelete := next.State == Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil
 	updated := Stored{State: next.State, Token: cmp.Or(next.Token, expected.Token), LeaseEnd: s.LeaseEnd, Expiry: s.Expiry, Data: s.Data}
 	switch {
-	case isDelete:
+	case next.isDelete():
 		updated = Stored{}
 	case next.State == Free:
 		updated.State = expected.State
@@ -46,7 +45,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 		return Stored{}, Repeated
 	case !s.matches(now, expected):
 		return Stored{}, Conflict
-	case isDelete:
+	case next.isDelete():
 		return Stored{}, Removed
 	}
 	if next.Lease != 0 {
@@ -62,6 +61,11 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 		updated.Data = next.Data
 	}
 	return updated, Put
+}
+
+// isDelete reports whether passing e to Swap deletes the entry.
+func (e Entry) isDelete() bool {
+	return e.State == Free && e.Token == "" && e.Lease == 0 && e.TTL == 0 && e.Data == nil
 }
 
 // matches reports whether s has the expected version.

@@ -58,6 +58,9 @@ type result struct {
 	deferred bool // the write was left out, because the same statement already writes the ID
 }
 
+// rolledBack reports whether the server received the transaction and rolled it back.
+func (r *result) rolledBack() bool { return r.sent && sqlState(r.err) != "" && isNotApplied(r.err) }
+
 // do performs c and passes the entry that it found to decide, unless c changed the row. If decide
 // returns errRepeat, do performs c again.
 func (s *Store) do(ctx context.Context, c *call, decide func(found *driver.Stored) error) error {
@@ -76,7 +79,7 @@ func (s *Store) do(ctx context.Context, c *call, decide func(found *driver.Store
 		if !c.sent && errors.Is(c.err, context.DeadlineExceeded) && time.Since(start) < s.timeout/2 {
 			return false, errRepeat // the batch had started to wait for a connection before c joined it
 		}
-		if alone = c.sent && sqlState(c.err) != "" && isNotApplied(c.err); alone {
+		if alone = c.rolledBack(); alone {
 			return false, errRepeat // another call may have caused the error
 		}
 		alone = errors.As(c.err, new(pgx.ScanArgError)) // the row may belong to another call

@@ -106,19 +106,7 @@ func DefaultConfig() Config { return Config{Cluster: "auto", ConnectTimeout: def
 // Validate returns all validation errors, with paths relative to the section. It opens no files or
 // connections.
 func (c Config) Validate() setting.Errors {
-	var errs setting.Errors
-	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")
-	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url; set only one of them")
-	for i, a := range c.Addresses {
-		_, port, err := net.SplitHostPort(a)
-		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must have the form host:port")
-	}
-	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in the addresses setting")
-	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only when the addresses setting is used; append /%d to url instead", c.DB)
-	errs.Require(c.DB >= 0, "db", "must not be negative")
-	errs = append(errs, c.validateCluster()...)
-	errs.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
-	errs.Nest("sentinel", c.Sentinel.validate())
+	errs := c.validateTopology()
 	hasPassword := c.Password != "" || c.PasswordFile != ""
 	errs.Require(c.Password == "" || c.PasswordFile == "", "password_file", "conflicts with password; set only one of them")
 	errs.Require(c.Username == "" || hasPassword, "username", "has no effect without password or password_file")
@@ -142,8 +130,18 @@ func (c Config) Validate() setting.Errors {
 	return errs
 }
 
-func (c Config) validateCluster() setting.Errors {
+// validateTopology checks the settings that select a single server, Sentinels, or Redis Cluster.
+func (c Config) validateTopology() setting.Errors {
 	var errs setting.Errors
+	errs.Require(c.URL == "" || c.URLFile == "", "url_file", "conflicts with url; set only one of them")
+	errs.Require(len(c.Addresses) == 0 || c.URL == "" && c.URLFile == "", "addresses", "conflicts with url; set only one of them")
+	for i, a := range c.Addresses {
+		_, port, err := net.SplitHostPort(a)
+		errs.Require(err == nil && port != "", fmt.Sprintf("addresses[%d]", i), "must have the form host:port")
+	}
+	errs.Require(c.MasterName == "" || len(c.Addresses) > 0, "master_name", "requires the Sentinels to be listed in the addresses setting")
+	errs.Require(c.DB == 0 || len(c.Addresses) > 0, "db", "applies only when the addresses setting is used; append /%d to url instead", c.DB)
+	errs.Require(c.DB >= 0, "db", "must not be negative")
 	switch c.Cluster {
 	case "", "auto":
 	case "true":
@@ -155,6 +153,8 @@ func (c Config) validateCluster() setting.Errors {
 		errs.Add("cluster", "must be auto, true, or false")
 	}
 	errs.Require(c.DB == 0 || len(c.Addresses) < 2 || c.MasterName != "", "db", "must be 0, because several addresses imply Redis Cluster, which supports only database 0")
+	errs.Require(c.Sentinel == (SentinelConfig{}) || c.MasterName != "", "sentinel", "has no effect without master_name")
+	errs.Nest("sentinel", c.Sentinel.validate())
 	return errs
 }
 

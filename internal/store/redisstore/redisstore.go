@@ -99,22 +99,25 @@ func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.V
 		return found, false, err
 	}
 	if reply != int64(1) {
-		found, err = decode(id, reply)
-		if err == nil {
-			found, err = s.withData(ctx, id, found)
-		}
-		// If the conflicting entry has expired since the script ran, the ID is now free, so try
-		// again.
-		if err == nil && found.State == driver.Free && expected == (driver.Version{}) {
-			return s.swapAndWait(ctx, id, expected, next)
-		}
-		if err == nil {
-			err = s.confirmConflict(ctx, id, expected, next)
-		}
-		return found, false, err
+		return s.conflict(ctx, id, expected, next, reply)
 	}
 	err = s.confirm(ctx, id, expected, next) // confirm even if an earlier attempt made the change
 	return found, err == nil, err
+}
+
+// conflict finishes a swap whose script replied with an entry that does not have the expected version.
+func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, reply any) (found driver.Entry, swapped bool, err error) {
+	if found, err = decode(id, reply); err == nil {
+		found, err = s.withData(ctx, id, found)
+	}
+	switch {
+	case err != nil:
+		return found, false, err
+	case found.State == driver.Free && expected == (driver.Version{}):
+		// The conflicting entry has expired since the script ran. The ID is now free, so try again.
+		return s.swapAndWait(ctx, id, expected, next)
+	}
+	return found, false, s.confirmConflict(ctx, id, expected, next)
 }
 
 // Get implements driver.Store.

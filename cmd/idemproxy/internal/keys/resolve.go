@@ -114,10 +114,8 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 
 // validate checks the combination of flags and returns the filter they describe.
 func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
-	single := f.key != "" || f.hash != ""
 	f.state = string(dedup.KeyUnknown)
 	filter, err := f.filter(cmd, f.route, dedup.KeyUnknown)
-	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
 	as := cmd.Flags().Changed("as")
 	switch {
 	case err != nil:
@@ -128,16 +126,25 @@ func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
 		return filter, cli.Usagef("specify exactly one of --not-executed, --executed, --as STATUS, or --from-file FILE")
 	case !as && (f.body != "" || len(f.responseHeaders) > 0):
 		return filter, cli.Usagef("--body-file and --response-header require --as")
-	case single && filtered:
-		return filter, cli.Usagef("specify either a single key or filters, not both")
-	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
-		return filter, cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than, or --since")
-	case !single && !f.notExecuted:
-		return filter, cli.Usagef("--as and --executed apply only to a single key; pass --key or --hash, or use --from-file")
-	case !single && !f.yes && !canPrompt(cmd):
-		return filter, errNoTerminal
 	}
-	return filter, nil
+	return filter, f.validateSelection(cmd, filter)
+}
+
+// validateSelection checks that the flags select either a single key, or several keys to release.
+func (f *resolveFlags) validateSelection(cmd *cobra.Command, filter keyadmin.Filter) error {
+	single := f.key != "" || f.hash != ""
+	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
+	switch {
+	case single && filtered:
+		return cli.Usagef("specify either a single key or filters, not both")
+	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
+		return cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than, or --since")
+	case !single && !f.notExecuted:
+		return cli.Usagef("--as and --executed apply only to a single key; pass --key or --hash, or use --from-file")
+	case !single && !f.yes && !canPrompt(cmd):
+		return errNoTerminal
+	}
+	return nil
 }
 
 // response builds the response to record from the --as, --response-header, and --body-file flags.
