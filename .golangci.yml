@@ -1,5 +1,5 @@
-# Configuration for `make lint`. internal/archtest checks function length, import direction
-# and `init` functions, and `make fmt-check` checks formatting.
+# Configuration for `make lint`. internal/archtest checks import direction and `init` functions,
+# and `make fmt-check` checks formatting.
 version: "2"
 
 run:
@@ -22,6 +22,7 @@ linters:
     - fatcontext
     - forbidigo
     - gocritic
+    - gocyclo
     - gosec
     - govet
     - ineffassign
@@ -62,6 +63,8 @@ linters:
         - evalOrder # flags `return p, p.await()` even though p is a pointer
         - hugeParam # pass values for clarity, unless a benchmark shows a cost
         - rangeValCopy
+    gocyclo:
+      min-complexity: 15 # the highest complexity that is allowed
     gosec:
       excludes:
         - G104 # covered by errcheck
@@ -103,6 +106,9 @@ linters:
       # Tests and the benchmark program may start processes and use the network freely.
       - path: (_test\.go$|^bench/|^test/|/storetest/)
         linters: [bodyclose, errcheck, forbidigo, gosec, noctx, unparam, usestdlibvars]
+      # The complexity limit applies only to the program. In a test, every assertion is a branch.
+      - path: (_test\.go$|^bench/|^test/)
+        linters: [gocyclo]
       # Tests deliberately use deprecated APIs, and sleep inside synctest.
       - path: (_test\.go$|^test/)
         linters: [staticcheck]

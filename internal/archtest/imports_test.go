@@ -1,5 +1,5 @@
 // Package archtest contains tests that enforce the repository's structural rules. They restrict
-// each package's imports, limit function length, and require a test for every documented guarantee.
+// each package's imports, ban hidden behavior, and require a test for every documented guarantee.
 package archtest
 
 import (

@@ -11,11 +11,8 @@ import (
 	"testing"
 )
 
-const maxFunctionLines = 50 // counted between the function's braces
-
-// TestSize limits the length of functions. It also bans two kinds of hidden behavior: init
-// functions, and reading os.Args under internal/.
-func TestSize(t *testing.T) {
+// TestNoHiddenBehavior bans init functions, and reading os.Args under internal/.
+func TestNoHiddenBehavior(t *testing.T) {
 	for _, file := range repositoryFiles(t) {
 		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") {
 			continue
@@ -29,16 +26,10 @@ func TestSize(t *testing.T) {
 		if ast.IsGenerated(tree) {
 			continue
 		}
-		// The conformance suite is exempt from the length limit because it consists of test tables,
-		// even though its file names don't end in _test.go.
-		isSuite := strings.HasPrefix(file, "internal/store/storetest/")
 		line := func(p token.Pos) int { return fset.Position(p).Line }
 		ast.Inspect(tree, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
-				if lines := bodyLines(n, line); lines > maxFunctionLines && !isSuite {
-					t.Errorf("%s:%d: %s has %d lines, want at most %d", file, line(n.Pos()), n.Name.Name, lines, maxFunctionLines)
-				}
 				if n.Name.Name == "init" && n.Recv == nil {
 					t.Errorf("%s:%d: init functions are not allowed; do the setup in cmd", file, line(n.Pos()))
 				}
@@ -50,14 +41,6 @@ func TestSize(t *testing.T) {
 			return true
 		})
 	}
-}
-
-// bodyLines counts the lines between the braces of fn.
-func bodyLines(fn *ast.FuncDecl, line func(token.Pos) int) int {
-	if fn.Body == nil {
-		return 0
-	}
-	return line(fn.Body.Rbrace) - line(fn.Body.Lbrace) - 1
 }
 
 // repositoryFiles returns the paths of the repository's files relative to its root,
