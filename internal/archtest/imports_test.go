@@ -57,7 +57,7 @@ func rows() map[string]row {
 		"internal/proxy/pause":       {imports: "proxy/task proxy/upstream", forbids: noHTTP},
 		"internal/proxy/reconcile":   {imports: core + "proxy/health proxy/limits proxy/recorder proxy/task proxy/upstream", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/problem":     {imports: "proxy/livefile dedup/policy store/driver", tests: "metrics", forbids: commandLine},
-		"internal/proxy/recorder":    {imports: "proxy/limits proxy/task dedup dedup/policy store/driver", forbids: commandLine},
+		"internal/proxy/recorder":    {imports: "proxy/limits proxy/task dedup dedup/policy store/driver", tests: "metrics store/memstore", forbids: commandLine},
 		"internal/proxy/router":      {imports: "dedup/policy", forbids: commandLine},
 		"internal/proxy/sse":         {forbids: commandLine},
 		"internal/proxy/task":        {forbids: noHTTP},
