@@ -33,6 +33,7 @@ func IsEventStream(h http.Header) bool {
 type lineReader struct {
 	line    []byte // the current line, truncated to maxLineLength
 	afterCR bool   // the previous byte was a CR, so a following LF ends the same line
+	started bool   // the first line, which may begin with a byte order mark, has ended
 }
 
 // maxLineLength is the maximum number of bytes kept from each line. It only needs to be large
@@ -53,8 +54,10 @@ func (r *lineReader) read(b byte) (line []byte, ended bool) {
 		}
 		return nil, false
 	}
-	line = r.line
-	r.line = r.line[:0]
+	line, r.line = r.line, r.line[:0]
+	if !r.started {
+		line, r.started = bytes.TrimPrefix(line, []byte("\uFEFF")), true
+	}
 	return line, true
 }
 
