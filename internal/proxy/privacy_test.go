@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/chained"
 	"idemproxy/internal/store/driver"
 )
 
@@ -68,7 +69,7 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 	url := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case strings.HasPrefix(r.URL.Path, "/slow"):
-			arrived <- r.Header.Get(claimHeader)
+			arrived <- r.Header.Get(chained.ClaimHeader)
 			<-proceed
 		case strings.HasPrefix(r.URL.Path, "/fails"):
 			panic(http.ErrAbortHandler)
@@ -139,10 +140,10 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 
 	running := f.dial(marked("slow", "SEKRIT", markedKey+"-slow"))
 	defer running.Close()
-	claim := claimHeader + ": " + <-arrived
+	claim := chained.ClaimHeader + ": " + <-arrived
 	wantRejected(f, "nested_proxy", marked("slow", "SEKRIT", markedKey+"-slow", claim))
 	wantRejected(f, "in_progress", marked("slow", "SEKRIT2", markedKey+"-slow", claim))
-	wantRejected(f, "in_progress", marked("slow", "SEKRIT", markedKey+"-slow", claimHeader+": SEKRIT"))
+	wantRejected(f, "in_progress", marked("slow", "SEKRIT", markedKey+"-slow", chained.ClaimHeader+": SEKRIT"))
 	wantRejected(newTestProxy(t, shortTimeout), "upstream_timeout", marked("slow", "SEKRIT", markedKey))
 	close(proceed)
 	f.active.requests.Wait(t.Context()) // let the slow request finish before the store goes down
