@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,29 +18,8 @@ type activity struct {
 	background *task.Group
 	unrecorded atomic.Int64 // results that the store has not acknowledged yet
 
-	mu         sync.Mutex
-	executions map[*execution]struct{}
-}
-
-func (a *activity) add(e *execution) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.executions[e] = struct{}{}
-}
-
-func (a *activity) remove(e *execution) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.executions, e)
-}
-
-// cancel cancels the upstream requests of all executions.
-func (a *activity) cancel(cause error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for e := range a.executions {
-		e.cancel(cause)
-	}
+	aborted context.Context // canceled when the shutdown stops waiting for executions
+	abort   context.CancelFunc
 }
 
 // Listen binds the main and admin addresses. It returns listener.ErrLoop if the proxy is its own upstream.
@@ -117,7 +95,7 @@ func (p *Proxy) drain() {
 	if err != nil || !ended {
 		p.options.Log.Warn("shutdown grace period expired",
 			zap.String("hint", "remaining requests and upgraded connections are aborted, and guarded requests become unknown outcomes; consider increasing server.shutdown_grace"))
-		p.active.cancel(errStopped)
+		p.active.abort()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second) // allow time to store the unknown outcomes
 		defer cancel()
 		p.active.requests.Wait(ctx)
