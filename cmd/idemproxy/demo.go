@@ -68,7 +68,7 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	defer api.Close()
 
 	cfg := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String())
-	err = daemon.Run(ctx, cfg, buildVersion(), stderr, func(addr, adminAddr net.Addr) {
+	err = daemon.Run(ctx, cfg, version, stderr, func(addr, adminAddr net.Addr) {
 		if cfg.Server.Listen != listen {
 			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
 		}

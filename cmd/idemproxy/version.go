@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"runtime"
-	"runtime/debug"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -13,8 +12,8 @@ import (
 // release is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
 const release = "0.2.0"
 
-// version is set at build time with -ldflags "-X main.version=1.2.3".
-var version = ""
+// version is set at build time to the output of scripts/version.sh, with -ldflags "-X main.version=1.2.3".
+var version = release + "+unknown"
 
 func newVersion() *cobra.Command {
 	return &cobra.Command{
@@ -38,36 +37,6 @@ func addVersionFlag(root *cobra.Command) {
 }
 
 func printVersion(out io.Writer) error {
-	_, err := fmt.Fprintf(out, "idemproxy %s (%s, %s/%s)\n", buildVersion(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	_, err := fmt.Fprintf(out, "idemproxy %s (%s, %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 	return err
-}
-
-// buildVersion returns the version set by the linker, or else derives one from the build
-// information, as for a plain "go build".
-func buildVersion() string {
-	if version != "" {
-		return version
-	}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		info = new(debug.BuildInfo)
-	}
-	return deriveVersion(info)
-}
-
-// deriveVersion follows the same rules as scripts/version.sh.
-func deriveVersion(info *debug.BuildInfo) string {
-	if info.Main.Version == "v"+release {
-		return release
-	}
-	commit, dirty := "unknown", ""
-	for _, s := range info.Settings {
-		switch {
-		case s.Key == "vcs.revision":
-			commit = fmt.Sprintf("%.8s", s.Value)
-		case s.Key == "vcs.modified" && s.Value == "true":
-			dirty = ".dirty"
-		}
-	}
-	return release + "+" + commit + dirty
 }
