@@ -97,6 +97,7 @@ type clientConn struct {
 	timeout time.Duration
 	closed  *atomic.Bool // points to Server.closed
 	tls     bool
+	http1   atomic.Bool // an HTTP/1 request has arrived
 	memory  limits.Account
 	pacer   pacer // also counts the running handlers
 
@@ -241,18 +242,12 @@ func (c *clientConn) Write(p []byte) (int, error) {
 func (c *clientConn) CloseWrite() error { return c.tcp.CloseWrite() }
 
 // LocalAddr implements net.Conn. net/http stores the returned address in each request's context,
-// which is how Server.Begin, ResetOnAbort, and isWriting find the connection.
+// which is how Server.Begin, ResetOnAbort, and trackedConn.sweep find the connection.
 func (c *clientConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
 type connAddr struct {
 	net.Addr
 	conn *clientConn
-}
-
-// isWriting reports whether a write to the client connection c is in progress.
-func isWriting(c net.Conn) bool {
-	addr, ok := c.LocalAddr().(connAddr)
-	return ok && addr.conn.isWriting()
 }
 
 // ResetOnAbort calls serve. If the client uses HTTP/1.0 and serve panics or the process is killed,

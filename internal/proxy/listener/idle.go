@@ -28,14 +28,12 @@ type connTracker struct {
 	draining atomic.Bool
 }
 
-type trackedKey struct{}
-
 // connContext is the http.Server.ConnContext hook.
 func (t *connTracker) connContext(ctx context.Context, conn net.Conn) context.Context {
 	c := &trackedConn{conn: conn}
 	ctx, c.closed = upstream.WithClientConn(ctx)
 	t.conns.Store(conn, c)
-	return context.WithValue(ctx, trackedKey{}, c)
+	return ctx
 }
 
 // connState is the http.Server.ConnState hook.
@@ -47,16 +45,6 @@ func (t *connTracker) connState(conn net.Conn, state http.ConnState) {
 	} else if c, ok := t.conns.Load(conn); ok {
 		c.(*trackedConn).setState(state)
 	}
-}
-
-// noteProtocol wraps next to record which connections use HTTP/1, which the hooks do not report.
-func noteProtocol(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.ProtoMajor == 1 {
-			r.Context().Value(trackedKey{}).(*trackedConn).http1.Store(true)
-		}
-		next.ServeHTTP(w, r)
-	})
 }
 
 // Drain starts closing idle client connections. The server keeps accepting new ones.
@@ -90,7 +78,6 @@ func (s *Server) Retiring() bool {
 
 type trackedConn struct {
 	conn   net.Conn
-	http1  atomic.Bool
 	closed func() // see upstream.WithClientConn
 
 	mu     sync.Mutex // goAway holds it for as long as a slow client blocks the write
@@ -125,12 +112,13 @@ func (c *trackedConn) sweep() {
 	if c.state == http.StateActive || c.sweeps >= idleSweeps {
 		return
 	}
-	if c.sweeps++; isWriting(c.conn) {
+	client := c.conn.LocalAddr().(connAddr).conn
+	if c.sweeps++; client.isWriting() {
 		c.sweeps = 0 // net/http reports HTTP/2 as idle before the last frames have been written
 	}
 	switch {
 	case c.sweeps < idleSweeps:
-	case c.state == http.StateIdle && !c.http1.Load():
+	case c.state == http.StateIdle && !client.http1.Load():
 		go c.goAway()
 	default:
 		_ = c.conn.SetReadDeadline(time.Now())

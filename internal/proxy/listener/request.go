@@ -68,6 +68,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	share, connHeaders := limits.ShareGuarded, int64(0)
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr); ok {
 		q.conn = addr.conn
+		q.conn.http1.Store(r.ProtoMajor == 1)
 		q.conn.pacer.entering.Add(1)
 		defer q.conn.pacer.started()
 		connHeaders = q.conn.addRequests(1, q.header)

@@ -67,7 +67,7 @@ func New(o Options) (*Server, error) {
 	errorLog := log.New(serverLog{o.Log}, "", 0)
 	clients := new(connTracker)
 	main := &http.Server{
-		Handler:           noteProtocol(o.Handler),
+		Handler:           o.Handler,
 		Protocols:         &protocols,
 		ReadHeaderTimeout: o.ReadHeaderTimeout,
 		ConnContext:       clients.connContext,
