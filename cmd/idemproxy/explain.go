@@ -20,30 +20,25 @@ import (
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
+	"idemproxy/internal/proxy/router"
 )
 
 // An explanation holds the output of the explain command. The --json flag prints it as JSON.
 type explanation struct {
-	Request     string           `json:"request"`
-	Route       string           `json:"route,omitempty"`
-	DefinedAt   string           `json:"defined_at,omitempty"`
-	Others      []otherRoute     `json:"others"`
-	Settings    []config.Setting `json:"settings,omitempty"`
-	Key         string           `json:"key,omitempty"`
-	Scope       []string         `json:"scope,omitempty"`
-	Fingerprint string           `json:"fingerprint,omitempty"`
-	Covers      string           `json:"fingerprint_covers,omitempty"`
-	StoreKey    string           `json:"store_key,omitempty"`
-	KeyHash     string           `json:"key_hash,omitempty"`
-	Reference   string           `json:"reference,omitempty"`
-	Lookup      string           `json:"lookup,omitempty"`
-	Result      string           `json:"result,omitempty"`
-}
-
-type otherRoute struct {
-	Route string `json:"route"`
-	Why   string `json:"why"`
-	Close bool   `json:"close"`
+	Request     string            `json:"request"`
+	Route       string            `json:"route,omitempty"`
+	DefinedAt   string            `json:"defined_at,omitempty"`
+	Others      []router.Mismatch `json:"others"`
+	Settings    []config.Setting  `json:"settings,omitempty"`
+	Key         string            `json:"key,omitempty"`
+	Scope       []string          `json:"scope,omitempty"`
+	Fingerprint string            `json:"fingerprint,omitempty"`
+	Covers      string            `json:"fingerprint_covers,omitempty"`
+	StoreKey    string            `json:"store_key,omitempty"`
+	KeyHash     string            `json:"key_hash,omitempty"`
+	Reference   string            `json:"reference,omitempty"`
+	Lookup      string            `json:"lookup,omitempty"`
+	Result      string            `json:"result,omitempty"`
 }
 
 var errNoRequest = errors.New("expected a method and a path or URL, such as POST /api/payments?x=1")
@@ -123,11 +118,8 @@ func buildRequest(ctx context.Context, method, target string, headers []string, 
 }
 
 func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
-	e := explanation{Request: r.Method + " " + r.URL.Path}
 	found := proxy.Explain(cfg.Routes, r, body)
-	for _, o := range found.Others {
-		e.Others = append(e.Others, otherRoute{cfg.Routes[o.Route].Name, o.Reason, o.NearMiss})
-	}
+	e := explanation{Request: r.Method + " " + r.URL.Path, Others: found.Others}
 	if found.Route < 0 {
 		e.Result = "passes through unguarded"
 		if found.Rejection != nil {
@@ -153,8 +145,8 @@ func (e explanation) print(w io.Writer, all bool) error {
 	}
 	heading := "\nNear misses\n"
 	for _, o := range e.Others {
-		if o.Close {
-			fmt.Fprintf(out, "%s  %s\t%s\n", heading, o.Route, o.Why)
+		if o.NearMiss {
+			fmt.Fprintf(out, "%s  %s\t%s\n", heading, o.Route, o.Reason)
 			heading = ""
 		}
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"encoding"
 	"fmt"
 	"os"
@@ -10,6 +11,8 @@ import (
 	"sync"
 
 	"idemproxy/internal/dedup/policy"
+
+	"idemproxy/internal/config/setting"
 )
 
 // A decoder applies a document to a Config that has been initialized with defaults.
@@ -79,7 +82,7 @@ func (d *decoder) decodeStruct(n *node, field reflect.Value, path string) {
 // setting, or else the closest valid name if there is one.
 func (d *decoder) reportUnknown(p pair, path string, names []string) {
 	known := slices.DeleteFunc(slices.Sorted(slices.Values(names)), func(s string) bool { return s == "" })
-	switch removal, suggestion := removalMessage(envName(path)), nearest(p.key, known); {
+	switch removal, suggestion := removalMessage(envName(path)), setting.Nearest(p.key, known); {
 	case removal != "":
 		d.errorf(p.origin, path, "%s", removal)
 	case suggestion != "":
@@ -203,4 +206,18 @@ func join(path, key string) string {
 		return key
 	}
 	return path + "." + key
+}
+
+// example returns a short YAML example of a list, map, or section of type t, for error messages.
+func example(t reflect.Type) string {
+	switch {
+	case t.Kind() == reflect.Map:
+		return "{name: value}"
+	case isSections(t):
+		return "[" + example(t.Elem()) + "]"
+	case t.Kind() == reflect.Slice:
+		return "[a, b]"
+	default:
+		return "{" + cmp.Or(fieldNames(t)...) + ": …}"
+	}
 }

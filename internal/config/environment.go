@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"idemproxy/internal/config/setting"
 )
 
 // FileVariable is the environment variable that names the configuration file when --config is not
@@ -71,7 +73,7 @@ func suggestVariable(name string, known []string) string {
 	for i := range known {
 		lower[i] = strings.ToLower(known[i])
 	}
-	if typo := nearest(name, lower); typo != "" {
+	if typo := setting.Nearest(name, lower); typo != "" {
 		return strings.ToUpper(typo)
 	}
 	best, words := "", strings.Split(strings.ToUpper(name), "_")

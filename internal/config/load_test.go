@@ -14,6 +14,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"idemproxy/internal/dedup/policy"
+
+	"idemproxy/internal/config/setting"
 )
 
 func load(t *testing.T, text string) *Config {
@@ -292,7 +294,7 @@ func TestNearest(t *testing.T) {
 		"tll": "ttl", "TTL": "ttl", "leese": "lease", "headerName": "header_name", "header-name": "header_name",
 		"heder_name": "header_name", "mdoe": "mode", "x": "", "timeout": "", "": "", "retry": "",
 	} {
-		if got := nearest(word, known); got != want {
+		if got := setting.Nearest(word, known); got != want {
 			t.Errorf("nearest(%q) = %q, want %q", word, got, want)
 		}
 	}

@@ -58,9 +58,9 @@ func TestExplain(t *testing.T) {
 		}
 		found := tc.other == ""
 		for _, o := range e.Others {
-			found = found || rules[o.Route].Name == tc.other && o.NearMiss && strings.Contains(o.Reason, tc.reason)
+			found = found || o.Route == tc.other && o.NearMiss && strings.Contains(o.Reason, tc.reason)
 			if o.NearMiss && tc.other == "" {
-				t.Errorf("%s %s: unexpected near miss %s: %s", tc.method, tc.target, rules[o.Route].Name, o.Reason)
+				t.Errorf("%s %s: unexpected near miss %s: %s", tc.method, tc.target, o.Route, o.Reason)
 			}
 		}
 		if !found {

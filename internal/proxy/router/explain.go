@@ -7,14 +7,15 @@ import (
 	"slices"
 	"strings"
 
+	"idemproxy/internal/config/setting"
 	"idemproxy/internal/dedup/policy"
 )
 
 // A Mismatch explains why a rule does not apply to a request.
 type Mismatch struct {
-	Route    int    // index of the rule
-	Reason   string // human-readable, such as "its path is /payments"
-	NearMiss bool   // the rule's path matches or resembles the request's, so the user may have expected it to apply
+	Route    string `json:"route"` // name of the rule
+	Reason   string `json:"why"`   // human-readable, such as "its path is /payments"
+	NearMiss bool   `json:"close"` // the rule's path matches or resembles the request's, so the user may have expected it to apply
 }
 
 // explainMismatch returns the reason why rule does not apply to r, and whether it is a near miss.
@@ -56,17 +57,8 @@ func isNear(pattern, path string) bool {
 	if len(literals) == 0 {
 		return false
 	}
-	last := literals[len(literals)-1]
-	return slices.ContainsFunc(strings.Split(strings.ToLower(path), "/"), func(s string) bool {
-		same, shorter := 0, min(len(s), len(last))
-		for same < shorter && s[same] == last[same] {
-			same++
-		}
-		for end := 1; same < shorter && s[len(s)-end] == last[len(last)-end]; end++ {
-			same++
-		}
-		return 3*(max(len(s), len(last))-same) <= len(last)
-	})
+	last := literals[len(literals)-1:]
+	return slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return setting.Nearest(s, last) != "" })
 }
 
 // describeConditions returns a human-readable list of a rule's conditions.
@@ -87,7 +79,7 @@ func (rs *Router) Mismatches(r *http.Request, form Fields, matched *Route) (all 
 	for _, rt := range rs.all {
 		if rt != matched {
 			reason, near := explainMismatch(*rt.Rule, matched, r, form)
-			all = append(all, Mismatch{rt.Index, reason, near})
+			all = append(all, Mismatch{rt.Rule.Name, reason, near})
 		}
 	}
 	return all

@@ -1,28 +1,10 @@
-package config
+package setting
 
-import (
-	"cmp"
-	"reflect"
-	"strings"
-)
+import "strings"
 
-// example returns a short YAML example of a list, map, or section of type t, for error messages.
-func example(t reflect.Type) string {
-	switch {
-	case t.Kind() == reflect.Map:
-		return "{name: value}"
-	case isSections(t):
-		return "[" + example(t.Elem()) + "]"
-	case t.Kind() == reflect.Slice:
-		return "[a, b]"
-	default:
-		return "{" + cmp.Or(fieldNames(t)...) + ": …}"
-	}
-}
-
-// nearest returns the known name that is closest to a misspelled word, or "" if none is close
+// Nearest returns the known name that is closest to a misspelled word, or "" if none is close
 // enough.
-func nearest(word string, known []string) string {
+func Nearest(word string, known []string) string {
 	best, minDist := "", 3 // a word more than two edits away is not considered a typo
 	plain := strings.ToLower(strings.ReplaceAll(word, "-", "_"))
 	for _, k := range known {
