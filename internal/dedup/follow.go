@@ -93,7 +93,7 @@ func (r *PartReader) pollForEnd(ctx context.Context) error {
 	default:
 		return r.end(e)
 	}
-	if !waitForPoll(ctx) {
+	if !driver.Sleep(ctx, pollInterval) {
 		return ctx.Err()
 	}
 	return nil

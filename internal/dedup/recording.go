@@ -113,7 +113,7 @@ func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]
 		if err == nil {
 			return part.Data, nil
 		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !waitForPoll(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !driver.Sleep(ctx, pollInterval) {
 			return nil, fmt.Errorf("read response part: %w", err)
 		}
 	}
@@ -316,7 +316,7 @@ func (r *PartReader) get(ctx context.Context) ([]driver.Entry, error) {
 		if err == nil {
 			return parts, nil
 		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !waitForPoll(ctx) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !driver.Sleep(ctx, pollInterval) {
 			return nil, fmt.Errorf("read recorded response: %w", err)
 		}
 	}
@@ -337,14 +337,4 @@ func (r *PartReader) invalidate(ctx context.Context) error {
 		}
 	}
 	return ErrTruncated
-}
-
-// waitForPoll sleeps for one polling interval. It returns false if ctx is done first.
-func waitForPoll(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(pollInterval):
-		return true
-	}
 }

@@ -11,26 +11,26 @@ import (
 	"time"
 )
 
-// A Waiter limits the number of requests that wait for an unreachable upstream, and the memory that
-// they hold. BeginWaiting returns a function to call when the wait is over, or nil if a limit has
-// been reached.
-type Waiter interface{ BeginWaiting() (end func()) }
+// A Waiter is asked before its request waits for the upstream, and before the request is sent.
+type Waiter interface {
+	// BeginWaiting limits the number of requests that wait for an unreachable upstream, and their memory.
+	// It returns a function to call when the wait is over, or nil if a limit has been reached.
+	BeginWaiting() (end func())
+	// CheckSend is called once a connection is ready, just before the first byte is written. If it fails,
+	// RoundTrip returns its error together with ErrNotSent.
+	CheckSend() error
+}
 
 type waiterKey struct{}
 
-// WithWaiter returns a copy of ctx that carries w. Requests with that context call w.BeginWaiting
-// before they wait for an unreachable upstream.
+// WithWaiter returns a copy of ctx that carries w for the requests with that context.
 func WithWaiter(ctx context.Context, w Waiter) context.Context {
 	return context.WithValue(ctx, waiterKey{}, w)
 }
 
-// A SendChecker is a Waiter that can veto its request. CheckSend is called once a connection is ready, just
-// before the first byte is written. If it fails, RoundTrip returns its error together with ErrNotSent.
-type SendChecker interface{ CheckSend() error }
-
 func checkSend(ctx context.Context) error {
-	if c, ok := ctx.Value(waiterKey{}).(SendChecker); ok {
-		return c.CheckSend()
+	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {
+		return w.CheckSend()
 	}
 	return nil
 }
