@@ -35,7 +35,7 @@ func TestSampleApplication(t *testing.T) {
 	parallel(t)
 	requests, err := os.ReadFile(root + "/scripts/demo-requests.txt")
 	check(t, err)
-	for file, proxy := range map[string]string{"compose.yaml": "proxy", "compose.postgres.yaml": "proxy-1"} {
+	for file, proxy := range map[string]string{"compose.yaml": "proxy", "compose.ha.yaml": "proxy-2", "compose.postgres.yaml": "proxy-1"} {
 		t.Run(file, func(t *testing.T) {
 			p := newProject(t, file)
 			p.up(t)
@@ -48,7 +48,7 @@ func TestSampleApplication(t *testing.T) {
 			}
 			wantOneCharge(t, p.url)
 			p.wantKeys(t, proxy, "payments")
-			if proxy == "proxy-1" {
+			if file == "compose.postgres.yaml" {
 				p.wantConfined(t, "entry", "proxy-1", "proxy-2", "postgres")
 			}
 		})

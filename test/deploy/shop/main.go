@@ -2,6 +2,7 @@
 // applications, it boots slowly, has no idempotency support, and exits immediately on SIGTERM.
 //
 //	POST /payments?id=ID&slow=1s   charges ID at the payment provider, waits, and returns 201
+//	POST /payments?echo            returns the request as the application received it
 //	GET  /                         returns 200 on any path
 //
 // Every response has a Shop-Proxied header that tells whether the request passed through a proxy.
@@ -19,6 +20,7 @@ import (
 	"fmt"
 	"log"
 	"net/http"
+	"net/http/httputil"
 	"net/url"
 	"os"
 	"os/signal"
@@ -58,6 +60,11 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.Method != http.MethodPost {
 		fmt.Fprintln(w, "ok")
+		return
+	}
+	if r.URL.Query().Has("echo") {
+		request, _ := httputil.DumpRequest(r, true)
+		w.Write(request)
 		return
 	}
 	if err := charge(r.URL.Query().Get("id")); err != nil {

@@ -207,12 +207,13 @@ func (l *Load) update(change func(*Result)) {
 
 // A Response is the result of one request.
 type Response struct {
-	Err      error // a network error; the other fields may be unset
-	Status   int
-	Body     string
-	Code     string // the code of the proxy's error response, if any
-	Replayed bool
-	Bypassed bool // the application received the request directly from the client
+	Err        error // a network error; the other fields may be unset
+	Status     int
+	Body       string
+	Code       string // the code of the proxy's error response, if any
+	RetryAfter string
+	Replayed   bool
+	Bypassed   bool // the application received the request directly from the client
 }
 
 func (r Response) String() string {
@@ -253,7 +254,7 @@ func send(client *http.Client, req *http.Request) Response {
 	var problem struct{ Code string }
 	_ = json.Unmarshal(body, &problem) // only the proxy's error responses are JSON
 	return Response{
-		Err: err, Status: res.StatusCode, Body: string(body), Code: problem.Code,
+		Err: err, Status: res.StatusCode, Body: string(body), Code: problem.Code, RetryAfter: res.Header.Get("Retry-After"),
 		Replayed: res.Header.Get("X-Idempotent-Replay") == "true", Bypassed: res.Header.Get("Shop-Proxied") == "false",
 	}
 }
