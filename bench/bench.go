@@ -54,7 +54,8 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	if b.self, err = os.Executable(); err != nil {
 		return err
 	}
-	if b.program, err = build(ctx, b.dir); err != nil {
+	b.program = filepath.Join(b.dir, "idemproxy")
+	if err := testenv.Build(ctx, b.program); err != nil {
 		return err
 	}
 	if err := b.startUpstream(ctx); err != nil {
@@ -137,7 +138,7 @@ func (b *bench) startUpstream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p, err := start(ctx, dir, addr, nil, listens(addr), b.self, "upstream", addr)
+	p, err := start(ctx, dir, addr, nil, testenv.Listens(addr), b.self, "upstream", addr)
 	b.upstream, b.direct = addr, &subject{name: "direct", proxy: p, clients: newClients(plain)}
 	return b.track(p, err)
 }
@@ -184,18 +185,6 @@ func (b *bench) stopFrom(n int) {
 		p.stop()
 	}
 	b.processes = b.processes[:n]
-}
-
-// build builds idemproxy in dir with the same flags as `make build` and returns the path of the
-// binary.
-func build(ctx context.Context, dir string) (string, error) {
-	program := filepath.Join(dir, "idemproxy")
-	command := exec.CommandContext(ctx, "go", "build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program, "idemproxy/cmd/idemproxy")
-	command.Env = append(command.Environ(), "CGO_ENABLED=0")
-	if text, err := command.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build idemproxy: %w\n%s", err, text)
-	}
-	return program, nil
 }
 
 // busy measures the machine's CPU utilization for one second and returns it as a fraction from 0 to

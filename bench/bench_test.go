@@ -91,7 +91,7 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 			before = mallocs(t, s)
 		}
 		if err := send(c); err != nil {
-			t.Fatal(s.proxy.withLog(err))
+			t.Fatal(s.proxy.WithLog(err))
 		}
 	}
 	return int((mallocs(t, s)-before)/n + 0.5)
@@ -149,7 +149,7 @@ func TestPaceOmitsNothing(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires Linux")
 	}
-	self := &process{cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}
+	self := &process{Process: &testenv.Process{Cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}}
 	l := load{&subject{proxy: self}, []*client{{}}}
 	var f samples
 	if err := l.pace(t.Context(), 20*time.Second/pacedRate, func(*client) error { time.Sleep(5 * time.Second / pacedRate); return nil }, &f); err != nil {

@@ -177,7 +177,7 @@ func (l load) each(do func(*client) error) error {
 	}
 	group.Wait()
 	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
-		return l.proxy.withLog(errs[i]) // the other errors usually have the same cause
+		return l.proxy.WithLog(errs[i]) // the other errors usually have the same cause
 	}
 	return nil
 }

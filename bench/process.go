@@ -1,11 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -18,11 +18,9 @@ import (
 
 // A process is a child process of the benchmark.
 type process struct {
+	*testenv.Process
 	name string
 	addr string // listen address
-	cmd  *exec.Cmd
-	log  string // path of the log file for stdout and stderr
-	done chan struct{}
 
 	ready time.Duration // startup time, until the first successful readiness check
 }
@@ -31,24 +29,16 @@ type process struct {
 // returning nil. If cred is not nil, the command runs as that user. Its output goes to a log file
 // in dir.
 func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serves func() error, command ...string) (*process, error) {
-	p := &process{name: filepath.Base(dir), addr: addr, log: filepath.Join(dir, "log"), done: make(chan struct{})}
-	log, err := os.Create(p.log)
-	if err != nil {
-		return nil, fmt.Errorf("create log file: %w", err)
-	}
-	defer log.Close()
-	p.cmd = exec.Command(command[0], command[1:]...)
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr, p.cmd.SysProcAttr = dir, log, log, &syscall.SysProcAttr{Credential: cred}
-	p.cmd.Env = append(os.Environ(), "HOME="+dir) // Caddy writes to its home directory
+	cmd := testenv.Command(command[0], command[1:]...)
+	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Credential: cred}
+	cmd.Env = append(cmd.Env, "HOME="+dir) // Caddy writes to its home directory
 	began := time.Now()
-	if err := p.cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", p.name, err)
+	started, err := testenv.SpawnToFile(cmd, testenv.LogFile(filepath.Join(dir, "log")))
+	if err != nil {
+		return nil, err
 	}
-	go func() {
-		_ = p.cmd.Wait() // the log has the reason for the exit
-		close(p.done)
-	}()
-	if err := p.await(ctx, serves); err != nil {
+	p := &process{Process: started, name: filepath.Base(dir), addr: addr}
+	if err := cmp.Or(p.Await(serves), ctx.Err()); err != nil {
 		p.stop()
 		return nil, err
 	}
@@ -56,47 +46,9 @@ func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serv
 	return p, nil
 }
 
-// await polls check until it returns nil.
-func (p *process) await(ctx context.Context, check func() error) error {
-	for deadline := time.Now().Add(time.Minute); ; {
-		err := check()
-		if err == nil {
-			return nil
-		}
-		if time.Now().After(deadline) {
-			return p.withLog(err)
-		}
-		select {
-		case <-p.done:
-			return p.withLog(errors.New("exited during startup"))
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
-}
-
-// listens returns a check that succeeds if addr accepts connections.
-func listens(addr string) func() error {
-	return func() error { return testenv.Dial(addr) }
-}
-
-// withLog wraps err with the process's name and its last log lines.
-func (p *process) withLog(err error) error {
-	text, _ := os.ReadFile(p.log) // an unreadable log only makes the error less detailed
-	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return fmt.Errorf("%s: %w; last log lines:\n%s", p.name, err, strings.Join(lines[max(0, len(lines)-10):], "\n"))
-}
-
 // stop interrupts the process and waits for it to exit, killing it after 10 seconds.
 func (p *process) stop() {
-	_ = p.cmd.Process.Signal(syscall.SIGINT) // not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
-	select {
-	case <-p.done:
-	case <-time.After(10 * time.Second):
-		_ = p.cmd.Process.Kill()
-		<-p.done
-	}
+	p.Stop(syscall.SIGINT, 10*time.Second) // not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
 }
 
 // stat returns the fields of /proc/PID/stat that follow the command name.
@@ -111,7 +63,7 @@ func stat(pid int) ([]string, error) {
 // cpuTime returns the user and system CPU time of the process and its children, including the
 // children that have exited.
 func (p *process) cpuTime() (time.Duration, error) {
-	pid := p.cmd.Process.Pid
+	pid := p.Cmd.Process.Pid
 	fields, err := stat(pid)
 	if err != nil {
 		return 0, fmt.Errorf("CPU time of %s: %w", p.name, err)
@@ -132,7 +84,7 @@ func (p *process) cpuTime() (time.Duration, error) {
 // memory returns the resident memory of the process and its children, in MiB. Set field to "VmRSS"
 // for current usage or "VmHWM" for peak usage.
 func (p *process) memory(field string) (mib float64, err error) {
-	for _, pid := range append(testenv.Children(p.cmd.Process.Pid), p.cmd.Process.Pid) {
+	for _, pid := range append(testenv.Children(p.Cmd.Process.Pid), p.Cmd.Process.Pid) {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 		if err != nil {
 			return 0, fmt.Errorf("memory of %s: %w", p.name, err)

@@ -66,7 +66,7 @@ func residentSize(_ context.Context, s *subject) (float64, error) {
 }
 
 func fileSize(_ context.Context, s *subject) (float64, error) {
-	info, err := os.Stat(filepath.Join(s.proxy.cmd.Dir, "idemproxy.db"))
+	info, err := os.Stat(filepath.Join(s.proxy.Cmd.Dir, "idemproxy.db"))
 	if err != nil {
 		return 0, err
 	}

@@ -32,7 +32,7 @@ func (b *bench) startRedis(ctx context.Context, s *subject, args ...string) erro
 	if err != nil {
 		return err
 	}
-	p, err := start(ctx, dir, addr, nil, listens(addr), server.Command()...)
+	p, err := start(ctx, dir, addr, nil, testenv.Listens(addr), server.Command()...)
 	s.servers = append(s.servers, p)
 	return b.track(p, err)
 }
@@ -52,7 +52,7 @@ func redisCluster(ctx context.Context, b *bench, s *subject) error {
 		}
 	}
 	for _, node := range s.servers {
-		err := node.await(ctx, func() error {
+		err := node.Await(func() error {
 			info, err := redisDo(ctx, node.addr, "CLUSTER INFO")
 			if err == nil && !strings.Contains(info, "cluster_state:ok") {
 				return errors.New("the Redis Cluster is down")
@@ -112,7 +112,7 @@ func pgBouncer(ctx context.Context, b *bench, s *subject) error {
 	if err != nil {
 		return err
 	}
-	p, err := start(ctx, dir, addr, server.Owner(), listens(addr), command...)
+	p, err := start(ctx, dir, addr, server.Owner(), testenv.Listens(addr), command...)
 	s.servers = append(s.servers, p)
 	return b.track(p, err)
 }
@@ -133,5 +133,5 @@ func (b *bench) startStore(ctx context.Context, s *subject) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return addr, b.track(start(ctx, dir, addr, nil, listens(addr), b.self, "relay", addr, s.server().addr))
+	return addr, b.track(start(ctx, dir, addr, nil, testenv.Listens(addr), b.self, "relay", addr, s.server().addr))
 }

@@ -98,13 +98,10 @@ func exitsMain() {
 
 // awaitMain implements "await FILE TEXT", which waits until FILE contains TEXT.
 func awaitMain() {
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		if text, _ := os.ReadFile(os.Args[1]); strings.Contains(string(text), os.Args[2]) {
-			return
-		}
+	if !testenv.Poll(testenv.Timeout, func() bool { return strings.Contains(testenv.LogFile(os.Args[1]).String(), os.Args[2]) }) {
+		fmt.Fprintln(os.Stderr, "timed out waiting for "+os.Args[1]+" to contain "+os.Args[2])
+		os.Exit(1)
 	}
-	fmt.Fprintln(os.Stderr, "timed out waiting for "+os.Args[1]+" to contain "+os.Args[2])
-	os.Exit(1)
 }
 
 // upstreamMain implements "upstream ADDRESS", which serves the sample API. A
@@ -127,15 +124,14 @@ func upstreamMain() {
 // output contains TEXT.
 func untilMain() {
 	var out []byte
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	if !testenv.Poll(testenv.Timeout, func() bool {
 		out, _ = exec.Command(os.Args[2], os.Args[3:]...).CombinedOutput()
-		if strings.Contains(string(out), os.Args[1]) {
-			fmt.Printf("%s", out)
-			return
-		}
+		return strings.Contains(string(out), os.Args[1])
+	}) {
+		fmt.Fprintf(os.Stderr, "timed out waiting for %q; last output: %s\n", os.Args[1], out)
+		os.Exit(1)
 	}
-	fmt.Fprintf(os.Stderr, "timed out waiting for %q; last output: %s\n", os.Args[1], out)
-	os.Exit(1)
+	fmt.Printf("%s", out)
 }
 
 // requestMain implements "request METHOD URL [KEY [BODY [HEADER...]]]", which
@@ -143,17 +139,17 @@ func untilMain() {
 // server accepts the connection.
 func requestMain() {
 	args := slices.Concat(os.Args[1:], []string{"", ""})
+	var response *http.Response
 	var err error
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(25 * time.Millisecond) {
-		var response *http.Response
-		if response, err = request(args[0], args[1], args[2], args[3], os.Args[min(5, len(os.Args)):]); err == nil {
-			fmt.Printf("%d replay=%s ", response.StatusCode, response.Header.Get("X-Idempotent-Replay"))
-			_, _ = io.Copy(os.Stdout, response.Body)
-			return
-		}
+	if !testenv.Poll(testenv.Timeout, func() bool {
+		response, err = request(args[0], args[1], args[2], args[3], os.Args[min(5, len(os.Args)):])
+		return err == nil
+	}) {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
-	fmt.Fprintln(os.Stderr, err)
-	os.Exit(1)
+	fmt.Printf("%d replay=%s ", response.StatusCode, response.Header.Get("X-Idempotent-Replay"))
+	_, _ = io.Copy(os.Stdout, response.Body)
 }
 
 func request(method, url, key, body string, headers []string) (*http.Response, error) {

@@ -34,14 +34,7 @@ http {
   client_body_temp_path DIR/1; proxy_temp_path DIR/2; fastcgi_temp_path DIR/3; uwsgi_temp_path DIR/4; scgi_temp_path DIR/5;
   server { listen LISTEN; location / { proxy_pass http://NEXT; } }
 }`))
-		harness.StartCommand(t, exec.Command(testenv.RequireProgram(t, "nginx"), "-e", "stderr", "-p", dir, "-c", dir+"/config"))
-		harness.Eventually(t, "starting nginx", func() bool {
-			c, err := harness.Dial(front)
-			if err == nil {
-				c.Close()
-			}
-			return err == nil
-		})
+		testenv.StartProcess(t, exec.Command(testenv.RequireProgram(t, "nginx"), "-e", "stderr", "-p", dir, "-c", dir+"/config"), testenv.Listens(front))
 		return scheme + front
 	}
 }

@@ -148,7 +148,7 @@ func (v *result) add(key int, h *history) error {
 func (r *run) saveLogs() error {
 	err := os.MkdirAll(r.artifactDir(), 0o755)
 	for _, p := range r.processes {
-		err = errors.Join(err, os.WriteFile(filepath.Join(r.artifactDir(), p.name+".log"), []byte(p.log()), 0o600))
+		err = errors.Join(err, os.WriteFile(filepath.Join(r.artifactDir(), p.name+".log"), []byte(p.log().String()), 0o600))
 	}
 	return err
 }

@@ -81,7 +81,7 @@ func (r *run) startInstance() (err error) {
 		return err
 	}
 	p.command = []string{r.program, "serve", "--config", p.file}
-	p.ready = func() error { return p.probe("/healthz") } // /readyz would fail while the store is unreachable
+	p.ready = p.probe("/healthz") // /readyz would fail while the store is unreachable
 	r.instances = append(r.instances, p)
 	return p.start()
 }
@@ -94,29 +94,20 @@ func (p *instance) reload() error {
 		return err
 	}
 	other := strings.NewReplacer("ttl: 24h", "ttl: 25h", "ttl: 25h", "ttl: 24h").Replace(string(text))
-	logged := len(p.log())
+	logged := len(p.log().String())
 	if err := os.WriteFile(p.file, []byte(other), 0o600); err != nil {
 		return err
 	}
 	p.signal(syscall.SIGHUP)
-	return p.await(func() error {
-		if !strings.Contains(p.log()[logged:], "routes[0].ttl") {
+	return p.Await(func() error {
+		if !strings.Contains(p.log().String()[logged:], "routes[0].ttl") {
 			return errors.New("the log doesn't show the reloaded ttl")
 		}
 		return nil
 	})
 }
 
-// probe returns nil if the admin endpoint at path responds with 200.
-func (p *instance) probe(path string) error {
-	client := &http.Client{Timeout: 5 * time.Second}
-	res, err := client.Get("http://" + p.admin + path)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s returned status %d", path, res.StatusCode)
-	}
-	return nil
+// probe returns a check that succeeds if the admin endpoint at path responds with 200.
+func (p *instance) probe(path string) func() error {
+	return testenv.Responds("http://"+p.admin+path, http.StatusOK)
 }

@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"idemproxy/test/testenv"
 )
 
 const defaultStores = "memory,file,redis,postgres"
@@ -79,7 +81,7 @@ func command(ctx context.Context, args []string) error {
 		return o.selftest(ctx, dir, *filter)
 	}
 	o.program = filepath.Join(dir, "idemproxy")
-	if err := build(ctx, o.program); err != nil {
+	if err := testenv.Build(ctx, o.program); err != nil {
 		return err
 	}
 	return o.runAll(ctx, stores, *write)

@@ -23,9 +23,9 @@ const (
 func redis(settings, maxmemory string) setup {
 	return func(s, _ *server) error {
 		s.fill = func(ctx context.Context, d time.Duration) error {
-			err := s.await(func() error { return s.expect("CONFIG SET maxmemory 1", "OK") })
+			err := s.Await(func() error { return s.expect("CONFIG SET maxmemory 1", "OK") })
 			wait(ctx, d)
-			return errors.Join(err, s.await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
+			return errors.Join(err, s.Await(func() error { return s.expect("CONFIG SET maxmemory "+maxmemory, "OK") }))
 		}
 		// Pass the limit on the command line to override the configuration file. A failover
 		// rewrites that file and may save the temporary limit that s.fill sets.
@@ -116,19 +116,17 @@ func (r *run) failoverFaults() []fault {
 		master.kill()
 		err = errors.Join(err, replica.expect(`CONFIG SET masterauth ""`, "OK"))
 		// Don't insist on the failover: a Sentinel that was recently paused does nothing for 30 seconds.
-		for killed := time.Now(); time.Since(killed) < 5*time.Second && sentinel.expect("INFO sentinel", "address="+replica.shim.Addr()) != nil; {
-			time.Sleep(25 * time.Millisecond)
-		}
+		testenv.Poll(5*time.Second, func() bool { return sentinel.expect("INFO sentinel", "address="+replica.shim.Addr()) == nil })
 		return errors.Join(err, master.start())
 	}}}
 }
 
 // failovers returns the number of failovers that a Sentinel has performed, or 0 for other servers.
-func (s *server) failovers() int { return strings.Count(s.log(), "+switch-master") }
+func (s *server) failovers() int { return strings.Count(s.log().String(), "+switch-master") }
 
 // expect sends a Redis command and checks that the reply contains text.
 func (s *server) expect(command, text string) error {
-	if err := listens(s.addr)(); err != nil { // dial first, because go-redis would log its dial errors
+	if err := testenv.Dial(s.addr); err != nil { // dial first, because go-redis would log its dial errors
 		return err
 	}
 	client := goredis.NewClient(&goredis.Options{Addr: s.addr, Protocol: 2, MaxRetries: -1})

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -118,7 +117,7 @@ func (r *run) startUpstream() error {
 	if err := r.register(p, "upstream"); err != nil {
 		return err
 	}
-	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10)}, listens(p.addr)
+	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10)}, testenv.Listens(p.addr)
 	return p.start()
 }
 
@@ -157,13 +156,13 @@ func (r *run) awaitStore() error {
 	if r.healthy == nil {
 		return nil
 	}
-	return r.servers[len(r.servers)-1].await(func() error { return r.healthy(r.servers) })
+	return r.servers[len(r.servers)-1].Await(func() error { return r.healthy(r.servers) })
 }
 
 // awaitInstances waits until all instances are ready.
 func (r *run) awaitInstances() (err error) {
 	for _, p := range r.instances {
-		err = errors.Join(err, p.await(func() error { return p.probe("/readyz") }))
+		err = errors.Join(err, p.Await(p.probe("/readyz")))
 	}
 	return err
 }
@@ -177,18 +176,6 @@ func (r *run) stop() {
 		s.Close()
 	}
 	_ = os.RemoveAll(r.dir)
-}
-
-// build compiles idemproxy as `make build` does and writes the binary to the path program. It
-// passes args to go build as additional flags.
-func build(ctx context.Context, program string, args ...string) error {
-	args = append([]string{"build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", program}, args...)
-	cmd := exec.CommandContext(ctx, "go", append(args, "idemproxy/cmd/idemproxy")...)
-	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0")
-	if text, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build idemproxy: %w\n%s", err, text)
-	}
-	return nil
 }
 
 // work runs the workload: clients send requests with new keys while the nemesis injects faults.

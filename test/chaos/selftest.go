@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"idemproxy/test/testenv"
 )
 
 // A mutant is a build of idemproxy with a deliberate bug that the checker must detect.
@@ -171,5 +173,5 @@ func (m mutant) build(ctx context.Context, dir, program string) error {
 	if err := os.WriteFile(file, overlay, 0o600); err != nil {
 		return err
 	}
-	return build(ctx, program, "-overlay", file)
+	return testenv.Build(ctx, program, "-overlay", file)
 }

@@ -83,7 +83,7 @@ func serveUpstream(ctx context.Context, addr, log, seed string) error {
 	mux := http.NewServeMux()
 	mux.Handle("POST /", &upstream{seed: seed, log: file, items: items})
 	mux.Handle("GET /items", items)
-	server := &http.Server{Addr: addr, Handler: mux, ReadHeaderTimeout: processTimeout, Protocols: &http.Protocols{}}
+	server := &http.Server{Addr: addr, Handler: mux, ReadHeaderTimeout: time.Minute, Protocols: &http.Protocols{}}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	ended := make(chan error)

@@ -74,14 +74,14 @@ type client struct {
 func (d deployment) newClient(t *testing.T, addr string) *client {
 	transport := &http.Transport{
 		DialContext:           func(context.Context, string, string) (net.Conn, error) { return net.Dial("tcp", addr) },
-		ExpectContinueTimeout: timeout,
+		ExpectContinueTimeout: testenv.Timeout,
 	}
 	t.Cleanup(transport.CloseIdleConnections)
 	jar, err := cookiejar.New(nil)
 	must(t, err)
 	id := rand.Text()
 	c := &client{t: t, addr: addr, id: id, log: filepath.Join(d.executionDir, id)}
-	c.http = &http.Client{Transport: tlsTerminator{transport}, Jar: jar, Timeout: timeout}
+	c.http = &http.Client{Transport: tlsTerminator{transport}, Jar: jar, Timeout: testenv.Timeout}
 	must(t, os.WriteFile(c.log, nil, 0o600))
 	return c
 }
@@ -159,7 +159,7 @@ func send(method, target, body string, fields ...string) step {
 // itself.
 func curl(target string, args ...string) step {
 	return func(c *client) response {
-		cmd := exec.Command(testenv.RequireProgram(c.t, "curl"), "--disable", "--silent", "--location", "--noproxy", "*", "--max-time", fmt.Sprint(timeout.Seconds()),
+		cmd := exec.Command(testenv.RequireProgram(c.t, "curl"), "--disable", "--silent", "--location", "--noproxy", "*", "--max-time", fmt.Sprint(testenv.Timeout.Seconds()),
 			"--connect-to", "::"+c.addr, "-H", "Idempotency-Key: "+c.id, "-H", "X-Run: "+c.id,
 			"--write-out", `%{stderr}{"Status": %{http_code}, "Header": %{header_json}}`, origin+target)
 		var stderr bytes.Buffer
@@ -188,7 +188,7 @@ func raw(requestLine, rest string) step {
 		conn, err := net.Dial("tcp", c.addr)
 		must(c.t, err)
 		defer conn.Close()
-		conn.SetDeadline(time.Now().Add(timeout))
+		conn.SetDeadline(time.Now().Add(testenv.Timeout))
 		fmt.Fprintf(conn, "%s\r\nHost: api.test\r\nidempotency-key: %s\r\nX-Run: %[2]s\r\n%s", requestLine, c.id, rest)
 		return c.read(http.ReadResponse(bufio.NewReader(conn), nil))
 	}

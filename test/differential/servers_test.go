@@ -3,23 +3,16 @@
 package differential
 
 import (
-	"bytes"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"idemproxy/test/testenv"
 )
-
-// timeout is the limit for every wait in these tests. It is long enough to allow for a busy
-// machine.
-const timeout = time.Minute
 
 // Installation paths on Debian. The interpreter's path is absolute because a different python3 on
 // PATH would not find Debian's packages.
@@ -52,14 +45,7 @@ type deployment struct {
 
 // forEachServer runs test against a new deployment of each server.
 func forEachServer(t *testing.T, test func(*testing.T, deployment)) {
-	testenv.SkipShort(t, "builds the program")
-	program := os.Getenv("TEST_PROGRAM")
-	if program == "" {
-		program = filepath.Join(t.TempDir(), "idemproxy")
-		if out, err := exec.Command("go", "build", "-o", program, "../../cmd/idemproxy").CombinedOutput(); err != nil {
-			t.Fatalf("build idemproxy: %v\n%s", err, out)
-		}
-	}
+	program := testenv.RequireBinary(t)
 	for _, s := range servers {
 		t.Run(s.name, func(t *testing.T) {
 			d := deployment{executionDir: t.TempDir()}
@@ -89,7 +75,8 @@ func (s server) start(t *testing.T, executionDir string) (addr string) {
 	cmd.Env = append(cmd.Env, "EXECUTIONS="+executionDir)
 	cmd.ExtraFiles = []*os.File{socket}
 	addr = listener.Addr().String()
-	startProcess(t, cmd, "http://"+addr+"/static/receipt.txt")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
+	testenv.StartProcess(t, cmd, testenv.Responds("http://"+addr+"/static/receipt.txt", http.StatusOK))
 	return addr
 }
 
@@ -104,35 +91,10 @@ func serverCommand(args []string) *exec.Cmd {
 
 func startProxy(t *testing.T, program, upstream string) (addr string) {
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
-	cmd := exec.Command(program, "serve", "--upstream", "http://"+upstream)
-	cmd.Env = append(os.Environ(), "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, "GORACE=halt_on_error=1")
-	startProcess(t, cmd, "http://"+admin+"/readyz")
+	cmd := testenv.Command(program, "serve", "--upstream", "http://"+upstream)
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin)
+	testenv.StartProcess(t, cmd, testenv.Responds("http://"+admin+"/readyz", http.StatusOK))
 	return addr
-}
-
-// startProcess runs cmd until the test ends and waits for readyURL to return 200.
-func startProcess(t *testing.T, cmd *exec.Cmd, readyURL string) {
-	var log bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &log, &log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
-	must(t, cmd.Start())
-	t.Cleanup(func() {
-		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-		cmd.Wait()
-		if t.Failed() {
-			t.Logf("last output of %v:\n%s", cmd, log.Bytes()[max(0, log.Len()-4000):])
-		}
-	})
-	probe := http.Client{Timeout: timeout}
-	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if res, err := probe.Get(readyURL); err == nil {
-			res.Body.Close()
-			if res.StatusCode == 200 {
-				return
-			}
-		}
-	}
-	t.Fatalf("%v is not ready after %v", cmd, timeout)
 }
 
 func must(t *testing.T, err error) {

@@ -5,15 +5,12 @@ package documents
 import (
 	"bytes"
 	"context"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -39,7 +36,6 @@ type session struct {
 	output       string            // output of the most recent block
 	proxy        *process          // the proxy on documented port 8080
 	serveCommand string            // the proxy's command line, if it uses idemproxy.yaml
-	others       []*process
 }
 
 func newSession(t *testing.T) *session {
@@ -57,11 +53,6 @@ func newSession(t *testing.T) *session {
 	if err := os.WriteFile(filepath.Join(s.dir, ".curlrc"), []byte("no-progress-meter\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() {
-		for _, o := range append(s.others, s.proxy) {
-			o.stop()
-		}
-	})
 	return s
 }
 
@@ -112,7 +103,7 @@ func (s *session) startRedis(port int, args ...string) {
 func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", line)
 	cmd.Dir = s.dir
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "IDEMPROXY_") })
+	cmd.Env = testenv.Environ()
 	// Override the default listen addresses, which use the documented ports.
 	cmd.Env = append(cmd.Env, "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "NO_COLOR=1", "CURL_HOME="+s.dir,
 		"IDEMPROXY_SERVER_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("8080")),
@@ -149,7 +140,7 @@ func (s *session) run(b block) {
 	}
 	s.execute(b, pending.String(), &output)
 	if s.output = output.String(); s.output == "" && started != nil {
-		s.output = started.out.String()
+		s.output = started.Log.String()
 	}
 }
 
@@ -178,8 +169,7 @@ func (s *session) proxyLog() string {
 	if s.proxy == nil {
 		return ""
 	}
-	log := s.proxy.out.String()
-	return "\nend of the proxy's log:\n" + log[max(0, len(log)-1000):]
+	return "\nend of the proxy's log:\n" + s.proxy.Tail()
 }
 
 // background starts a server command in the background. If the new server uses the proxy's port, it
@@ -187,9 +177,7 @@ func (s *session) proxyLog() string {
 func (s *session) background(line string) *process {
 	if m := apiFlagRE.FindStringSubmatch(line); m != nil {
 		port, _ := strconv.Atoi(m[1])
-		o := s.start(line, port)
-		s.others = append(s.others, o)
-		return o
+		return s.start(line, port)
 	}
 	if line == "make run" {
 		s.proxy = s.start("cd '"+root+"'; "+line, 0)
@@ -199,9 +187,7 @@ func (s *session) background(line string) *process {
 	port := s.port("8080")
 	if m := listenFlagRE.FindStringSubmatch(line); m != nil {
 		if other, _ := strconv.Atoi(m[1]); other != port { // a second proxy instance
-			o := s.start(line, other)
-			s.others = append(s.others, o)
-			return o
+			return s.start(line, other)
 		}
 	}
 	s.proxy.stop()
@@ -231,11 +217,9 @@ func (s *session) configure(b block) {
 
 // A process is a background command that runs until it is stopped.
 type process struct {
+	*testenv.Process
 	line string
 	port int
-	cmd  *exec.Cmd
-	out  *syncBuffer
-	done chan error
 }
 
 // start runs line in the background and waits until it listens on port. If port is 0, start reads
@@ -243,64 +227,37 @@ type process struct {
 func (s *session) start(line string, port int) *process {
 	s.t.Helper()
 	// Don't use s.t.Context, which is canceled before the cleanup can stop the process gracefully.
-	p := &process{line: line, port: port, cmd: s.command(context.Background(), "exec "+line), out: &syncBuffer{}, done: make(chan error, 1)}
-	timeout := commandTimeout
+	cmd := s.command(context.Background(), "exec "+line)
 	if port == 0 {
-		p.cmd, timeout = s.command(context.Background(), line), buildTimeout
+		cmd = s.command(context.Background(), line)
 	}
-	p.cmd.Stdout, p.cmd.Stderr = p.out, p.out
-	if err := p.cmd.Start(); err != nil {
+	started, err := testenv.Spawn(cmd)
+	if err != nil {
 		s.t.Fatal(err)
 	}
-	go func() { p.done <- p.cmd.Wait() }()
-	for deadline := time.Now().Add(timeout); time.Now().Before(deadline) && len(p.done) == 0; time.Sleep(20 * time.Millisecond) {
-		if m := demoBannerRE.FindStringSubmatch(p.out.String()); port == 0 && m != nil {
-			p.port, _ = strconv.Atoi(m[1])
-			return p
+	p := &process{started, line, port}
+	s.t.Cleanup(p.stop)
+	if port == 0 {
+		testenv.Poll(buildTimeout, func() bool { return demoBannerRE.MatchString(p.Log.String()) || !p.Running() })
+		m := demoBannerRE.FindStringSubmatch(p.Log.String())
+		if m == nil {
+			s.t.Fatalf("%s printed no address:\n%s", line, p.Log)
 		}
-		if port == 0 {
-			continue
-		}
-		if c, err := net.Dial("tcp", "127.0.0.1:"+strconv.Itoa(port)); err == nil {
-			c.Close()
-			return p
-		}
+		p.port, _ = strconv.Atoi(m[1])
 	}
-	p.stop()
-	s.t.Fatalf("%s is not listening on port %d:\n%s", line, port, p.out)
-	return nil
+	if err := p.Await(testenv.Listens("127.0.0.1:" + strconv.Itoa(p.port))); err != nil {
+		s.t.Fatal(err)
+	}
+	return p
 }
 
 var demoBannerRE = regexp.MustCompile(`(?s)Proxy +http://127\.0\.0\.1:(\d+).*Press Ctrl-C to stop`)
 
 func (p *process) stop() {
-	if p == nil || p.cmd == nil {
+	if p == nil || !p.Running() {
 		return
 	}
-	_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGTERM)
-	select {
-	case <-p.done:
-	case <-time.After(5 * time.Second): // a request in flight may be delaying the shutdown, so kill the process
-		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
-		<-p.done
-	}
-	p.cmd = nil
-}
-
-// syncBuffer is a buffer that is safe for concurrent use.
-type syncBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
+	_ = syscall.Kill(-p.Cmd.Process.Pid, syscall.SIGTERM)
+	p.ExitsWithin(5 * time.Second)
+	p.Kill() // a request in flight may be delaying the shutdown
 }

@@ -61,7 +61,7 @@ type item struct{ ID, Ref string }
 type shop struct {
 	t              *testing.T
 	proxy          *harness.Proxy
-	app            *exec.Cmd
+	app            *testenv.Process
 	addr, database string
 	delivered      []item // the items that clients have received
 
@@ -102,11 +102,10 @@ func startShop(t *testing.T, settings string) *shop {
 }
 
 func (s *shop) startApp() {
-	s.app = exec.Command("node", "--input-type=module", "--eval", serveScript)
-	s.app.Dir, s.app.Stderr = applicationDir, s.t.Output()
-	s.app.Env = append(os.Environ(), "NODE_ENV=development", "DATABASE="+s.database, "PORT="+strconv.Itoa(testenv.Port(s.addr)))
-	harness.StartCommand(s.t, s.app)
-	harness.Eventually(s.t, "json-server is listening", func() bool { return testenv.Dial(s.addr) == nil })
+	cmd := exec.Command("node", "--input-type=module", "--eval", serveScript)
+	cmd.Dir = applicationDir
+	cmd.Env = append(os.Environ(), "NODE_ENV=development", "DATABASE="+s.database, "PORT="+strconv.Itoa(testenv.Port(s.addr)))
+	s.app = testenv.StartProcess(s.t, cmd, testenv.Listens(s.addr))
 }
 
 // items returns the contents of the database file.
@@ -126,7 +125,7 @@ func (s *shop) items() []item {
 // restart, it calls recoverOrders with the interrupted orders and then checks the database.
 func (s *shop) crashes(recoverOrders func([]order)) {
 	recoverOrders(s.interrupt("app", func() {
-		_, _ = s.app.Process.Kill(), s.app.Wait()
+		s.app.Kill()
 		s.startApp()
 	}))
 	s.wantEachOrderOnce()

@@ -236,9 +236,7 @@ func startEchoServers(t *testing.T) []echoServer {
 		return port
 	}
 	run := func(name string, args ...string) {
-		cmd := exec.Command(testenv.RequireProgram(t, name), args...)
-		cmd.Stderr = os.Stderr
-		harness.StartCommand(t, cmd)
+		testenv.StartProcess(t, exec.Command(testenv.RequireProgram(t, name), args...), testenv.Listens(all[len(all)-1].addr))
 	}
 	nginx, lighttpd := filepath.Join(dir, "nginx.conf"), filepath.Join(dir, "lighttpd.conf")
 	harness.WriteFile(t, nginx, fmt.Sprintf(`daemon off; master_process off; error_log stderr crit; pid %[1]s/pid; events {}

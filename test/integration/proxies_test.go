@@ -63,30 +63,11 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	dir := t.TempDir()
 	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
 	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
-	log := &harness.SyncBuffer{}
 	// Replace the colon in addresses, because nghttpx separates the host and port with a comma.
 	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, testenv.ChildAttr()
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	stop = func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM)
-		_ = cmd.Wait()
-	}
-	t.Cleanup(func() {
-		stop()
-		if t.Failed() {
-			t.Logf("log of %s:\n%s", o.name, harness.Tail(log.String(), 4000))
-		}
-	})
-	harness.Eventually(t, "listening: "+o.name, func() bool {
-		c, err := harness.Dial(from)
-		if err == nil {
-			c.Close()
-		}
-		return err == nil
-	})
+	p := testenv.StartProcess(t, cmd, testenv.Listens(from))
+	stop = func() { p.Stop(syscall.SIGTERM, testenv.Timeout) }
+	t.Cleanup(stop) // SIGKILL would leave the worker processes running
 	return stop
 }
 
@@ -265,7 +246,8 @@ func TestH2CUpgradeIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	up, port := harness.NewUpstream(t, harness.Created), testenv.FreePort()
 	_, backend, _ := strings.Cut(up.Addr, ":")
-	harness.StartCommand(t, exec.Command(testenv.RequireProgram(t, "nghttpx"), "--conf=/dev/null", "--single-process", "--frontend=127.0.0.1,"+strconv.Itoa(port)+";no-tls", "--backend=127.0.0.1,"+backend))
+	nghttpx := exec.Command(testenv.RequireProgram(t, "nghttpx"), "--conf=/dev/null", "--single-process", "--frontend=127.0.0.1,"+strconv.Itoa(port)+";no-tls", "--backend=127.0.0.1,"+backend)
+	testenv.StartProcess(t, nghttpx, testenv.Listens(harness.LocalAddr(port)))
 	h2c := []string{"Connection: Upgrade", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAAQAoAAAAAIAAAAA"}
 	harness.Eventually(t, "nghttpx upgrades", func() bool {
 		res, err := harness.RoundTrip(harness.LocalAddr(port), harness.Request{Method: "GET", Header: h2c})

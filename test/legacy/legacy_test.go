@@ -5,38 +5,10 @@ package legacy
 import (
 	"flag"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"testing"
 )
 
-var (
-	all     = flag.Bool("all", false, "test all servers")
-	program string
-)
-
-func TestMain(m *testing.M) {
-	flag.Parse()
-	os.Exit(run(m))
-}
-
-func run(m *testing.M) int {
-	if program = os.Getenv("TEST_PROGRAM"); program != "" || testing.Short() {
-		return m.Run()
-	}
-	dir, err := os.MkdirTemp("", "idemproxy-legacy-")
-	if err != nil {
-		panic(err)
-	}
-	defer os.RemoveAll(dir)
-	program = filepath.Join(dir, "idemproxy")
-	if out, err := exec.Command("go", "build", "-o", program, "../../cmd/idemproxy").CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build the program: %v\n%s", err, out)
-		return 1
-	}
-	return m.Run()
-}
+var all = flag.Bool("all", false, "test all servers")
 
 // TestServers verifies that in normal operation, every payment succeeds on the first attempt and is
 // executed once. A retry must get the same response.

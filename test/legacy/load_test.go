@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // A loadGenerator sends payments to an upstream through a dedicated proxy.
@@ -25,7 +27,7 @@ type loadGenerator struct {
 func newLoadGenerator(t *testing.T, s *upstream, keepAlive bool) *loadGenerator {
 	transport := &http.Transport{MaxIdleConnsPerHost: 100}
 	t.Cleanup(transport.CloseIdleConnections)
-	return &loadGenerator{Client: &http.Client{Transport: transport, Timeout: timeout}, t: t, upstream: s, url: "http://" + s.startProxy(t, keepAlive) + s.path}
+	return &loadGenerator{Client: &http.Client{Transport: transport, Timeout: testenv.Timeout}, t: t, upstream: s, url: "http://" + s.startProxy(t, keepAlive) + s.path}
 }
 
 // A result counts payments by outcome.

@@ -3,7 +3,6 @@
 package legacy
 
 import (
-	"bytes"
 	"fmt"
 	"net/http"
 	"os"
@@ -19,51 +18,20 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// timeout is the maximum duration of any wait. It is generous so that the tests pass on a busy
-// machine.
-const timeout = time.Minute
+// stopGrace is Docker's default grace period.
+const stopGrace = 10 * time.Second
 
-func eventually(t *testing.T, what string, condition func() bool) {
+// spawn runs a server's command line in its own process group.
+func spawn(t *testing.T, command string) *testenv.Process {
 	t.Helper()
-	for deadline := time.Now().Add(timeout); !condition(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out after %v waiting for %s", timeout, what)
-		}
-	}
-}
-
-// A child is a running process in its own process group.
-type child struct {
-	*exec.Cmd
-	log    bytes.Buffer // safe to read once the process has exited
-	exited chan struct{}
-}
-
-func start(t *testing.T, command string, environment ...string) *child {
-	t.Helper()
-	c := &child{Cmd: exec.Command("sh", "-c", "exec "+command), exited: make(chan struct{})}
-	c.Stdout, c.Stderr, c.WaitDelay = &c.log, &c.log, time.Second
-	c.Env = append(os.Environ(), environment...)
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
-	if err := c.Start(); err != nil {
+	cmd := exec.Command("sh", "-c", "exec "+command)
+	cmd.Env, cmd.WaitDelay = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin"), time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
+	p, err := testenv.Spawn(cmd)
+	if err != nil {
 		t.Fatal(err)
 	}
-	go func() {
-		_ = c.Wait()
-		close(c.exited)
-	}()
-	return c
-}
-
-// stop signals the process, waits for it to exit, and then kills its process group.
-func (c *child) stop(signal syscall.Signal) {
-	_ = c.Process.Signal(signal)
-	select {
-	case <-c.exited:
-	case <-time.After(10 * time.Second): // Docker's default grace period
-	}
-	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL)
-	<-c.exited
+	return p
 }
 
 // An upstream is a running application server.
@@ -72,7 +40,7 @@ type upstream struct {
 	t        *testing.T
 	dir      string
 	addr     string
-	children []*child
+	children []*testenv.Process
 	replacer *strings.Replacer
 }
 
@@ -120,29 +88,19 @@ func exists(name string) bool {
 func (u *upstream) start() {
 	u.t.Helper()
 	for _, p := range u.processes {
-		u.children = append(u.children, start(u.t, u.replacer.Replace(p.command), "PATH="+os.Getenv("PATH")+":/usr/sbin"))
+		u.children = append(u.children, spawn(u.t, u.replacer.Replace(p.command)))
 	}
-	eventually(u.t, u.name+" to be ready", func() bool {
-		for _, c := range u.children {
-			select {
-			case <-c.exited:
-				u.t.Fatalf("%s exited unexpectedly: %v\n%s", u.name, c.ProcessState, &c.log)
-			default:
-			}
+	for _, c := range u.children {
+		if err := c.Await(testenv.Responds("http://"+u.addr+u.path+"?ready", http.StatusCreated)); err != nil {
+			u.t.Fatal(err)
 		}
-		res, err := http.Get("http://" + u.addr + u.path + "?ready")
-		if err != nil {
-			return false
-		}
-		res.Body.Close()
-		return res.StatusCode == 201
-	})
+	}
 }
 
 // stop stops the processes gracefully, starting with the one that accepts connections.
 func (u *upstream) stop() {
 	for i, c := range slices.Backward(u.children) {
-		c.stop(u.processes[i].stop)
+		c.Stop(u.processes[i].stop, stopGrace)
 	}
 	u.children = nil
 }
@@ -150,7 +108,7 @@ func (u *upstream) stop() {
 // restart signals the processes to restart gracefully.
 func (u *upstream) restart() {
 	for i, c := range u.children {
-		_ = c.Process.Signal(u.processes[i].restart)
+		_ = c.Cmd.Process.Signal(u.processes[i].restart)
 	}
 }
 
@@ -172,22 +130,13 @@ func (u *upstream) executions() map[string]int {
 func (u *upstream) startProxy(t *testing.T, keepAlive bool) (addr string) {
 	t.Helper()
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
-	p := start(t, program+" serve --upstream http://"+u.addr, "GORACE=atexit_sleep_ms=0",
-		"IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
+	cmd := testenv.Command(testenv.RequireBinary(t), "serve", "--upstream", "http://"+u.addr)
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
+	p := testenv.StartProcess(t, cmd, testenv.Responds("http://"+admin+"/readyz", http.StatusOK))
 	t.Cleanup(func() {
-		p.stop(syscall.SIGTERM)
-		if code := p.ProcessState.ExitCode(); code != 0 || t.Failed() || bytes.Contains(p.log.Bytes(), []byte("DATA RACE")) {
-			log := p.log.String()
-			t.Errorf("the proxy exited with %v\n%s", p.ProcessState, log[max(0, len(log)-4000):])
+		if p.Stop(syscall.SIGTERM, stopGrace); !cmd.ProcessState.Success() {
+			t.Errorf("the proxy exited with %v", cmd.ProcessState)
 		}
-	})
-	eventually(t, "the proxy to be ready", func() bool {
-		res, err := http.Get("http://" + admin + "/readyz")
-		if err != nil {
-			return false
-		}
-		res.Body.Close()
-		return res.StatusCode == 200
 	})
 	return addr
 }

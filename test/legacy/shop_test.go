@@ -55,7 +55,7 @@ type shop struct {
 	*upstream
 	url   string
 	addr  string // the proxy's listen address
-	proxy *child
+	proxy *testenv.Process
 }
 
 func startShop(t *testing.T) *shop {
@@ -84,15 +84,14 @@ func startShop(t *testing.T) *shop {
 	s := &shop{upstream: application.run(t), url: "https://" + front + "/", addr: proxy}
 	http.DefaultClient.CloseIdleConnections() // idle connections would delay Apache's shutdown
 	s.startProxy()
-	t.Cleanup(func() { s.stopProxy(s.finishPayment) })
 
 	certificate := exec.Command("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-out", s.dir+"/certificate", "-keyout", s.dir+"/key")
 	if out, err := certificate.CombinedOutput(); err != nil {
 		t.Fatalf("generate certificate: %v\n%s", err, out)
 	}
-	c := start(t, "nginx -e stderr -c "+s.dir+"/nginx.conf", "PATH="+os.Getenv("PATH")+":/usr/sbin")
-	t.Cleanup(func() { c.stop(syscall.SIGTERM) })
-	eventually(t, "nginx to be ready", func() bool { return isListening(front) })
+	nginx := spawn(t, "nginx -e stderr -c "+s.dir+"/nginx.conf")
+	t.Cleanup(func() { nginx.Stop(syscall.SIGTERM, stopGrace) })
+	testenv.Eventually(t, "nginx to be ready", func() bool { return isListening(front) })
 	return s
 }
 
@@ -100,21 +99,23 @@ func isListening(addr string) bool { return testenv.Dial(addr) == nil }
 
 func (s *shop) startProxy() {
 	s.t.Helper()
-	s.proxy = start(s.t, program+" serve -c "+s.dir+"/idemproxy.yaml", "GORACE=atexit_sleep_ms=0", "IDEMPROXY_SERVER_LISTEN="+s.addr,
-		"IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_UPSTREAM_URL=http://"+s.upstream.addr, "IDEMPROXY_STORE_FILE_PATH="+s.dir+"/keys.db", "IDEMPROXY_STORE_TIMEOUT=5s")
-	eventually(s.t, "the proxy to be ready", func() bool { return isListening(s.addr) })
+	cmd := testenv.Command(testenv.RequireBinary(s.t), "serve", "-c", s.dir+"/idemproxy.yaml")
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+s.addr, "IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_UPSTREAM_URL=http://"+s.upstream.addr,
+		"IDEMPROXY_STORE_FILE_PATH="+s.dir+"/keys.db", "IDEMPROXY_STORE_TIMEOUT=5s")
+	s.proxy = testenv.StartProcess(s.t, cmd, testenv.Listens(s.addr))
+	s.t.Cleanup(func() { s.stopProxy(s.finishPayment) })
 }
 
 // stopProxy sends SIGTERM, as "docker stop" does. It calls the whileDraining callback while the
 // proxy waits for in-flight requests.
 func (s *shop) stopProxy(whileDraining func()) {
 	s.t.Helper()
-	_ = s.proxy.Process.Signal(syscall.SIGTERM)
-	eventually(s.t, "the proxy to close its listener", func() bool { return !isListening(s.addr) })
+	_ = s.proxy.Cmd.Process.Signal(syscall.SIGTERM)
+	testenv.Eventually(s.t, "the proxy to close its listener", func() bool { return !isListening(s.addr) })
 	whileDraining()
-	<-s.proxy.exited
-	if code := s.proxy.ProcessState.ExitCode(); code != 0 {
-		s.t.Errorf("the proxy exited with code %d, want 0\n%s", code, &s.proxy.log)
+	<-s.proxy.Exited
+	if code := s.proxy.Cmd.ProcessState.ExitCode(); code != 0 {
+		s.t.Errorf("the proxy exited with code %d, want 0\n%s", code, s.proxy.Log)
 	}
 }
 
@@ -131,7 +132,7 @@ func (s *shop) newCustomer() *customer {
 	jar, _ := cookiejar.New(nil)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	s.t.Cleanup(transport.CloseIdleConnections)
-	return &customer{Client: &http.Client{Jar: jar, Transport: transport, Timeout: timeout}, shop: s}
+	return &customer{Client: &http.Client{Jar: jar, Transport: transport, Timeout: testenv.Timeout}, shop: s}
 }
 
 // newCustomerWithSession returns a customer that already has a PHP session.
@@ -204,7 +205,7 @@ func (c *customer) buyWhile(do func(php int)) (page string) {
 	}
 	first := c.buy()
 	var php int
-	eventually(c.t, "the payment to start", func() bool {
+	testenv.Eventually(c.t, "the payment to start", func() bool {
 		pid, _ := os.ReadFile(c.dir + "/paying")
 		php, _ = strconv.Atoi(string(pid))
 		return php != 0

@@ -20,7 +20,7 @@ import (
 // passed as strings such as "max_connections=20". Methods that start or stop the server are not
 // safe for concurrent use.
 type Postgres struct {
-	process
+	daemon
 	bin string // directory that contains the initdb and postgres programs
 }
 
@@ -28,7 +28,7 @@ type Postgres struct {
 // as root, so if the caller is root, NewPostgres makes an unprivileged user the owner of dir. See
 // Owner.
 func NewPostgres(dir string, port int) (*Postgres, error) {
-	s := &Postgres{process: process{dir: dir, port: port}}
+	s := &Postgres{daemon: daemon{dir: dir, port: port}}
 	return s, s.init((*Postgres).initdb)
 }
 
@@ -44,7 +44,7 @@ func launchPostgres(createData func(*Postgres) error, settings []string) (*Postg
 	if err != nil {
 		return nil, err
 	}
-	s := &Postgres{process: process{dir: dir, port: FreePort()}}
+	s := &Postgres{daemon: daemon{dir: dir, port: FreePort()}}
 	if err = s.init(createData); err == nil {
 		err = s.Start(settings...)
 	}
@@ -169,7 +169,7 @@ func (s *Postgres) Ping() error {
 
 // WithConn calls f with a new connection to the PostgreSQL server at url.
 func WithConn(url string, f func(context.Context, *pgx.Conn) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
@@ -220,11 +220,11 @@ func StartStandby(t testing.TB, primary *PostgresServer) *PostgresServer {
 func StartPgBouncer(t testing.TB, server *PostgresServer) string {
 	t.Helper()
 	RequireProgram(t, "pgbouncer")
-	p := &process{dir: server.dir, port: FreePort(), owner: server.owner}
+	p := &daemon{dir: server.dir, port: FreePort(), owner: server.owner}
 	command, err := server.PgBouncerCommand(p.port, 3)
 	must(t, err)
 	t.Cleanup(func() { p.stop(syscall.SIGKILL) })
-	must(t, p.start(command, func() error { return Dial(p.Addr()) }))
+	must(t, p.start(command, Listens(p.Addr())))
 	return server.URLAt(p.Addr())
 }
 

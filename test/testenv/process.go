@@ -1,141 +1,189 @@
 package testenv
 
 import (
-	"errors"
+	"bytes"
+	"cmp"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"strconv"
 	"strings"
+	"sync"
 	"syscall"
+	"testing"
 	"time"
 )
 
-// timeout limits how long a server may take to start, exit, or respond. It allows for a busy
-// machine.
-const timeout = time.Minute
+// A Process is a command that runs in the background.
+type Process struct {
+	Cmd    *exec.Cmd
+	Log    fmt.Stringer  // the output so far
+	Exited chan struct{} // closed once Cmd.ProcessState is set
 
-// A process is a restartable server with a fixed port and directory.
-type process struct {
-	dir    string
-	port   int
-	owner  *syscall.Credential // nil for the current user
-	cmd    *exec.Cmd           // nil unless running
-	exited chan struct{}
+	kill sync.Once
 }
 
-// Addr returns the server's host:port, which is stable across restarts.
-func (p *process) Addr() string { return loopback(p.port) }
+// StartProcess starts cmd and waits until ready returns nil. When the test ends, it kills the
+// process, and fails the test if the process has reported a data race.
+func StartProcess(t testing.TB, cmd *exec.Cmd, ready func() error) *Process {
+	t.Helper()
+	cmd.WaitDelay = time.Second // orphaned children may keep the output open
+	p, err := Spawn(cmd)
+	must(t, err)
+	t.Cleanup(func() {
+		p.Kill()
+		if _, report, found := strings.Cut(p.Log.String(), "DATA RACE"); found {
+			t.Errorf("%v reported a data race:%.4000s", cmd, report)
+		} else if t.Failed() {
+			t.Logf("last output of %v:\n%s", cmd, p.Tail())
+		}
+	})
+	must(t, p.Await(ready))
+	return p
+}
 
-// Port returns the server's TCP port.
-func (p *process) Port() int { return p.port }
+// Spawn starts cmd and collects its output in memory, except for a standard error that is already
+// redirected. The caller must stop the process.
+func Spawn(cmd *exec.Cmd) (*Process, error) {
+	out := new(Output)
+	return spawn(cmd, out, out)
+}
 
-// Dir returns the directory that holds the server's files.
-func (p *process) Dir() string { return p.dir }
+// SpawnToFile is like [Spawn], but appends the output to a file.
+func SpawnToFile(cmd *exec.Cmd, log LogFile) (*Process, error) {
+	file, err := os.OpenFile(string(log), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return spawn(cmd, file, log)
+}
 
-// Log returns the server's output so far.
-func (p *process) Log() string {
-	text, _ := os.ReadFile(filepath.Join(p.dir, "log"))
+func spawn(cmd *exec.Cmd, out io.Writer, log fmt.Stringer) (*Process, error) {
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = out, cmp.Or(cmd.Stderr, out), cmp.Or(cmd.SysProcAttr, ChildAttr())
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("start %s: %w", cmd.Path, err)
+	}
+	p := &Process{Cmd: cmd, Log: log, Exited: make(chan struct{})}
+	go func() {
+		_ = cmd.Wait() // the result is in cmd.ProcessState
+		close(p.Exited)
+	}()
+	return p, nil
+}
+
+// Await polls check until it returns nil. It fails if the process exits or [Timeout] elapses first.
+func (p *Process) Await(check func() error) (err error) {
+	Poll(Timeout, func() bool {
+		err = check()
+		return err == nil || !p.Running()
+	})
+	if err == nil {
+		return nil
+	}
+	if !p.Running() {
+		err = fmt.Errorf("exited unexpectedly (%v): %w", p.Cmd.ProcessState, err)
+	}
+	return p.WithLog(err)
+}
+
+// Running reports whether the process has yet to exit.
+func (p *Process) Running() bool {
+	select {
+	case <-p.Exited:
+		return false
+	default:
+		return true
+	}
+}
+
+// ExitsWithin waits up to d for the process to exit, and reports whether it did.
+func (p *Process) ExitsWithin(d time.Duration) bool {
+	select {
+	case <-p.Exited:
+		return true
+	case <-time.After(d):
+		return false
+	}
+}
+
+// Stop sends sig, gives the process the grace period to exit, and then calls Kill.
+func (p *Process) Stop(sig syscall.Signal, grace time.Duration) {
+	_ = p.Cmd.Process.Signal(sig)
+	p.ExitsWithin(grace)
+	p.Kill()
+}
+
+// Kill sends SIGKILL to the process, and to its process group if it has its own, and waits for the
+// process to exit. Later calls do nothing.
+func (p *Process) Kill() {
+	p.kill.Do(func() {
+		if p.Cmd.SysProcAttr.Setpgid {
+			_ = syscall.Kill(-p.Cmd.Process.Pid, syscall.SIGKILL)
+		}
+		_ = p.Cmd.Process.Kill()
+		<-p.Exited
+	})
+}
+
+// Tail returns the end of the process's output.
+func (p *Process) Tail() string {
+	text := p.Log.String()
+	return text[max(0, len(text)-8000):]
+}
+
+// WithLog wraps err with the process's command line and the end of its output.
+func (p *Process) WithLog(err error) error {
+	return fmt.Errorf("%v: %w; last output:\n%s", p.Cmd, err, p.Tail())
+}
+
+// Listens returns a readiness check that succeeds if addr accepts TCP connections.
+func Listens(addr string) func() error {
+	return func() error { return Dial(addr) }
+}
+
+// Responds returns a readiness check that succeeds if a GET request for url gets the given status.
+func Responds(url string, status int) func() error {
+	client := &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	return func() error {
+		res, err := client.Get(url)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		if res.StatusCode != status {
+			return fmt.Errorf("%s returned status %d, want %d", url, res.StatusCode, status)
+		}
+		return nil
+	}
+}
+
+// A LogFile is the path of a file that holds a process's output.
+type LogFile string
+
+// String returns the file's contents, or "" if the file can't be read.
+func (f LogFile) String() string {
+	text, _ := os.ReadFile(string(f))
 	return string(text)
 }
 
-// Pause suspends the server. The kernel still accepts connections, but clients get no reply.
-func (p *process) Pause() { p.signalAll(syscall.SIGSTOP) }
-
-// Resume resumes a paused server.
-func (p *process) Resume() { p.signalAll(syscall.SIGCONT) }
-
-func (p *process) command(argv ...string) *exec.Cmd {
-	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Dir, cmd.SysProcAttr = p.dir, ChildAttr()
-	cmd.SysProcAttr.Credential = p.owner
-	return cmd
+// An Output collects a process's output in memory. It is safe for concurrent use.
+type Output struct {
+	mu   sync.Mutex
+	text bytes.Buffer
 }
 
-// run runs a setup command to completion as the server's user.
-func (p *process) run(argv ...string) error {
-	if out, err := p.command(argv...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w\n%s", argv[0], err, out)
-	}
-	return nil
+// Write implements io.Writer.
+func (o *Output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(p)
 }
 
-// start starts the server and polls the ready function until it returns nil.
-func (p *process) start(argv []string, ready func() error) error {
-	log, err := os.OpenFile(filepath.Join(p.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	cmd, exited := p.command(argv...), make(chan struct{})
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start %s: %w", argv[0], err)
-	}
-	p.cmd, p.exited = cmd, exited
-	go func() {
-		_ = cmd.Wait()
-		close(exited)
-	}()
-	if err := p.await(ready); err != nil {
-		text := p.Log()
-		return fmt.Errorf("start %s: %w\n%s", argv[0], err, text[max(0, len(text)-4000):])
-	}
-	return nil
-}
-
-func (p *process) await(ready func() error) error {
-	for deadline := time.Now().Add(timeout); ; {
-		select {
-		case <-p.exited:
-			return errors.New("the process exited")
-		case <-time.After(10 * time.Millisecond):
-		}
-		if err := ready(); err == nil || time.Now().After(deadline) {
-			return err
-		}
-	}
-}
-
-// stop signals the server, if it is running, and waits for it to exit. It panics if the
-// server ignores the signal.
-func (p *process) stop(sig syscall.Signal) {
-	if p.cmd == nil {
-		return
-	}
-	_ = p.cmd.Process.Signal(sig)
-	p.Resume() // a paused process doesn't handle signals
-	select {
-	case <-p.exited:
-		p.cmd = nil
-	case <-time.After(timeout):
-		panic(fmt.Sprintf("testenv: %s is still running %v after signal %q", p.cmd.Path, timeout, sig))
-	}
-}
-
-// signalAll signals the server and, on Linux, its children. PostgreSQL runs each backend in a
-// separate session, so signaling the process group would miss the backends.
-func (p *process) signalAll(sig syscall.Signal) {
-	if p.cmd == nil || p.cmd.Process.Signal(sig) != nil {
-		return
-	}
-	for _, pid := range Children(p.cmd.Process.Pid) {
-		_ = syscall.Kill(pid, sig)
-	}
-}
-
-// Children returns the IDs of a process's children. It returns nil on systems without /proc.
-func Children(parent int) (pids []int) {
-	files, _ := filepath.Glob("/proc/[0-9]*/stat")
-	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		id, rest, _ := strings.Cut(string(text), " (")
-		fields := strings.Fields(rest[strings.LastIndexByte(rest, ')')+1:]) // the fields start with the process state and the parent's PID
-		if len(fields) > 1 && fields[1] == strconv.Itoa(parent) {
-			pid, _ := strconv.Atoi(id)
-			pids = append(pids, pid)
-		}
-	}
-	return pids
+// String returns the output so far.
+func (o *Output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.String()
 }

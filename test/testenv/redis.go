@@ -18,7 +18,7 @@ import (
 // Redis is a redis-server process. Persistence is disabled unless the server's arguments enable it.
 // Methods that start or stop the server are not safe for concurrent use.
 type Redis struct {
-	process
+	daemon
 	argv []string
 }
 
@@ -35,7 +35,7 @@ func NewRedis(dir string, port int, args ...string) (*Redis, error) {
 	if !slices.Contains(args, "--sentinel") {
 		text += "save \"\"\nrepl-diskless-sync-delay 0\n"
 	}
-	s := &Redis{process{dir: dir, port: port}, append([]string{program, conf}, args...)}
+	s := &Redis{daemon{dir: dir, port: port}, append([]string{program, conf}, args...)}
 	return s, os.WriteFile(conf, []byte(text), 0o600)
 }
 

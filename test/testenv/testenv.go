@@ -1,5 +1,6 @@
-// Package testenv provides the servers and network tools shared by the tests, the chaos harness,
-// and the benchmark: Redis and PostgreSQL servers, free ports, and a TCP proxy for fault injection.
+// Package testenv provides the tools shared by the tests, the chaos harness, and the benchmark: the
+// idemproxy binary, background processes, polling, Redis and PostgreSQL servers, free ports, and a
+// TCP proxy for fault injection.
 //
 // The Start and Require functions take a testing.TB, report errors through it, and clean up when
 // the test ends. The other functions return errors, so they can be used in TestMain and in

@@ -17,6 +17,7 @@ import (
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/store/memstore"
+	"idemproxy/test/testenv"
 )
 
 const testToken = "0123456789abcdef-token"
@@ -193,9 +194,7 @@ func TestWithToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	renewed := "Authorization: Bearer another-0123456789abcdef"
-	for c.do("GET /api/status", "", renewed).Code != 200 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	testenv.Eventually(t, "the new token is accepted", func() bool { return c.do("GET /api/status", "", renewed).Code == 200 })
 	c.wantResponse(t, 401, "unauthorized", "GET /api/status", "", token)
 }
 

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // The upstream executes the second request on a connection and then closes the connection without
@@ -105,7 +107,7 @@ func TestAtMostOnceUnderLoad(t *testing.T) {
 	clients.Wait()
 	t.Logf("%d of 1600 outcomes unknown, %d connections", unknown.Load(), s.dials.Load())
 	u.Close()
-	eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
+	testenv.Eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
 }
 
 // serveHTTP2 starts a minimal HTTP/2 server that counts streams. It calls the respond function with
@@ -283,7 +285,7 @@ func TestRewindDuringPendingRead(t *testing.T) {
 		_, err := body.Read(make([]byte, 1))
 		first <- err
 	}()
-	eventually(t, "a Read is pending", func() bool {
+	testenv.Eventually(t, "a Read is pending", func() bool {
 		body.mu.Lock()
 		defer body.mu.Unlock()
 		return body.reading

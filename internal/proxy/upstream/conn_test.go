@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // pool returns the HTTP/1.1 transport for guarded requests, or nil if there is none.
@@ -62,7 +64,7 @@ func TestStaleConnections(t *testing.T) {
 				if i == 0 {
 					c := idle(t, u)
 					invalidate(<-used)
-					eventually(t, "the connection is unusable", func() bool { return !c.usable() })
+					testenv.Eventually(t, "the connection is unusable", func() bool { return !c.usable() })
 				}
 			}
 		})
@@ -119,7 +121,7 @@ func TestIdleConnections(t *testing.T) {
 			failed <- err
 		}()
 	}
-	eventually(t, "three requests are in flight", func() bool { return s.executed.Load() == 3 })
+	testenv.Eventually(t, "three requests are in flight", func() bool { return s.executed.Load() == 3 })
 	close(all)
 	for range 3 {
 		if err := <-failed; err != nil {
@@ -127,7 +129,7 @@ func TestIdleConnections(t *testing.T) {
 		}
 	}
 	idle(t, u)
-	eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
+	testenv.Eventually(t, "all connections are closed", func() bool { return s.open.Load() == 0 })
 }
 
 // No request fails if the server closes every connection without sending "Connection: close", even
@@ -151,7 +153,7 @@ func TestServerClosesEveryConnection(t *testing.T) {
 			t.Fatal(status, err)
 		}
 		if i == 0 {
-			eventually(t, "the first connection passes its trial", func() bool {
+			testenv.Eventually(t, "the first connection passes its trial", func() bool {
 				h.mu.Lock()
 				defer h.mu.Unlock()
 				return h.passedTrials == 1
@@ -305,7 +307,7 @@ func TestPinnedConnectionEndsWithClient(t *testing.T) {
 			idle(t, u)
 			leave()
 		}
-		eventually(t, "the connection is closed", func() bool { return s.open.Load() == 0 })
+		testenv.Eventually(t, "the connection is closed", func() bool { return s.open.Load() == 0 })
 	}
 }
 

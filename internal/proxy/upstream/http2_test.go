@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 type connKey struct{}
@@ -75,7 +77,7 @@ func connectionOf(t *testing.T, u *Upstream, rt http.RoundTripper) string {
 // awaitReuse waits until two consecutive requests use the same connection, and returns its address.
 func awaitReuse(t *testing.T, u *Upstream, rt http.RoundTripper) (addr string) {
 	t.Helper()
-	eventually(t, "a connection is reused", func() bool {
+	testenv.Eventually(t, "a connection is reused", func() bool {
 		addr = connectionOf(t, u, rt)
 		return addr == connectionOf(t, u, rt)
 	})
@@ -87,7 +89,7 @@ func TestHTTP2PoolsAreSeparate(t *testing.T) {
 		if awaitReuse(t, u, u.Guarded) == awaitReuse(t, u, u.Unguarded) {
 			t.Error("guarded and unguarded requests used the same connection")
 		}
-		eventually(t, "the idle connections are closed", func() bool { return open.Load() == 0 })
+		testenv.Eventually(t, "the idle connections are closed", func() bool { return open.Load() == 0 })
 	})
 }
 
@@ -145,7 +147,7 @@ func TestHTTP2RequestsAreIsolated(t *testing.T) {
 			stalled.Body.Close()
 		}
 		u.Close()
-		eventually(t, "all connections are closed", func() bool { return open.Load() == 0 })
+		testenv.Eventually(t, "all connections are closed", func() bool { return open.Load() == 0 })
 	})
 }
 

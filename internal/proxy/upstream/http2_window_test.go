@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	h2 "golang.org/x/net/http2"
+
+	"idemproxy/test/testenv"
 )
 
 // The server's progress while the client is not reading shows the size of the window.
@@ -41,7 +43,7 @@ func TestHTTP2WindowGrowsWithinBudget(t *testing.T) {
 			if i < 8 {
 				window += share
 			}
-			eventually(t, "the server fills the window", func() bool { return written.Load() >= read+window-chunk })
+			testenv.Eventually(t, "the server fills the window", func() bool { return written.Load() >= read+window-chunk })
 			if got := written.Load() - read; got > window+chunk {
 				t.Errorf("response %d: %d bytes are unread, want at most %d", i, got, window)
 			}

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 func TestRequestWireFormat(t *testing.T) {
@@ -154,7 +156,7 @@ func TestEarlyResponses(t *testing.T) {
 				if pool(u).pop(nil) != nil {
 					t.Error("a connection with a partially written request was pooled")
 				}
-				eventually(t, "the request's body is closed", sent.closed.Load)
+				testenv.Eventually(t, "the request's body is closed", sent.closed.Load)
 			}
 			if n := s.executed.Load(); n != 5 {
 				t.Errorf("got %d executions, want 5", n)

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 func TestResponses(t *testing.T) {
@@ -144,7 +146,7 @@ func TestContextCancelsRequest(t *testing.T) {
 			if wantUnknown(t, err); !errors.Is(err, cause) {
 				t.Error(err)
 			}
-			eventually(t, "the connection is closed", func() bool { return s.open.Load() == 0 })
+			testenv.Eventually(t, "the connection is closed", func() bool { return s.open.Load() == 0 })
 		})
 	}
 	t.Run("later requests are unaffected", func(t *testing.T) {

@@ -169,13 +169,3 @@ func wantNotSent(t *testing.T, err error) {
 		t.Errorf("got error %v, want ErrNotSent", err)
 	}
 }
-
-// eventually polls ok until it returns true and fails the test after 20 seconds.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}

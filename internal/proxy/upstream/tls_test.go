@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 // trust returns httptest's server TLS configuration and a client option that trusts its
@@ -121,7 +123,7 @@ func TestTLSConnections(t *testing.T) {
 				if (err != nil) != test.truncated || body != "ok" {
 					t.Errorf("got %q, %v, want ok and error = %v", body, err, test.truncated)
 				}
-				eventually(t, "the connection is idle or closed", func() bool {
+				testenv.Eventually(t, "the connection is idle or closed", func() bool {
 					c := pool(u).get(nil)
 					return (c != nil && pool(u).put(c)) == test.reused
 				})

@@ -11,6 +11,7 @@ import (
 
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
+	"idemproxy/test/testenv"
 )
 
 // A corrupt entry is never treated as a free ID. If the corruption makes the ID unrecoverable, Open
@@ -66,9 +67,7 @@ func TestFailedWrite(t *testing.T) {
 		t.Errorf("Swap with a broken disk: got %v, want ErrNotApplied with the path", err)
 	}
 	waitForRecovery := func() {
-		for swap() != nil {
-			time.Sleep(10 * time.Millisecond)
-		}
+		testenv.Eventually(t, "writes succeed again", func() bool { return swap() == nil })
 	}
 	waitForRecovery()
 	wantRecord(t, s, id, "response")

@@ -63,7 +63,7 @@ func enqueue(t *testing.T, s *pgstore.Store, swaps ...*swap) (release func()) {
 	for _, w := range swaps {
 		w.start(t, s)
 	}
-	eventually(t, func() bool { return s.Queued() == len(swaps) })
+	testenv.Eventually(t, "the swaps are queued", func() bool { return s.Queued() == len(swaps) })
 	return release
 }
 
@@ -156,7 +156,7 @@ func testLostBatchReply(t *testing.T, server *testenv.PostgresServer) {
 			t.Errorf("Swap(%s) = %v, %v; want an error without ErrNotApplied", w.id, w.swapped, w.err)
 		}
 	}
-	eventually(t, func() bool { return server.Query("SELECT count(*) FROM lost_batch") == 20 })
+	testenv.Eventually(t, "the batch is committed", func() bool { return server.Query("SELECT count(*) FROM lost_batch") == 20 })
 }
 
 func testQueueTimeout(t *testing.T, server *testenv.PostgresServer) {
@@ -229,7 +229,7 @@ func testCachedPlans(t *testing.T, server *testenv.PostgresServer) {
 		t.Errorf("got %d prepared statements, want at least 4", n)
 	}
 	_ = s.Close() // closing the connection flushes its statistics
-	eventually(t, func() bool {
+	testenv.Eventually(t, "the statistics are flushed", func() bool {
 		return server.Query("SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'grown'") == 20
 	})
 	if n := server.Query(`SELECT seq_tup_read + (SELECT sum(idx_tup_read)::bigint FROM pg_stat_user_indexes i WHERE i.relid = t.relid)

@@ -75,7 +75,7 @@ func TestStalledPgBouncerGetsFewConnections(t *testing.T) {
 			t.Parallel()
 			server := testenv.StartPostgres(t)
 			s, shim := openBehindShim(t, server, pooledConns)
-			eventually(t, func() bool { return tryClaim(t, s, size) == nil })
+			testenv.Eventually(t, "a claim succeeds", func() bool { return tryClaim(t, s, size) == nil })
 			release := occupyPooler(t, server.URLAt(shim.Addr()))
 			before := shim.Accepted()
 			var callers sync.WaitGroup
@@ -94,7 +94,7 @@ func TestStalledPgBouncerGetsFewConnections(t *testing.T) {
 				t.Errorf("the pooler got %d connections, want at most %d", got, limit)
 			}
 			release()
-			eventually(t, func() bool { return tryClaim(t, s, size) == nil })
+			testenv.Eventually(t, "a claim succeeds again", func() bool { return tryClaim(t, s, size) == nil })
 		})
 	}
 }
@@ -104,7 +104,7 @@ func TestCloseDoesNotWaitForStalledPgBouncer(t *testing.T) {
 	server := testenv.StartPostgres(t)
 	s, shim := openBehindShim(t, server, 1)
 	defer occupyPooler(t, server.URLAt(shim.Addr()))()
-	eventually(t, func() bool { return !errors.Is(tryClaim(t, s, 10), driver.ErrNotApplied) }) // sent, and now lingering
+	testenv.Eventually(t, "a claim is sent", func() bool { return !errors.Is(tryClaim(t, s, 10), driver.ErrNotApplied) }) // sent, and now lingering
 	closed := make(chan struct{})
 	go func() { _ = s.Close(); close(closed) }()
 	select {
@@ -118,12 +118,12 @@ func TestCloseDoesNotWaitForStalledPgBouncer(t *testing.T) {
 func TestSilentPgBouncerConnectionIsReplaced(t *testing.T) {
 	t.Parallel()
 	s, shim := openBehindShim(t, testenv.StartPostgres(t), 1)
-	eventually(t, func() bool { // until the connection counts as responsive
+	testenv.Eventually(t, "the connection counts as responsive", func() bool {
 		start := time.Now()
 		return tryClaim(t, s, 10) == nil && time.Since(start) < pooledTimeout/2
 	})
 	shim.LoseNextReply(true, "idemproxy_insert")
-	eventually(t, func() bool { return tryClaim(t, s, 10) == nil && shim.Lost() == 1 })
+	testenv.Eventually(t, "a claim succeeds after the lost reply", func() bool { return tryClaim(t, s, 10) == nil && shim.Lost() == 1 })
 }
 
 // A batch that gets no connection must not fail the calls that joined it just before it gave up.

@@ -57,7 +57,7 @@ func testRotatedPassword(t *testing.T, server *testenv.PostgresServer) {
 	write("expired")
 	with := func(c *pgstore.Config) { c.Username, c.PasswordFile = "token", path }
 	url := strings.Replace(server.URL(), "postgres@", "", 1)
-	eventually(t, func() bool { // wait for the server to reload pg_hba.conf
+	testenv.Eventually(t, "the server has reloaded pg_hba.conf", func() bool {
 		_, err := open(t, url, "", with).Get(t.Context(), "id")
 		return errors.Is(err, driver.ErrNotApplied)
 	})
@@ -72,7 +72,7 @@ func testRotatedPassword(t *testing.T, server *testenv.PostgresServer) {
 // waitForWarning polls Check until a warning contains text.
 func waitForWarning(t *testing.T, s *pgstore.Store, text string) {
 	t.Helper()
-	eventually(t, func() bool {
+	testenv.Eventually(t, "a warning about "+text, func() bool {
 		warnings, err := s.Check(t.Context())
 		return err == nil && strings.Contains(strings.Join(warnings, "\n"), text)
 	})
@@ -109,14 +109,14 @@ func testPurgeResumes(t *testing.T, server *testenv.PostgresServer) {
 		t.Fatal(err)
 	}
 	server.Exec("INSERT INTO onward.keys SELECT n, 3, '', now(), now() - n * interval '1 s', '' FROM generate_series(1, 10000) n; ANALYZE onward.keys")
-	eventually(t, func() bool { return server.Query("SELECT count(*) FROM onward.keys") == 0 })
+	testenv.Eventually(t, "the expired rows are purged", func() bool { return server.Query("SELECT count(*) FROM onward.keys") == 0 })
 	if err := s.Close(); err != nil { // closing the connections flushes their statistics
 		t.Fatal(err)
 	}
 	read := func() int64 {
 		return server.Query("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'keys_expires_at' AND schemaname = 'onward'")
 	}
-	eventually(t, func() bool { return read() >= 10000 })
+	testenv.Eventually(t, "the statistics are flushed", func() bool { return read() >= 10000 })
 	if n := read(); n > 30000 {
 		t.Errorf("read %d index entries to delete 10000 rows, want at most 30000", n)
 	}
@@ -141,7 +141,7 @@ func testPoolWait(t *testing.T, server *testenv.PostgresServer) {
 		_, _, err := s.Swap(t.Context(), "id", c.Version(), newRecord())
 		first <- err
 	}()
-	eventually(t, func() bool {
+	testenv.Eventually(t, "the pool is exhausted", func() bool {
 		_, err = s.Get(t.Context(), "id")
 		return err != nil
 	})

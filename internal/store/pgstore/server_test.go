@@ -72,7 +72,7 @@ func testIdleSessionTimeout(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec("ALTER ROLE idler SET idle_session_timeout = '100ms'")
 	s := open(t, strings.Replace(server.URL(), "postgres@", "idler@", 1), "", func(c *pgstore.Config) { c.MaxConns = 1 })
 	wantState(t, s, "id", driver.Free)
-	eventually(t, func() bool { return server.Query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'idler'") == 0 })
+	testenv.Eventually(t, "the idle connection is closed", func() bool { return server.Query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'idler'") == 0 })
 	mustSwap(t, s, "id", free, newClaim())
 }
 
@@ -135,22 +135,12 @@ func testExpiryDuringLockWait(t *testing.T, server *testenv.PostgresServer) {
 			t.Errorf("renewal = %+v, %v, %v; want a conflict with a free ID", found, swapped, err)
 		}
 	})
-	eventually(t, func() bool {
+	testenv.Eventually(t, "the claim has expired", func() bool {
 		e, err := s.Get(t.Context(), "id")
 		return err == nil && e.State == driver.Free
 	})
 	unlock()
 	renewal.Wait()
-}
-
-// eventually polls until ok returns true. It fails the test if that takes more than a minute.
-func eventually(t *testing.T, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("condition not met within a minute")
-		}
-	}
 }
 
 func testConcurrentMigration(t *testing.T, server *testenv.PostgresServer) {
@@ -212,9 +202,9 @@ func testPurge(t *testing.T, server *testenv.PostgresServer) {
 	rows := func() int64 {
 		return server.Query("SELECT count(*) FROM idemproxy.idempotency_keys WHERE starts_with(id, $1)", prefix)
 	}
-	eventually(t, func() bool { return rows() == 4 })
+	testenv.Eventually(t, "four rows are left", func() bool { return rows() == 4 })
 	unlock()
-	eventually(t, func() bool { return rows() == 1 })
+	testenv.Eventually(t, "one row is left", func() bool { return rows() == 1 })
 	wantState(t, s, "stays", driver.Claimed)
 }
 

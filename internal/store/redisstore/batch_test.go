@@ -57,7 +57,7 @@ func startGatedCluster(t *testing.T, poolSize int) (s *redisstore.Store, a, b *g
 	}
 	for _, n := range []*gatedNode{a, b} {
 		waitForCluster(t, n.RedisServer, 2)
-		eventually(t, "a complete slot map", func() bool { return len(n.Client().ClusterSlots(t.Context()).Val()) == 2 })
+		testenv.Eventually(t, "a complete slot map", func() bool { return len(n.Client().ClusterSlots(t.Context()).Val()) == 2 })
 	}
 	s = open(t, c, prefix, time.Hour)
 	for _, n := range []*gatedNode{a, b} {
@@ -77,7 +77,7 @@ func (n *gatedNode) stall(t *testing.T, s driver.Store, trips int) (resume func(
 	for range trips {
 		before := n.held.Load()
 		go func() { _, _, _ = s.Swap(t.Context(), n.newID(), driver.Version{}, newClaim()) }()
-		eventually(t, "a round trip to start", func() bool { return n.held.Load() > before })
+		testenv.Eventually(t, "a round trip to start", func() bool { return n.held.Load() > before })
 	}
 	return resume
 }
@@ -102,7 +102,7 @@ func queueClaims(t *testing.T, s driver.Store, ids []driver.ID) (wait func()) {
 			}
 		})
 	}
-	eventually(t, "the claims to be queued", func() bool { return t.Failed() || queued() == before+len(ids) })
+	testenv.Eventually(t, "the claims to be queued", func() bool { return t.Failed() || queued() == before+len(ids) })
 	return calls.Wait
 }
 
@@ -171,7 +171,7 @@ func TestRedirectsInBatch(t *testing.T) {
 			t.Errorf("%s is not on the node that owns its slot", id)
 		}
 	}
-	eventually(t, "claims to go directly to the new owner", func() bool {
+	testenv.Eventually(t, "claims to go directly to the new owner", func() bool {
 		before := a.held.Load()
 		mustSwap(t, s, moved+newID(), driver.Version{}, newClaim())
 		return a.held.Load() == before
@@ -186,7 +186,7 @@ func TestDeadMasterIsReplaced(t *testing.T) {
 	b.setSlot(t, a.tag, "node", b)
 	ctx, cancel := context.WithTimeout(t.Context(), longTimeout) // go-redis reloads the map after a minute anyway
 	defer cancel()
-	eventually(t, "a claim on the new master", func() bool {
+	testenv.Eventually(t, "a claim on the new master", func() bool {
 		must(t, ctx.Err())
 		_, _, err := s.Swap(ctx, a.newID(), driver.Version{}, newClaim())
 		return err == nil

@@ -64,7 +64,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 		s := open(t, redisstore.Config{URL: setting.Secret(url + shim.Addr()), TLS: tls}, prefix, longTimeout)
 		wantNotApplied(t, tryClaim(t.Context(), s))
 		shim.Redirect(addrs[0])
-		eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
+		testenv.Eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
 		for range 20 {
 			must(t, tryClaim(t.Context(), s))
 		}
@@ -76,9 +76,9 @@ func TestClusterBehindOneAddress(t *testing.T) {
 	}
 	t.Run("a master is down", func(t *testing.T) {
 		s := open(t, redisstore.Config{URL: setting.Secret(url + addrs[0]), TLS: tls}, prefix, 2*time.Second)
-		eventually(t, "Check to succeed", func() bool { _, err := s.Check(t.Context()); return err == nil })
+		testenv.Eventually(t, "Check to succeed", func() bool { _, err := s.Check(t.Context()); return err == nil })
 		nodes[1].Kill()
-		eventually(t, "Check to report the master", func() bool {
+		testenv.Eventually(t, "Check to report the master", func() bool {
 			_, err := s.Check(t.Context())
 			return err != nil && strings.Contains(err.Error(), addrs[1])
 		})

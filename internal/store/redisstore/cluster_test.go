@@ -46,7 +46,7 @@ func startCluster(t *testing.T) ([]*testenv.RedisServer, redisstore.Config) {
 
 func waitForCluster(t *testing.T, node *testenv.RedisServer, nodes int) {
 	t.Helper()
-	eventually(t, "the Cluster to form", func() bool {
+	testenv.Eventually(t, "the Cluster to form", func() bool {
 		info := node.Client().ClusterInfo(t.Context()).Val()
 		return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, "cluster_known_nodes:"+strconv.Itoa(nodes))
 	})
@@ -86,7 +86,7 @@ func TestCluster(t *testing.T) {
 	t.Run("a node is down", func(t *testing.T) {
 		s := open(t, c, prefix, 2*time.Second)
 		nodes[1].Kill()
-		eventually(t, "a claim to fail", func() bool { return tryClaim(t.Context(), s) != nil })
+		testenv.Eventually(t, "a claim to fail", func() bool { return tryClaim(t.Context(), s) != nil })
 	})
 }
 

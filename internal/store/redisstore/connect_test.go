@@ -50,7 +50,7 @@ func TestPasswordFile(t *testing.T) {
 	must(t, tryClaim(t.Context(), s))
 	must(t, os.Remove(c.PasswordFile))
 	shim.Cut()
-	eventually(t, "an error about the missing file", func() bool {
+	testenv.Eventually(t, "an error about the missing file", func() bool {
 		err := tryClaim(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "no such file") {
 			return false

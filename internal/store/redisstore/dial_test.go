@@ -34,7 +34,7 @@ func TestTimedOutCommandIsNotDelivered(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
 	s := open(t, configFor(server.Addr()), prefix, time.Second)
-	eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
+	testenv.Eventually(t, "a claim", func() bool { return tryClaim(t.Context(), s) == nil })
 	clients := func() []string {
 		list, err := server.Client().ClientList(t.Context()).Result()
 		must(t, err)
@@ -47,7 +47,7 @@ func TestTimedOutCommandIsNotDelivered(t *testing.T) {
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 	wantInDoubt(t, err)
 	server.Resume()
-	eventually(t, "the server to close the connection", func() bool {
+	testenv.Eventually(t, "the server to close the connection", func() bool {
 		now := clients()
 		return slices.ContainsFunc(before, func(client string) bool { return !slices.Contains(now, client) })
 	})

@@ -89,9 +89,7 @@ func TestLargeRecordsDoNotBlockClaims(t *testing.T) {
 	for range 8 {
 		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, driver.Version{}, newClaim()) })
 	}
-	for shim.Held() < 2 {
-		time.Sleep(time.Millisecond)
-	}
+	testenv.Eventually(t, "two replies are held", func() bool { return shim.Held() >= 2 })
 	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	defer cancel()
 	for range 20 {
@@ -153,7 +151,7 @@ func TestUnresponsiveServer(t *testing.T) {
 	server := testenv.StartRedis(t)
 	const timeout = 200 * time.Millisecond
 	warm, noTimeout := open(t, configFor(server.Addr()), prefix, timeout), open(t, configFor(server.Addr()), prefix, time.Hour)
-	eventually(t, "a successful claim", func() bool { return tryClaim(t.Context(), warm) == nil })
+	testenv.Eventually(t, "a successful claim", func() bool { return tryClaim(t.Context(), warm) == nil })
 	must(t, tryClaim(t.Context(), noTimeout))
 	server.Pause()
 	for _, s := range []*redisstore.Store{warm, open(t, configFor(server.Addr()), prefix, timeout)} {
@@ -174,7 +172,7 @@ func TestUnresponsiveServer(t *testing.T) {
 	defer cancel()
 	wantInDoubt(t, tryClaim(client, noTimeout))
 	server.Resume()
-	eventually(t, "a claim after the pause", func() bool { return tryClaim(t.Context(), warm) == nil })
+	testenv.Eventually(t, "a claim after the pause", func() bool { return tryClaim(t.Context(), warm) == nil })
 }
 
 func TestServerDown(t *testing.T) {
@@ -184,9 +182,9 @@ func TestServerDown(t *testing.T) {
 	for range 2 {
 		wantNotApplied(t, tryClaim(t.Context(), s))
 		server.Restart()
-		eventually(t, "a claim after the restart", func() bool { return tryClaim(t.Context(), s) == nil })
+		testenv.Eventually(t, "a claim after the restart", func() bool { return tryClaim(t.Context(), s) == nil })
 		server.Kill()
-		eventually(t, "ErrNotApplied", func() bool { return errors.Is(tryClaim(t.Context(), s), driver.ErrNotApplied) })
+		testenv.Eventually(t, "ErrNotApplied", func() bool { return errors.Is(tryClaim(t.Context(), s), driver.ErrNotApplied) })
 	}
 }
 
@@ -203,6 +201,6 @@ func TestServerLoading(t *testing.T) {
 	server.Restart("--key-load-delay", "20000")
 	wantNotApplied(t, tryClaim(t.Context(), s))
 	must(t, server.Client().ConfigSet(t.Context(), "key-load-delay", "0").Err())
-	eventually(t, "a claim after loading", func() bool { return tryClaim(t.Context(), s) == nil })
+	testenv.Eventually(t, "a claim after loading", func() bool { return tryClaim(t.Context(), s) == nil })
 	wantReplay(t, s, id, "kept")
 }

@@ -89,16 +89,6 @@ func wantInDoubt(t *testing.T, err error) {
 	}
 }
 
-// eventually polls until cond returns true. It fails the test if that takes more than a minute.
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !cond(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // runSuite runs the conformance suite with a unique prefix for each test. It uses client to write
 // raw entries.
 func runSuite(t *testing.T, c redisstore.Config, client redis.UniversalClient) {

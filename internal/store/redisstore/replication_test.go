@@ -28,7 +28,7 @@ func waitForSync(t *testing.T, master *testenv.RedisServer) {
 	t.Helper()
 	conn := master.Client().Conn() // WAIT covers only writes made on the same connection
 	defer conn.Close()
-	eventually(t, "the replica to catch up", func() bool {
+	testenv.Eventually(t, "the replica to catch up", func() bool {
 		must(t, conn.Set(t.Context(), "the last write", "x", 0).Err())
 		n, err := conn.Do(t.Context(), "wait", 1, 1000).Int()
 		return err == nil && n == 1
@@ -162,7 +162,7 @@ func TestSentinelFailover(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
 	sentinel := testenv.StartSentinel(t, "mymaster", master)
-	eventually(t, "Sentinel to discover the replica", func() bool {
+	testenv.Eventually(t, "Sentinel to discover the replica", func() bool {
 		replicas, _ := sentinel.Client().Do(t.Context(), "sentinel", "replicas", "mymaster").Slice()
 		return len(replicas) == 1
 	})
@@ -170,7 +170,7 @@ func TestSentinelFailover(t *testing.T) {
 	id, c := newID(), newClaim()
 	mustSwap(t, s, id, driver.Version{}, c)
 	master.Kill()
-	eventually(t, "a renewal on the new master", func() bool {
+	testenv.Eventually(t, "a renewal on the new master", func() bool {
 		_, swapped, err := s.Swap(t.Context(), id, c.Version(), driver.Entry{Lease: time.Hour})
 		if err == nil && !swapped {
 			t.Fatal("the claim was lost in the failover")
@@ -179,7 +179,7 @@ func TestSentinelFailover(t *testing.T) {
 	})
 	sentinel.Kill()
 	replica.Kill()
-	eventually(t, "an error about unreachable Sentinels", func() bool {
+	testenv.Eventually(t, "an error about unreachable Sentinels", func() bool {
 		err := tryClaim(t.Context(), s)
 		if err == nil || !strings.Contains(err.Error(), "sentinel") {
 			return false

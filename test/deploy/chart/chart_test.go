@@ -14,8 +14,6 @@ import (
 	"testing"
 
 	core "k8s.io/api/core/v1"
-
-	"idemproxy/test/deploy/process"
 )
 
 const root = "../../.."
@@ -23,29 +21,12 @@ const root = "../../.."
 // helmBinary is built from this module's tool dependency and cached between runs.
 const helmBinary = root + "/.cache/test/helm"
 
-var program string
-
 func TestMain(m *testing.M) {
-	os.Exit(run(m))
-}
-
-func run(m *testing.M) int {
-	dir, err := os.MkdirTemp("", "idemproxy-chart-")
-	if err == nil {
-		defer os.RemoveAll(dir)
-		program, err = process.Program(dir)
+	if out, err := exec.Command("go", "build", "-o", helmBinary, "helm.sh/helm/v4/cmd/helm").CombinedOutput(); err != nil {
+		fmt.Fprintf(os.Stderr, "build helm: %v\n%s", err, out)
+		os.Exit(1)
 	}
-	if err == nil {
-		var out []byte
-		if out, err = exec.Command("go", "build", "-o", helmBinary, "helm.sh/helm/v4/cmd/helm").CombinedOutput(); err != nil {
-			err = fmt.Errorf("build helm: %w\n%s", err, out)
-		}
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return m.Run()
+	m.Run()
 }
 
 // helm runs helm and returns its standard output.

@@ -2,7 +2,6 @@ package chart
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,6 +17,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 	podsecurity "k8s.io/pod-security-admission/api"
 	podpolicy "k8s.io/pod-security-admission/policy"
+
+	"idemproxy/test/testenv"
 )
 
 // checkAll checks the manifests of one release.
@@ -136,7 +137,7 @@ func checkConfig(t *testing.T, text string) {
 	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command(program, "validate", name).CombinedOutput(); err != nil {
+	if out, err := testenv.Command(testenv.RequireBinary(t), "validate", name).CombinedOutput(); err != nil {
 		t.Errorf("idemproxy validate: %v\n%s\n%s", err, out, text)
 	}
 }

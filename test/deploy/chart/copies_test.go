@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+
+	"idemproxy/test/testenv"
 )
 
 // update makes the tests rewrite generated files. `make chart-sync` sets it.
@@ -48,7 +50,7 @@ func TestCopies(t *testing.T) {
 // The chart's schema embeds the configuration schema so that Helm reports errors in `config` at
 // install time.
 func TestSchemaEmbedsConfigSchema(t *testing.T) {
-	out, err := exec.Command(program, "schema", "config").Output()
+	out, err := testenv.Command(testenv.RequireBinary(t), "schema", "config").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,13 +2,14 @@ package compose
 
 import (
 	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
+	"idemproxy/test/testenv"
 )
 
 // TestLegacyShop checks the mounts and timeouts of the example in deploy/docker/legacy; test/legacy
@@ -25,7 +26,7 @@ func TestLegacyShop(t *testing.T) {
 	}
 	proxy := p.Services["idemproxy"]
 	file := hostPath(p, proxy, configFile)
-	if out := run(t, exec.Command(binary, "validate", file)); !strings.Contains(out, ": ok (1 route)") {
+	if out := run(t, testenv.Command(testenv.RequireBinary(t), "validate", file)); !strings.Contains(out, ": ok (1 route)") {
 		t.Error(out)
 	}
 	config := func(setting string) time.Duration {

@@ -14,7 +14,6 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"sigs.k8s.io/yaml"
 
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/testenv"
 )
 
@@ -27,23 +26,6 @@ func run(t *testing.T, cmd *exec.Cmd) string {
 		t.Fatalf("%v: %v\n%s", cmd.Args, err, out)
 	}
 	return string(out)
-}
-
-var binary string
-
-func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "idemproxy-compose-")
-	if err == nil {
-		binary, err = process.Program(dir)
-	}
-	code := 1
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "compose:", err)
-	} else {
-		code = m.Run()
-	}
-	os.RemoveAll(dir)
-	os.Exit(code)
 }
 
 // hostPath returns the host file that is mounted at target, or "" if there is none.
@@ -65,7 +47,7 @@ func hostPath(p *types.Project, s types.ServiceConfig, target string) string {
 // paths.
 func runProxy(t *testing.T, p *types.Project, s types.ServiceConfig, args ...string) string {
 	t.Helper()
-	cmd := exec.Command(binary, args...)
+	cmd := testenv.Command(testenv.RequireBinary(t), args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "IDEMPROXY_CONFIG=" + hostPath(p, s, configFile)}
 	for name, value := range s.Environment {
 		text := *value

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 // Every example starts on a machine that doesn't have the image yet, and builds it once. The test
@@ -124,7 +125,7 @@ func TestPostgres(t *testing.T) {
 
 func (p *project) testReload(t *testing.T) {
 	p.edit(t, "config/idemproxy.yaml", `(?m)^routes:\n`, "routes:\n  - {name: refunds, path: /refunds}\n")
-	eventually(t, "every proxy requires a key on the new route", func() bool {
+	testenv.Eventually(t, "every proxy requires a key on the new route", func() bool {
 		for range 4 {
 			if !strings.Contains(run(t, exec.Command("curl", "-s", "-d", "", p.url+"/refunds")), "missing_key") {
 				return false
@@ -169,7 +170,7 @@ func (p *project) testProxyCrash(t *testing.T) {
 	id := p.container(t, "proxy-1")
 	p.underLoad(t, func(*traffic.Load) {
 		run(t, exec.Command("sh", "-c", "kill -KILL "+docker(t, "inspect", "--format", "{{.State.Pid}}", id)))
-		eventually(t, "Docker has restarted the proxy", func() bool {
+		testenv.Eventually(t, "Docker has restarted the proxy", func() bool {
 			return docker(t, "inspect", "--format", "{{.RestartCount}} {{.State.Health.Status}}", id) == "1 healthy"
 		})
 	})
@@ -184,7 +185,7 @@ func TestObservability(t *testing.T) {
 	query := func(path string) string {
 		return traffic.Get(t.Context(), client, fmt.Sprintf("http://%s:9092/api/v1/%s", p.host, path)).Body
 	}
-	eventually(t, "Prometheus scrapes both proxies", func() bool { return strings.Contains(query("query?query=sum(up)"), `"2"`) })
+	testenv.Eventually(t, "Prometheus scrapes both proxies", func() bool { return strings.Contains(query("query?query=sum(up)"), `"2"`) })
 	if rules := query("rules"); !strings.Contains(rules, "IdemproxyUnknownOutcome") {
 		t.Errorf("the alerts are not loaded: %s", rules)
 	}
@@ -201,11 +202,11 @@ func TestLegacyShop(t *testing.T) {
 		return exec.Command("curl", append(args, "-skf", "-b", cookies, "-c", cookies, "https://"+p.host+":8443/index.php?route="+route)...)
 	}
 	responds := func() bool { return browse("").Run() == nil }
-	eventually(t, "the shop responds", responds)
+	testenv.Eventually(t, "the shop responds", responds)
 	first := run(t, browse("checkout/confirm", "-d", "x=37&y=12"))
 	p.wantKeys(t, "idemproxy", "checkout")
 	p.compose(t, "restart", "idemproxy")
-	eventually(t, "the shop responds again", responds)
+	testenv.Eventually(t, "the shop responds again", responds)
 	wantExit(t, browse("checkout/confirm", "-d", "x=38&y=12"), 0, first)
 	wantExit(t, browse(""), 0, "customers: 1")
 	wantExit(t, browse("cart/add", "-d", "", "-w", "%{http_code} %{redirect_url}"), 0, fmt.Sprintf("%d https://%s:8443/", http.StatusFound, p.host))

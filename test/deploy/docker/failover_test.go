@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 // bothProxies lists the proxy services of compose.ha.yaml.
@@ -59,7 +60,7 @@ func (p *project) awaitRotation(t *testing.T, proxy string, paid payment) {
 	t.Helper()
 	served := func() int { return strings.Count(p.compose(t, "logs", proxy), `"route":"payments"`) }
 	before := served()
-	eventually(t, proxy+" gets requests", func() bool {
+	testenv.Eventually(t, proxy+" gets requests", func() bool {
 		p.wantReplay(t, paid)
 		return served() > before
 	})
@@ -117,7 +118,7 @@ func (p *project) testForwardingHeaders(t *testing.T) {
 func (p *project) testRedisCrash(t *testing.T) {
 	awaitOutage := func(want bool) {
 		for _, proxy := range bothProxies {
-			eventually(t, proxy+" reports the store's state", func() bool {
+			testenv.Eventually(t, proxy+" reports the store's state", func() bool {
 				return strings.HasPrefix(p.readiness(t, proxy), "ready, but the store") == want
 			})
 		}

@@ -20,6 +20,7 @@ import (
 	"testing"
 
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 // maxImageSize is the documented limit on the uncompressed image size, in bytes.
@@ -144,14 +145,14 @@ func TestImageServes(t *testing.T) {
 			app := start(t, "--publish", address+":8080", image, "demo", "--api", "127.0.0.1:3000")
 			proxy := start(t, append([]string{"--network", "container:" + app, "--health-interval=1s"}, args...)...)
 			responds := func() bool { return traffic.Get(t.Context(), client, url+"/payments").Status == http.StatusOK }
-			eventually(t, "the proxy is healthy", func() bool {
+			testenv.Eventually(t, "the proxy is healthy", func() bool {
 				return docker(t, "inspect", "--format", "{{.State.Health.Status}}", proxy) == "healthy" && responds()
 			})
 			wantConfined(t, proxy)
 			first := traffic.Pay(t.Context(), client, url, key, 0)
 			if name == "file" {
 				docker(t, "restart", proxy)
-				eventually(t, "the proxy has restarted", responds)
+				testenv.Eventually(t, "the proxy has restarted", responds)
 			}
 			if again := traffic.Pay(t.Context(), client, url, key, 0); first.Status != http.StatusCreated || !again.Replayed || again.Body != first.Body {
 				t.Errorf("got %v, then %v, want a payment and its replay", first, again)

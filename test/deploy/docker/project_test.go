@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -85,15 +86,6 @@ func wantExit(t *testing.T, cmd *exec.Cmd, code int, text string) {
 func docker(t *testing.T, args ...string) string {
 	t.Helper()
 	return run(t, exec.Command("docker", args...))
-}
-
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !done(); time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
 }
 
 var lastAddress atomic.Int32
@@ -179,7 +171,7 @@ func (p *project) compose(t *testing.T, args ...string) string {
 func (p *project) up(t *testing.T, services ...string) {
 	t.Helper()
 	p.compose(t, append([]string{"up", "--detach", "--wait"}, services...)...)
-	eventually(t, "the application responds", func() bool {
+	testenv.Eventually(t, "the application responds", func() bool {
 		return traffic.Get(t.Context(), client, p.url+"/payments").Status == http.StatusOK
 	})
 }

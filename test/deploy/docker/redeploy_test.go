@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 func (p *project) redeploy(services ...string) *exec.Cmd {
@@ -91,7 +91,7 @@ func (p *project) testRedeployWithSlowRequest(t *testing.T) {
 	key := rand.Text()
 	slow := make(chan traffic.Response, 1)
 	go func() { slow <- traffic.Pay(t.Context(), client, p.url, key, 25*time.Second) }()
-	eventually(t, "the slow payment is running", func() bool { return p.provider.Charges(key) == 1 })
+	testenv.Eventually(t, "the slow payment is running", func() bool { return p.provider.Charges(key) == 1 })
 	p.wantRejected(t, withEnv(p.redeploy("app"), "PAUSE_LIMIT=2s"), "app", "not every proxy could be paused")
 	if res := <-slow; res.Status != http.StatusCreated {
 		t.Errorf("the slow payment got %v", res)
@@ -101,11 +101,11 @@ func (p *project) testRedeployWithSlowRequest(t *testing.T) {
 // The proxies resume by themselves, but only once the new application is ready.
 func (p *project) testRedeployKilled(t *testing.T) {
 	p.flawless(t, func() {
-		var output process.Output
+		var output testenv.Output
 		cmd := withEnv(p.redeploy("app"), "PAUSE_LIMIT=5m") // longer than the clients wait
 		cmd.Stderr = &output
 		check(t, cmd.Start())
-		eventually(t, "Compose is replacing the application", func() bool { return strings.Contains(output.String(), "Recreate") })
+		testenv.Eventually(t, "Compose is replacing the application", func() bool { return strings.Contains(output.String(), "Recreate") })
 		check(t, cmd.Process.Signal(syscall.SIGKILL))
 		_ = cmd.Wait() // returns when the script's children have exited too
 	})

@@ -6,9 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/testenv"
 )
 
@@ -77,31 +75,11 @@ func startWordPress(t *testing.T) *app {
 }
 
 // serve runs a server in dir until the test ends, and waits until it listens on addr.
-func serve(t *testing.T, dir, addr string, argv ...string) *process.Output {
+func serve(t *testing.T, dir, addr string, argv ...string) *testenv.Process {
 	t.Helper()
-	out := new(process.Output)
-	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = dir, out, out, testenv.ChildAttr()
-	must(t, cmd.Start())
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if text := out.String(); t.Failed() {
-			t.Logf("last output of %s:\n%s", argv[0], text[max(0, len(text)-4000):])
-		}
-	})
-	eventually(t, argv[0]+" listens", func() bool { return testenv.Dial(addr) == nil })
-	return out
-}
-
-// eventually polls cond until it returns true, and fails the test after a minute.
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
+	cmd := testenv.Command(argv[0], argv[1:]...)
+	cmd.Dir = dir
+	return testenv.StartProcess(t, cmd, testenv.Listens(addr))
 }
 
 func must(t *testing.T, err error) {

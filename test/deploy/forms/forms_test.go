@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"idemproxy/test/deploy/chromium"
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/testenv"
 )
 
@@ -130,14 +129,11 @@ func retryAfterInvalidToken(visit func() *visitor, text string) string {
 // An environment holds what the scenarios of one application share.
 type environment struct {
 	browser context.Context
-	program string
 	app     *app
 }
 
 func TestRecipes(t *testing.T) {
 	path := testenv.RequireProgram(t, "chromium")
-	program, err := process.Program(t.TempDir())
-	must(t, err)
 	profile, err := os.MkdirTemp("", "idemproxy-forms-") //nolint:usetesting // Chromium may still write during the cleanup
 	must(t, err)
 	defer os.RemoveAll(profile)
@@ -146,7 +142,7 @@ func TestRecipes(t *testing.T) {
 	defer quit()
 	for _, framework := range frameworks {
 		t.Run(framework.name, func(t *testing.T) {
-			env := environment{browser, program, framework.start(t)}
+			env := environment{browser, framework.start(t)}
 			if framework.pitfall != nil {
 				t.Run("pitfall", func(t *testing.T) { framework.pitfall(t, env) })
 			}
@@ -189,7 +185,7 @@ type outcome struct {
 }
 
 func (env environment) run(t *testing.T, f form, s scenario, config string) outcome {
-	site, text := newSite(t, env.app, env.program, config), rand.Text()
+	site, text := newSite(t, env.app, config), rand.Text()
 	last := s.run(func() *visitor {
 		v := env.newVisitor(t, site, f)
 		v.open(f.page)

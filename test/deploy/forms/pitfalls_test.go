@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"strings"
 	"testing"
+
+	"idemproxy/test/testenv"
 )
 
 // These tests reproduce the pitfalls that docs/guides/forms.md describes.
@@ -12,7 +14,7 @@ import (
 // executed, and the proxy must warn about it.
 func changingCookie(t *testing.T, env environment) {
 	config := strings.Replace(recipe(t, "rails"), "{form: authenticity_token}", "{cookie: _shop_session}", 1)
-	site, text := newSite(t, env.app, env.program, config), rand.Text()
+	site, text := newSite(t, env.app, config), rand.Text()
 	v := env.newVisitor(t, site, form{})
 	v.open("/orders/new")
 	for range 3 {
@@ -22,14 +24,14 @@ func changingCookie(t *testing.T, env environment) {
 	if got := env.app.rows(t, text); got != 3 {
 		t.Errorf("got %d rows, want 3", got)
 	}
-	eventually(t, "the proxy warns", func() bool { return strings.Contains(site.log.String(), "keep changing a cookie") })
+	testenv.Eventually(t, "the proxy warns", func() bool { return strings.Contains(site.log.String(), "keep changing a cookie") })
 }
 
 // flashedErrors submits an invalid Laravel form twice. The second response shows the validation
 // errors only if the redirect to the form releases the key.
 func flashedErrors(t *testing.T, env environment) {
 	for setting, want := range map[string]bool{"": false, "    release_redirects: [/orders/create]\n": true} {
-		v := env.newVisitor(t, newSite(t, env.app, env.program, recipe(t, "laravel")+setting), form{})
+		v := env.newVisitor(t, newSite(t, env.app, recipe(t, "laravel")+setting), form{})
 		v.open("/orders/create")
 		v.submit("")
 		v.submit("")

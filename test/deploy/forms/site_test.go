@@ -1,6 +1,7 @@
 package forms
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -12,7 +13,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/testenv"
 )
 
@@ -23,16 +23,16 @@ import (
 // The relays count POST requests, and the back relay can hold their responses.
 type site struct {
 	url      string
-	log      *process.Output // the proxy's log
-	sent     atomic.Int32    // POST requests that the browser has sent
-	executed atomic.Int32    // POST requests that the application has answered
-	hold     sync.RWMutex    // while locked, responses to POST requests are held
+	log      fmt.Stringer // the proxy's log; nil without a proxy
+	sent     atomic.Int32 // POST requests that the browser has sent
+	executed atomic.Int32 // POST requests that the application has answered
+	hold     sync.RWMutex // while locked, responses to POST requests are held
 }
 
 // newSite puts the relays in front of a. If config is not empty, a proxy runs between them.
-func newSite(t *testing.T, a *app, program, config string) *site {
+func newSite(t *testing.T, a *app, config string) *site {
 	t.Helper()
-	s := &site{log: new(process.Output)}
+	s := new(site)
 	back := relay(a.addr)
 	back.ModifyResponse = func(res *http.Response) error {
 		if res.Request.Method == http.MethodPost {
@@ -46,7 +46,7 @@ func newSite(t *testing.T, a *app, program, config string) *site {
 	if config != "" {
 		dir, addr := t.TempDir(), testenv.FreeAddr()
 		must(t, os.WriteFile(filepath.Join(dir, "idemproxy.yaml"), []byte(config), 0o600))
-		s.log = serve(t, dir, addr, program, "serve", "--config", "idemproxy.yaml", "--listen", addr, "--admin-listen=", "--upstream", "http://"+next)
+		s.log = serve(t, dir, addr, testenv.RequireBinary(t), "serve", "--config", "idemproxy.yaml", "--listen", addr, "--admin-listen=", "--upstream", "http://"+next).Log
 		next = addr
 	}
 	front := relay(next)

@@ -8,6 +8,8 @@ import (
 
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
+
+	"idemproxy/test/testenv"
 )
 
 // A visitor is a browser tab with its own cookies and cache.
@@ -48,7 +50,7 @@ func eval[T any](v *visitor, format string, args ...any) T {
 // await waits until a page has loaded on which the JavaScript condition is true.
 func (v *visitor) await(condition string) {
 	v.t.Helper()
-	eventually(v.t, condition, func() bool {
+	testenv.Eventually(v.t, condition, func() bool {
 		// Evaluation fails if the page is replaced in the meantime.
 		ok, err := chromedp.Run(v.tab, chromedp.Evaluate[bool]("document.readyState === 'complete' && "+condition))
 		return err == nil && ok
@@ -110,9 +112,9 @@ func (v *visitor) doubleClick(text string) string {
 		v.site.hold.Lock()
 		defer v.site.hold.Unlock()
 		v.click()
-		eventually(v.t, "the first click is executed", func() bool { return v.site.executed.Load() == 1 })
+		testenv.Eventually(v.t, "the first click is executed", func() bool { return v.site.executed.Load() == 1 })
 		v.click()
-		eventually(v.t, "the second click is sent", func() bool { return v.site.sent.Load() == 2 })
+		testenv.Eventually(v.t, "the second click is sent", func() bool { return v.site.sent.Load() == 2 })
 	}()
 	return v.result()
 }

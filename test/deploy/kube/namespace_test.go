@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -126,10 +127,8 @@ func (n *namespace) apply(manifests string) {
 // await polls until done returns true.
 func (n *namespace) await(what string, done func() bool) {
 	n.t.Helper()
-	for deadline := time.Now().Add(4 * time.Minute); !done(); time.Sleep(time.Second) {
-		if time.Now().After(deadline) {
-			n.t.Fatalf("timed out waiting for %s", what)
-		}
+	if !testenv.Poll(4*time.Minute, done) {
+		n.t.Fatalf("timed out waiting for %s", what)
 	}
 }
 

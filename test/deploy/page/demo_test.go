@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,19 +15,7 @@ import (
 func startDemo(t *testing.T) string {
 	t.Helper()
 	address := testenv.FreeAddr()
-	demo := exec.Command(suite.binary, "demo", "--listen", address)
-	if err := demo.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = demo.Process.Kill(); _ = demo.Wait() })
-	eventually(t, "the demo is ready", func() bool {
-		res, err := http.Get("http://" + address)
-		if err != nil {
-			return false
-		}
-		res.Body.Close()
-		return res.StatusCode == http.StatusOK
-	})
+	testenv.StartProcess(t, testenv.Command(suite.binary, "demo", "--listen", address), testenv.Responds("http://"+address, http.StatusOK))
 	return "http://" + address
 }
 

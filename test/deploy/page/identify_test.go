@@ -18,6 +18,8 @@ import (
 	"github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/chromedp"
+
+	"idemproxy/test/testenv"
 )
 
 const referenceRoutes = `[{name: payments, path: "/api/payments/{rest...}", reference: {json: /ref}}]`
@@ -115,7 +117,7 @@ func (b *tab) export() [][]string {
 	}
 	b.click("#export")
 	var raw []byte
-	eventually(b.t, "the export is downloaded", func() bool {
+	testenv.Eventually(b.t, "the export is downloaded", func() bool {
 		raw, _ = os.ReadFile(filepath.Join(dir, "idemproxy-keys.csv")) // missing until the download ends
 		return len(raw) > 0
 	})

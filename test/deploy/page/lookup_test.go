@@ -218,7 +218,7 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 		if n := u.executed(key); n != 1 {
 			t.Errorf("got %d executions, want 1", n)
 		}
-		if log := p.log.String(); strings.Contains(log, "draining") || strings.Contains(log, "operator changed keys") {
+		if log := p.Log.String(); strings.Contains(log, "draining") || strings.Contains(log, "operator changed keys") {
 			t.Errorf("the log shows that another origin changed state:\n%s", log)
 		}
 	}

@@ -11,12 +11,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
-	"time"
 
 	"idemproxy/test/deploy/chromium"
-	"idemproxy/test/deploy/process"
 	"idemproxy/test/testenv"
 )
 
@@ -40,7 +37,7 @@ func run(m *testing.M) int {
 		return fail(err)
 	}
 	defer os.RemoveAll(dir)
-	if suite.binary, err = process.Program(dir); err != nil {
+	if suite.binary, err = testenv.Binary(); err != nil {
 		return fail(err)
 	}
 	program, err := exec.LookPath("chromium")
@@ -126,8 +123,7 @@ const (
 // A proxy is a running idemproxy process.
 type proxy struct {
 	url, admin, control, tokenFile, config string
-	process                                *exec.Cmd
-	log                                    process.Output
+	*testenv.Process
 }
 
 type setup struct {
@@ -155,33 +151,10 @@ func start(t *testing.T, s setup) *proxy {
 	if err := os.WriteFile(p.config, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	p.process = exec.Command(suite.binary, "serve", "--config", p.config)
-	p.process.Env = append(os.Environ(), "HOSTNAME=replica-1")
-	p.process.Stdout, p.process.Stderr = &p.log, &p.log
-	if err := p.process.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		p.kill()
-		if t.Failed() {
-			lines := strings.Split(p.log.String(), "\n")
-			t.Logf("last lines of the proxy's log:\n%s", strings.Join(lines[max(0, len(lines)-20):], "\n"))
-		}
-	})
-	eventually(t, "the proxy is ready", func() bool {
-		res, err := http.Get(p.admin + "/readyz")
-		if err != nil {
-			return false
-		}
-		res.Body.Close()
-		return res.StatusCode == 200
-	})
+	cmd := testenv.Command(suite.binary, "serve", "--config", p.config)
+	cmd.Env = append(cmd.Env, "HOSTNAME=replica-1")
+	p.Process = testenv.StartProcess(t, cmd, testenv.Responds(p.admin+"/readyz", http.StatusOK))
 	return p
-}
-
-func (p *proxy) kill() {
-	_ = p.process.Process.Signal(syscall.SIGKILL)
-	_ = p.process.Wait()
 }
 
 func (p *proxy) setToken(t *testing.T, token string) {
@@ -230,7 +203,7 @@ func (p *proxy) sendHanging(t *testing.T, u *upstream, path, key string) {
 	var all sync.WaitGroup
 	all.Go(func() { p.send(t, path, key, "{}") })
 	t.Cleanup(func() { u.unblock(); all.Wait() })
-	eventually(t, key+" is executed", func() bool { return u.executed(key) == 1 })
+	testenv.Eventually(t, key+" is executed", func() bool { return u.executed(key) == 1 })
 }
 
 // callAPI makes an authenticated control API request and returns the status.
@@ -247,15 +220,4 @@ func (p *proxy) callAPI(t *testing.T, method, path string) int {
 	}
 	res.Body.Close()
 	return res.StatusCode
-}
-
-// eventually polls cond until it returns true and fails the test after a minute.
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !cond(); {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-		time.Sleep(80 * time.Millisecond) // polling interval
-	}
 }

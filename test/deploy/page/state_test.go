@@ -39,7 +39,7 @@ func TestHealthConditions(t *testing.T) {
 	b.waitText("#health", "not ready")
 	b.waitText("#notices", "draining")
 	b.screenshot("draining")
-	p.kill()
+	p.Kill()
 	b.waitText("#health", "unreachable")
 	b.waitText("#notices", "has not responded since")
 	b.screenshot("unreachable")

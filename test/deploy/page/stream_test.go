@@ -133,7 +133,7 @@ func TestTabHiddenDuringStream(t *testing.T) {
 		b.waitMoreText()
 		b.hide(true)
 		before, _ := m.text()
-		eventually(t, "the model has streamed more text", func() bool { now, _ := m.text(); return len(now) > len(before)+200 })
+		testenv.Eventually(t, "the model has streamed more text", func() bool { now, _ := m.text(); return len(now) > len(before)+200 })
 		b.hide(false)
 	}
 	b.waitMoreText()

@@ -20,6 +20,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"idemproxy/test/testenv"
 )
 
 // A tab is a browser tab that records its console messages and network requests.
@@ -140,7 +142,7 @@ func js[T any](b *tab, expression string) T {
 // Content-Security-Policy blocks the polling script that chromedp would inject.
 func (b *tab) until(expression string) {
 	b.t.Helper()
-	eventually(b.t, expression, func() bool { return js[bool](b, expression) })
+	testenv.Eventually(b.t, expression, func() bool { return js[bool](b, expression) })
 }
 
 // waitText waits until the element that matches selector contains the given text.

@@ -10,17 +10,13 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // TestNotices compares the modules that scripts/notices.sh lists with the binary's build
 // information.
 func TestNotices(t *testing.T) {
-	program, err := process.Program(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	info, err := buildinfo.ReadFile(program)
+	info, err := buildinfo.ReadFile(testenv.RequireBinary(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package systemd
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/test/deploy/process"
+	"idemproxy/test/testenv"
 )
 
 // boot is a script that starts systemd in an in-memory overlay of the host's file system, without
@@ -51,22 +52,14 @@ func start(t *testing.T, deb string) machine {
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET | syscall.CLONE_NEWIPC | syscall.CLONE_NEWUTS | syscall.CLONE_NEWCGROUP,
 		Pdeathsig:  syscall.SIGKILL,
 	}
-	var output process.Output
-	cmd.Stdout, cmd.Stderr = &output, &output
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // killing PID 1 kills every process in the namespace
-		_ = cmd.Wait()
-	})
-	m := machine{t, strconv.Itoa(cmd.Process.Pid)}
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if state, _ := m.try("systemctl is-system-running"); state == "running" || state == "degraded" {
-			return m
+	m := machine{t: t}
+	testenv.StartProcess(t, cmd, func() error { // the cleanup kills PID 1, and so every process in the namespace
+		m.pid = strconv.Itoa(cmd.Process.Pid)
+		if state, _ := m.try("systemctl is-system-running"); state != "running" && state != "degraded" {
+			return fmt.Errorf("systemd is in state %q", state)
 		}
-	}
-	t.Fatalf("systemd did not start: %s", output.String())
+		return nil
+	})
 	return m
 }
 
@@ -99,12 +92,8 @@ func (m machine) run(commands string, want ...string) string {
 func makePackage(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	program, err := process.Program(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
 	for to, from := range map[string]string{
-		"usr/bin/idemproxy":                        program,
+		"usr/bin/idemproxy":                        testenv.RequireBinary(t),
 		"usr/lib/systemd/system/idemproxy.service": root + "/deploy/systemd/idemproxy.service",
 		"etc/idemproxy/idemproxy.yaml":             root + "/deploy/systemd/idemproxy.yaml",
 		"DEBIAN/postinst":                          root + "/deploy/systemd/postinstall.sh",

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -105,10 +107,8 @@ func (l *Load) Result() Result {
 // Await waits until the totals satisfy done, and fails the test if that takes too long.
 func (l *Load) Await(what string, done func(Result) bool) {
 	l.tb.Helper()
-	for deadline := time.Now().Add(patience); !done(l.Result()); time.Sleep(thinkTime) {
-		if time.Now().After(deadline) {
-			l.tb.Fatalf("timed out waiting for %s: %v", what, l.Result())
-		}
+	if !testenv.Poll(patience, func() bool { return done(l.Result()) }) {
+		l.tb.Fatalf("timed out waiting for %s: %v", what, l.Result())
 	}
 }
 

@@ -1,12 +1,11 @@
 package harness
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 
@@ -21,8 +20,7 @@ var Suite struct {
 	Binary string // path of the idemproxy binary
 }
 
-// Main runs a package's tests and exits. It tests the binary named by TEST_PROGRAM, or builds one
-// if that variable is unset. With -short, it runs no tests.
+// Main runs a package's tests against [testenv.Binary] and exits. With -short, it runs no tests.
 func Main(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
@@ -44,10 +42,8 @@ func run(m *testing.M) int {
 		return fail(err)
 	}
 	defer os.RemoveAll(Suite.Dir)
-	if Suite.Binary = os.Getenv("TEST_PROGRAM"); Suite.Binary == "" {
-		if Suite.Binary, err = buildRace(); err != nil {
-			return fail(err)
-		}
+	if Suite.Binary, err = testenv.Binary(); err != nil {
+		return fail(err)
 	}
 	defer sharedRedis.close()
 	defer sharedPostgres.close()
@@ -99,34 +95,9 @@ func fail(err error) int {
 	return 1
 }
 
-// buildRace builds idemproxy with the race detector enabled. If no C compiler is available, it
-// falls back to a regular build.
-func buildRace() (string, error) {
-	cc, err := exec.Command("go", "env", "CC").Output()
-	if err != nil {
-		return "", fmt.Errorf("run go env: %w", err)
-	}
-	if _, err := exec.LookPath(strings.Fields(string(cc) + " cc")[0]); err != nil {
-		fmt.Fprintln(os.Stderr, "e2e: no C compiler; testing without the race detector")
-		return build("idemproxy", "")
-	}
-	return build("idemproxy", "CGO_ENABLED=1", "-race")
-}
-
-// build compiles idemproxy to the named file in Suite.Dir and returns the file's path. It runs "go
-// build" with the given flags and one additional environment variable, in the form NAME=VALUE.
-func build(name, variable string, flags ...string) (string, error) {
-	binary := filepath.Join(Suite.Dir, name)
-	cmd := exec.Command("go", append(append([]string{"build", "-o", binary}, flags...), "idemproxy/cmd/idemproxy")...)
-	cmd.Env = append(os.Environ(), variable)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build the program: %w\n%s", err, out)
-	}
-	return binary, nil
-}
-
 // ReleaseBinary builds idemproxy without the race detector, which greatly increases memory use. It
 // returns the binary's path.
 var ReleaseBinary = sync.OnceValues(func() (string, error) {
-	return build("plain", "CGO_ENABLED=0", "-trimpath", "-tags", "grpcnotrace,noman")
+	binary := filepath.Join(Suite.Dir, "plain")
+	return binary, testenv.Build(context.Background(), binary)
 })

@@ -3,11 +3,11 @@ package harness
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"net"
+	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -20,15 +20,14 @@ import (
 
 // Proxy is an idemproxy process.
 type Proxy struct {
+	*testenv.Process // the most recent run
+
 	T               *testing.T
 	Binary          string
 	ConfigFile      string
 	Addr, AdminAddr string
-	Cmd             *exec.Cmd
-	Log             *SyncBuffer
-	Stderr          *os.File // if set, standard error is written to this file rather than to Log
-	Exited          chan struct{}
-	ExitExpected    bool // the test has already handled the process's exit
+	Stderr          io.Writer // if set, receives standard error instead of Log
+	ExitExpected    bool      // the test has already handled the process's exit
 	Env             []string
 
 	mu      sync.Mutex
@@ -66,7 +65,7 @@ func Start(t *testing.T, s Config) *Proxy {
 	}
 	p.Spawn("serve", "--config", p.ConfigFile)
 	t.Cleanup(p.Cleanup)
-	Eventually(t, "alive", func() bool { return p.Probe("/healthz") == http.StatusOK })
+	p.awaitProbe("/healthz")
 	return p
 }
 
@@ -88,20 +87,13 @@ func StartWithRawUpstream(t *testing.T, s Store, do RawHandler, routes string) (
 // cleanup.
 func (p *Proxy) Spawn(args ...string) {
 	p.T.Helper()
-	p.Cmd, p.Log, p.Exited, p.ExitExpected = Command(args...), &SyncBuffer{}, make(chan struct{}), false
-	p.Cmd.Path = p.Binary
-	p.Cmd.Env = append(p.Cmd.Env, p.Env...)
-	p.Cmd.Stdout, p.Cmd.Stderr = p.Log, p.Log
-	if p.Stderr != nil {
-		p.Cmd.Stderr = p.Stderr
-	}
-	if err := p.Cmd.Start(); err != nil {
+	cmd := testenv.Command(p.Binary, args...)
+	cmd.Env, cmd.Stderr = append(cmd.Env, p.Env...), p.Stderr
+	process, err := testenv.Spawn(cmd)
+	if err != nil {
 		p.T.Fatal(err)
 	}
-	go func(cmd *exec.Cmd, exited chan struct{}) {
-		_ = cmd.Wait()
-		close(exited)
-	}(p.Cmd, p.Exited)
+	p.Process, p.ExitExpected = process, false
 }
 
 // Restart stops the process gracefully and relaunches it.
@@ -121,15 +113,14 @@ func (p *Proxy) Relaunch() {
 // AwaitReady waits until /readyz returns 200 and fails the test if the process exits first.
 func (p *Proxy) AwaitReady() {
 	p.T.Helper()
-	Eventually(p.T, "ready", func() bool {
-		select {
-		case <-p.Exited:
-			p.ExitExpected = true
-			p.T.Fatalf("the proxy exited: %v\n%s", p.Cmd.ProcessState, p.Log)
-		default:
-		}
-		return p.Probe("/readyz") == http.StatusOK
-	})
+	p.awaitProbe("/readyz")
+}
+
+func (p *Proxy) awaitProbe(path string) {
+	p.T.Helper()
+	if err := p.Await(testenv.Responds("http://"+p.AdminAddr+path, http.StatusOK)); err != nil {
+		p.T.Fatal(err)
+	}
 }
 
 // Probe returns the status of a GET request to the admin listener, or 0 if the request fails.
@@ -165,8 +156,7 @@ func (p *Proxy) AwaitExit() {
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Proxy) Kill() {
-	_ = p.Cmd.Process.Kill()
-	<-p.Exited
+	p.Process.Kill()
 	p.ExitExpected = true
 	p.checkLog()
 }
@@ -184,19 +174,14 @@ func (p *Proxy) Cleanup() {
 	switch {
 	case p.ExitExpected:
 	case p.T.Failed():
-		_ = p.Cmd.Process.Kill()
-		<-p.Exited
-		p.checkLog()
+		p.Kill()
+	case p.Running():
+		p.Stop()
 	default:
-		select {
-		case <-p.Exited:
-			p.T.Errorf("the proxy exited unexpectedly: %v\n%s", p.Cmd.ProcessState, p.Log)
-		default:
-			p.Stop()
-		}
+		p.T.Errorf("the proxy exited unexpectedly: %v\n%s", p.Cmd.ProcessState, p.Log)
 	}
 	if p.T.Failed() {
-		p.T.Logf("log of the proxy on %s:\n%s", p.Addr, Tail(p.Log.String(), 8000))
+		p.T.Logf("log of the proxy on %s:\n%s", p.Addr, p.Tail())
 	}
 }
 
@@ -255,13 +240,7 @@ func (p *Proxy) copySecrets() []string {
 // AwaitListenerClosed waits until the proxy refuses connections.
 func (p *Proxy) AwaitListenerClosed(t *testing.T) {
 	t.Helper()
-	Eventually(t, "refusing connections", func() bool {
-		conn, err := net.Dial("tcp", p.Addr)
-		if err == nil {
-			conn.Close()
-		}
-		return err != nil
-	})
+	Eventually(t, "refusing connections", func() bool { return errors.Is(testenv.Dial(p.Addr), syscall.ECONNREFUSED) })
 }
 
 // AwaitLog waits for a log line that contains all of the given words.

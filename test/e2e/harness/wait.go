@@ -4,33 +4,18 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"idemproxy/test/testenv"
 )
 
-// Timeout is the maximum time that a test waits for any one event. It is generous so that tests
-// pass on a busy machine.
-const Timeout = time.Minute
+// Timeout is the maximum time that a test waits for any one event.
+const Timeout = testenv.Timeout
 
-// Poll calls condition repeatedly until it returns true or [Timeout] elapses. Poll reports whether
-// the condition was met.
-func Poll(condition func() bool) bool {
-	pause := 5 * time.Millisecond
-	for end := time.Now().Add(Timeout); !condition(); time.Sleep(pause) {
-		if time.Now().After(end) {
-			return false
-		}
-		pause = min(pause*3/2, 100*time.Millisecond)
-	}
-	return true
-}
+// Poll is [testenv.Poll] with the default timeout.
+func Poll(condition func() bool) bool { return testenv.Poll(Timeout, condition) }
 
-// Eventually polls condition and fails the test if it doesn't become true. The failure message uses
-// desc to describe the condition.
-func Eventually(t *testing.T, desc string, condition func() bool) {
-	t.Helper()
-	if !Poll(condition) {
-		t.Fatalf("timed out after %v waiting for: %s", Timeout, desc)
-	}
-}
+// Eventually is [testenv.Eventually].
+var Eventually = testenv.Eventually
 
 // Receive returns the next value from a channel. It fails the test if no value arrives within
 // [Timeout]. The what argument describes the expected value in the failure message.

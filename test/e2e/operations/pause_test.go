@@ -217,7 +217,7 @@ func TestPauseUntilStdinCloses(t *testing.T) {
 	if exit, _, stderr := harness.Run(t, "pause", "--listen", p.Addr, "--stdin", "true"); exit != 2 {
 		t.Errorf("--stdin with a command: got exit code %d, want 2: %s", exit, stderr)
 	}
-	var stdout harness.SyncBuffer
+	var stdout testenv.Output
 	cmd := harness.Command("pause", "--listen", p.Addr, "--for", "5m", "--stdin")
 	cmd.Stdout = &stdout
 	stdin, err := cmd.StdinPipe()
