@@ -193,13 +193,10 @@ func (e explanation) printSettings(w io.Writer, all bool) {
 
 // formatValue formats a setting's value on a single line.
 func formatValue(v any) string {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return "(" + err.Error() + ")"
-	}
 	if s, ok := v.(string); ok && s != "" {
 		return s
 	}
+	text, _ := json.Marshal(v) // a setting consists only of strings, numbers, lists, and maps
 	return string(text)
 }
 

@@ -27,10 +27,7 @@ func (c *Config) Print(w io.Writer) error {
 func printable(v reflect.Value, path string) any {
 	t := v.Type()
 	if m, ok := v.Interface().(encoding.TextMarshaler); ok && t.Kind() != reflect.Pointer {
-		text, err := m.MarshalText()
-		if err != nil {
-			return "(" + err.Error() + ")"
-		}
+		text, _ := m.MarshalText() // no setting's type returns an error
 		return string(text)
 	}
 	switch {

@@ -170,16 +170,6 @@ func (f Fields) size() int {
 	return n
 }
 
-// Names returns the field names in sorted order.
-func (f Fields) Names() []string {
-	names := make([]string, 0, len(f))
-	for name := range f {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
-
 func (f Fields) appendTo(b []byte, m *metadata) []byte {
 	names := m.appendNames(make([]string, 0, 16))
 	for name := range f {

@@ -82,12 +82,6 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Size in bytes of records written to the store.",
 			prometheus.ExponentialBuckets(256, 4, 9)).WithLabelValues(), // 256 B to 16 MiB
 	}
-	f.addCounters(auto)
-	f.addReconcileCounters(auto)
-	return f
-}
-
-func (f *families) addCounters(auto factory) {
 	f.requests = auto.counter("requests_total",
 		"Requests by route and outcome.", "route", "outcome")
 	f.replays = auto.counter("replays_total",
@@ -126,15 +120,13 @@ func (f *families) addCounters(auto factory) {
 		"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.", "action")
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
-}
-
-func (f *families) addReconcileCounters(auto factory) {
 	f.reconciliations = auto.counter("reconciliations_total",
 		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
 	f.lookupChecks = auto.counter("lookup_checks_total",
 		"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.", "route", "result")
 	f.unusableReferences = auto.counter("unusable_references_total",
 		"Forwarded requests whose reference cannot be used for a lookup, by route and reason.", "route", "reason")
+	return f
 }
 
 // A factory creates and registers collectors.

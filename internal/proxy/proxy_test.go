@@ -35,7 +35,7 @@ type testProxy struct {
 func options(url string, rules ...policy.Rule) Options {
 	o := Options{
 		Server: DefaultServerConfig(), Admin: health.DefaultConfig(), Upstream: upstream.DefaultConfig(),
-		Routes: rules, Store: memstore.Open(memstore.DefaultConfig()), Metrics: metrics.New("test"), AccessLog: true,
+		Reloadable: Reloadable{Routes: rules, AccessLog: true}, Store: memstore.Open(memstore.DefaultConfig()), Metrics: metrics.New("test"),
 	}
 	o.Upstream.URL = url
 	return o

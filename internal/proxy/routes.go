@@ -23,7 +23,7 @@ import (
 type Reloadable struct {
 	Routes    []policy.Rule
 	Limits    limits.Config
-	AccessLog bool
+	AccessLog bool   // log each request that matches a route
 	PageFile  string // errors.page_file for requests that match no route
 }
 
@@ -115,7 +115,7 @@ func (p *Proxy) activate(r Reloadable) error {
 		rule := &r.Routes[i]
 		rt := &route{
 			rule: rule, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
-			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule), cookies: cookieWatch{log: p.options.Log},
+			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
 		}
 		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
 			return err

@@ -23,6 +23,11 @@ const FingerprintVersion = 1
 // request method.
 var MethodOverrides = []string{"X-Http-Method-Override", "X-Http-Method", "X-Method-Override"}
 
+// IsSafeMethod reports whether method is read-only (RFC 9110, section 9.2.1).
+func IsSafeMethod(method string) bool {
+	return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE"
+}
+
 // semanticHeaders lists the headers, other than MethodOverrides, that select a request's action or
 // target.
 var semanticHeaders = []string{

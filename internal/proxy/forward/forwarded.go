@@ -22,26 +22,18 @@ type TrustedProxies []netip.Prefix
 
 // ParseTrustedProxies parses IP addresses, CIDR ranges, and the keywords TrustLoopback and TrustPrivate.
 func ParseTrustedProxies(entries ...string) (TrustedProxies, error) {
-	var all TrustedProxies
+	var ranges []string
 	for _, entry := range entries {
-		ranges, err := trustedRanges(entry)
-		if err != nil {
-			return nil, err
+		switch entry {
+		case TrustLoopback:
+			ranges = append(ranges, "127.0.0.0/8", "::1/128")
+		case TrustPrivate:
+			ranges = append(ranges, "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
+		default:
+			ranges = append(ranges, entry)
 		}
-		all = append(all, ranges...)
 	}
-	return all, nil
-}
-
-func trustedRanges(entry string) ([]netip.Prefix, error) {
-	ranges := []string{entry}
-	switch entry {
-	case TrustLoopback:
-		ranges = []string{"127.0.0.0/8", "::1/128"}
-	case TrustPrivate:
-		ranges = []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"}
-	}
-	prefixes := make([]netip.Prefix, 0, len(ranges))
+	var all TrustedProxies
 	for _, r := range ranges {
 		prefix, err := netip.ParsePrefix(r)
 		if addr, e := netip.ParseAddr(r); e == nil {
@@ -50,9 +42,9 @@ func trustedRanges(entry string) ([]netip.Prefix, error) {
 		if err != nil {
 			return nil, fmt.Errorf(`must be an IP address, a CIDR range (such as 10.0.0.0/8), "loopback", or "private"`)
 		}
-		prefixes = append(prefixes, prefix.Masked())
+		all = append(all, prefix.Masked())
 	}
-	return prefixes, nil
+	return all, nil
 }
 
 // has reports whether the peer at remote, a host:port address, is trusted.

@@ -285,16 +285,13 @@ func (r *Reservation) shrink(n int64) {
 	r.add(-n)
 }
 
-// fits reports whether n more bytes are available. l.mu must be held.
-func (l *Limits) fits(n int64) bool { return l.reserved+n <= int64(l.config.MaxBufferedBytes) }
-
 // grant serves queued waiters in FIFO order until memory runs out and denies those that can never
 // fit. l.mu must be held.
 func (l *Limits) grant() {
 	for elem := l.queue.Front(); elem != nil; elem = l.queue.Front() {
 		w := elem.Value.(*waiter)
 		possible := w.reserved+w.n <= int64(l.config.MaxBufferedBytes)
-		if possible && !l.fits(w.n) {
+		if possible && l.reserved+w.n > int64(l.config.MaxBufferedBytes) {
 			return
 		}
 		if w.granted = possible; possible {

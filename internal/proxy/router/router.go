@@ -160,8 +160,7 @@ func (rs *Router) HasUnmatchedKey(r *http.Request, form Fields) bool {
 	if !slices.ContainsFunc(rs.keyHeaders, func(name string) bool { return len(r.Header[name]) > 0 }) {
 		return false
 	}
-	safe := []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}
-	return !slices.Contains(safe, r.Method) && rs.lookup(r, form) == nil
+	return !policy.IsSafeMethod(r.Method) && rs.lookup(r, form) == nil
 }
 
 // lookup is like Match, but also returns routes that are off.

@@ -62,15 +62,7 @@ func repeatable(req *http.Request) bool {
 			return false
 		}
 	}
-	return safe(req.Method)
-}
-
-func safe(method string) bool {
-	switch method {
-	case "", http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
-		return true
-	}
-	return false
+	return policy.IsSafeMethod(req.Method)
 }
 
 func noBody(req *http.Request) bool { return req.Body == nil || req.Body == http.NoBody }

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http/httpguts"
+
+	"idemproxy/internal/dedup/policy"
 )
 
 var (
@@ -145,7 +147,7 @@ func appendHeader(b []byte, req *http.Request) []byte {
 		}
 	case !noBody(req):
 		b = appendField(b, "Content-Length", strconv.FormatInt(req.ContentLength, 10))
-	case !safe(req.Method):
+	case !policy.IsSafeMethod(req.Method):
 		b = appendField(b, "Content-Length", "0")
 	}
 	if req.Close {

@@ -54,19 +54,16 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		return nil, err
 	}
 	inst.proxy, err = proxy.New(proxy.Options{
+		Reloadable:  reloadable(cfg),
 		Server:      cfg.Server,
 		Admin:       cfg.Admin,
 		Upstream:    cfg.Upstream,
-		Limits:      cfg.Limits,
 		Tracing:     cfg.Tracing,
 		Version:     version,
-		Routes:      cfg.Routes,
 		Store:       inst.store,
 		StoreMemory: cfg.Store.MaxMemory(),
 		Metrics:     m,
 		Log:         log,
-		AccessLog:   cfg.Log.Access,
-		PageFile:    cfg.Defaults.Errors.PageFile,
 		Instance:    instanceName(),
 	})
 	if err != nil {
@@ -74,6 +71,10 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		return nil, fmt.Errorf("create proxy: %w", err)
 	}
 	return inst, nil
+}
+
+func reloadable(cfg *config.Config) proxy.Reloadable {
+	return proxy.Reloadable{Routes: cfg.Routes, Limits: cfg.Limits, AccessLog: cfg.Log.Access, PageFile: cfg.Defaults.Errors.PageFile}
 }
 
 // logFields returns the fields of the startup log entry. controlAddr is nil if

@@ -120,7 +120,7 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 		return "", errors.New("the new configuration has no routes, so no request would be guarded; if this is intended, set routes: []")
 	}
 	if slices.ContainsFunc(changed, config.Reloadable) {
-		if err := r.Proxy.Reload(proxy.Reloadable{Routes: next.Routes, Limits: next.Limits, AccessLog: next.Log.Access, PageFile: next.Defaults.Errors.PageFile}); err != nil {
+		if err := r.Proxy.Reload(reloadable(next)); err != nil {
 			return "", err
 		}
 	}
