@@ -16,15 +16,16 @@ func (p *Proxy) Metrics(t *testing.T) map[string]float64 {
 	if err != nil || res.Status != 200 {
 		t.Fatalf("scrape metrics: %v, %v", res, err)
 	}
+	text := string(res.Body)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.Secrets {
-		if strings.Contains(string(res.Body), s) {
+		if strings.Contains(text, s) {
 			t.Errorf("the metrics contain %q, which a client sent", s)
 		}
 	}
 	series := map[string]float64{}
-	for line := range strings.Lines(string(res.Body)) {
+	for line := range strings.Lines(text) {
 		if at := strings.LastIndexByte(line, ' '); at > 0 && line[0] != '#' {
 			series[line[:at]], _ = strconv.ParseFloat(strings.TrimSpace(line[at:]), 64)
 		}

@@ -54,11 +54,17 @@ func startAgingUpstream(t *testing.T) *agingUpstream {
 func awaitReplacement(t *testing.T, p *harness.Proxy, target string) (old string) {
 	t.Helper()
 	harness.Eventually(t, "a busy connection is replaced", func() bool {
-		res := p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 201)
-		if old == "" && len(res.Get("Nth")) > 1 { // the tenth request on this connection, so the pool is reusing it
-			old = res.Get("Conn")
+		// Send a burst, because a connection can expire within ten pauses between polls.
+		for range 20 {
+			res := p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 201)
+			if old == "" && len(res.Get("Nth")) > 1 { // the tenth request on this connection, so the pool is reusing it
+				old = res.Get("Conn")
+			}
+			if old != "" && res.Get("Conn") != old {
+				return true
+			}
 		}
-		return old != "" && res.Get("Conn") != old
+		return false
 	})
 	return old
 }

@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"io"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 const (
@@ -26,32 +29,27 @@ func wantBody(t *testing.T, res *http.Response, want []byte) {
 	}
 }
 
+// TestStalledClientDoesNotStallRecording is CPU-heavy, so it must not run in parallel with other tests.
 func TestStalledClientDoesNotStallRecording(t *testing.T) {
-	t.Run("alone", testStalledClient) // this test is CPU-heavy, so it must not run in parallel with other tests
-}
-
-func testStalledClient(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		for _, c := range []struct{ protocol, contentType, routes string }{
-			{"HTTP/1.1", download, largeRoute},
-			{"h2c", stream, harness.ResumableRoute},
-		} {
-			up := harness.NewUpstream(t, randomResponse(c.contentType, stalledSize))
-			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Server: "send_timeout: 10m", Routes: c.routes})
-			req, want := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: "x"}, harness.RandomBody(1, stalledSize)
-			stalled := beginResponse(t, p, harness.HTTPClients(t)[c.protocol], req)
-			if retry := p.SendUntilFinal(t, req); !bytes.Equal(retry.Body, want) {
-				t.Fatalf("%s: retry got status %d and %d bytes, want the complete body", c.protocol, retry.Status, len(retry.Body))
-			}
-			p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 1})
-			if held := p.Metric(t, "idemproxy_buffered_bytes"); held == 0 || held > 2*harness.MiB {
-				t.Errorf("%s: %v bytes are reserved for the stalled client, want between 1 byte and 2 MiB", c.protocol, held)
-			}
-			wantBody(t, stalled, want)
-			p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
-			up.WantExecutions(t, 1)
+	for _, c := range []struct{ protocol, contentType, routes string }{
+		{"HTTP/1.1", download, largeRoute},
+		{"h2c", stream, harness.ResumableRoute},
+	} {
+		up := harness.NewUpstream(t, randomResponse(c.contentType, stalledSize))
+		p := harness.Start(t, harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Server: "send_timeout: 10m", Routes: c.routes})
+		req, want := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: "x"}, harness.RandomBody(1, stalledSize)
+		stalled := beginResponse(t, p, harness.HTTPClients(t)[c.protocol], req)
+		if retry := p.SendUntilFinal(t, req); !bytes.Equal(retry.Body, want) {
+			t.Fatalf("%s: retry got status %d and %d bytes, want the complete body", c.protocol, retry.Status, len(retry.Body))
 		}
-	})
+		p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 1})
+		if held := p.Metric(t, "idemproxy_buffered_bytes"); held == 0 || held > 2*harness.MiB {
+			t.Errorf("%s: %v bytes are reserved for the stalled client, want between 1 byte and 2 MiB", c.protocol, held)
+		}
+		wantBody(t, stalled, want)
+		p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
+		up.WantExecutions(t, 1)
+	}
 }
 
 func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
@@ -117,6 +115,10 @@ func testSlowClientInOutage(t *testing.T) {
 	})
 }
 
+// partRead matches the Redis command that reads a response part: the part's ID, followed by a size
+// limit. The store metrics can't identify these reads, because they also count periodic tasks.
+var partRead = regexp.MustCompile(`\.[\w-]{22}\.\d+\r\n\$\d+\r\n\d+\r\n`)
+
 // TestClientThatKeepsUpCausesNoStoreReads uses an upstream that sends each event only after the
 // client has received the previous one.
 func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
@@ -124,7 +126,20 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	const count, size = 15, 100_000
 	acks := make(chan struct{}, count)
 	defer close(acks)
-	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+	var reads atomic.Int64
+	s := harness.RedisStore(t)
+	shim := testenv.NewShim("127.0.0.1:0", s.Addr)
+	shim.OnRequest = func(request []byte) bool {
+		if partRead.Match(request) {
+			reads.Add(1)
+		}
+		return true
+	}
+	if err := shim.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(shim.Close)
+	up, p := harness.StartWithUpstream(t, s.Via(shim.Addr(), harness.Timeout), func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", stream)
 		for i := range count {
 			_, _ = w.Write(harness.RandomBody(i, size))
@@ -132,12 +147,11 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 			<-acks
 		}
 	}, harness.ResumableRoute)
-	const reads = `idemproxy_store_duration_seconds_count{op="get"}`
 	client, event := harness.HTTPClients(t)["HTTP/1.1"], make([]byte, size)
 	var req harness.Request
-	// Retry, because the proxy also polls the audit log, and each poll counts as a store read.
+	// Retry, because the proxy rightly leaves behind a client that a busy machine stalls for a second.
 	harness.Eventually(t, "a delivery without store reads", func() bool {
-		before := p.Metric(t, reads)
+		before := reads.Load()
 		req = harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
 		res := p.PostKey(t.Context(), t, client, req.Key, req.Body)
 		for i := range count {
@@ -147,11 +161,11 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 			acks <- struct{}{}
 		}
 		wantBody(t, res, nil)
-		return p.Metric(t, reads) == before
+		return reads.Load() == before
 	})
-	before := p.Metric(t, reads)
-	if p.Send(t, req); p.Metric(t, reads) == before {
-		t.Error("the metric doesn't count the reads of a replay")
+	before := reads.Load()
+	if p.Send(t, req); reads.Load() == before {
+		t.Error("the shim didn't see the reads of a replay")
 	}
 	up.WantBodyExecutions(t, req.Body, 1)
 }

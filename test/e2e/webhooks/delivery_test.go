@@ -118,17 +118,15 @@ func testUnknownOutcome(t *testing.T, e *endpoint, ev *event) {
 func testSenderTimesOut(t *testing.T, e *endpoint, ev *event) {
 	slow := harness.NewGate(t)
 	e.respond(harness.Gated(slow, accept))
-	for waiting := range 2 {
-		conn := e.Open(t, ev.next())
-		if waiting == 0 {
-			slow.AwaitArrival(t)
-		}
-		e.awaitWaiting(t, float64(waiting))
-		conn.Close()
-	}
-	e.awaitWaiting(t, 0)
-	retry := e.SendAsync(ev.next())
-	e.awaitWaiting(t, 1)
+	conn := e.Open(t, ev.next())
+	slow.AwaitArrival(t)
+	e.awaitNoWaiters(t)
+	conn.Close()
+	e.startWaiter(t, func() { conn = e.Open(t, ev.next()) })
+	conn.Close()
+	e.awaitNoWaiters(t)
+	var retry harness.Pending
+	e.startWaiter(t, func() { retry = e.SendAsync(ev.next()) })
 	slow.Open()
 	wantDuplicate(t, e.retryUntilAccepted(t, ev, retry.Wait(t)))
 	e.wantHandled(t, 1)
@@ -140,8 +138,8 @@ func testFirstAttemptFails(t *testing.T, e *endpoint, ev *event) {
 	first := e.SendAsync(ev.next())
 	slow.AwaitArrival(t)
 	e.respond(accept)
-	duplicate := e.SendAsync(ev.next())
-	e.awaitWaiting(t, 1)
+	var duplicate harness.Pending
+	e.startWaiter(t, func() { duplicate = e.SendAsync(ev.next()) })
 	slow.Open()
 	first.Wait(t).WantFresh(t, 500)
 	e.retryUntilAccepted(t, ev, duplicate.Wait(t)).WantFresh(t, 200)

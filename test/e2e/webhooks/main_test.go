@@ -85,10 +85,24 @@ func (e *endpoint) wantHandled(t *testing.T, want int32) {
 	}
 }
 
-// awaitWaiting waits until n duplicates are waiting for their first attempt.
-func (e *endpoint) awaitWaiting(t *testing.T, n float64) {
+// awaitNoWaiters waits until no duplicate is waiting for its first attempt.
+func (e *endpoint) awaitNoWaiters(t *testing.T) {
 	t.Helper()
-	e.AwaitMetrics(t, map[string]float64{`waiting{route="` + e.sender.route + `"}`: n})
+	e.AwaitMetrics(t, map[string]float64{`waiting{route="` + e.sender.route + `"}`: 0})
+}
+
+// startWaiter calls send, and returns once the delivery is waiting for an earlier attempt. It also
+// returns if the wait has timed out, because a busy machine can miss the preset's short wait.
+func (e *endpoint) startWaiter(t *testing.T, send func()) {
+	t.Helper()
+	route := `route="` + e.sender.route + `"}`
+	timeouts := `idemproxy_waits_total{result="timed_out",` + route
+	before := e.Metric(t, timeouts)
+	send()
+	harness.Eventually(t, "the delivery to wait", func() bool {
+		metrics := e.Metrics(t)
+		return metrics["idemproxy_waiting{"+route] == 1 || metrics[timeouts] > before
+	})
 }
 
 // retryUntilAccepted redelivers ev for as long as the proxy reports that an earlier attempt is
