@@ -2,10 +2,13 @@ package harness
 
 import (
 	"context"
+	"debug/buildinfo"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"sync"
 	"testing"
 
@@ -31,6 +34,11 @@ func Main(m *testing.M) {
 		// Raise the parallelism because most tests spend their time waiting. CPU-bound tests don't
 		// call t.Parallel, since running them concurrently would cause other tests to time out.
 		_ = f.Value.Set("16")
+	}
+	// The go command doesn't know that these tests depend on the binary, so it would report a cached
+	// pass after the program has changed. It caches nothing if a test writes no log of its inputs.
+	if err := flag.Set("test.testlogfile", ""); err != nil {
+		os.Exit(fail(err))
 	}
 	os.Exit(run(m))
 }
@@ -95,9 +103,14 @@ func fail(err error) int {
 	return 1
 }
 
-// ReleaseBinary builds idemproxy without the race detector, which greatly increases memory use. It
-// returns the binary's path.
+// ReleaseBinary returns the path of a binary without the race detector, which greatly increases
+// memory use. It builds one, unless Suite.Binary was built like a release.
 var ReleaseBinary = sync.OnceValues(func() (string, error) {
+	if info, err := buildinfo.ReadFile(Suite.Binary); err == nil &&
+		slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"}) &&
+		!slices.Contains(info.Settings, debug.BuildSetting{Key: "-cover", Value: "true"}) {
+		return Suite.Binary, nil
+	}
 	binary := filepath.Join(Suite.Dir, "plain")
 	return binary, testenv.Build(context.Background(), binary)
 })
