@@ -79,74 +79,73 @@ func TestClientDisconnectsDuringUpload(t *testing.T) {
 }
 
 func TestClientDisconnectDoesNotCancelRequest(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		canceled := make(chan error, 10)
-		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
-			g.Wait()
-			// If the proxy had canceled the request, it would have closed this connection.
-			_ = c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
-			_, err := c.Read(make([]byte, 1))
-			if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
-				canceled <- err
-			}
-			_ = c.SetReadDeadline(time.Time{})
-			harness.RawCreated(c, x)
-			return false // the read above may have consumed a byte, so the connection can't be reused
-		})
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
-		var keys []string
-		nextKey := func() string {
-			keys = append(keys, harness.NewKey())
-			return keys[len(keys)-1]
+	t.Parallel()
+	g := harness.NewGate(t)
+	canceled := make(chan error, 10)
+	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+		g.Wait()
+		// If the proxy had canceled the request, it would have closed this connection.
+		_ = c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
+		_, err := c.Read(make([]byte, 1))
+		if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
+			canceled <- err
 		}
-		for _, body := range []string{"", "x"} {
-			for _, reset := range []bool{false, true} {
-				c := p.Open(t, harness.Request{Key: nextKey(), Body: body})
-				g.AwaitArrival(t)
-				disconnect(c.Conn, reset)
-			}
-		}
-		for i := range 2 {
-			c := harness.NewFrameClient(t, p)
-			c.Post(t, 1, "/pay", nextKey(), "x", true)
-			g.AwaitArrival(t)
-			if i == 0 {
-				if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
-					t.Fatal(err)
-				}
-			} else {
-				c.Close()
-			}
-		}
-		bodies := []string{"", "", "x", "x", "x", "x"}
-		for i, key := range keys {
-			p.Send(t, harness.Request{Key: key, Body: bodies[i]}).WantRejected(t, 409, "in_progress")
-		}
-		g.Open()
-		for i, key := range keys {
-			retry := p.SendUntilFinal(t, harness.Request{Key: key, Body: bodies[i]})
-			if retry.Status != 201 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != fmt.Sprintf(`{"execution":%d}`, i+1) {
-				t.Errorf("retry: got\n%s\nwant a replay of execution %d", retry, i+1)
-			}
-			up.WantKeyExecutions(t, key, 1)
-		}
-		select {
-		case err := <-canceled:
-			t.Errorf("the proxy canceled the upstream request: %v", err)
-		default:
-		}
-		p.AwaitMetrics(t, map[string]float64{
-			`clients_gone_total{route="payments"}`:                        6,
-			`requests_total{outcome="executed",route="payments"}`:         6,
-			`requests_total{outcome="failed",route="payments"}`:           0,
-			`unknown_outcomes_total{cause="connection",route="payments"}`: 0,
-		})
-		p.AwaitLog(t, `"client_gone":true`, `"outcome":"executed"`, `"status":201`)
-		if strings.Contains(p.Log.String(), `"status":502`) {
-			t.Error("the log reports a 502, but no client received one")
-		}
+		_ = c.SetReadDeadline(time.Time{})
+		harness.RawCreated(c, x)
+		return false // the read above may have consumed a byte, so the connection can't be reused
 	})
+	p := harness.Start(t, harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	var keys []string
+	nextKey := func() string {
+		keys = append(keys, harness.NewKey())
+		return keys[len(keys)-1]
+	}
+	for _, body := range []string{"", "x"} {
+		for _, reset := range []bool{false, true} {
+			c := p.Open(t, harness.Request{Key: nextKey(), Body: body})
+			g.AwaitArrival(t)
+			disconnect(c.Conn, reset)
+		}
+	}
+	for i := range 2 {
+		c := harness.NewFrameClient(t, p)
+		c.Post(t, 1, "/pay", nextKey(), "x", true)
+		g.AwaitArrival(t)
+		if i == 0 {
+			if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
+				t.Fatal(err)
+			}
+		} else {
+			c.Close()
+		}
+	}
+	bodies := []string{"", "", "x", "x", "x", "x"}
+	for i, key := range keys {
+		p.Send(t, harness.Request{Key: key, Body: bodies[i]}).WantRejected(t, 409, "in_progress")
+	}
+	g.Open()
+	for i, key := range keys {
+		retry := p.SendUntilFinal(t, harness.Request{Key: key, Body: bodies[i]})
+		if retry.Status != 201 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != fmt.Sprintf(`{"execution":%d}`, i+1) {
+			t.Errorf("retry: got\n%s\nwant a replay of execution %d", retry, i+1)
+		}
+		up.WantKeyExecutions(t, key, 1)
+	}
+	select {
+	case err := <-canceled:
+		t.Errorf("the proxy canceled the upstream request: %v", err)
+	default:
+	}
+	p.AwaitMetrics(t, map[string]float64{
+		`clients_gone_total{route="payments"}`:                        6,
+		`requests_total{outcome="executed",route="payments"}`:         6,
+		`requests_total{outcome="failed",route="payments"}`:           0,
+		`unknown_outcomes_total{cause="connection",route="payments"}`: 0,
+	})
+	p.AwaitLog(t, `"client_gone":true`, `"outcome":"executed"`, `"status":201`)
+	if strings.Contains(p.Log.String(), `"status":502`) {
+		t.Error("the log reports a 502, but no client received one")
+	}
 }
 
 func TestResponseTimeoutAppliesAfterClientDisconnect(t *testing.T) {
@@ -169,42 +168,41 @@ func TestResponseTimeoutAppliesAfterClientDisconnect(t *testing.T) {
 // TestClientDisconnectsDuringLargeResponse disconnects the client in the middle of two responses:
 // one that exceeds max_response_body, and one that is small enough to be recorded.
 func TestClientDisconnectsDuringLargeResponse(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // larger than the socket buffers, but cheap to store
-		part := strings.Repeat("0123456789abcdef", 4<<10)
-		up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
-			size := sizes[strings.Fields(x.Head)[1]]
-			_, _ = fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size)
-			for range size / len(part) {
-				if _, err := io.WriteString(c, part); err != nil {
-					return false
-				}
+	t.Parallel()
+	sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // larger than the socket buffers, but cheap to store
+	part := strings.Repeat("0123456789abcdef", 4<<10)
+	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
+		size := sizes[strings.Fields(x.Head)[1]]
+		_, _ = fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size)
+		for range size / len(part) {
+			if _, err := io.WriteString(c, part); err != nil {
+				return false
 			}
-			return true
-		})
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `
+		}
+		return true
+	})
+	p := harness.Start(t, harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: `
   - {name: large, path: /large, max_response_body: 64KiB}
   - {name: kept, path: /kept, max_response_body: 32MiB}`})
-		for _, target := range []string{"/large", "/kept"} {
-			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-			c := p.Open(t, req)
-			if _, err := io.ReadFull(c, make([]byte, 100<<10)); err != nil {
-				t.Fatal(err)
-			}
-			disconnect(c.Conn, true)
-			retry := p.SendUntilFinal(t, req)
-			if target == "/large" {
-				retry.WantRejected(t, 409, "response_not_stored")
-			} else if retry.Status != 200 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != strings.Repeat(part, sizes[target]/len(part)) {
-				t.Errorf("retry: got %d bytes: %.300s, want a full replay", len(retry.Body), retry)
-			}
-			up.WantKeyExecutions(t, req.Key, 1)
+	for _, target := range []string{"/large", "/kept"} {
+		req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
+		c := p.Open(t, req)
+		if _, err := io.ReadFull(c, make([]byte, 100<<10)); err != nil {
+			t.Fatal(err)
 		}
-		p.AwaitMetrics(t, map[string]float64{
-			`requests_total{outcome="executed",route="large"}`: 1, `requests_total{outcome="executed",route="kept"}`: 1,
-		})
-		p.AwaitMetricAtLeast(t, `clients_gone_total{route="large"}`, 1)
+		disconnect(c.Conn, true)
+		retry := p.SendUntilFinal(t, req)
+		if target == "/large" {
+			retry.WantRejected(t, 409, "response_not_stored")
+		} else if retry.Status != 200 || retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != strings.Repeat(part, sizes[target]/len(part)) {
+			t.Errorf("retry: got %d bytes: %.300s, want a full replay", len(retry.Body), retry)
+		}
+		up.WantKeyExecutions(t, req.Key, 1)
+	}
+	p.AwaitMetrics(t, map[string]float64{
+		`requests_total{outcome="executed",route="large"}`: 1, `requests_total{outcome="executed",route="kept"}`: 1,
 	})
+	p.AwaitMetricAtLeast(t, `clients_gone_total{route="large"}`, 1)
 }
 
 // TestClientDisconnectCancelsUnguardedRequest verifies that the proxy cancels an unguarded upstream

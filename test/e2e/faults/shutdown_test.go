@@ -118,27 +118,26 @@ func TestShutdownGraceExceeded(t *testing.T) {
 }
 
 func TestSecondSignalExitsImmediately(t *testing.T) {
-	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
-		up := harness.NewRawUpstream(t, harness.RawCreated)
-		cfg := harness.Config{Store: shared, UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: `  - {name: payments, path: /pay, lease: 6s}`}
-		p, other := harness.Start(t, cfg), harness.Start(t, cfg)
-		for i, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
-			if i > 0 {
-				p = harness.Start(t, cfg)
-			}
-			req := harness.Request{Key: harness.NewKey(), Body: fmt.Sprint(i)}
-			_, g := harness.StartInFlight(t, p, up, req)
-			p.Terminate()
-			p.AwaitListenerClosed(t)
-			_ = p.Cmd.Process.Signal(second)
-			harness.Receive(t, "process exit", p.Exited)
-			p.ExitExpected = true
-			if code := p.Cmd.ProcessState.ExitCode(); code != 1 {
-				t.Errorf("got %v, want exit status 1", p.Cmd.ProcessState)
-			}
-			g.Open()
-			harness.SendToEach(t, req, other)[0].WantRejected(t, 409, "outcome_unknown")
-			up.WantKeyExecutions(t, req.Key, 1)
+	t.Parallel()
+	up := harness.NewRawUpstream(t, harness.RawCreated)
+	cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Server: "shutdown_grace: 1h", Routes: `  - {name: payments, path: /pay, lease: 6s}`}
+	p, other := harness.Start(t, cfg), harness.Start(t, cfg)
+	for i, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
+		if i > 0 {
+			p = harness.Start(t, cfg)
 		}
-	})
+		req := harness.Request{Key: harness.NewKey(), Body: fmt.Sprint(i)}
+		_, g := harness.StartInFlight(t, p, up, req)
+		p.Terminate()
+		p.AwaitListenerClosed(t)
+		_ = p.Cmd.Process.Signal(second)
+		harness.Receive(t, "process exit", p.Exited)
+		p.ExitExpected = true
+		if code := p.Cmd.ProcessState.ExitCode(); code != 1 {
+			t.Errorf("got %v, want exit status 1", p.Cmd.ProcessState)
+		}
+		g.Open()
+		harness.SendToEach(t, req, other)[0].WantRejected(t, 409, "outcome_unknown")
+		up.WantKeyExecutions(t, req.Key, 1)
+	}
 }

@@ -299,18 +299,18 @@ func failureModes(g *harness.Gate) map[string]failureMode {
 // unknown outcome that all instances see, and that no part of the response is delivered or
 // recorded.
 func TestIncompleteResponseIsUnknownOutcome(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		cut, late := map[string]failureMode{}, map[string]failureMode{}
-		for name, w := range failureModes(harness.NewGate(t)) {
-			if strings.HasPrefix(name, "stalled") || name == "silent" {
-				late[name] = w
-			} else {
-				cut[name] = w
-			}
+	t.Parallel()
+	s := harness.RedisStore(t)
+	cut, late := map[string]failureMode{}, map[string]failureMode{}
+	for name, w := range failureModes(harness.NewGate(t)) {
+		if strings.HasPrefix(name, "stalled") || name == "silent" {
+			late[name] = w
+		} else {
+			cut[name] = w
 		}
-		testIncompleteResponses(t, s, cut, "60s", 502, "upstream_failed")
-		testIncompleteResponses(t, s, late, "6s", 504, "upstream_timeout")
-	})
+	}
+	testIncompleteResponses(t, s, cut, "60s", 502, "upstream_failed")
+	testIncompleteResponses(t, s, late, "6s", 504, "upstream_timeout")
 }
 
 func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]failureMode, timeout string, status int, code string) {

@@ -15,8 +15,9 @@
 // The Want methods check a condition immediately. The Await methods wait for a condition and fail
 // the test if it isn't met within [Timeout].
 //
-// [ForEachStore] runs a test on every store. All tests in a package share one Redis server and one
-// PostgreSQL server and are isolated by key prefixes.
+// Most tests use one store. [ForEachStore] runs a test on every store, for behavior that depends on
+// how a store is implemented. All tests in a package share one Redis server and one PostgreSQL
+// server and are isolated by key prefixes.
 //
 // A [Proxy] remembers the keys, credentials, query values, and bodies sent to it, and fails the
 // test if any of them appears in its log, metrics, or rejections. A panic or a race detector report

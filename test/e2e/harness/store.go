@@ -97,6 +97,13 @@ func ForEachSharedStore(t *testing.T, test func(t *testing.T, s Store)) {
 	forStores(t, test, "redis", "postgres")
 }
 
+// ForLocalAndSharedStore runs a test on one store that belongs to the process and on one that
+// several processes can share.
+func ForLocalAndSharedStore(t *testing.T, test func(t *testing.T, s Store)) {
+	t.Helper()
+	forStores(t, test, "memory", "redis")
+}
+
 func forStores(t *testing.T, test func(t *testing.T, s Store), kinds ...string) {
 	t.Helper()
 	t.Parallel()

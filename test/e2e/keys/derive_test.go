@@ -206,40 +206,39 @@ const clickRoutes = `
   - {name: unsure, path: /unsure, missing_header: derive, key_from: [{fingerprint: 1s}], identity_header: X-Account, lease: 9s}`
 
 func TestDoubleClickExecutesOnce(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), clickRoutes)
-		click := func(item string) harness.Request {
-			r := harness.MultipartRequest(t, "/orders", "item="+item, "count=1")
-			r.Header = append(r.Header, "Cookie: session=0123456789abcdef")
-			return r
-		}
-		running := p.SendAsync(click("chair"))
-		g.AwaitArrival(t)
-		p.Send(t, click("chair")).WantRejected(t, 409, "in_progress")
-		opened := time.Now()
-		g.Open()
-		first := running.Wait(t).WantFresh(t, 201)
-		p.Send(t, click("chair")).WantReplayOf(t, first)
-		p.Send(t, click("table")).WantFresh(t, 201)
-		other := click("chair")
-		other.Header[1] = "Cookie: session=fedcba9876543210"
-		p.Send(t, other).WantFresh(t, 201)
-		up.WantExecutions(t, 3)
+	t.Parallel()
+	g := harness.NewGate(t)
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(g, harness.Created), clickRoutes)
+	click := func(item string) harness.Request {
+		r := harness.MultipartRequest(t, "/orders", "item="+item, "count=1")
+		r.Header = append(r.Header, "Cookie: session=0123456789abcdef")
+		return r
+	}
+	running := p.SendAsync(click("chair"))
+	g.AwaitArrival(t)
+	p.Send(t, click("chair")).WantRejected(t, 409, "in_progress")
+	opened := time.Now()
+	g.Open()
+	first := running.Wait(t).WantFresh(t, 201)
+	p.Send(t, click("chair")).WantReplayOf(t, first)
+	p.Send(t, click("table")).WantFresh(t, 201)
+	other := click("chair")
+	other.Header[1] = "Cookie: session=fedcba9876543210"
+	p.Send(t, other).WantFresh(t, 201)
+	up.WantExecutions(t, 3)
 
-		// Replays don't extend the deduplication window, so an identical request is eventually
-		// executed again.
-		var second *harness.Response
-		harness.Eventually(t, "a second order", func() bool {
-			second = p.Send(t, click("chair"))
-			return len(second.Values(harness.ReplayHeader)) == 0
-		})
-		if since := time.Since(opened); since < 8*time.Second {
-			t.Errorf("window ended after %v, want at least 8s", since)
-		}
-		p.Send(t, click("chair")).WantReplayOf(t, second.WantFresh(t, 201))
-		up.WantExecutions(t, 4)
+	// Replays don't extend the deduplication window, so an identical request is eventually
+	// executed again.
+	var second *harness.Response
+	harness.Eventually(t, "a second order", func() bool {
+		second = p.Send(t, click("chair"))
+		return len(second.Values(harness.ReplayHeader)) == 0
 	})
+	if since := time.Since(opened); since < 8*time.Second {
+		t.Errorf("window ended after %v, want at least 8s", since)
+	}
+	p.Send(t, click("chair")).WantReplayOf(t, second.WantFresh(t, 201))
+	up.WantExecutions(t, 4)
 }
 
 // TestFingerprintKeyOutlivesWindowWhileInProgress verifies that duplicates are rejected for as long

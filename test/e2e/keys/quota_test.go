@@ -30,44 +30,43 @@ func wantTooManyKeys(t *testing.T, r *harness.Response) time.Duration {
 }
 
 func TestQuotaRejectsNewKeys(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-			if string(r.Body) == "held" {
-				g.Wait()
-			}
-			harness.Created(w, r)
-		})
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, identity_header: X-Account, max_live_keys_per_scope: 3}`})
-		alice, bob := []string{"X-Account: alice"}, []string{"X-Account: bob"}
-
-		req := harness.Request{Key: harness.NewKey(), Body: "1", Header: alice}
-		first := p.Send(t, req).WantFresh(t, 201)
-		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "2", Header: alice}).WantFresh(t, 201)
-		held := harness.Request{Key: harness.NewKey(), Body: "held", Header: alice}
-		running := p.SendAsync(held)
-		g.AwaitArrival(t)
-
-		excess := harness.Request{Key: harness.NewKey(), Body: "4", Header: alice}
-		wantTooManyKeys(t, p.Send(t, excess))
-		wantTooManyKeys(t, p.Send(t, excess)) // the first rejection didn't claim the key
-		wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey(), Body: "5", Header: alice}))
-		up.WantExecutions(t, 3)
-
-		p.Send(t, req).WantReplayOf(t, first)
-		p.Send(t, held).WantRejected(t, 409, "in_progress")
-		other := req
-		other.Body = `{"amount":2}`
-		p.Send(t, other).WantRejected(t, 422, "key_reuse")
-		p.Send(t, harness.Request{Key: req.Key, Body: "1", Header: bob}).WantFresh(t, 201)
-
-		g.Open()
-		response := running.Wait(t).WantFresh(t, 201)
-		p.Send(t, held).WantReplayOf(t, response)
-		wantTooManyKeys(t, p.Send(t, excess))
-		up.WantExecutions(t, 4)
-		p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="too_many_keys",route="payments"}`: 4})
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if string(r.Body) == "held" {
+			g.Wait()
+		}
+		harness.Created(w, r)
 	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, identity_header: X-Account, max_live_keys_per_scope: 3}`})
+	alice, bob := []string{"X-Account: alice"}, []string{"X-Account: bob"}
+
+	req := harness.Request{Key: harness.NewKey(), Body: "1", Header: alice}
+	first := p.Send(t, req).WantFresh(t, 201)
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "2", Header: alice}).WantFresh(t, 201)
+	held := harness.Request{Key: harness.NewKey(), Body: "held", Header: alice}
+	running := p.SendAsync(held)
+	g.AwaitArrival(t)
+
+	excess := harness.Request{Key: harness.NewKey(), Body: "4", Header: alice}
+	wantTooManyKeys(t, p.Send(t, excess))
+	wantTooManyKeys(t, p.Send(t, excess)) // the first rejection didn't claim the key
+	wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey(), Body: "5", Header: alice}))
+	up.WantExecutions(t, 3)
+
+	p.Send(t, req).WantReplayOf(t, first)
+	p.Send(t, held).WantRejected(t, 409, "in_progress")
+	other := req
+	other.Body = `{"amount":2}`
+	p.Send(t, other).WantRejected(t, 422, "key_reuse")
+	p.Send(t, harness.Request{Key: req.Key, Body: "1", Header: bob}).WantFresh(t, 201)
+
+	g.Open()
+	response := running.Wait(t).WantFresh(t, 201)
+	p.Send(t, held).WantReplayOf(t, response)
+	wantTooManyKeys(t, p.Send(t, excess))
+	up.WantExecutions(t, 4)
+	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="too_many_keys",route="payments"}`: 4})
 }
 
 // TestQuotaExcludesExpiredAndReleasedKeys verifies that a key stops counting toward the quota when
@@ -177,17 +176,16 @@ func TestQuotaAcrossInstances(t *testing.T) {
 }
 
 func TestQuotaExcludesResolvedAndPurgedKeys(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up := harness.NewUpstream(t, harness.DropConnection())
-		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Defaults: "max_live_keys_per_scope: 1"})
-		req := harness.Request{Key: harness.NewKey()}
-		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
-		up.SetHandler(harness.Created)
-		harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, p.ListKeys(t, "state=unknown")[0], ""), 200, "")
-		p.SendAndReplay(t, req, 201)
-		p.PurgeKeys(t, "state=completed")
-		p.SendAndReplay(t, req, 201)
-		wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
-		up.WantExecutions(t, 3)
-	})
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.DropConnection())
+	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Defaults: "max_live_keys_per_scope: 1"})
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, req).WantRejected(t, 502, "upstream_failed")
+	up.SetHandler(harness.Created)
+	harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, p.ListKeys(t, "state=unknown")[0], ""), 200, "")
+	p.SendAndReplay(t, req, 201)
+	p.PurgeKeys(t, "state=completed")
+	p.SendAndReplay(t, req, 201)
+	wantTooManyKeys(t, p.Send(t, harness.Request{Key: harness.NewKey()}))
+	up.WantExecutions(t, 3)
 }

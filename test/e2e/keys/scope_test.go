@@ -98,17 +98,16 @@ func TestOneKeyOnTwoRoutes(t *testing.T) {
 }
 
 func TestRuleVersionsDoNotShareKeys(t *testing.T) {
-	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
-		up := harness.NewUpstream(t, harness.Created)
-		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, version: "1"}`}
-		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		first := harness.Start(t, s).Send(t, req).WantFresh(t, 201)
-		s.Routes = `  - {name: payments, path: /pay, version: "2"}`
-		harness.Start(t, s).Send(t, req).WantFresh(t, 201)
-		s.Routes = `  - {name: payments, path: /pay, version: "1"}`
-		harness.Start(t, s).Send(t, req).WantReplayOf(t, first)
-		up.WantExecutions(t, 2)
-	})
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	s := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, version: "1"}`}
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	first := harness.Start(t, s).Send(t, req).WantFresh(t, 201)
+	s.Routes = `  - {name: payments, path: /pay, version: "2"}`
+	harness.Start(t, s).Send(t, req).WantFresh(t, 201)
+	s.Routes = `  - {name: payments, path: /pay, version: "1"}`
+	harness.Start(t, s).Send(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 2)
 }
 
 // TestStoreContainsNoSecrets verifies that the tenant, identity, credentials, request body, and key

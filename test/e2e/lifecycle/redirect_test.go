@@ -42,29 +42,28 @@ func withToken(r harness.Request, token string) harness.Request {
 const catchAllRoute = `  - {name: payments, path: /}`
 
 func TestRedirectContinuesOperation(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up, p := harness.StartWithUpstream(t, s, redirecting(map[string]string{
-			"/pay":  "http://service.example/pay/",
-			"/pay/": "../v2/a b?y=1&x=%7e#top",
-		}, harness.Created), catchAllRoute)
-		req := withToken(harness.Request{Key: harness.NewKey(), Body: "amount=1"}, "a")
-		last := withTarget(req, "/v2/a%20b?y=1&x=~")
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), redirecting(map[string]string{
+		"/pay":  "http://service.example/pay/",
+		"/pay/": "../v2/a b?y=1&x=%7e#top",
+	}, harness.Created), catchAllRoute)
+	req := withToken(harness.Request{Key: harness.NewKey(), Body: "amount=1"}, "a")
+	last := withTarget(req, "/v2/a%20b?y=1&x=~")
 
-		root := p.SendAndReplay(t, req, 307)
-		p.Send(t, last).WantRejected(t, 422, "key_reuse") // the client may not skip a hop of the redirect chain
-		p.Send(t, withToken(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
-		middle := p.SendAndReplay(t, withTarget(req, "/pay/"), 307)
-		p.SendAndReplay(t, last, 201)
+	root := p.SendAndReplay(t, req, 307)
+	p.Send(t, last).WantRejected(t, 422, "key_reuse") // the client may not skip a hop of the redirect chain
+	p.Send(t, withToken(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
+	middle := p.SendAndReplay(t, withTarget(req, "/pay/"), 307)
+	p.SendAndReplay(t, last, 201)
 
-		p.Send(t, req).WantReplayOf(t, root)
-		p.Send(t, withTarget(req, "/pay/")).WantReplayOf(t, middle)
-		p.Send(t, withTarget(req, "/refund")).WantRejected(t, 422, "key_reuse")
-		p.Send(t, withToken(req, "b")).WantRejected(t, 409, "replay_scope")
-		p.Send(t, withToken(last, "b")).WantRejected(t, 409, "replay_scope")
-		last.Body = "amount=2"
-		p.Send(t, last).WantRejected(t, 422, "key_reuse")
-		up.WantExecutions(t, 3)
-	})
+	p.Send(t, req).WantReplayOf(t, root)
+	p.Send(t, withTarget(req, "/pay/")).WantReplayOf(t, middle)
+	p.Send(t, withTarget(req, "/refund")).WantRejected(t, 422, "key_reuse")
+	p.Send(t, withToken(req, "b")).WantRejected(t, 409, "replay_scope")
+	p.Send(t, withToken(last, "b")).WantRejected(t, 409, "replay_scope")
+	last.Body = "amount=2"
+	p.Send(t, last).WantRejected(t, 422, "key_reuse")
+	up.WantExecutions(t, 3)
 }
 
 func TestConcurrentHopExecutesOnce(t *testing.T) {
@@ -148,21 +147,20 @@ func TestRootOutlivesItsHop(t *testing.T) {
 }
 
 func TestTokenRefreshAfterRedirect(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up, p := harness.StartWithUpstream(t, s, addingSlash(harness.Text(401, "")), catchAllRoute)
-		req := harness.Request{Key: harness.NewKey()}
-		p.Send(t, withToken(req, "old")).WantFresh(t, 307)
-		p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantFresh(t, 401)
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), addingSlash(harness.Text(401, "")), catchAllRoute)
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, withToken(req, "old")).WantFresh(t, 307)
+	p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantFresh(t, 401)
 
-		up.SetHandler(addingSlash(harness.Created))
-		res := p.Send(t, withToken(req, "new"))
-		if res.Status != 307 || res.Get("Location") != "/pay/" || res.Get("Set-Cookie") != "" || len(res.Body) > 0 {
-			t.Fatalf("got\n%s\nwant the redirect without cookies or body", res)
-		}
-		p.SendAndReplay(t, withTarget(withToken(req, "new"), "/pay/"), 201)
-		p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantRejected(t, 409, "replay_scope")
-		up.WantExecutions(t, 3)
-	})
+	up.SetHandler(addingSlash(harness.Created))
+	res := p.Send(t, withToken(req, "new"))
+	if res.Status != 307 || res.Get("Location") != "/pay/" || res.Get("Set-Cookie") != "" || len(res.Body) > 0 {
+		t.Fatalf("got\n%s\nwant the redirect without cookies or body", res)
+	}
+	p.SendAndReplay(t, withTarget(withToken(req, "new"), "/pay/"), 201)
+	p.Send(t, withTarget(withToken(req, "old"), "/pay/")).WantRejected(t, 409, "replay_scope")
+	up.WantExecutions(t, 3)
 }
 
 func TestControlAPIFollowsRedirects(t *testing.T) {

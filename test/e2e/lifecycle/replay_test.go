@@ -101,44 +101,43 @@ func TestReplayRequiresSameCredentials(t *testing.T) {
 }
 
 func TestResponseTooLargeToRecord(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		fits, large := strings.Repeat("f", 64<<10), strings.Repeat("0123456789abcdef", 100_000)
-		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-			switch string(r.Body) {
-			case "fits":
-				harness.Text(201, fits)(w, r)
-			case "one more":
-				harness.Text(201, fits+"f")(w, r)
-			default:
-				w.Header().Set("Trailer", "X-Sum")
-				harness.Text(200, large)(w, r)
-				w.Header().Set("X-Sum", "12345")
-			}
-		})
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, max_response_body: 64KiB}`})
-
-		req := harness.Request{Key: harness.NewKey(), Body: "fits"}
-		p.SendAndReplay(t, req, 201)
-
-		req = harness.Request{Key: harness.NewKey(), Body: "one more"}
-		if res := p.Send(t, req).WantFresh(t, 201); string(res.Body) != fits+"f" {
-			t.Errorf("got %d bytes, want %d", len(res.Body), len(fits)+1)
+	t.Parallel()
+	fits, large := strings.Repeat("f", 64<<10), strings.Repeat("0123456789abcdef", 100_000)
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		switch string(r.Body) {
+		case "fits":
+			harness.Text(201, fits)(w, r)
+		case "one more":
+			harness.Text(201, fits+"f")(w, r)
+		default:
+			w.Header().Set("Trailer", "X-Sum")
+			harness.Text(200, large)(w, r)
+			w.Header().Set("X-Sum", "12345")
 		}
-		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
-
-		req = harness.Request{Key: harness.NewKey(), Body: "large"}
-		res := p.Send(t, req).WantFresh(t, 200)
-		if string(res.Body) != large {
-			t.Errorf("got %d bytes, want %d", len(res.Body), len(large))
-		}
-		if len(res.Trailers) != 1 || res.Trailers[0].Value != "12345" {
-			t.Errorf("got trailers %q, want X-Sum: 12345", res.Trailers)
-		}
-		p.Send(t, req).WantRejected(t, 409, "response_not_stored")
-		req.Body = "large, and another"
-		p.Send(t, req).WantRejected(t, 422, "key_reuse") // key_reuse takes precedence over response_not_stored
-		up.WantExecutions(t, 3)
 	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, max_response_body: 64KiB}`})
+
+	req := harness.Request{Key: harness.NewKey(), Body: "fits"}
+	p.SendAndReplay(t, req, 201)
+
+	req = harness.Request{Key: harness.NewKey(), Body: "one more"}
+	if res := p.Send(t, req).WantFresh(t, 201); string(res.Body) != fits+"f" {
+		t.Errorf("got %d bytes, want %d", len(res.Body), len(fits)+1)
+	}
+	p.Send(t, req).WantRejected(t, 409, "response_not_stored")
+
+	req = harness.Request{Key: harness.NewKey(), Body: "large"}
+	res := p.Send(t, req).WantFresh(t, 200)
+	if string(res.Body) != large {
+		t.Errorf("got %d bytes, want %d", len(res.Body), len(large))
+	}
+	if len(res.Trailers) != 1 || res.Trailers[0].Value != "12345" {
+		t.Errorf("got trailers %q, want X-Sum: 12345", res.Trailers)
+	}
+	p.Send(t, req).WantRejected(t, 409, "response_not_stored")
+	req.Body = "large, and another"
+	p.Send(t, req).WantRejected(t, 422, "key_reuse") // key_reuse takes precedence over response_not_stored
+	up.WantExecutions(t, 3)
 }
 
 func TestRecordExpires(t *testing.T) {

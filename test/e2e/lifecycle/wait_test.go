@@ -415,23 +415,22 @@ func TestWaitersOverHTTP2(t *testing.T) {
 // deduplication window, and that the key stops counting toward the client's quota when the window
 // ends.
 func TestWaitersOnFingerprintKey(t *testing.T) {
-	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
-		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 8s}], identity_header: X-Account}`}
-		a, b := harness.Start(t, cfg), harness.Start(t, cfg)
-		req := harness.Request{Body: "click", Header: harness.AccountHeader()}
-		owner := a.SendAsync(req)
-		g.AwaitArrival(t)
-		all := b.StartWaiters(t, 3, req)
-		g.Open()
-		first := owner.Wait(t).WantFresh(t, 201)
-		for _, d := range all {
-			d.Wait(t).WantReplayOf(t, first)
-		}
-		up.WantExecutions(t, 1)
-		harness.Eventually(t, "the key quota to free up", func() bool {
-			return b.Send(t, harness.Request{Body: "another", Header: harness.AccountHeader()}).Status == 201
-		})
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
+	cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 8s}], identity_header: X-Account}`}
+	a, b := harness.Start(t, cfg), harness.Start(t, cfg)
+	req := harness.Request{Body: "click", Header: harness.AccountHeader()}
+	owner := a.SendAsync(req)
+	g.AwaitArrival(t)
+	all := b.StartWaiters(t, 3, req)
+	g.Open()
+	first := owner.Wait(t).WantFresh(t, 201)
+	for _, d := range all {
+		d.Wait(t).WantReplayOf(t, first)
+	}
+	up.WantExecutions(t, 1)
+	harness.Eventually(t, "the key quota to free up", func() bool {
+		return b.Send(t, harness.Request{Body: "another", Header: harness.AccountHeader()}).Status == 201
 	})
 }

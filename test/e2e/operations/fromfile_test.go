@@ -123,7 +123,7 @@ func TestResolveFromFile(t *testing.T) {
 // A large file is applied in batches that the control API accepts and the audit log can hold.
 func TestResolveFromLargeFile(t *testing.T) {
 	const rows = 1000
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+	harness.ForLocalAndSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.DropConnection())
 		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
 		for i := range rows {

@@ -12,48 +12,47 @@ import (
 )
 
 func TestMetricsCountEveryOutcome(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, harness.Created)
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 7s", Routes: `
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "response_timeout: 7s", Routes: `
   - {name: payments, path: "/pay", identity_header: X-Account, max_response_body: 1KiB, max_request_body: 1KiB}
   - {name: optional, path: /optional, missing_header: pass-through}`})
-		triggerAllOutcomes(t, p, up, g)
-		p.AwaitMetrics(t, map[string]float64{
-			`requests_total{outcome="executed",route="payments"}`:            3,
-			`requests_total{outcome="replayed",route="payments"}`:            2,
-			`requests_total{outcome="released",route="payments"}`:            1,
-			`requests_total{outcome="failed",route="payments"}`:              2,
-			`requests_total{outcome="rejected",route="payments"}`:            10,
-			`requests_total{outcome="passed_through",route="optional"}`:      1,
-			`replays_total{route="payments"}`:                                2,
-			`conflicts_total{reason="in_progress",route="payments"}`:         1,
-			`conflicts_total{reason="key_reuse",route="payments"}`:           1,
-			`conflicts_total{reason="replay_scope",route="payments"}`:        1,
-			`conflicts_total{reason="outcome_unknown",route="payments"}`:     1,
-			`conflicts_total{reason="response_not_stored",route="payments"}`: 1,
-			`rejects_total{reason="missing_key",route="payments"}`:           1,
-			`rejects_total{reason="invalid_key",route="payments"}`:           1,
-			`rejects_total{reason="missing_identity",route="payments"}`:      1,
-			`rejects_total{reason="invalid_identity",route="payments"}`:      1,
-			`rejects_total{reason="request_too_large",route="payments"}`:     1,
-			`records_bytes_count`:                                         3,
-			`in_flight{route="payments"}`:                                 0,
-			`overhead_seconds_count{outcome="executed",route="payments"}`: 3,
-			`overhead_seconds_count{outcome="replayed",route="payments"}`: 2,
-			`store_failures_total{op="claim"}`:                            0,
-		})
-		got := p.Metrics(t)
-		for series, want := range map[string]float64{
-			`idemproxy_upstream_duration_seconds_bucket{route="payments",le="+Inf"}`: got[`idemproxy_upstream_duration_seconds_count{route="payments"}`],
-			`idemproxy_store_duration_seconds_bucket{op="claim",le="+Inf"}`:          got[`idemproxy_store_duration_seconds_count{op="claim"}`],
-		} {
-			if got[series] != want {
-				t.Errorf("%s is %v, want %v", series, got[series], want)
-			}
-		}
-		checkUnknownOutcomes(t, got)
+	triggerAllOutcomes(t, p, up, g)
+	p.AwaitMetrics(t, map[string]float64{
+		`requests_total{outcome="executed",route="payments"}`:            3,
+		`requests_total{outcome="replayed",route="payments"}`:            2,
+		`requests_total{outcome="released",route="payments"}`:            1,
+		`requests_total{outcome="failed",route="payments"}`:              2,
+		`requests_total{outcome="rejected",route="payments"}`:            10,
+		`requests_total{outcome="passed_through",route="optional"}`:      1,
+		`replays_total{route="payments"}`:                                2,
+		`conflicts_total{reason="in_progress",route="payments"}`:         1,
+		`conflicts_total{reason="key_reuse",route="payments"}`:           1,
+		`conflicts_total{reason="replay_scope",route="payments"}`:        1,
+		`conflicts_total{reason="outcome_unknown",route="payments"}`:     1,
+		`conflicts_total{reason="response_not_stored",route="payments"}`: 1,
+		`rejects_total{reason="missing_key",route="payments"}`:           1,
+		`rejects_total{reason="invalid_key",route="payments"}`:           1,
+		`rejects_total{reason="missing_identity",route="payments"}`:      1,
+		`rejects_total{reason="invalid_identity",route="payments"}`:      1,
+		`rejects_total{reason="request_too_large",route="payments"}`:     1,
+		`records_bytes_count`:                                         3,
+		`in_flight{route="payments"}`:                                 0,
+		`overhead_seconds_count{outcome="executed",route="payments"}`: 3,
+		`overhead_seconds_count{outcome="replayed",route="payments"}`: 2,
+		`store_failures_total{op="claim"}`:                            0,
 	})
+	got := p.Metrics(t)
+	for series, want := range map[string]float64{
+		`idemproxy_upstream_duration_seconds_bucket{route="payments",le="+Inf"}`: got[`idemproxy_upstream_duration_seconds_count{route="payments"}`],
+		`idemproxy_store_duration_seconds_bucket{op="claim",le="+Inf"}`:          got[`idemproxy_store_duration_seconds_count{op="claim"}`],
+	} {
+		if got[series] != want {
+			t.Errorf("%s is %v, want %v", series, got[series], want)
+		}
+	}
+	checkUnknownOutcomes(t, got)
 }
 
 // triggerAllOutcomes sends requests that produce every outcome counted by the metrics. Most

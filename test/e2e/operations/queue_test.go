@@ -189,24 +189,23 @@ func TestPausedInstanceReplaysPeerRecord(t *testing.T) {
 }
 
 func TestOnlyClaimingRouteTakesOver(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		const search = "\n  - {name: search, path: /search, on_unknown_outcome: release}"
-		up := harness.NewUpstream(t, harness.DropConnection())
-		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute + search}
-		p := harness.Start(t, cfg)
-		req := harness.Request{Key: harness.NewKey()}
-		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
-		p.Send(t, harness.Request{Target: "/search", Key: req.Key}).WantRejected(t, 409, "outcome_unknown")
-		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
-		up.WantExecutions(t, 1)
+	t.Parallel()
+	const search = "\n  - {name: search, path: /search, on_unknown_outcome: release}"
+	up := harness.NewUpstream(t, harness.DropConnection())
+	cfg := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute + search}
+	p := harness.Start(t, cfg)
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, req).WantRejected(t, 502, "upstream_failed")
+	p.Send(t, harness.Request{Target: "/search", Key: req.Key}).WantRejected(t, 409, "outcome_unknown")
+	p.Send(t, req).WantRejected(t, 409, "outcome_unknown")
+	up.WantExecutions(t, 1)
 
-		up.SetHandler(harness.Created)
-		cfg.Routes = "  - {name: payments, path: /pay, on_unknown_outcome: release}" + search
-		p.Reconfigure(t, cfg)
-		p.Reload()
-		harness.Eventually(t, "taken over under the new policy", func() bool { return p.Send(t, req).Status == 201 })
-		up.WantExecutions(t, 2)
-	})
+	up.SetHandler(harness.Created)
+	cfg.Routes = "  - {name: payments, path: /pay, on_unknown_outcome: release}" + search
+	p.Reconfigure(t, cfg)
+	p.Reload()
+	harness.Eventually(t, "taken over under the new policy", func() bool { return p.Send(t, req).Status == 201 })
+	up.WantExecutions(t, 2)
 }
 
 func TestRouteOverridesResponseTimeout(t *testing.T) {

@@ -14,27 +14,26 @@ import (
 // Resetting an HTTP/2 stream does not cancel a guarded request, and shutdown waits until the
 // response is recorded.
 func TestHTTP2StreamResetDoesNotCancelRequest(t *testing.T) {
-	harness.ForEachSharedStore(t, func(t *testing.T, shared harness.Store) {
-		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
-		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
-		p, other := harness.Start(t, s), harness.Start(t, s)
-		req, c := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.NewFrameClient(t, p)
-		c.Post(t, 1, "/pay", req.Key, req.Body, true)
-		g.AwaitArrival(t)
-		if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
-			t.Fatal(err)
-		}
-		p.Terminate()
-		p.AwaitListenerClosed(t)
-		other.Send(t, req).WantRejected(t, 409, "in_progress")
-		g.Open()
-		p.AwaitExit()
-		if again := other.Send(t, req); again.Status != 201 || again.Get(harness.ReplayHeader) != "true" {
-			t.Errorf("retry got\n%s\nwant a replayed 201", again)
-		}
-		up.WantExecutions(t, 1)
-	})
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
+	s := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p, other := harness.Start(t, s), harness.Start(t, s)
+	req, c := harness.Request{Key: harness.NewKey(), Body: "x"}, harness.NewFrameClient(t, p)
+	c.Post(t, 1, "/pay", req.Key, req.Body, true)
+	g.AwaitArrival(t)
+	if err := c.WriteRSTStream(1, http2.ErrCodeCancel); err != nil {
+		t.Fatal(err)
+	}
+	p.Terminate()
+	p.AwaitListenerClosed(t)
+	other.Send(t, req).WantRejected(t, 409, "in_progress")
+	g.Open()
+	p.AwaitExit()
+	if again := other.Send(t, req); again.Status != 201 || again.Get(harness.ReplayHeader) != "true" {
+		t.Errorf("retry got\n%s\nwant a replayed 201", again)
+	}
+	up.WantExecutions(t, 1)
 }
 
 func TestUnixSocketUpstream(t *testing.T) {

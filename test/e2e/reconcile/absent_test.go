@@ -44,20 +44,19 @@ func TestAbsentKeepsHoldingUntilItemAppears(t *testing.T) {
 }
 
 func TestLookupMustStartAfterReleaseAfter(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, releasingRoute(lookupByQuery))
-		s.verifyLookup(t, p)
-		began := time.Now()
-		pay := s.newPayment().loseRequest(t, p)
-		finish := pay.retrySlowly(t, p, emptyList)
-		if time.Since(began) >= releaseAfter {
-			t.Skip("the machine is too slow to start a lookup before release_after")
-		}
-		pay.executions.Add(1) // the original request leaves a queue, after the lookup has read the database
-		outliveReleaseAfter()
-		wantHeld(t, finish(), true)
-		pay.wantRecovered(t, pay.retryPastConflict(t, p))
-	})
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), releasingRoute(lookupByQuery))
+	s.verifyLookup(t, p)
+	began := time.Now()
+	pay := s.newPayment().loseRequest(t, p)
+	finish := pay.retrySlowly(t, p, emptyList)
+	if time.Since(began) >= releaseAfter {
+		t.Skip("the machine is too slow to start a lookup before release_after")
+	}
+	pay.executions.Add(1) // the original request leaves a queue, after the lookup has read the database
+	outliveReleaseAfter()
+	wantHeld(t, finish(), true)
+	pay.wantRecovered(t, pay.retryPastConflict(t, p))
 }
 
 func TestNotFoundStatus(t *testing.T) {
@@ -91,19 +90,18 @@ func TestSecondUnknownOutcomeRestartsReleaseAfter(t *testing.T) {
 
 // Many APIs treat an expired token as anonymous when reading, and reject it only when writing.
 func TestRejectedRetryDoesNotFreeKey(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, releasingRoute(lookupByQuery))
-		s.verifyLookup(t, p)
-		pay := s.newPayment("Cookie: session=old").loseResponse(t, p)
-		pay.onLookup(emptyList)
-		pay.onPost(harness.Text(401, ""))
-		pay.retryPastConflict(t, p).WantFresh(t, 401)
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), releasingRoute(lookupByQuery))
+	s.verifyLookup(t, p)
+	pay := s.newPayment("Cookie: session=old").loseResponse(t, p)
+	pay.onLookup(emptyList)
+	pay.onPost(harness.Text(401, ""))
+	pay.retryPastConflict(t, p).WantFresh(t, 401)
 
-		pay.Header[0] = "Cookie: session=new"
-		pay.onLookup(pay.list)
-		pay.onPost(pay.execute(harness.Created))
-		pay.wantRecovered(t, pay.retryPastConflict(t, p))
-	})
+	pay.Header[0] = "Cookie: session=new"
+	pay.onLookup(pay.list)
+	pay.onPost(pay.execute(harness.Created))
+	pay.wantRecovered(t, pay.retryPastConflict(t, p))
 }
 
 func TestReleasedRetryCanBeRepeated(t *testing.T) {

@@ -187,43 +187,41 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 }
 
 func TestRedirectHopIsReconciled(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, releasingRoute(lookupByQuery))
-		s.verifyLookup(t, p)
-		ran, lost := s.newPayment(), s.newPayment()
-		for _, pay := range []*payment{ran, lost} {
-			pay.onPost(withHeader("Location", "/pay?v=2", harness.Text(307, "")))
-			p.Send(t, pay.Request).WantFresh(t, 307)
-			pay.Target = "/pay?v=2"
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), releasingRoute(lookupByQuery))
+	s.verifyLookup(t, p)
+	ran, lost := s.newPayment(), s.newPayment()
+	for _, pay := range []*payment{ran, lost} {
+		pay.onPost(withHeader("Location", "/pay?v=2", harness.Text(307, "")))
+		p.Send(t, pay.Request).WantFresh(t, 307)
+		pay.Target = "/pay?v=2"
+	}
+	ran.loseResponse(t, p)
+	lost.loseRequest(t, p)
+	for pay, res := range map[*payment]*harness.Response{ran: ran.wantRecovered(t, ran.retryPastConflict(t, p)), lost: lost.retryPastConflict(t, p).WantFresh(t, 201)} {
+		p.Send(t, pay.Request).WantReplayOf(t, res)
+		pay.Target = "/pay"
+		if root := p.Send(t, pay.Request); root.Status != 307 {
+			t.Errorf("want the recorded redirect; the response:\n%s", root)
 		}
-		ran.loseResponse(t, p)
-		lost.loseRequest(t, p)
-		for pay, res := range map[*payment]*harness.Response{ran: ran.wantRecovered(t, ran.retryPastConflict(t, p)), lost: lost.retryPastConflict(t, p).WantFresh(t, 201)} {
-			p.Send(t, pay.Request).WantReplayOf(t, res)
-			pay.Target = "/pay"
-			if root := p.Send(t, pay.Request); root.Status != 307 {
-				t.Errorf("want the recorded redirect; the response:\n%s", root)
-			}
-			pay.wantExecutions(t, 1)
-		}
-	})
+		pay.wantExecutions(t, 1)
+	}
 }
 
 // The hold time of a fingerprint key differs from the route's ttl, which must not distort its age.
 func TestFingerprintKeyIsReconciled(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, releasingRoute(lookupByQuery, "missing_header: derive, key_from: [{fingerprint: 2m}], fingerprint: {cookies: [session]}"))
-		s.verifyLookup(t, p)
-		ran, lost := s.newPayment("Cookie: session=a"), s.newPayment("Cookie: session=b")
-		ran.Key, lost.Key = "", ""
-		first := ran.wantRecovered(t, ran.loseResponse(t, p).retry(t, p))
-		began := time.Now()
-		lost.loseRequest(t, p).retryPastConflict(t, p).WantFresh(t, 201)
-		if elapsed := time.Since(began); elapsed < releaseAfter {
-			t.Errorf("executed after %v, before release_after", elapsed)
-		}
-		p.Send(t, ran.Request).WantReplayOf(t, first)
-		ran.wantExecutions(t, 1)
-		lost.wantExecutions(t, 1)
-	})
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), releasingRoute(lookupByQuery, "missing_header: derive, key_from: [{fingerprint: 2m}], fingerprint: {cookies: [session]}"))
+	s.verifyLookup(t, p)
+	ran, lost := s.newPayment("Cookie: session=a"), s.newPayment("Cookie: session=b")
+	ran.Key, lost.Key = "", ""
+	first := ran.wantRecovered(t, ran.loseResponse(t, p).retry(t, p))
+	began := time.Now()
+	lost.loseRequest(t, p).retryPastConflict(t, p).WantFresh(t, 201)
+	if elapsed := time.Since(began); elapsed < releaseAfter {
+		t.Errorf("executed after %v, before release_after", elapsed)
+	}
+	p.Send(t, ran.Request).WantReplayOf(t, first)
+	ran.wantExecutions(t, 1)
+	lost.wantExecutions(t, 1)
 }

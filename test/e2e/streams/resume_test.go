@@ -133,54 +133,53 @@ func TestFollowersJoinStream(t *testing.T) {
 // TestLastEventIDResumesStream verifies that a retry with Last-Event-ID gets only the later events,
 // both during the stream and after it has ended.
 func TestLastEventIDResumesStream(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		g := harness.NewGate(t)
-		up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
-			w.Header().Set("Content-Type", "text/event-stream")
-			_, _ = io.WriteString(w, "data: a\n\n: ping\n\ndata: b\nid: own\n\ndata: c\r\n\r\n")
-			_ = http.NewResponseController(w).Flush()
-			g.Wait()
-			_, _ = io.WriteString(w, "data: d\n\n")
-		})
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: strings.Replace(harness.ResumableRoute, "{", "{event_ids: true, ", 1)})
-		req := harness.Request{Key: harness.NewKey(), Body: "x"}
-		owner := p.PostKey(t.Context(), t, http.DefaultClient, req.Key, req.Body)
-		prefix := make([]byte, len("data: a\nid: 12345678-1\n\n"))
-		if _, err := io.ReadFull(owner.Body, prefix); err != nil {
-			t.Fatal(err)
-		}
-		name := string(prefix[len("data: a\nid: "):][:8]) // the event ID's prefix identifies the execution
-		a, b, c, d := "data: a\nid: "+name+"-1\n\n", ": ping\n\ndata: b\nid: own\n\n", "data: c\r\nid: "+name+"-2\n\r\n", "data: d\nid: "+name+"-3\n\n"
-		after := map[string]string{"": a + b + c + d, name + "-1": b + c + d, "own": c + d, name + "-2": d, "12345678-2": a + b + c + d}
-		var live []harness.Pending
-		var want []string
-		for id, rest := range after {
-			r := req
-			r.Header = []string{"Last-Event-ID: " + id}
-			live, want = append(live, p.SendAsync(r)), append(want, rest)
-		}
-		harness.Eventually(t, "all followers are connected", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 6 })
-		g.Open()
-		for i, follower := range live {
-			if got := string(follower.Wait(t).Body); got != want[i] {
-				t.Errorf("a follower got %q, want %q", got, want[i])
-			}
-		}
-		if rest, err := io.ReadAll(owner.Body); err != nil || string(prefix)+string(rest) != a+b+c+d {
-			t.Errorf("first client: got %q + %q and error %v, want %q", prefix, rest, err, a+b+c+d)
-		}
-		for id, rest := range after {
-			r := req
-			r.Header = []string{"Last-Event-ID: " + id}
-			if got := string(p.Send(t, r).Body); got != rest {
-				t.Errorf("retry with Last-Event-ID %q: got %q, want %q", id, got, rest)
-			}
-		}
-		up.WantExecutions(t, 1)
-		if other := p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}); strings.Contains(string(other.Body), name) {
-			t.Errorf("another execution reused the event IDs: %q", other.Body)
-		}
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		w.Header().Set("Content-Type", "text/event-stream")
+		_, _ = io.WriteString(w, "data: a\n\n: ping\n\ndata: b\nid: own\n\ndata: c\r\n\r\n")
+		_ = http.NewResponseController(w).Flush()
+		g.Wait()
+		_, _ = io.WriteString(w, "data: d\n\n")
 	})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: strings.Replace(harness.ResumableRoute, "{", "{event_ids: true, ", 1)})
+	req := harness.Request{Key: harness.NewKey(), Body: "x"}
+	owner := p.PostKey(t.Context(), t, http.DefaultClient, req.Key, req.Body)
+	prefix := make([]byte, len("data: a\nid: 12345678-1\n\n"))
+	if _, err := io.ReadFull(owner.Body, prefix); err != nil {
+		t.Fatal(err)
+	}
+	name := string(prefix[len("data: a\nid: "):][:8]) // the event ID's prefix identifies the execution
+	a, b, c, d := "data: a\nid: "+name+"-1\n\n", ": ping\n\ndata: b\nid: own\n\n", "data: c\r\nid: "+name+"-2\n\r\n", "data: d\nid: "+name+"-3\n\n"
+	after := map[string]string{"": a + b + c + d, name + "-1": b + c + d, "own": c + d, name + "-2": d, "12345678-2": a + b + c + d}
+	var live []harness.Pending
+	var want []string
+	for id, rest := range after {
+		r := req
+		r.Header = []string{"Last-Event-ID: " + id}
+		live, want = append(live, p.SendAsync(r)), append(want, rest)
+	}
+	harness.Eventually(t, "all followers are connected", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 6 })
+	g.Open()
+	for i, follower := range live {
+		if got := string(follower.Wait(t).Body); got != want[i] {
+			t.Errorf("a follower got %q, want %q", got, want[i])
+		}
+	}
+	if rest, err := io.ReadAll(owner.Body); err != nil || string(prefix)+string(rest) != a+b+c+d {
+		t.Errorf("first client: got %q + %q and error %v, want %q", prefix, rest, err, a+b+c+d)
+	}
+	for id, rest := range after {
+		r := req
+		r.Header = []string{"Last-Event-ID: " + id}
+		if got := string(p.Send(t, r).Body); got != rest {
+			t.Errorf("retry with Last-Event-ID %q: got %q, want %q", id, got, rest)
+		}
+	}
+	up.WantExecutions(t, 1)
+	if other := p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}); strings.Contains(string(other.Body), name) {
+		t.Errorf("another execution reused the event IDs: %q", other.Body)
+	}
 }
 
 // TestHTTP10ClientDetectsTruncation verifies that an HTTP/1.0 client gets a read error if the

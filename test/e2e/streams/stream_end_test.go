@@ -13,38 +13,37 @@ import (
 // aborts an idle stream and marks the outcome unknown. This must happen whether or not the stream
 // is still being recorded.
 func TestAbortedStreamIsUnknownOutcome(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up := harness.NewUpstream(t, harness.TwoEvents(stream, harness.NewGate(t)))
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: resumableRoutes})
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		var reqs []harness.Request
-		for _, abandoned := range []bool{true, false} {
-			for _, target := range []string{"/hold", "/release"} {
-				req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
-				readFirstEvent(t, p.Post(ctx, t, harness.HTTPClients(t)["HTTP/1.1"], req))
-				reqs = append(reqs, req)
-			}
-			if abandoned {
-				p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
-			}
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.TwoEvents(stream, harness.NewGate(t)))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "response_timeout: 5s", Routes: resumableRoutes})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var reqs []harness.Request
+	for _, abandoned := range []bool{true, false} {
+		for _, target := range []string{"/hold", "/release"} {
+			req := harness.Request{Target: target, Key: harness.NewKey(), Body: "x"}
+			readFirstEvent(t, p.Post(ctx, t, harness.HTTPClients(t)["HTTP/1.1"], req))
+			reqs = append(reqs, req)
 		}
-		cancel()
-		p.AwaitMetrics(t, map[string]float64{
-			`unknown_outcomes_total{cause="timeout",route="hold"}`:    2,
-			`unknown_outcomes_total{cause="timeout",route="release"}`: 2,
-			`requests_total{outcome="executed",route="hold"}`:         0,
-		})
-		up.SetHandler(harness.Created)
-		for _, req := range reqs {
-			if retry := p.Send(t, req); req.Target == "/hold" {
-				retry.WantRejected(t, 409, "outcome_unknown")
-			} else {
-				retry.WantFresh(t, 201)
-			}
+		if abandoned {
+			p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 		}
-		up.WantExecutions(t, 6)
+	}
+	cancel()
+	p.AwaitMetrics(t, map[string]float64{
+		`unknown_outcomes_total{cause="timeout",route="hold"}`:    2,
+		`unknown_outcomes_total{cause="timeout",route="release"}`: 2,
+		`requests_total{outcome="executed",route="hold"}`:         0,
 	})
+	up.SetHandler(harness.Created)
+	for _, req := range reqs {
+		if retry := p.Send(t, req); req.Target == "/hold" {
+			retry.WantRejected(t, 409, "outcome_unknown")
+		} else {
+			retry.WantFresh(t, 201)
+		}
+	}
+	up.WantExecutions(t, 6)
 }
 
 func TestFollowersGetUnannouncedTrailers(t *testing.T) {
