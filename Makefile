@@ -9,7 +9,7 @@ TOOL    := go tool -modfile=tools/go.mod
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help build install image run test test-integration cover test-servers test-legacy test-forms test-differential test-compat abuse clients test-deploy lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist chart-sync kube-e2e bench chaos soak chaos-selftest fuzz clean
+.PHONY: help build install image run test cover abuse clients lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist chart-sync kube-e2e bench chaos soak chaos-selftest fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,38 +45,19 @@ image: ## build the container image with Docker, tagged IMAGE (default idemproxy
 run: bin/idemproxy ## build and run the demo, a sample payments API behind the proxy
 	bin/idemproxy demo
 
-test: ## run the unit and end-to-end tests with the race detector; needs Redis and PostgreSQL
-	scripts/test.sh
+SUITE := # set on the command line; CONTRIBUTING.md lists the suites
 
-test-integration: ## run the tests that need other programs (nginx, PgBouncer, curl, ...), and test the documentation
-	scripts/test.sh integration
+test: ## run the unit and end-to-end tests (needs Redis and PostgreSQL), or SUITE=race, integration, deploy, ...
+	@scripts/test.sh $(SUITE)
 
 cover: ## measure the coverage of make test, and write .cache/cover/index.html
 	scripts/test.sh cover
-
-test-servers: ## test the stores against other Redis and PostgreSQL versions from conda-forge (needs micromamba)
-	scripts/test-servers.sh
-
-test-legacy: ## test the proxy in front of Apache, Tomcat, gunicorn and others (needs installed Debian packages)
-	scripts/test.sh legacy
-
-test-forms: ## test the form recipes with Rails, Django, Laravel and WordPress in Chromium (needs installed Debian packages)
-	scripts/test.sh forms
-
-test-differential: ## compare direct and proxied requests to FastAPI, Flask, Express and Go servers
-	scripts/test.sh differential
-
-test-compat: build ## test an upgrade from 0.2.0 and a rollback on shared stores (needs the git history)
-	scripts/test-compat.sh
 
 abuse: ## attack a proxy with 128 MiB of memory while a client pays; ABUSE=-write updates docs/development/abuse.md
 	scripts/test.sh abuse $(ABUSE)
 
 clients: ## test third-party clients and write docs/guides/clients.md (needs installed Debian packages)
 	scripts/test.sh clients
-
-test-deploy: ## test the chart, Dockerfile, Compose files and control page, without containers
-	scripts/test.sh deploy
 
 FUZZTIME ?= 60s
 
@@ -146,9 +127,9 @@ chart-sync: ## regenerate the chart's README, schema and copied files
 kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FULL=1 adds long scenarios (needs root)
 	scripts/kube-e2e.sh
 
-check-release: ## check the GitHub workflows with actionlint, and the release scripts with ShellCheck
+check-release: ## check the GitHub workflows with actionlint, and .ci/run and the release scripts with ShellCheck
 	scripts/release-tools.sh actionlint .github/workflows/*.yaml
-	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh scripts/version.sh
+	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh scripts/version.sh .ci/run
 
 release-snapshot: ## build archives, packages and SBOMs in dist/release (needs micromamba, or GoReleaser and Syft)
 	VERSION=$(VERSION) scripts/release-tools.sh scripts/release.sh build

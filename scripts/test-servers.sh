@@ -13,7 +13,7 @@ if ! command -v micromamba >/dev/null; then
 	exit 1
 fi
 
-[ $# -gt 0 ] || set -- -p 1 -skip '/^(memory|file)$' ./internal/store/... ./test/e2e/...
+[ $# -gt 0 ] || set -- -p 3 -skip '/^(memory|file)$' ./internal/store/... ./test/e2e/...
 arguments=("$@")
 
 run() ( # run NAME PACKAGE... runs the tests with these conda packages
@@ -22,7 +22,7 @@ run() ( # run NAME PACKAGE... runs the tests with these conda packages
 	export PATH=$dir/bin:$PATH
 	unset TEST_REDIS TEST_POSTGRES # make the tests start their own servers
 	echo "test-servers: $(postgres --version), $(redis-server --version | cut -d ' ' -f 1-3)"
-	scripts/test.sh -count=1 "${arguments[@]}"
+	scripts/test.sh "${arguments[@]}"
 )
 
 run oldest postgresql=13 && failed=0 || failed=1

@@ -1,76 +1,88 @@
 #!/usr/bin/env bash
 # Runs a test suite with the servers that it needs; see scripts/services.sh.
 #
-#   scripts/test.sh                unit and end-to-end tests, which need only Redis and PostgreSQL
-#   scripts/test.sh cover          the same tests, with a coverage report in .cache/cover
-#   scripts/test.sh integration    tests that need other programs, such as nginx, PgBouncer or curl
-#   scripts/test.sh deploy         the chart, image, Compose files and control page
-#   scripts/test.sh forms          the form recipes with real frameworks in Chromium
-#   scripts/test.sh legacy         the proxy in front of application servers
-#   scripts/test.sh differential   the same requests sent directly and through the proxy
-#   scripts/test.sh abuse          hostile clients against a proxy with 128 MiB of memory
-#   scripts/test.sh clients        the proxy with third-party clients
-#   scripts/test.sh ARGUMENT...    go test with these arguments, and Redis and PostgreSQL
-#
-# The race detector needs a C compiler. Without one the tests run without it, or fail if CI=true.
+#   scripts/test.sh                     unit and end-to-end tests, which need only Redis and PostgreSQL
+#   scripts/test.sh SUITE               one of the suites below, like `make test SUITE=name`
+#   scripts/test.sh [race] ARGUMENT...  go test with these arguments, and Redis and PostgreSQL
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
-export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
+export TEST_PROGRAM=$PWD/.cache/test/idemproxy         # built once for all packages
 
-race=-race
-cc=$(go env CC)
-if command -v "${cc%% *}" >/dev/null; then
-	export CGO_ENABLED=1
-elif [ "${CI:-}" = true ]; then
-	echo "test: the race detector needs a C compiler, but $cc is not installed" >&2
-	exit 1
-else
-	echo "test: running without the race detector, because the C compiler $cc is not installed" >&2
-	race=
-fi
+suites='
+  race          the default tests, with the race detector (needs a C compiler)
+  cover         the default tests, with a coverage report in .cache/cover
+  integration   tests with other programs, such as nginx, PgBouncer and curl, and the documentation
+  servers       the stores on other Redis and PostgreSQL versions (needs micromamba)
+  differential  direct and proxied requests to FastAPI, Flask, Express and Go servers
+  compat        an upgrade from the previous version, and a rollback (needs the git history)
+  legacy        the proxy in front of Apache, Tomcat, gunicorn and others (needs installed Debian packages)
+  forms         the form recipes with real frameworks in Chromium (needs installed Debian packages)
+  clients       third-party clients; writes docs/guides/clients.md (needs installed Debian packages)
+  deploy        the chart, Dockerfile, Compose files and control page, without containers
+  abuse         hostile clients against a proxy with 128 MiB of memory'
 
-# The integration suite consists of these packages and the PgBouncer tests of pgstore.
-integration_packages='/test/(integration|documents|legacy)(/|$)'
+# By default, the binary and the tests are compiled like `make build`, so that they share its build cache.
+cgo=0 flags='-trimpath -tags grpcnotrace'
 
-build() { go build ${1+"$@"} -o "$TEST_PROGRAM" ./cmd/idemproxy; }
+# use_race turns on the race detector. It fails if there is no C compiler.
+use_race() {
+	local cc
+	cc=$(go env CC)
+	if ! command -v "${cc%% *}" >/dev/null; then
+		echo "test: the race detector needs a C compiler, but $cc is not installed" >&2
+		return 1
+	fi
+	cgo=1 flags=-race
+}
+
+# prefer_race is like use_race, but fails only if CI=true.
+prefer_race() { use_race || { [ "${CI:-}" != true ] && echo 'test: running without the race detector' >&2; }; }
+
+build() { CGO_ENABLED=$cgo go build $flags -ldflags=-w ${1+"$@"} -o "$TEST_PROGRAM" ./cmd/idemproxy; }
+
+# go_test GROUP ARGUMENT... runs go test with a group of services. It never uses cached results,
+# because the go command doesn't know that a test depends on the binary or on a server.
+go_test() { CGO_ENABLED=$cgo scripts/services.sh "$1" go test $flags -count=1 -vet=off "${@:2}"; }
 
 # run GROUP ARGUMENT... runs go test with JSON output. It records a failure instead of
 # returning it, so that the rest of the suite still runs.
 failed=0
-run() {
-	local group=$1
-	shift
-	scripts/services.sh "$group" go test -json -shuffle=on "$@" || failed=1
+run() { go_test "$1" -json -shuffle=on -timeout 20m "${@:2}" || failed=1; }
+
+# summarize FUNCTION prints a line for each package that the function tests, and then the skipped
+# and the failed tests with their output.
+summarize() {
+	CGO_ENABLED=0 go build -modfile=tools/go.mod -trimpath -o .cache/test/gotestsum gotest.tools/gotestsum
+	{ "$1"; exit $failed; } | .cache/test/gotestsum --format pkgname --format-hide-empty-pkg --ignore-non-json-output-lines --raw-command -- cat
 }
 
-# summarize FUNCTION prints the results of a function's runs, including skipped tests.
-summarize() {
-	go build -o .cache/test/summary ./test/summary
-	{ "$1"; exit $failed; } | .cache/test/summary
-}
+# The integration suite consists of these packages and the PgBouncer tests of pgstore.
+integration_packages='/test/(integration|documents|legacy)(/|$)'
 
 unit_packages() { go list ./... | grep -Ev "$integration_packages|/test/(e2e|differential|abuse|compat)(/|\$)"; }
 
-# End-to-end packages run one at a time: each keeps two cores busy, and their timeouts are real.
-run_e2e() { run stores "$@" -p 1 -timeout 20m ./test/e2e/...; }
+# End-to-end tests mostly wait for leases and timeouts, so they start first, and several packages
+# run concurrently even on two cores.
+default_suite() { run stores -p 3 -skip PgBouncer ./test/e2e/... $(unit_packages); }
 
-default_suite() {
-	run_e2e $race
-	run stores $race -p 3 -skip PgBouncer $(unit_packages)
+# With the race detector, one end-to-end package keeps two cores busy, and its timeouts are real.
+race_suite() {
+	run stores -p 1 ./test/e2e/...
+	run stores -p 3 -skip PgBouncer $(unit_packages)
 }
 
 cover_suite() {
-	GOCOVERDIR=$PWD/.cache/cover/e2e run_e2e -count=1
+	GOCOVERDIR=$PWD/.cache/cover/e2e run stores -p 3 ./test/e2e/...
 	run stores -p 3 -skip PgBouncer -coverpkg "$covered" -coverprofile .cache/cover/unit.out $(unit_packages)
 }
 
 integration_suite() {
-	run integration $race -p 1 -timeout 20m $(go list ./... | grep -E "$integration_packages")
-	run integration $race -run PgBouncer ./internal/store/pgstore
+	run integration -p 1 $(go list ./... | grep -E "$integration_packages")
+	run integration -run PgBouncer ./internal/store/pgstore
 }
 
-deploy_suite() { scripts/services.sh deploy go -C test/deploy test -json -shuffle=on $(go -C test/deploy list ./... | grep -v '/forms$'); }
+deploy_suite() { scripts/services.sh deploy go -C test/deploy test -json -count=1 -shuffle=on $(go -C test/deploy list ./... | grep -v '/forms$'); }
 
 npm_install() { # npm_install GROUP DIRECTORY PACKAGE...
 	scripts/services.sh "$1" npm install --silent --no-save --ignore-scripts --cache .cache/npm --prefix "$2" "${@:3}"
@@ -78,8 +90,13 @@ npm_install() { # npm_install GROUP DIRECTORY PACKAGE...
 
 case ${1:-} in
 '')
-	build $race
+	build
 	summarize default_suite
+	;;
+race)
+	use_race
+	build
+	if [ $# = 1 ]; then summarize race_suite; else go_test stores -shuffle=on "${@:2}"; fi
 	;;
 cover)
 	covered=./cmd/...,./internal/...
@@ -93,38 +110,53 @@ cover)
 	go tool cover -func .cache/cover/all.out | awk 'END { print $NF " of statements covered; see .cache/cover/index.html" }'
 	;;
 integration)
-	build $race
+	prefer_race
+	build
 	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 || [ "${CI:-}" != true ]
 	summarize integration_suite
 	;;
+servers)
+	scripts/test-servers.sh "${@:2}"
+	;;
+differential)
+	prefer_race
+	build
+	go_test differential ./test/differential
+	;;
+compat)
+	make --no-print-directory build
+	scripts/test-compat.sh "${@:2}"
+	;;
+legacy)
+	prefer_race
+	build
+	go_test legacy -v ./test/legacy -all
+	;;
+forms)
+	build
+	scripts/services.sh forms go -C test/deploy test -count=1 -parallel 2 ./forms
+	;;
+clients)
+	prefer_race
+	build
+	npm_install clients .cache/clients axios axios-retry stripe
+	go_test clients -v -run '^TestClients$' ./test/integration -clients
+	;;
 deploy)
-	build -tags grpcnotrace
+	build
 	npm_install deploy .cache/pages axe-core@4.14.1 @microsoft/fetch-event-source@2.0.1 || [ "${CI:-}" != true ]
 	summarize deploy_suite
 	;;
-forms)
-	build -tags grpcnotrace
-	scripts/services.sh forms go -C test/deploy test -count=1 -parallel 2 ./forms
-	;;
-legacy)
-	build $race
-	scripts/services.sh legacy go test -count=1 -v ./test/legacy -all
-	;;
-differential)
-	build $race
-	scripts/services.sh differential go test -count=1 ./test/differential
-	;;
 abuse)
 	build
-	scripts/services.sh bench go test -count=1 -timeout 20m -v ./test/abuse "${@:2}"
+	go_test bench -timeout 20m -v ./test/abuse "${@:2}"
 	;;
-clients)
-	build $race
-	npm_install clients .cache/clients axios axios-retry stripe
-	scripts/services.sh clients go test -count=1 -v -run '^TestClients$' ./test/integration -clients
+-* | */*)
+	build
+	go_test stores -shuffle=on "$@"
 	;;
 *)
-	build $race
-	scripts/services.sh stores go test $race -shuffle=on "$@"
+	echo "test: unknown suite \"$1\". Omit SUITE for the unit and end-to-end tests, or use one of these:$suites" >&2
+	exit 2
 	;;
 esac

@@ -14,9 +14,28 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  ci:
+  # .ci/run defines the jobs and their steps.
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 5
+    outputs:
+      jobs: ${{ steps.list.outputs.jobs }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "jobs=$(bash .ci/run --list)" >>"$GITHUB_OUTPUT"
+
+  ci:
+    name: ${{ matrix.job }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        job: ${{ fromJSON(needs.list.outputs.jobs) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
     # .ci/run installs Debian 12 packages, and starts its own Docker engine and Kubernetes node.
     # They need the host's cgroups, and a /tmp that is not an overlay file system.
     container:
@@ -26,10 +45,10 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # make test-compat builds earlier versions from the history
+          fetch-depth: 0 # make test SUITE=compat builds earlier versions from the history
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.job }}

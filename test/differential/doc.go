@@ -5,5 +5,5 @@
 // a proxy with default settings. Both runs must produce the same responses and the same executions.
 // The exceptions are listed in docs/concepts/guarantees.md and covered by TestIntendedDifferences.
 //
-// Run the tests with `make test-differential`, which also downloads the servers.
+// Run the tests with `make test SUITE=differential`, which also downloads the servers.
 package differential

@@ -63,7 +63,7 @@ func (s server) start(t *testing.T, executionDir string) (addr string) {
 		return app.Listener.Addr().String()
 	}
 	if out, err := serverCommand(s.probe).CombinedOutput(); err != nil {
-		testenv.Unavailable(t, "%s is not installed; run make test-differential: %v\n%s", s.name, err, out)
+		testenv.Unavailable(t, "%s is not installed; run make test SUITE=differential: %v\n%s", s.name, err, out)
 	}
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	must(t, err)

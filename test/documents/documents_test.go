@@ -322,7 +322,7 @@ func checkElsewhere(b block) error {
 var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
 
 var (
-	makeTargetRE = regexp.MustCompile(`(?m)^make ([a-z0-9-]+)`)
+	makeTargetRE = regexp.MustCompile(`(?m)^make ([a-z0-9-]+(?: SUITE=\w+)?)`)
 	filePathRE   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|\.ci/)[\w./-]+)`)
 )
 
@@ -341,13 +341,22 @@ func checkReferences(b block) error {
 	return nil
 }
 
-func checkMakeTarget(target string) error {
+// checkMakeTarget verifies the arguments of a make command: a target, optionally followed by SUITE=NAME.
+func checkMakeTarget(arguments string) error {
+	target, suite, hasSuite := strings.Cut(arguments, " SUITE=")
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	if err != nil {
 		return err
 	}
 	if !regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(target) + `:`).Match(makefile) {
 		return fmt.Errorf("the Makefile has no target %s", target)
+	}
+	script, err := os.ReadFile(filepath.Join(root, "scripts/test.sh"))
+	if err != nil {
+		return err
+	}
+	if hasSuite && !strings.Contains(string(script), "\n"+suite+")\n") {
+		return fmt.Errorf("scripts/test.sh has no suite %s", suite)
 	}
 	return nil
 }
@@ -360,6 +369,8 @@ func TestBlockMarks(t *testing.T) {
 		valid      bool
 	}{
 		{"sh elsewhere: make test", "docker run x \\\n  --rm\nkubectl get pods\n", true},
+		{"sh elsewhere: make test SUITE=deploy", "docker run x\n", true},
+		{"sh elsewhere: make test SUITE=nothing", "docker run x\n", false},
 		{"sh elsewhere: make nothing", "docker run x\n", false},
 		{"sh elsewhere: make test", "docker run x\ncurl -s localhost\n", false},
 		{"yaml elsewhere: make test", "services:\n  redis: {}\n", true},

@@ -73,7 +73,7 @@ type shop struct {
 func startShop(t *testing.T, settings string) *shop {
 	testenv.RequireProgram(t, "node")
 	if _, err := os.Stat(applicationDir + "/node_modules/json-server"); err != nil {
-		testenv.Unavailable(t, "json-server is not installed; make test-integration installs it: %v", err)
+		testenv.Unavailable(t, "json-server is not installed; make test SUITE=integration installs it: %v", err)
 	}
 	s := &shop{t: t, addr: testenv.FreeAddr(), database: filepath.Join(t.TempDir(), "db.json")}
 	harness.WriteFile(t, s.database, `{"orders": []}`)

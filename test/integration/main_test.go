@@ -1,5 +1,5 @@
 // Package integration tests idemproxy together with third-party programs such as nginx, HAProxy,
-// PgBouncer, and curl. Run the tests with "make test-integration".
+// PgBouncer, and curl. Run the tests with "make test SUITE=integration".
 package integration
 
 import (

@@ -3,5 +3,5 @@
 // settings.
 //
 //	go test ./test/legacy         # Apache and uWSGI only
-//	go test ./test/legacy -all    # all servers, with restarts (make test-legacy)
+//	go test ./test/legacy -all    # all servers, with restarts (make test SUITE=legacy)
 package legacy

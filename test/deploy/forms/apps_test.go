@@ -18,7 +18,7 @@ type app struct{ name, dir, addr string }
 func newApp(t *testing.T, name, installed string) *app {
 	t.Helper()
 	if _, err := os.Stat(installed); err != nil {
-		testenv.Unavailable(t, "%s is not installed; run make test-forms: %v", name, err)
+		testenv.Unavailable(t, "%s is not installed; run make test SUITE=forms: %v", name, err)
 	}
 	a := &app{name: name, dir: t.TempDir(), addr: testenv.FreeAddr()}
 	must(t, os.CopyFS(a.dir, os.DirFS(filepath.Join("testdata", name))))

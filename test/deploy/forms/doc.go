@@ -1,5 +1,5 @@
 // Package forms tests the form recipes in configs against Rails, Django, Laravel, and WordPress in
 // headless Chromium. Each scenario also runs without the proxy, to show what the recipe changes.
 //
-// Run the tests with `make test-forms`. The frameworks must be installed from Debian packages.
+// Run the tests with `make test SUITE=forms`. The frameworks must be installed from Debian packages.
 package forms
