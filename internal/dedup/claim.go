@@ -98,13 +98,17 @@ func (c *Claim) lease() driver.Entry {
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
 func (c *Claim) encodeClaim(cause string) []byte {
-	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: metadata{hold: c.op.UnknownTTL, Request: c.op.Request}})
+	m := metadata{Request: c.op.Request, hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL}
+	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: m})
 }
 
 // encode fills in the fields of r that identify the operation and returns the encoded record.
 func (c *Claim) encode(r *Record) []byte {
 	r.Fingerprint, r.ReplayScope, r.Route, r.Instance = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
 	r.slot, r.redirect = c.slot, c.redirect
+	if PreservesRequest(r.Status) {
+		r.ttl = c.op.UndeliveredTTL
+	}
 	return r.Encode()
 }
 
@@ -197,6 +201,10 @@ func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.C
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
 		c.RemoveParts(ctx, r.Parts.Count)
 	}
+	// A redirect's next hop may already have extended the ancestors, and Reopen may follow an unstored response.
+	if err == nil && !PreservesRequest(r.Status) && !r.NotStored {
+		c.shortenAncestors(ctx)
+	}
 	return err
 }
 
@@ -235,6 +243,9 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 // Release frees the key of an operation that was provably not executed. A claim from
 // Ledger.TakeOver restores the unknown outcome instead.
 func (c *Claim) Release(ctx context.Context) error {
+	if c.replaces == nil && !c.mayBeFree {
+		c.shortenAncestors(ctx) // first, because a retry extends them as soon as the key is free
+	}
 	err := c.end(ctx, c.released())
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.releaseSlot(ctx)

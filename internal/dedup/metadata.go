@@ -18,6 +18,7 @@ type metadata struct {
 	Request policy.RequestInfo
 
 	hold     time.Duration // copy of Operation.UnknownTTL; set only in claims
+	ttl      time.Duration // copy of Operation.UndeliveredTTL; set only in claims and redirects
 	slot     quotaSlot
 	redirect redirectLink
 }
@@ -46,6 +47,7 @@ func (m *metadata) appendNames(names []string) []string {
 		}
 	}
 	addNumber("hold", m.hold.Milliseconds())
+	addNumber("ttl", m.ttl.Milliseconds())
 	add("quota", string(m.slot.quota))
 	addNumber("bucket", m.slot.bucket)
 	add("from", string(m.redirect.from))
@@ -64,7 +66,7 @@ func (m *metadata) metadataSize() int {
 	if *m == (metadata{}) {
 		return 0
 	}
-	n := 96 + len(m.slot.quota) + len(m.redirect.from) + len(m.redirect.to) // 96 is for the keys and numbers
+	n := 128 + len(m.slot.quota) + len(m.redirect.from) + len(m.redirect.to) // 128 is for the keys and numbers
 	for _, item := range m.requestItems() {
 		n += len(*item.value)
 	}
@@ -82,6 +84,9 @@ func (m *metadata) parseName(name string) bool {
 	case "hold":
 		ms, _ := strconv.ParseUint(value, 10, 64)
 		m.hold = milliseconds(ms)
+	case "ttl":
+		ms, _ := strconv.ParseUint(value, 10, 64)
+		m.ttl = milliseconds(ms)
 	case "quota":
 		m.slot.quota = driver.ID(value)
 	case "bucket":

@@ -197,13 +197,18 @@ func (r *Record) isOriginalRequest(id driver.ID, op Operation) bool {
 // An Operation is a policy.Operation together with its position in a redirect chain.
 type Operation struct {
 	policy.Operation
-	ancestors []driver.Entry // for a hop, the redirects that led to it, root first and without Data
+	ancestors   []driver.Entry // for a hop, the redirects that led to it, root first and without Data
+	redirectTTL time.Duration  // for a hop, the longest TTL that the ancestors need for their own sake
 }
 
 // hop returns a copy of op that is positioned in a redirect chain, with the given ID and ancestors.
 func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 	op.ID, op.ancestors = id, slices.Clone(ancestors)
-	for i := range op.ancestors {
+	for i, e := range ancestors {
+		if r, err := DecodeRecord(e.Data); err == nil && r.ttl > 0 {
+			e.TTL = r.ttl // the entry's TTL may have been extended for a hop
+		}
+		op.redirectTTL = max(op.redirectTTL, e.TTL)
 		op.ancestors[i].Data = nil
 	}
 	return op
@@ -221,8 +226,8 @@ func (op Operation) root() Operation {
 func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
 
 // ancestorTTL returns the TTL that a hop's ancestors need in order to outlive the hop. In the worst
-// case, the hop's lease expires, its key is held for the hold time, and an operator records a
-// response at the last moment. That response is then kept for a second hold time.
+// case, the hop's lease expires, its key is held for UnknownTTL, and an operator records a
+// response at the last moment.
 func (c *Claim) ancestorTTL() time.Duration {
 	return chainMargin + c.rule.Lease + c.op.UnknownTTL + c.op.UndeliveredTTL
 }
@@ -244,6 +249,20 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	}
 	c.extended = time.Now()
 	return nil
+}
+
+// shortenAncestors takes back most of ancestorTTL once the hop cannot become an unknown outcome. It ignores
+// store errors, because an ancestor that lives too long does no harm.
+func (c *Claim) shortenAncestors(ctx context.Context) {
+	if !c.op.isHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
+		return
+	}
+	ttl := chainMargin + c.rule.Lease + c.op.UndeliveredTTL + max(c.op.UndeliveredTTL, c.op.redirectTTL)
+	for _, e := range slices.Backward(c.op.ancestors) {
+		if _, _, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: ttl}); err != nil {
+			return
+		}
+	}
 }
 
 // challengeID returns the ID of the marker that is stored when the upstream rejects credentials on

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
@@ -39,10 +40,22 @@ type Operation struct {
 // minFingerprintHold is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
 const minFingerprintHold = 10 * time.Minute
 
+// minDefaultUnknownTTL leaves an operator time to resolve a key, even after a vacation.
+const minDefaultUnknownTTL = 30 * 24 * time.Hour
+
+// EffectiveUnknownTTL returns how long the rule holds an unknown outcome, unless the key was derived from a
+// fingerprint.
+func (r *Rule) EffectiveUnknownTTL() time.Duration {
+	if r.OnUnknownOutcome == UnknownRelease { // only a crash leaves an entry, and the next retry replaces it
+		return r.TTL
+	}
+	return cmp.Or(r.UnknownTTL, max(r.TTL, minDefaultUnknownTTL))
+}
+
 // KeyLifetime returns the longest time that a key can stay in the store after the last write by
 // its holder.
 func (r *Rule) KeyLifetime() time.Duration {
-	longest := r.TTL
+	longest := r.EffectiveUnknownTTL()
 	for _, source := range r.KeyFrom {
 		if source.Fingerprint != 0 {
 			longest = max(longest, source.Fingerprint, minFingerprintHold)
@@ -64,7 +77,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	if rejection != nil {
 		return Operation{}, rejection
 	}
-	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, UnknownTTL: r.TTL, UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
+	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, UnknownTTL: r.EffectiveUnknownTTL(), UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {

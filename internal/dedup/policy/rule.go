@@ -36,9 +36,11 @@ type Rule struct {
 	// HeaderName lists the request headers that can carry the idempotency key. It may be empty if
 	// all keys are derived.
 	HeaderName Names `yaml:"header_name"`
-	// TTL is how long a response is kept after the request completes, and how long a key is held
-	// after its outcome becomes unknown.
+	// TTL is how long a response is kept after the request completes.
 	TTL time.Duration `yaml:"ttl"`
+	// UnknownTTL is how long a key is held after its outcome becomes unknown, also after a crash. 0 means
+	// the longer of 30 days and ttl. A key derived from a fingerprint is held for 10 minutes instead.
+	UnknownTTL time.Duration `yaml:"unknown_ttl"`
 	// Lease is how long a claim lasts without renewal. If the lease expires, the outcome becomes
 	// unknown. While the request runs, the proxy renews the lease three times per lease period. If
 	// ttl is less than 1m, the default lease is half of ttl.

@@ -116,6 +116,7 @@ var (
 
 func (r *Rule) checkLimits(errs *setting.Errors) {
 	errs.Require(r.TTL >= time.Millisecond, "ttl", "must be at least 1ms; a typical value is 24h")
+	errs.Require(r.UnknownTTL == 0 || r.UnknownTTL >= r.TTL, "unknown_ttl", "must be at least ttl (%v), or a retry could execute twice within that time; omit it to hold unknown outcomes for 30 days", r.TTL)
 	errs.Require(r.Lease >= 3*time.Millisecond, "lease", "must be at least 3ms; a typical value is 30s")
 	errs.Require(r.Lease < r.TTL, "lease", "must be shorter than ttl (%v); the lease reserves a key while its request runs, and ttl is how long the response is kept", r.TTL)
 	errs.Require(r.ResponseTimeout >= 0, "response_timeout", "must not be negative; omit it to use upstream.response_timeout")
@@ -422,6 +423,7 @@ func (r *Rule) IneffectiveSettings() setting.Errors {
 	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect unless a client identity or tenant_header is configured")
 
 	errs.Require(r.Reconcile.Status == defaults.Reconcile.Status || r.OnUnknownOutcome == UnknownReconcile, "reconcile.status", needsReconcile)
+	errs.Require(r.UnknownTTL == 0 || r.OnUnknownOutcome != UnknownRelease, "unknown_ttl", `has no effect while on_unknown_outcome is "release"`)
 	errs.Require(!r.CORS.Credentials || len(r.CORS.Origins) > 0, "cors.credentials", "has no effect without cors.origins")
 	r.ineffectiveResponseSettings(&errs)
 
