@@ -22,7 +22,7 @@ type Claim struct {
 	token     driver.Token
 	began     time.Time
 	takenOver bool
-	replaces  *Unresolved // an unknown outcome that was proven not to have executed; usually nil
+	replaces  *Unresolved // the unknown outcome that this claim resends; usually nil
 	inDoubt   bool        // the store may have accepted the claim; roll the claim back unless the request is forwarded
 	stuck     bool        // the claim could not be rolled back because the rollback queue was full
 	mayBeFree bool        // a release got no reply, so a retry may already have claimed the key
@@ -98,7 +98,7 @@ func (c *Claim) lease() driver.Entry {
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
 func (c *Claim) encodeClaim(cause string) []byte {
-	m := metadata{Request: c.op.Request, hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL}
+	m := metadata{Request: c.op.Request, hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL, evidence: c.op.Evidence}
 	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: m})
 }
 
@@ -241,7 +241,7 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 }
 
 // Release frees the key of an operation that was provably not executed. A claim from
-// Ledger.TakeOver restores the unknown outcome instead.
+// Ledger.Resend restores the unknown outcome instead.
 func (c *Claim) Release(ctx context.Context) error {
 	if c.replaces == nil && !c.mayBeFree {
 		c.shortenAncestors(ctx) // first, because a retry extends them as soon as the key is free

@@ -21,7 +21,7 @@ import (
 //	claim       free -> claim
 //	renew       claim -> same claim with a new lease
 //	complete    claim -> record or unknown outcome
-//	release     claim -> free, or the unknown outcome that a reconciling retry replaced
+//	release     claim -> free, or the unknown outcome that a resend replaced
 //	take over   unknown outcome -> new claim
 type Ledger struct {
 	store     driver.Store
@@ -55,7 +55,7 @@ type Decision struct {
 	Replay    *Record           // send this recorded response
 	Rejection *policy.Rejection // reject the request
 
-	// Unresolved accompanies a rejection for an unknown outcome if the request may reconcile it.
+	// Unresolved accompanies a rejection for an unknown outcome if the request may reconcile or resend it.
 	Unresolved *Unresolved
 
 	// Operation is the operation that the decision applies to. If the request follows a recorded
@@ -143,7 +143,7 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 		d = l.decideRunning(ctx, rule, op, found)
 	case driver.Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
-			d.Rejection, d.Unresolved = outcomeUnknown(), reconcilable(rule, op, found)
+			d.Rejection, d.Unresolved = outcomeUnknown(), unresolved(rule, op, found)
 		}
 	case driver.Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)
@@ -267,7 +267,7 @@ func (d *Decision) InProgress() bool {
 func (d *Decision) IsLive() bool { return d.Reader != nil && d.Reader.Live }
 
 // RevealsResponse reports whether the decision discloses any part of a recorded response, or
-// could do so after reconciliation.
+// could do so after a lookup or a resend.
 func (d *Decision) RevealsResponse() bool {
 	return d.Replay != nil || d.Unresolved != nil || d.Rejection != nil && d.Rejection.Reason == policy.ReasonResponseNotStored
 }

@@ -19,6 +19,7 @@ type metadata struct {
 
 	hold     time.Duration // copy of Operation.UnknownTTL; set only in claims
 	ttl      time.Duration // copy of Operation.UndeliveredTTL; set only in claims and redirects
+	evidence int64         // copy of Operation.Evidence; set only in claims
 	slot     quotaSlot
 	redirect redirectLink
 }
@@ -48,6 +49,7 @@ func (m *metadata) appendNames(names []string) []string {
 	}
 	addNumber("hold", m.hold.Milliseconds())
 	addNumber("ttl", m.ttl.Milliseconds())
+	addNumber("evidence", m.evidence)
 	add("quota", string(m.slot.quota))
 	addNumber("bucket", m.slot.bucket)
 	add("from", string(m.redirect.from))
@@ -87,6 +89,8 @@ func (m *metadata) parseName(name string) bool {
 	case "ttl":
 		ms, _ := strconv.ParseUint(value, 10, 64)
 		m.ttl = milliseconds(ms)
+	case "evidence":
+		m.evidence, _ = strconv.ParseInt(value, 10, 64)
 	case "quota":
 		m.slot.quota = driver.ID(value)
 	case "bucket":

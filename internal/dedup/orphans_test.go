@@ -37,7 +37,7 @@ func TestPartsOfCrashedRecordingAreRemoved(t *testing.T) {
 			must(t, err)
 		},
 		"take over": func(t *testing.T, f reconcileFixture, _ keyadmin.Admin) {
-			f.ledger.TakeOver(t.Context(), f.rule, f.op, f.retry(t).Unresolved).Claim.Crash()
+			f.ledger.Resend(t.Context(), f.rule, f.op, f.retry(t).Unresolved).Claim.Crash()
 		},
 		"release": func(t *testing.T, f reconcileFixture, _ keyadmin.Admin) {
 			f.rule.OnUnknownOutcome = policy.UnknownRelease
@@ -48,7 +48,7 @@ func TestPartsOfCrashedRecordingAreRemoved(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/", parts), func(t *testing.T) {
 				withStore(t, func(t *testing.T, store driver.Store) {
 					f := newReconcileFixture(t, store)
-					c := f.ledger.TakeOver(t.Context(), f.rule, f.op, f.unresolved).Claim
+					c := f.ledger.Resend(t.Context(), f.rule, f.op, f.unresolved).Claim
 					for n := range parts {
 						must(t, c.StorePart(t.Context(), n, []byte("part")))
 					}
@@ -71,7 +71,7 @@ func TestPartsOfCrashedRecordingAreRemoved(t *testing.T) {
 func TestPartsOfRunningRecordingAreKept(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := newReconcileFixture(t, store)
-		c := f.ledger.TakeOver(t.Context(), f.rule, f.op, f.unresolved).Claim
+		c := f.ledger.Resend(t.Context(), f.rule, f.op, f.unresolved).Claim
 		defer c.Crash()
 		must(t, c.StorePart(t.Context(), 0, []byte("part")))
 		release := keyadmin.Resolution{Keys: []keyadmin.KeyRef{{ID: f.op.ID}}, NotExecuted: true, Force: true}

@@ -47,7 +47,7 @@ func TestUnexecutedTakeoverRestoresUnknownOutcome(t *testing.T) {
 	} {
 		withStore(t, func(t *testing.T, store driver.Store) {
 			f := newReconcileFixture(t, store)
-			must(t, end(f.ledger.TakeOver(t.Context(), f.rule, f.op, f.unresolved).Claim, t.Context()))
+			must(t, end(f.ledger.Resend(t.Context(), f.rule, f.op, f.unresolved).Claim, t.Context()))
 			time.Sleep(2 * time.Minute) // let the rollback finish
 			if d := f.retry(t); d.Unresolved == nil || d.Unresolved.Age < time.Hour {
 				t.Errorf("%s: got %+v, want the unknown outcome with its original age", name, d)
@@ -64,7 +64,7 @@ func TestKeyFreedDuringLookup(t *testing.T) {
 		_, _, err = store.Swap(t.Context(), f.op.ID, entry.Version(), driver.Entry{})
 		must(t, err)
 
-		if d := f.ledger.TakeOver(t.Context(), f.rule, f.op, f.unresolved); d.Claim != nil {
+		if d := f.ledger.Resend(t.Context(), f.rule, f.op, f.unresolved); d.Claim != nil {
 			t.Fatal("an outdated lookup claimed the key")
 		}
 		_, err = f.ledger.Recover(t.Context(), f.rule, f.op, f.unresolved, &dedup.Record{Time: time.Now(), Status: 201})

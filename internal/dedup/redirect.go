@@ -197,6 +197,10 @@ func (r *Record) isOriginalRequest(id driver.ID, op Operation) bool {
 // An Operation is a policy.Operation together with its position in a redirect chain.
 type Operation struct {
 	policy.Operation
+	// Evidence is stored with the claim. If it is not 0, the upstream is known to deduplicate by operation ID,
+	// so that an unknown outcome may be resent. Its value is opaque to the ledger.
+	Evidence int64
+
 	ancestors   []driver.Entry // for a hop, the redirects that led to it, root first and without Data
 	redirectTTL time.Duration  // for a hop, the longest TTL that the ancestors need for their own sake
 }

@@ -18,6 +18,7 @@ type families struct {
 	would                                             *prometheus.CounterVec
 	replayAuths                                       *prometheus.CounterVec
 	reconciliations, lookupChecks, unusableReferences *prometheus.CounterVec
+	resends, missingOperationIDs                      *prometheus.CounterVec
 	jwksFetches                                       *prometheus.CounterVec
 	storeFailures                                     *prometheus.CounterVec
 	configReloads                                     *prometheus.CounterVec
@@ -122,6 +123,10 @@ func newFamilies(registry *prometheus.Registry) families {
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 	f.reconciliations = auto.counter("reconciliations_total",
 		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
+	f.resends = auto.counter("resends_total",
+		"Retries of an unknown outcome that were forwarded under the same operation ID.", "route")
+	f.missingOperationIDs = auto.counter("missing_operation_ids_total",
+		"Successful responses without the operation ID on a route with on_unknown_outcome set to resend. Each suspends resending for ten minutes.", "route")
 	f.lookupChecks = auto.counter("lookup_checks_total",
 		"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.", "route", "result")
 	f.unusableReferences = auto.counter("unusable_references_total",

@@ -29,6 +29,8 @@ type Route struct {
 	unrecorded  prometheus.Gauge
 	upstream    prometheus.Observer
 
+	resends, missingOperationIDs prometheus.Counter
+
 	conflicts, rejects, causes, auths, waits          labelSet[prometheus.Counter]
 	would                                             func() labelSet[prometheus.Counter]
 	reconciliations, lookupChecks, unusableReferences labelSet[prometheus.Counter]
@@ -58,6 +60,7 @@ func newRoute(name string, f families) *Route {
 
 		replays: f.replays.WithLabelValues(name), lostLeases: f.lostLeases.WithLabelValues(name), clientsGone: f.clientsGone.WithLabelValues(name),
 		stuckKeys: f.stuckKeys.WithLabelValues(name), unrecorded: f.unrecorded.WithLabelValues(name),
+		resends: f.resends.WithLabelValues(name), missingOperationIDs: f.missingOperationIDs.WithLabelValues(name),
 		inFlight: f.inFlight.WithLabelValues(name), waiting: f.waiting.WithLabelValues(name), upstream: f.upstream.WithLabelValues(name),
 
 		conflicts: counters(f.conflicts, route, conflicts),
@@ -165,3 +168,9 @@ func (r *Route) LookupChecked(result string) { r.lookupChecks.get(result).Inc() 
 
 // UnusableReference counts a forwarded request whose reference is ReferenceMissing or ReferenceInexact.
 func (r *Route) UnusableReference(reason string) { r.unusableReferences.get(reason).Inc() }
+
+// Resent counts a retry of an unknown outcome that was forwarded under the same operation ID.
+func (r *Route) Resent() { r.resends.Inc() }
+
+// OperationIDMissing counts a success that did not repeat its operation ID, on a route that resends.
+func (r *Route) OperationIDMissing() { r.missingOperationIDs.Inc() }

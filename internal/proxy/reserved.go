@@ -3,6 +3,7 @@ package proxy
 import (
 	"io"
 	"net/http"
+	"net/http/httputil"
 	"time"
 
 	"idemproxy/internal/dedup/policy"
@@ -18,17 +19,31 @@ const (
 
 func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
 
+// rewrite prepares the outbound request on an enforcing route. The operation ID is that of the key, even
+// for a redirect's hop.
+func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
+	x.route.forwarder.Rewrite(pr)
+	if op := &x.operation; op.ID != "" && !op.FromFingerprint {
+		pr.Out.Header[policy.OperationHeader] = []string{string(op.ID)}
+	}
+}
+
 // filterResponse removes reserved fields, which only the proxy may set, from the headers and trailers of
 // an upstream response.
 func (x *exchange) filterResponse(res *http.Response) {
-	removeReserved(x.route.rule, res.Header)
-	removeReserved(x.route.rule, res.Trailer)
+	x.removeReserved(res.Header)
+	x.removeReserved(res.Trailer)
 	if res.StatusCode != http.StatusSwitchingProtocols {
 		res.Body = &upstreamBody{res.Body, x, res}
 	}
 }
 
-func removeReserved(rule *policy.Rule, h http.Header) {
+func (x *exchange) removeReserved(h http.Header) {
+	rule := x.route.rule
+	if x.route.resender != nil && h.Get(policy.OperationHeader) == string(x.operation.ID) {
+		x.committed.Store(true)
+	}
+	delete(h, policy.OperationHeader)
 	delete(h, chained.NotForwardedHeader)
 	if rule.ReplayHeader != "" {
 		h.Del(rule.ReplayHeader)
@@ -51,7 +66,7 @@ type upstreamBody struct {
 func (b *upstreamBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if err == io.EOF {
-		removeReserved(b.exchange.route.rule, b.response.Trailer)
+		b.exchange.removeReserved(b.response.Trailer)
 	}
 	if err != nil {
 		b.exchange.admission.ReleaseUpstream()

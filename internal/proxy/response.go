@@ -35,9 +35,11 @@ func (e *execution) receive(res *http.Response) (err error) {
 			return fmt.Errorf("%w: %w", errReadResponse, err)
 		}
 		if fits && int64(len(body)) <= limit {
-			e.recordBuffered(res, body)
-			return nil
+			return e.recordBuffered(res, body)
 		}
+	}
+	if err := e.checkConclusive(); err != nil {
+		return err
 	}
 	e.streamed = true
 	e.timeout.Stop() // a stream may last as long as its client stays; see relay and package recorder
@@ -78,16 +80,20 @@ func maxBufferedResponse(rule *policy.Rule) int64 {
 }
 
 // recordBuffered ends the claim with a response whose whole body has been read, and prepares it for delivery.
-func (e *execution) recordBuffered(res *http.Response, body []byte) {
+func (e *execution) recordBuffered(res *http.Response, body []byte) error {
 	res.Body.Close()
 	res.Body = io.NopCloser(bytes.NewReader(body))
 	setLength(res, len(body))
 	e.verdict = e.classify(res, body)
+	if err := e.checkConclusive(); err != nil {
+		return err
+	}
 	if response := e.newRecord(res, body); e.end(response) && e.verdict.action == record && !response.NotStored && e.route.rule.ExposeExpiry {
 		res.Header.Set(expiresHeader, httpDate(response.Time.Add(e.claim.TTL())))
 	}
 	maps.Copy(e.w.Header(), res.Header) // moving the headers here saves ReverseProxy from copying each value
 	res.Header = nil
+	return nil
 }
 
 // setLength sets the Content-Length of a buffered response. A response with trailers gets none,

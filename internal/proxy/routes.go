@@ -15,6 +15,7 @@ import (
 	"idemproxy/internal/proxy/livefile"
 	"idemproxy/internal/proxy/problem"
 	"idemproxy/internal/proxy/reconcile"
+	"idemproxy/internal/proxy/resend"
 	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/validation"
 )
@@ -30,11 +31,13 @@ type Reloadable struct {
 // A route is a rule together with the state needed to serve its requests.
 type route struct {
 	rule       *policy.Rule
+	pattern    *router.Route
 	metrics    *metrics.Route
 	validator  *validation.Validator
 	forwarder  *forward.Route
 	problems   *problem.Writer
 	reconciler *reconcile.Reconciler // nil unless on_unknown_outcome is reconcile
+	resender   *resend.Resender      // nil unless the route is enforcing and on_unknown_outcome is resend
 	cors       *cors.Cors            // nil if the upstream handles CORS
 	cookies    cookieWatch
 }
@@ -64,13 +67,17 @@ func (t *routeTable) failClosed() bool {
 	})
 }
 
-// conditions returns the health conditions of the routes' lookups.
+// conditions returns the health conditions of the routes' lookups and resends.
 func (t *routeTable) conditions() (all []health.Condition) {
 	for _, rt := range t.routes {
-		if rt.reconciler == nil {
-			continue
+		var c health.Condition
+		var ok bool
+		if rt.reconciler != nil {
+			c, ok = rt.reconciler.Condition()
+		} else if rt.resender != nil {
+			c, ok = rt.resender.Condition()
 		}
-		if c, ok := rt.reconciler.Condition(); ok {
+		if ok {
 			all = append(all, c)
 		}
 	}
@@ -114,7 +121,7 @@ func (p *Proxy) activate(r Reloadable) error {
 	for i := range r.Routes {
 		rule := &r.Routes[i]
 		rt := &route{
-			rule: rule, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
+			rule: rule, pattern: matcher.Route(i), metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
 			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
 		}
 		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
@@ -126,6 +133,12 @@ func (p *Proxy) activate(r Reloadable) error {
 		if rule.OnUnknownOutcome == policy.UnknownReconcile {
 			rt.reconciler = reconcile.New(reconcile.Options{
 				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: rt.forwarder.Send,
+				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
+			})
+		}
+		if rule.OnUnknownOutcome == policy.UnknownResend && rule.Mode == policy.ModeEnforce {
+			rt.resender = resend.New(resend.Options{
+				Rule: rule, Ledger: p.ledger, Store: p.options.Store,
 				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
 			})
 		}

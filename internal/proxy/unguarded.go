@@ -89,7 +89,7 @@ func (x *exchange) passThrough(body []byte) {
 		rp.Transport, rp.FlushInterval = up.Guarded, -1
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
-		x.route.forwarder.Rewrite(pr)
+		x.rewrite(pr)
 		span.Inject(pr.Out.Header)
 	}
 	rp.ModifyResponse = func(res *http.Response) error {

@@ -23,10 +23,11 @@ import (
 // A verdict says how the result of a forwarded request ends its claim. Enforce mode and observe mode
 // reach their verdicts in the same way.
 type verdict struct {
-	action   action
-	status   int      // effective status of the response; 0 if there is none
-	cause    string   // metrics.Cause* constant, for markUnknown
-	redirect *url.URL // Location of a 307 or 308
+	action    action
+	status    int      // effective status of the response; 0 if there is none
+	cause     string   // metrics.Cause* constant, for markUnknown
+	succeeded bool     // see isSuccess
+	redirect  *url.URL // Location of a 307 or 308
 }
 
 type action int
@@ -42,7 +43,9 @@ const (
 func (x *exchange) classify(res *http.Response, body []byte) verdict {
 	rule := x.route.rule
 	v := verdict{status: problem.EffectiveStatus(res.StatusCode, res.Header), redirect: redirectLocation(x.r, res)}
+	v.succeeded = isSuccess(res)
 	switch {
+	case x.committed.Load() && !rule.IsUnknownOutcome(v.status):
 	case rule.Releases(v.status),
 		changesOnlyOrigin(x.r, res, v.redirect),
 		rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location")),
@@ -50,8 +53,15 @@ func (x *exchange) classify(res *http.Response, body []byte) verdict {
 		v.action = release
 	case rule.IsUnknownOutcome(v.status):
 		v.action, v.cause = markUnknown, metrics.CauseGateway
+	case !v.succeeded && v.redirect == nil && x.expectsOperationID():
+		v.action = release // the upstream has committed nothing, or it would have repeated the ID
 	}
 	return v
+}
+
+// isSuccess reports whether res has a 2xx status and, if it has a gRPC status, whether that is OK.
+func isSuccess(res *http.Response) bool {
+	return res.StatusCode/100 == 2 && cmp.Or(res.Header.Get("Grpc-Status"), res.Trailer.Get("Grpc-Status"), "0") == "0"
 }
 
 // unknownOutcome returns the verdict on a request that got no complete response.

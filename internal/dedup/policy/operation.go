@@ -28,10 +28,11 @@ type Operation struct {
 	// only for a key derived from a fingerprint.
 	UndeliveredTTL time.Duration
 
-	QuotaID     driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
-	KeyLocation string      // describes where a derived key was found; empty for a client-supplied key
-	Request     RequestInfo // identifies the request to operators; set by the caller
-	Target      string      // path and query
+	FromFingerprint bool        // the key is derived from the fingerprint, so a deliberate repeat has the same ID
+	QuotaID         driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
+	KeyLocation     string      // describes where a derived key was found; empty for a client-supplied key
+	Request         RequestInfo // identifies the request to operators; set by the caller
+	Target          string      // path and query
 
 	// IdentityFrom is the selector in identity.from that identified the client, if any.
 	IdentityFrom *Selector
@@ -93,7 +94,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		op.ID, op.KeyLocation = scope.derivedID(derived), derived.location
 		if derived.TTL != 0 {
 			op.TTL, op.UnknownTTL = derived.TTL, max(derived.TTL, minFingerprintHold)
-			op.UndeliveredTTL = op.UnknownTTL
+			op.UndeliveredTTL, op.FromFingerprint = op.UnknownTTL, true
 		}
 	}
 	op.ReplayScope = r.ReplayScope(op.ID, req.Header, scope.Subject)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 )
 
@@ -195,4 +196,16 @@ func wildcardValues(pattern, target string) map[string]string {
 		}
 	}
 	return values
+}
+
+// OverridesMethod reports whether the upstream may execute req as another method, such as DELETE, because
+// of a method override header or a parameter named _method.
+func (req Request) OverridesMethod() bool {
+	inHeader := func(name string) bool { return len(req.Header(name)) > 0 }
+	inParameter := func(s Selector) bool {
+		found := s.find("", req)
+		return found.present || found.ambiguous
+	}
+	return slices.ContainsFunc(MethodOverrides, inHeader) ||
+		slices.ContainsFunc([]Selector{{Query: "_method"}, {Form: "_method"}, {JSON: "/_method"}}, inParameter)
 }

@@ -154,6 +154,7 @@ type UnknownOutcome string
 const (
 	UnknownHold      UnknownOutcome = "hold"      // at most once: reject retries until the key expires or is resolved
 	UnknownRelease   UnknownOutcome = "release"   // at least once: execute the next retry
+	UnknownResend    UnknownOutcome = "resend"    // exactly once: forward a retry to an upstream that deduplicates by Idempotency-Operation
 	UnknownReconcile UnknownOutcome = "reconcile" // at most once: like hold, but a retry looks the operation up at the upstream
 )
 

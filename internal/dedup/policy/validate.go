@@ -30,6 +30,7 @@ func (r *Rule) Validate() setting.Errors {
 	r.checkIdentityFrom(&errs)
 	r.checkReference(&errs)
 	r.checkReconcile(&errs)
+	r.checkResend(&errs)
 	r.checkJWT(&errs)
 	r.checkErrors(&errs)
 	r.checkCORS(&errs)
@@ -158,7 +159,7 @@ func (r *Rule) checkHeaders(errs *setting.Errors) {
 func (r *Rule) checkPolicies(errs *setting.Errors) {
 	oneOf(errs, "missing_header", r.MissingHeader, MissingReject, MissingPassThrough, MissingDerive)
 	oneOf(errs, "in_flight", r.InFlight, InFlightReject, InFlightWait)
-	oneOf(errs, "on_unknown_outcome", r.OnUnknownOutcome, UnknownHold, UnknownRelease, UnknownReconcile)
+	oneOf(errs, "on_unknown_outcome", r.OnUnknownOutcome, UnknownHold, UnknownReconcile, UnknownResend, UnknownRelease)
 	oneOf(errs, "on_store_failure", r.OnStoreFailure, StoreReject, StorePassThrough)
 	errs.Require(r.MismatchStatus == 422 || r.MismatchStatus == 409, "mismatch_status", "must be 422 or 409")
 	errs.Require(slices.Contains([]int{409, 429, 503}, r.InFlightStatus), "in_flight_status", "must be 409, 429, or 503")

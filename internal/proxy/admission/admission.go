@@ -87,8 +87,8 @@ func (a *Admission) AdmitExecution() bool {
 	return a.hasSlot
 }
 
-// AdmitReconciliation reports whether the request may ask the upstream about an unknown outcome now.
-func (a *Admission) AdmitReconciliation() bool { return a.hasSlot && a.AcquireUpstream() }
+// AdmitRecovery reports whether the request may look up or resend an unknown outcome now.
+func (a *Admission) AdmitRecovery() bool { return a.hasSlot && a.AcquireUpstream() }
 
 // AdmitUnguarded returns nil if the request may be forwarded unguarded. It waits for any pause to end.
 func (a *Admission) AdmitUnguarded() *policy.Rejection {

@@ -66,7 +66,35 @@ func (f *Forwarder) rewrite(pr *httputil.ProxyRequest) {
 		out.Host = base.Host
 	}
 	f.trusted.setForwarded(pr)
-	out.Trailer = pr.In.Trailer // share the map, because trailer values arrive only after the body
+	removeOperationID(out.Header)
+	// Share the map, because trailer values arrive only after the body.
+	if out.Trailer = pr.In.Trailer; out.Trailer != nil {
+		removeOperationID(out.Trailer)
+		if out.Body != nil && out.GetBody == nil {
+			out.Body = &trailerFilter{out.Body, out.Trailer}
+		}
+	}
+}
+
+// removeOperationID removes an operation ID that a client sent. The upstream would take it for the proxy's,
+// and could return another client's result.
+func removeOperationID(h http.Header) {
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.IsOperationHeader(name) })
+}
+
+// A trailerFilter is a request body that removes an operation ID from the trailers once they have arrived.
+type trailerFilter struct {
+	io.ReadCloser
+	trailer http.Header
+}
+
+// Read implements io.Reader.
+func (b *trailerFilter) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err == io.EOF {
+		removeOperationID(b.trailer)
+	}
+	return n, err
 }
 
 // keepTarget preserves the request target byte for byte. By default, ReverseProxy drops query

@@ -109,7 +109,7 @@ func (r *Reconciler) decideAbsent(client context.Context, d dedup.Decision) (_ d
 	if client.Err() != nil { // leave the execution to a retry whose client is still connected
 		return d, metrics.LookupAbsent
 	}
-	switch next := r.Ledger.TakeOver(context.Background(), r.Rule, d.Operation, d.Unresolved); {
+	switch next := r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved); {
 	case next.Claim != nil:
 		return next, metrics.LookupExecuted
 	case next.Err() != nil: // keep holding, because on_store_failure: pass-through would forward every concurrent retry

@@ -10,11 +10,12 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Unresolved is an unknown outcome that a retry may reconcile, as it was before the lookup started.
-// Ledger.Recover and Ledger.TakeOver take effect only if the entry has not changed since.
+// Unresolved is an unknown outcome that a retry may reconcile or resend, as it was when the retry found it.
+// Ledger.Recover and Ledger.Resend take effect only if the entry has not changed since.
 type Unresolved struct {
 	Reference    string        // from the original request
-	LookupTarget string        // path and query of the lookup
+	LookupTarget string        // path and query of the lookup; set only for reconciliation
+	Evidence     int64         // Operation.Evidence of the original request
 	Age          time.Duration // how long the outcome had been unknown, by the store's clock
 
 	entry driver.Entry
@@ -28,21 +29,22 @@ func (r *Record) UnknownFor(e driver.Entry) time.Duration {
 	return max(0, r.hold-e.TTL)
 }
 
-// reconcilable returns the unknown outcome in e if op may reconcile it, and nil otherwise. The lookup runs
-// with op's credentials, so op must repeat the original request on the same route with the same credentials.
-func reconcilable(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
-	if rule.OnUnknownOutcome != policy.UnknownReconcile {
-		return nil
-	}
+// unresolved returns the unknown outcome in e if op may reconcile or resend it, and nil otherwise. Either
+// runs with op's credentials, so op must repeat the original request on the same route with the same credentials.
+func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Route != rule.Name || claim.Fingerprint != op.Fingerprint || claim.ReplayScope != op.ReplayScope {
 		return nil
 	}
-	target, safe := rule.LookupTarget(claim.Request, op.Target)
-	if !safe {
+	u := &Unresolved{Reference: claim.Request.Reference, Evidence: claim.evidence, Age: claim.UnknownFor(e), entry: e, claim: claim}
+	ok := rule.OnUnknownOutcome == policy.UnknownResend && u.Evidence != 0
+	if rule.OnUnknownOutcome == policy.UnknownReconcile {
+		u.LookupTarget, ok = rule.LookupTarget(claim.Request, op.Target)
+	}
+	if !ok {
 		return nil
 	}
-	return &Unresolved{Reference: claim.Request.Reference, LookupTarget: target, Age: claim.UnknownFor(e), entry: e, claim: claim}
+	return u
 }
 
 // Recover replaces an unknown outcome with the response that a lookup found, and returns the decision to
@@ -69,13 +71,13 @@ func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u
 	return l.replay(op, next, response), nil
 }
 
-// errEntryGone reports that an unknown outcome disappeared during its lookup. Another retry may have
-// executed the operation in the meantime, and its short-lived record may have expired already.
+// errEntryGone reports that an unknown outcome disappeared before it could be resent.
 var errEntryGone = errors.New("the unknown outcome no longer exists")
 
-// TakeOver is like Claim, but replaces the unknown outcome u, whose operation the caller has proven
-// not to have executed. If the entry has changed since u was read, TakeOver claims nothing.
-func (l *Ledger) TakeOver(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved) Decision {
+// Resend is like Claim, but replaces the unknown outcome u. The caller must know that the upstream
+// deduplicates by operation ID. If the entry has changed since u was read, Resend claims nothing.
+func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved) Decision {
+	op.Evidence = u.Evidence
 	c := l.newClaim(rule, op)
 	c.replaces = u
 	found, err := c.acquire(ctx)
@@ -85,10 +87,11 @@ func (l *Ledger) TakeOver(ctx context.Context, rule *policy.Rule, op Operation, 
 	return c.finish(l.decide(ctx, c, found, err))
 }
 
+// Resends reports whether the claim came from Ledger.Resend.
+func (c *Claim) Resends() bool { return c.replaces != nil }
+
 // released returns the entry that replaces the claim if its request is not executed. Normally that frees the
-// key. After TakeOver it is the original unknown outcome, so that the next retry needs a lookup of its own:
-// if the upstream rejects this retry, for example because its session has expired, the lookup with the same
-// credentials may have missed the item for the same reason.
+// key. After a resend it is the original unknown outcome, because the first attempt may still have run.
 func (c *Claim) released() driver.Entry {
 	if c.replaces == nil {
 		return driver.Entry{}

@@ -20,7 +20,7 @@ func TestClaimWithoutReferenceIsNotReconcilable(t *testing.T) {
 		"no metadata":  {},
 	} {
 		claim := Record{Time: time.Now(), Route: rule.Name, metadata: stored}
-		u := reconcilable(&rule, op, driver.Entry{State: driver.Unknown, TTL: time.Minute, Data: claim.Encode()})
+		u := unresolved(&rule, op, driver.Entry{State: driver.Unknown, TTL: time.Minute, Data: claim.Encode()})
 		if got, want := u != nil, name == "complete"; got != want {
 			t.Errorf("%s: reconcilable is %v, want %v", name, got, want)
 		}

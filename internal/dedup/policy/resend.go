@@ -1,0 +1,35 @@
+package policy
+
+import (
+	"strings"
+
+	"idemproxy/internal/config/setting"
+	"idemproxy/internal/store/driver"
+)
+
+// OperationHeader carries the operation ID, which is the key's hash, to the upstream. An upstream that
+// deduplicates by this ID repeats the header with every committed result.
+const OperationHeader = "Idempotency-Operation"
+
+// IsOperationHeader reports whether any server could take name for OperationHeader. CGI and similar
+// interfaces replace all punctuation with underscores.
+func IsOperationHeader(name string) bool {
+	const hyphen = len("Idempotency")
+	return len(name) == len(OperationHeader) && strings.EqualFold(name[:hyphen]+"-"+name[hyphen+1:], OperationHeader)
+}
+
+// EvidenceID returns the ID of the entry in which instances share the evidence that the route's upstream
+// deduplicates. The ID changes with every setting that could select another handler at the upstream.
+func (r *Rule) EvidenceID() driver.ID {
+	scope := Scope{Version: r.Version, Route: r.Name}
+	return ".evidence." + driver.ID(scope.hash("idemproxy evidence 1", append([]string{r.Host, r.Path}, r.Methods...)...))
+}
+
+func (r *Rule) checkResend(errs *setting.Errors) {
+	if r.OnUnknownOutcome != UnknownResend {
+		return
+	}
+	const at = "on_unknown_outcome"
+	errs.Require(r.Fingerprint.Enabled, at, `"resend" requires fingerprints, to verify that a retry repeats the original request; remove fingerprint.enabled: false`)
+	errs.Require(!r.keyedByFingerprint(), at, `"resend" cannot be used with keys from a fingerprint, because the service would ignore a deliberate repeat for good; take the key from a header or another selector`)
+}

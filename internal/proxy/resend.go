@@ -1,0 +1,50 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/router"
+)
+
+// expectsOperationID reports whether the upstream is known to repeat the operation ID with every committed result.
+func (x *exchange) expectsOperationID() bool {
+	return x.outcome.resent || x.route.resender != nil && x.route.resender.Stands(x.operation.Evidence)
+}
+
+// matchedExactly reports whether the request must have reached the handler that the route was written for.
+// It needs the request body.
+func (e *execution) matchedExactly() bool {
+	request := policy.Request{Method: e.r.Method, Target: router.Target(e.r), Header: e.r.Header.Values, Body: e.body.Bytes()}
+	return e.route.pattern.MatchesExactly(e.r) && !request.OverridesMethod()
+}
+
+// updateEvidence tells the route's Resender what the response shows about the upstream.
+func (e *execution) updateEvidence() {
+	switch {
+	case e.committed.Load():
+		e.route.resender.Confirm()
+	case e.exact && e.verdict.succeeded && e.verdict.action == record:
+		e.route.resender.Withdraw()
+	}
+}
+
+// isInconclusive reports whether v says that this attempt was not processed, while another attempt may have
+// been. The client would take such a response for the operation's result, so it must not receive it. The
+// exceptions are the responses that it needs in order to retry: a 401 and a redirect.
+func (e *execution) isInconclusive(v verdict) bool {
+	hasOtherAttempt := e.claim.Resends() || e.operation.Evidence != 0 && e.claim.Lost()
+	return hasOtherAttempt && v.action == release && v.status != http.StatusUnauthorized && v.redirect == nil
+}
+
+var errInconclusive = errors.New("the response does not repeat the operation ID")
+
+// checkConclusive returns an error, which handleError answers, if the response is inconclusive.
+func (e *execution) checkConclusive() error {
+	if e.isInconclusive(e.verdict) {
+		return fmt.Errorf("upstream status %d: %w", e.verdict.status, errInconclusive)
+	}
+	return nil
+}

@@ -1,0 +1,197 @@
+// Package resend forwards retries of unknown outcomes to an upstream that deduplicates by operation ID.
+//
+// A resend to any other upstream would be a duplicate, so it needs evidence. A response that repeats the ID
+// is evidence, and a success without the ID withdraws it. An unknown outcome is resent only if the evidence
+// existed when its key was claimed, and has not been withdrawn since.
+package resend
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/singleflight"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/task"
+	"idemproxy/internal/store/driver"
+)
+
+const (
+	// quietPeriod is how long after a withdrawal no evidence is accepted. While only some of the service's
+	// instances deduplicate, each success from the others starts the period again.
+	quietPeriod = 10 * time.Minute
+	// syncInterval is how often an instance with traffic exchanges its evidence with the store.
+	syncInterval = time.Second
+)
+
+// evidence is what is known about a route's upstream. It is also the stored format. Two values can be merged
+// in any order, so instances agree without coordination, and any of them can restore a lost entry.
+type evidence struct {
+	Withdrawn int64 `json:"withdrawn"` // time of the latest withdrawal in Unix milliseconds; 0 if there was none
+	Confirmed bool  `json:"confirmed"` // a response has repeated the ID since that withdrawal's quiet period
+}
+
+func (e evidence) merge(other evidence) evidence {
+	if other.Withdrawn > e.Withdrawn || other.Withdrawn == e.Withdrawn && other.Confirmed {
+		return other
+	}
+	return e
+}
+
+// generation identifies the period between two withdrawals. It is never 0, and it only grows.
+func (e evidence) generation() int64 { return e.Withdrawn + 1 }
+
+func (e evidence) inQuietPeriod() bool {
+	return !e.Confirmed && time.Since(time.UnixMilli(e.Withdrawn)) < quietPeriod
+}
+
+// Options configures a Resender. All fields are required.
+type Options struct {
+	Rule       *policy.Rule
+	Ledger     *dedup.Ledger
+	Store      driver.Store
+	Background *task.Group
+	Serving    context.Context // failed store writes are retried until it is done
+	Metrics    *metrics.Route
+	Log        *zap.Logger
+}
+
+// A Resender keeps the evidence for one route, and resends its unknown outcomes. It is safe for concurrent use.
+type Resender struct {
+	Options
+
+	syncs    singleflight.Group
+	retrying atomic.Bool // a background task is trying to store the evidence
+
+	mu     sync.Mutex
+	known  evidence
+	synced time.Time // when the latest sync ended
+}
+
+// New returns the Resender for a rule with on_unknown_outcome: resend.
+func New(o Options) *Resender { return &Resender{Options: o} }
+
+// Evidence returns the value for dedup.Operation.Evidence, which is 0 without evidence. It waits for the store
+// only while this instance has none. A stale value is safe, because Resend checks it against the store.
+func (r *Resender) Evidence() int64 {
+	known, synced := r.snapshot()
+	if time.Since(synced) >= syncInterval {
+		done := r.syncs.DoChan("", func() (any, error) { return nil, r.sync() })
+		if !known.Confirmed {
+			<-done // the request's own claim reports a store failure
+			known, _ = r.snapshot()
+		}
+	}
+	if !known.Confirmed {
+		return 0
+	}
+	return known.generation()
+}
+
+// Stands reports whether a value from Evidence is evidence that, as far as this instance knows, has not been withdrawn.
+func (r *Resender) Stands(generation int64) bool {
+	known, _ := r.snapshot()
+	return known.Confirmed && known.generation() == generation
+}
+
+// Resend returns the new decision for the unknown outcome d.Unresolved, normally a claim. If the decision is
+// still the rejection, its Unresolved field says whether a later retry may be resent.
+func (r *Resender) Resend(d dedup.Decision) dedup.Decision {
+	if err := r.sync(); err != nil {
+		d.Rejection.Err = err
+		return d
+	}
+	switch known, _ := r.snapshot(); {
+	case known.generation() > d.Unresolved.Evidence:
+		d.Unresolved = nil
+	case r.Stands(d.Unresolved.Evidence):
+		return r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved)
+	default: // the store has lost the evidence, and another instance may restore it
+	}
+	return d
+}
+
+// Confirm records that a response has repeated its operation ID.
+func (r *Resender) Confirm() {
+	r.mu.Lock()
+	isNew := !r.known.Confirmed && !r.known.inQuietPeriod()
+	r.known.Confirmed = r.known.Confirmed || isNew
+	r.mu.Unlock()
+	if isNew {
+		r.Log.Info("upstream deduplicates by operation ID")
+		r.publish()
+	}
+}
+
+// Withdraw records that a request has succeeded without its operation ID in the response.
+func (r *Resender) Withdraw() {
+	r.Metrics.OperationIDMissing()
+	r.mu.Lock()
+	isNew := !r.known.inQuietPeriod()
+	r.known = evidence{Withdrawn: max(time.Now().UnixMilli(), r.known.Withdrawn+1)}
+	r.mu.Unlock()
+	if isNew {
+		r.Log.Error("upstream did not repeat the operation ID",
+			zap.String("hint", "unknown outcomes are held instead of resent; the service must send Idempotency-Operation with every committed result; see docs/guides/exactly-once.md"))
+		r.publish()
+	}
+}
+
+// Condition returns the health condition of a route whose evidence was recently withdrawn, if there is one.
+func (r *Resender) Condition() (health.Condition, bool) {
+	known, _ := r.snapshot()
+	detail := fmt.Sprintf("a request on route %q succeeded without Idempotency-Operation in its response, so unknown outcomes are held instead of resent", r.Rule.Name)
+	return health.Condition{Code: "resend", Since: time.UnixMilli(known.Withdrawn), Detail: detail}, known.inQuietPeriod()
+}
+
+func (r *Resender) snapshot() (known evidence, synced time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.known, r.synced
+}
+
+// publish stores a change of the evidence now, or keeps trying in the background.
+func (r *Resender) publish() {
+	err := r.sync()
+	if err == nil || r.retrying.Swap(true) {
+		return
+	}
+	r.Log.Warn("evidence not stored", zap.Error(err))
+	r.Background.Go(func(context.Context) {
+		defer r.retrying.Store(false)
+		for driver.Sleep(r.Serving, syncInterval) && r.sync() != nil {
+		}
+	})
+}
+
+// sync merges the evidence in memory with that in the store. It writes only if the stored entry is out of
+// date, or could expire before a key that is claimed now.
+func (r *Resender) sync() error {
+	lifetime := r.Rule.KeyLifetime()
+	err := driver.Update(context.Background(), r.Store, r.Rule.EvidenceID(), 2*lifetime, func(old driver.Entry) ([]byte, error) {
+		var stored evidence
+		_ = json.Unmarshal(old.Data, &stored) // a missing entry is no evidence
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.known = r.known.merge(stored)
+		if r.known == stored && (old.State == driver.Free || old.TTL > lifetime) {
+			return nil, nil
+		}
+		return json.Marshal(r.known)
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.synced = time.Now()
+	if err != nil {
+		return fmt.Errorf("exchange evidence: %w", err)
+	}
+	return nil
+}
