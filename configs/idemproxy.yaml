@@ -104,7 +104,7 @@ store:
     max_conns: 10            # connection pool size
   encryption:                # AES-256-GCM, for any store type; without keys, responses are stored in plaintext
     keys: []                 # [{id: k1, key_file: /run/secrets/k1}], or key: 32 bytes in base64 or hex; the first encrypts, all decrypt
-    accept_plain: false      # true: also read unencrypted entries; keep it on for the longest ttl after adding keys
+    accept_plain: false      # true: also read unencrypted entries; keep it on for the longest unknown_ttl after adding keys
 
 log:
   level: info                # debug | info | warn | error
@@ -141,6 +141,7 @@ routes:
     max_key_length: 255      # bytes; does not apply to derived keys
     forward_key: true        # forward the key header to the upstream
     ttl: 24h                 # how long a response is kept after it completes
+    unknown_ttl: 0s          # how long an unknown outcome is held; 0s = the longer of 30 days and ttl
     lease: 30s               # renewed while the request runs; expiry leaves an unknown outcome
     version: ""              # changing it invalidates all existing records of this route
 
@@ -222,6 +223,7 @@ routes:
 
     # Failure handling
     on_unknown_outcome: hold # hold: 409 until the key expires or is resolved | release: the next retry executes again
+                             # resend: forward the retry to a service that deduplicates; see docs/guides/exactly-once.md
                              # reconcile: like hold, but a retry looks the operation up by its reference
     # reconcile:             # read the checklist in docs/guides/reconciliation.md first
     #   url: /payments?ref={reference} # GET on the upstream; may contain the route's wildcards

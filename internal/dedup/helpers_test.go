@@ -55,7 +55,7 @@ func must(t *testing.T, err error) {
 
 // shortRule returns a rule that uses the short lease and TTL defined for these tests.
 func shortRule(t testing.TB) *policy.Rule {
-	return newRule(t, func(r *policy.Rule) { r.Lease, r.TTL = lease, ttl })
+	return newRule(t, func(r *policy.Rule) { r.Lease, r.TTL, r.UnknownTTL = lease, ttl, ttl })
 }
 
 // newOperation returns the operation of a POST request with the given key and body.

@@ -18,7 +18,7 @@ type ruleCheck struct {
 }
 
 func TestValidateRejects(t *testing.T) {
-	for i, tc := range slices.Concat(matchChecks(), limitChecks(), headerChecks(), responseChecks(), fingerprintChecks(), referenceChecks(), reconcileChecks()) {
+	for i, tc := range slices.Concat(matchChecks(), limitChecks(), headerChecks(), responseChecks(), fingerprintChecks(), referenceChecks(), reconcileChecks(), unknownOutcomeChecks()) {
 		t.Run(fmt.Sprintf("%d_%s", i, tc.path), func(t *testing.T) {
 			r := newRule(t, nil)
 			tc.change(r)
@@ -30,6 +30,18 @@ func TestValidateRejects(t *testing.T) {
 				t.Errorf("got error %q: %q, want %q: …%s…", errs[0].Path, errs[0].Message, tc.path, tc.message)
 			}
 		})
+	}
+}
+
+func unknownOutcomeChecks() []ruleCheck {
+	return []ruleCheck{
+		{func(r *policy.Rule) { r.UnknownTTL = time.Hour }, "unknown_ttl", "must be at least ttl"},
+		{func(r *policy.Rule) { r.UnknownTTL = -time.Hour }, "unknown_ttl", "must be at least ttl"},
+		{func(r *policy.Rule) { r.OnUnknownOutcome, r.Fingerprint.Enabled = policy.UnknownResend, false }, "on_unknown_outcome", "requires fingerprints"},
+		{func(r *policy.Rule) {
+			r.OnUnknownOutcome, r.IdentityHeader = policy.UnknownResend, "X-Account"
+			r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Minute}}
+		}, "on_unknown_outcome", "keys from a fingerprint"},
 	}
 }
 
@@ -114,7 +126,7 @@ func responseChecks() []ruleCheck {
 	origin := func(o string) func(*policy.Rule) { return func(r *policy.Rule) { r.CORS.Origins = []string{o} } }
 	return []ruleCheck{
 		{func(r *policy.Rule) { r.MissingHeader = "ignore" }, "missing_header", "must be reject or pass-through"},
-		{func(r *policy.Rule) { r.OnUnknownOutcome = "" }, "on_unknown_outcome", "must be hold or release"},
+		{func(r *policy.Rule) { r.OnUnknownOutcome = "" }, "on_unknown_outcome", "must be hold or reconcile or resend or release"},
 		{func(r *policy.Rule) { r.OnStoreFailure = "pass" }, "on_store_failure", "must be reject or pass-through"},
 		{func(r *policy.Rule) { r.MismatchStatus = 400 }, "mismatch_status", "must be 422 or 409"},
 		{func(r *policy.Rule) { r.MismatchStatus = 0 }, "mismatch_status", "must be 422 or 409"},

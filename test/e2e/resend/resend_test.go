@@ -1,0 +1,219 @@
+package resend
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
+)
+
+func TestUnknownOutcomesAreResent(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
+		s, p := start(t, store, route())
+		committed, declined, lost := newPayment(), newPayment(), newPayment()
+		declined.Body = "poor " + declined.Body
+		s.loseResponse(t, p, committed)
+		s.loseResponse(t, p, committed) // a resend can be lost too
+		s.loseResponse(t, p, declined)
+		s.sendWith(t, p, lost, harness.Text(504, "gateway timeout")).WantFresh(t, 504)
+
+		p.SendAndReplay(t, committed, 201)
+		p.SendAndReplay(t, declined, 402)
+		p.SendAndReplay(t, lost, 201)
+		s.want(t, committed, 3, 1)
+		s.want(t, declined, 2, 0)
+		s.want(t, lost, 2, 1)
+		p.AwaitMetrics(t, map[string]float64{`resends_total{route="payments"}`: 4, `unknown_outcomes_total{cause="lease",route="payments"}`: 0})
+		p.AwaitLog(t, `"resent":true`, `"outcome":"executed"`)
+	})
+}
+
+// The instance that resends has never seen the service itself. The original commits after the resend.
+func TestCrashedClaimIsResent(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.RedisStore(t), route(fmt.Sprintf("lease: %v", harness.ShortLease)))
+	req, gate, committed := newPayment(), harness.NewGate(t), make(chan result, 1)
+	s.SetHandler(harness.Gated(gate, func(_ http.ResponseWriter, r *harness.UpstreamRequest) { committed <- s.commit(r) }))
+	p.SendAsync(req)
+	gate.AwaitArrival(t)
+	s.SetHandler(s.pay)
+	p.Kill()
+	p.Relaunch()
+	p.SendUntilFinal(t, req).WantFresh(t, 201)
+	gate.Open()
+	harness.Receive(t, "the original to commit", committed)
+	s.want(t, req, 2, 1)
+}
+
+func TestConcurrentRetriesGetOneResend(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, store harness.Store) {
+		s, a := start(t, store, route())
+		instances := []*harness.Proxy{a, s.startProxy(t, store, route())}
+		req, gate := s.loseResponse(t, a, newPayment()), harness.NewGate(t)
+		s.SetHandler(harness.Gated(gate, s.pay))
+		const retries = 20
+		statuses := make(chan int, retries)
+		for i := range retries {
+			go func() {
+				if got := <-instances[i%2].SendAsync(req); got.Err == nil {
+					statuses <- got.Response.Status
+				}
+			}()
+		}
+		for range retries - 1 {
+			if status := harness.Receive(t, "a rejection", statuses); status != 409 {
+				t.Errorf("got status %d during the resend, want 409", status)
+			}
+		}
+		gate.Open()
+		if status := harness.Receive(t, "the resend's response", statuses); status != 201 {
+			t.Errorf("got status %d, want 201", status)
+		}
+		s.want(t, req, 2, 1)
+	})
+}
+
+func TestOnlyTheSameRequestIsResent(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route("fingerprint: {parts: [body]}")+`
+  - {name: other, path: /other, on_unknown_outcome: resend, fingerprint: {parts: [body]}}`)
+	warmUp := newPayment()
+	warmUp.Target = "/other"
+	p.Send(t, warmUp).WantFresh(t, 201)
+	req := s.loseResponse(t, p, newPayment())
+	payload, credentials, otherRoute := req, req, req
+	payload.Body, credentials.Header, otherRoute.Target = "another payload", []string{"Authorization: Bearer 0123456789abcdef"}, "/other"
+	for _, other := range []harness.Request{payload, credentials, otherRoute} {
+		wantUnknown(t, p.Send(t, other), false)
+	}
+	s.WantExecutions(t, 3)
+	p.Send(t, req).WantFresh(t, 201)
+}
+
+// TestResponses shows what each kind of response does to a first attempt and to a resend.
+func TestResponses(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route("release_if: [{json: /status, equals: later}]", "max_response_body: 4MiB"))
+	const recorded, forwarded, withheld = "recorded", "forwarded", 409
+	stream := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.WriteHeader(404)
+		w.(http.Flusher).Flush()
+	}
+	for name, tc := range map[string]struct {
+		response        harness.Handler
+		first, toResend int    // the status that the client gets
+		retry           string // what happens to the next retry
+	}{
+		"decline with the ID":        {withID(harness.Text(402, "")), 402, 402, recorded},
+		"release status with the ID": {withID(harness.Text(429, "")), 429, 429, recorded},
+		"large decline with the ID":  {withID(harness.Text(402, strings.Repeat("x", 2*harness.MiB))), 402, 402, recorded},
+		"redirect":                   {redirect(307, "/pay?next"), 307, 307, recorded},
+		"unknown status with the ID": {withID(harness.Text(500, "")), 500, 500, forwarded},
+		"unknown status":             {harness.Text(503, ""), 503, 503, forwarded},
+		"expired token":              {harness.Text(401, ""), 401, 401, forwarded},
+		"redirect to HTTPS":          {redirect(308, "https://shop.example/pay"), 308, 308, forwarded},
+		"gateway's 404":              {harness.Text(404, "no route"), 404, withheld, forwarded},
+		"streamed 404":               {stream, 404, withheld, forwarded},
+		"large 403":                  {harness.Text(403, strings.Repeat("x", 2*harness.MiB)), 403, withheld, forwarded},
+		"redirect to a login":        {redirect(302, "/login"), 302, withheld, forwarded},
+		"rate limit":                 {harness.Text(429, ""), 429, withheld, forwarded},
+		"release_if":                 {harness.Text(200, `{"status": "later"}`), 200, withheld, forwarded},
+		"another ID": {func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+			w.Header().Set(operationHeader, "another")
+			w.WriteHeader(402)
+		}, 402, withheld, forwarded},
+	} {
+		for _, resend := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/resend=%v", name, resend), func(t *testing.T) {
+				req, status, attempts := newPayment(), tc.first, 1
+				if resend {
+					s.loseResponse(t, p, req)
+					status, attempts = tc.toResend, 2
+				}
+				res := s.sendWith(t, p, req, tc.response)
+				if status == withheld {
+					wantUnknown(t, res, true)
+				} else {
+					res.WantFresh(t, status)
+				}
+				if tc.retry == recorded {
+					p.Send(t, req).WantReplayOf(t, res)
+					s.WantBodyExecutions(t, req.Body, attempts)
+					return
+				}
+				if resend { // the key is still unknown rather than free
+					wantUnknown(t, p.Send(t, harness.Request{Key: req.Key, Body: "another payload"}), false)
+				}
+				p.Send(t, req).WantFresh(t, 201)
+				s.want(t, req, attempts+1, 1)
+			})
+		}
+	}
+	p.AwaitMetrics(t, map[string]float64{`missing_operation_ids_total{route="payments"}`: 0})
+}
+
+// "Not sent" is true of the resend, but the client would take it to mean that it was not charged.
+func TestUnsentResendStaysUnknown(t *testing.T) {
+	t.Parallel()
+	store := harness.RedisStore(t)
+	s, p := start(t, store, route())
+	cutOff := harness.Start(t, harness.Config{Store: store, UpstreamURL: "http://" + harness.LocalAddr(1), Routes: route()})
+	req := s.loseResponse(t, p, newPayment())
+	wantUnknown(t, cutOff.Send(t, req), true)
+	p.Send(t, req).WantFresh(t, 201)
+	s.want(t, req, 2, 1)
+}
+
+func TestRedirectHopIsResent(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route())
+	req := newPayment()
+	hop := req
+	hop.Target = "/pay?next"
+	first := s.sendWith(t, p, req, redirect(307, hop.Target)).WantFresh(t, 307)
+	s.loseResponse(t, p, hop)
+	p.Send(t, req).WantReplayOf(t, first)
+	p.SendAndReplay(t, hop, 201)
+	s.want(t, req, 3, 1)
+}
+
+func TestNoResendDuringPause(t *testing.T) {
+	t.Parallel()
+	s := newService(t)
+	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: s.URL, Routes: route()})
+	p.Send(t, newPayment()).WantFresh(t, 201)
+	req := s.loseResponse(t, p.Proxy, newPayment())
+	p.Call(t, "POST", "/pause?for=5m", "")
+	wantUnknown(t, p.Send(t, req), true)
+	s.want(t, req, 1, 1)
+	p.Call(t, "POST", "/resume", "")
+	p.Send(t, req).WantFresh(t, 201)
+}
+
+func TestEffectSurvivesLossOfStore(t *testing.T) {
+	t.Parallel()
+	redis := testenv.StartRedis(t)
+	store := harness.RedisStoreAt(redis.Addr(), harness.StoreTimeout)
+	s, p := start(t, store, route())
+	completed, unknown := newPayment(), s.loseResponse(t, p, newPayment())
+	first := p.Send(t, completed).WantFresh(t, 201)
+	redis.Kill()
+	redis.Restart()
+
+	if res := p.SendUntilFinal(t, completed).WantFresh(t, 201); string(res.Body) != string(first.Body) {
+		t.Errorf("got %q, want the first response %q", res.Body, first.Body)
+	}
+	s.want(t, completed, 2, 1)
+
+	// The first instance restores the evidence, so that an instance that has never had it can resend.
+	s.loseResponse(t, p, unknown)
+	p.Send(t, unknown).WantFresh(t, 201)
+	next := s.loseResponse(t, p, newPayment())
+	s.startProxy(t, store, route()).Send(t, next).WantFresh(t, 201)
+	s.want(t, unknown, 3, 1)
+	s.want(t, next, 2, 1)
+}
