@@ -115,3 +115,13 @@ func TestOnlyInnermostProxyResends(t *testing.T) {
 	inner.Send(t, req).WantFresh(t, 201)
 	s.want(t, req, 2, 1)
 }
+
+func TestOuterProxyDoesNotRecordInconclusiveResend(t *testing.T) {
+	t.Parallel()
+	s, inner := start(t, harness.MemoryStore(), route())
+	outer := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + inner.Addr, Routes: "  - {name: payments, path: /pay, on_unknown_outcome: release}"})
+	req := s.loseResponse(t, outer, newPayment())
+	wantUnknown(t, s.sendWith(t, outer, req, harness.Text(404, "no route")), true)
+	outer.SendAndReplay(t, req, 201)
+	s.want(t, req, 3, 1)
+}
