@@ -25,7 +25,7 @@ func newDemo() *cobra.Command {
 		Short: "Run the proxy in front of a sample payments API",
 		Long: `Run the proxy in front of a sample payments API, and print commands to try.
 
-The sample API creates a charge for every request it receives. The demo keeps all state
+The sample API creates a charge for every POST to /payments. The demo keeps all state
 in memory. Use --api to run only the sample API as an upstream for your own configuration.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

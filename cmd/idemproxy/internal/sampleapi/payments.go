@@ -1,15 +1,17 @@
 // Package sampleapi implements the upstream for the demo: a payments API and a
-// simulated LLM API. Neither deduplicates requests, and both count the requests
-// that they execute.
+// simulated LLM API. Both count the requests that they execute. Only one path
+// deduplicates, so that the others reveal every duplicate that reaches them.
 package sampleapi
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
 	"embed"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,8 +32,11 @@ func NewServer(out io.Writer) *http.Server {
 	return &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 }
 
-// maxRecent is the number of charges that can be listed and looked up.
+// maxRecent is the number of charges that can be listed, looked up, and deduplicated.
 const maxRecent = 1000
+
+// exactlyOncePattern is the endpoint that deduplicates, as docs/guides/exactly-once.md describes.
+const exactlyOncePattern = "POST /exactly-once/payments"
 
 // paymentsAPI creates a charge for every POST request.
 //
@@ -39,6 +44,7 @@ const maxRecent = 1000
 //	POST /payments?slow=3s        creates a charge after a delay
 //	POST /payments?drop=first     closes the connection after a reference's first charge
 //	POST /unguarded/payments      is the same, on a path that no rule of the demo matches
+//	POST /exactly-once/payments   is the same, but charges once for each Idempotency-Operation
 //	GET  /payments                returns the number of charges
 //	GET  /payments?reference=R    returns the recent charges with that reference
 //	GET  /payments/log            lists recent charges with their Idempotency-Key, one per line
@@ -57,12 +63,15 @@ type payment struct {
 	Reference string    `json:"reference,omitempty"`
 	ChargedAt time.Time `json:"charged_at"`
 
-	key string // the request's Idempotency-Key
+	key       string            // the request's Idempotency-Key
+	operation string            // the request's Idempotency-Operation; empty unless the endpoint deduplicates
+	digest    [sha256.Size]byte // of the caller and the request; set together with operation
 }
 
 func (a *paymentsAPI) register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /payments", a.charge)
 	mux.HandleFunc("POST /unguarded/payments", a.charge)
+	mux.HandleFunc(exactlyOncePattern, a.charge)
 	mux.HandleFunc("GET /payments", a.query)
 	mux.HandleFunc("GET /payments/log", a.list)
 }
@@ -76,19 +85,40 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 	if slow, err := time.ParseDuration(r.URL.Query().Get("slow")); err == nil {
 		time.Sleep(min(slow, 30*time.Second))
 	}
+	if r.Pattern == exactlyOncePattern {
+		p.operation = r.Header.Get("Idempotency-Operation")
+		p.digest = sha256.Sum256(fmt.Appendf(nil, "%q %q %d %q", r.Header.Get("X-Account"), r.RequestURI, p.Amount, p.Reference))
+	}
+	charged, isFirst := a.commit(p)
+	if charged.digest != p.digest {
+		writeJSON(w, http.StatusUnprocessableEntity, map[string]string{"error": "the operation ID belongs to another request"})
+		return
+	}
+	if isFirst && r.URL.Query().Get("drop") == "first" {
+		panic(http.ErrAbortHandler) // closes the connection without a response
+	}
+	if p.operation != "" {
+		w.Header().Set("Idempotency-Operation", p.operation)
+	}
+	writeJSON(w, http.StatusCreated, charged)
+}
+
+// commit charges p, or returns the earlier charge with p's operation ID. It also reports whether it made
+// the first charge with p's reference.
+func (a *paymentsAPI) commit(p payment) (charged payment, isFirst bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if i := slices.IndexFunc(a.recent, func(old payment) bool { return p.operation != "" && old.operation == p.operation }); i >= 0 {
+		return a.recent[i], false
+	}
 	p.ID = "pay_" + strings.ToLower(rand.Text()[:10])
 	p.ChargedAt = time.Now().UTC()
-	a.mu.Lock()
 	a.charges++
 	p.ChargeNo = a.charges
 	fmt.Fprintf(a.out, "  payments API: charge no. %d, %s, amount %d\n", p.ChargeNo, p.ID, p.Amount)
-	drop := r.URL.Query().Get("drop") == "first" && len(a.find(p.Reference)) == 0
+	isFirst = len(a.find(p.Reference)) == 0
 	a.recent = append(a.recent[max(0, len(a.recent)+1-maxRecent):], p)
-	a.mu.Unlock()
-	if drop {
-		panic(http.ErrAbortHandler) // closes the connection without a response
-	}
-	writeJSON(w, http.StatusCreated, p)
+	return p, isFirst
 }
 
 // find returns the recent charges with the given reference. The caller must hold a.mu.
