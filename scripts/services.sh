@@ -40,6 +40,7 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
+			/usr/lib/python3/dist-packages/psycopg python3-psycopg
 			apache2 libapache2-mod-php
 			curl curl
 			h2load nghttp2-client

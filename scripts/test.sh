@@ -112,7 +112,7 @@ cover)
 integration)
 	prefer_race
 	build
-	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 || [ "${CI:-}" != true ]
+	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 pg@8.23.1 || [ "${CI:-}" != true ]
 	summarize integration_suite
 	;;
 servers)

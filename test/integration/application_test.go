@@ -23,7 +23,7 @@ import (
 // json-server creates a new item for every POST, and writes its database file atomically before it
 // responds.
 
-// applicationDir is where scripts/test.sh installs json-server.
+// applicationDir is where scripts/test.sh installs json-server and the other npm packages.
 const applicationDir = "../../.cache/application"
 
 // serveScript runs json-server like its own command does, but listens only on the loopback address.
