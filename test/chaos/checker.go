@@ -24,10 +24,18 @@ type execution struct {
 }
 
 // executed reports whether the upstream executed the request.
-func (e *execution) executed() bool { return e.stage != stageBefore && e.stage != stageBusy }
+func (e *execution) executed() bool {
+	return !strings.HasSuffix(e.stage, "before-executing") && e.stage != stageBusy
+}
 
 // respondedAt returns the earliest time at which the proxy could have received the response.
 func (e *execution) respondedAt() int64 { return e.at + int64(e.delay) }
+
+func (e *execution) appendTo(log *os.File) {
+	if _, err := fmt.Fprintf(log, "%d %d %d %d %d %x %s\n", e.key, e.attempt, e.hop, e.at, e.delay, e.digest, e.stage); err != nil {
+		panic(err) // never execute a request without logging it
+	}
+}
 
 func readLog(name string) (all []execution, err error) {
 	file, err := os.Open(name)
@@ -51,18 +59,23 @@ type result struct {
 	options
 	took                           time.Duration
 	keyCount, requests, faultCount int
-	rejected                       int            // keys that are rejected until their TTL expires
+	rejected                       int            // keys that are left unknown, for an operator to resolve
 	chains                         int            // redirect chains that were replayed to their end
 	repeated                       int            // fingerprint keys that executed more than once
 	injected                       map[string]int // injected faults, by name
 	stages                         map[string]int // failures that originated in the upstream, by stage
 	found                          [anomalyCount]int
 	reconciliation                 reconciliation
+	resending                      resending
 	saved                          int // number of histories saved
 }
 
 // check verifies the history of every key and saves a sample of the failing histories.
 func (r *run) check(c *clients, events []event) (*result, error) {
+	payments, err := r.readPayments()
+	if err != nil {
+		return nil, err
+	}
 	log, err := readLog(r.executionLog())
 	if err != nil {
 		return nil, err
@@ -79,7 +92,11 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 	}
 	for key, attempts := range c.attempts {
 		op := c.operation(key)
-		if err := v.add(key, &history{attempts, executions[key], events, r.releases, op.fingerprint, op.reconcile}); err != nil {
+		h := &history{
+			attempts: attempts, executions: executions[key], payments: payments[key], events: events,
+			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend,
+		}
+		if err := v.add(key, h); err != nil {
 			return nil, err
 		}
 	}
@@ -102,27 +119,37 @@ func (r *run) newResult(events []event) *result {
 	return v
 }
 
-// add checks one key's history and adds the findings to the run's result.
-func (v *result) add(key int, h *history) error {
+func count(n *int, condition bool) {
+	if condition {
+		*n++
+	}
+}
+
+// tally counts a key by its final state. It reports whether the history is among the first ten of its kind
+// in which a reconciling or resending route failed to resolve a key.
+func (v *result) tally(h *history) (keep bool) {
 	v.keyCount++
 	v.requests += len(h.attempts)
-	if h.last().rejected() {
-		v.rejected++
-	}
-	if h.last().hop > 0 && h.last().replay {
-		v.chains++
-	}
-	if h.fingerprint && len(h.executions) > 1 {
-		v.repeated++
-	}
-	anomalies, keep := h.anomalies(), false
+	count(&v.rejected, h.last().rejected() || h.last().abandoned())
+	count(&v.chains, h.last().hop > 0 && h.last().replay)
+	count(&v.repeated, h.fingerprint && len(h.executions) > 1)
+	missed, unknown, abandoned := v.reconciliation.missed, v.resending.unknown, v.resending.abandoned
 	if h.reconciles {
 		v.reconciliation.add(h)
-		keep = h.last().code == "outcome_unknown" && v.reconciliation.unknown <= 10
 	}
+	if h.resends {
+		v.resending.add(h)
+	}
+	early := func(before, after int) bool { return before < after && after <= 10 }
+	return early(missed, v.reconciliation.missed) || early(unknown, v.resending.unknown) || early(abandoned, v.resending.abandoned)
+}
+
+// add checks one key's history and adds the findings to the run's result.
+func (v *result) add(key int, h *history) error {
+	anomalies, keep := h.anomalies(), v.tally(h)
 	for _, a := range anomalies {
 		v.found[a]++
-		keep = keep || (v.fails(a) || v.atMostOnce()) && v.found[a] <= 10
+		keep = keep || (v.fails(a) || v.atMostOnce() && !v.forgets) && v.found[a] <= 10
 	}
 	if !keep {
 		return nil
@@ -134,7 +161,7 @@ func (v *result) add(key int, h *history) error {
 	name := filepath.Join(v.artifactDir(), fmt.Sprintf("key-%d", key))
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	err := os.WriteFile(name+".txt", text, 0o600)
-	if h.fingerprint || h.reconciles {
+	if h.fingerprint || h.reconciles || h.resends {
 		return err // skip the visualization, because the model doesn't support keys that become free again
 	}
 	for i, hop := range h.hops() {
@@ -171,25 +198,43 @@ func (v *result) String() string {
 	if v.reconciliation.keys > 0 {
 		summary += "\n  " + v.reconciliation.String()
 	}
-	return fmt.Sprintf("%s: %d keys (%d with an unknown outcome, %d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s",
-		v.name, v.keyCount, v.rejected, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), summary)
+	if v.resending.keys > 0 {
+		summary += "\n  " + v.resending.String()
+	}
+	return fmt.Sprintf("%s: %d keys (%d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s left unknown, %s executed twice\n  %s",
+		v.name, v.keyCount, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), v.share(v.rejected), v.share(v.found[executedTwice]), summary)
+}
+
+// share formats a number of keys together with its percentage of all keys.
+func (v *result) share(n int) string {
+	return fmt.Sprintf("%d (%.3f%%)", n, 100*float64(n)/float64(max(v.keyCount, 1)))
+}
+
+// inconclusive returns an error if the run did not exercise what it is meant to test.
+func (v *result) inconclusive() error {
+	// In a smaller run, faults may have disrupted all redirect chains and fingerprint keys.
+	const enoughKeys = 1000
+	// A shorter run may not include a fault that loses data.
+	const enoughFaults = 150
+	switch {
+	case v.rejected == v.keyCount || v.faultCount == 0:
+		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
+	case v.only == "" && v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0):
+		return errors.New("no redirect chain completed, or no fingerprint key expired")
+	case v.only == resend && v.forgets && v.faultCount >= enoughFaults && v.found[forgotten] == 0:
+		return errors.New("inconclusive run: the store never lost a record")
+	default:
+		return nil
+	}
 }
 
 // err returns the reason why the run failed, or nil if it passed.
-func (v *result) err() (err error) {
-	if v.rejected == v.keyCount || v.faultCount == 0 {
-		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
-	}
-	// Require a completed redirect chain and an expired fingerprint key only in a run with at least
-	// this many keys. In a smaller run, faults may have disrupted all of them.
-	const enoughKeys = 1000
-	if v.atMostOnce() && !v.reconcileOnly && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0) {
-		err = errors.New("no redirect chain completed, or no fingerprint key expired")
-	}
+func (v *result) err() error {
+	err := v.inconclusive()
 	for a := range anomalyCount {
 		if v.found[a] > 0 && v.fails(a) {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
-	return errors.Join(err, v.reconciliation.err())
+	return errors.Join(err, v.reconciliation.err(), v.resending.err())
 }

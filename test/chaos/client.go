@@ -49,18 +49,20 @@ func (a attempt) rejected() bool {
 }
 
 // delivered reports whether the client received a response produced by an execution.
-func (a attempt) delivered() bool { return a.status == http.StatusCreated || a.redirected() }
+func (a attempt) delivered() bool {
+	return a.status == http.StatusCreated || a.status == http.StatusPaymentRequired || a.redirected()
+}
 
 // unknown reports whether the response means that the request was forwarded and its outcome is
 // unknown.
 func (a attempt) unknown() bool {
-	return a.code == "upstream_failed" || a.code == "upstream_timeout" || a.code == "" && a.status == http.StatusServiceUnavailable
+	return a.code == "upstream_failed" || a.code == "upstream_timeout" || a.code == "" && a.status >= http.StatusInternalServerError
 }
 
 func (a attempt) String() string {
 	switch {
 	case a.code != "":
-		return a.code
+		return fmt.Sprintf("%s, should retry %v, other body %v", a.code, a.shouldRetry, a.otherBody)
 	case a.status == 0:
 		return "no complete response"
 	case a.reconciled:
@@ -72,11 +74,11 @@ func (a attempt) String() string {
 
 // clients sends requests and records every attempt.
 type clients struct {
-	instances     []*instance
-	atMostOnce    bool // the store never loses a claim
-	reconcileOnly bool // all keys use the reconciling routes
-	http          *http.Client
-	sent          atomic.Int64
+	instances   []*instance
+	keepsClaims bool   // neither the store nor the policy gives up a claim
+	only        policy // see storage.only
+	http        *http.Client
+	sent        atomic.Int64
 
 	mu       sync.Mutex
 	attempts [][]attempt // indexed by key
@@ -90,7 +92,7 @@ func (c *clients) keyCount() int {
 }
 
 func newClients(r *run) *clients {
-	return &clients{instances: r.instances, atMostOnce: r.atMostOnce(), reconcileOnly: r.reconcileOnly, http: &http.Client{
+	return &clients{instances: r.instances, keepsClaims: r.atMostOnce() && !r.forgets, only: r.only, http: &http.Client{
 		Transport: &http.Transport{MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second},
 		// Each hop is a separate attempt.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -119,8 +121,7 @@ func (c *clients) operate(ctx context.Context, rng *rand.Rand) {
 
 // retry sends the operation for a key as an SDK would: it follows redirects and gives up after a
 // few tries. Occasionally it retries even after receiving a response. Some of those retries reuse
-// the key for a different request. On a reconciling route, it doesn't give up while X-Should-Retry
-// is true.
+// the key for a different request.
 func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	op, first := c.operation(key), attempt{key: key}
 	send := func(a attempt) attempt {
@@ -142,17 +143,25 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 			}
 			a = send(attempt{key: key, hop: a.hop + 1})
 		}
-		persist = op.reconcile && a.shouldRetry && ctx.Err() == nil
+		persist = op.persists(a, try) && ctx.Err() == nil
 		if first.otherBody || !persist && a.final() && rng.IntN(5) > 0 {
 			return
 		}
-		first.otherBody = c.atMostOnce && !op.fingerprint && a.delivered() && rng.IntN(3) == 0
+		first.otherBody = c.keepsClaims && !op.fingerprint && a.delivered() && rng.IntN(3) == 0
 		backoff := 10 * time.Millisecond << (2 * min(try, 3))
 		if op.fingerprint && rng.IntN(4) == 0 {
 			backoff = fingerprintWindow // retry around the end of the window
 		}
 		wait(ctx, max(a.retryAfter, backoff/2+upTo(rng, backoff)))
 	}
+}
+
+// persists reports whether a client retries after the attempt a, even if it would otherwise give up.
+func (op operation) persists(a attempt, try int) bool {
+	if op.resend {
+		return !a.committed() && !a.abandoned()
+	}
+	return op.reconcile && a.shouldRetry && try < 3 // a key that was not executed remains unknown
 }
 
 // send makes an attempt, records the result, and returns it.

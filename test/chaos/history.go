@@ -13,10 +13,12 @@ import (
 type history struct {
 	attempts    []attempt // in order of completion
 	executions  []execution
-	events      []event // all faults of the run
-	releases    bool    // on_unknown_outcome is set to "release"
-	fingerprint bool    // the key is derived from a fingerprint
-	reconciles  bool    // on_unknown_outcome is set to "reconcile"
+	payments    []payment // rows in the service's database
+	events      []event   // all faults of the run
+	releases    bool      // on_unknown_outcome is set to "release"
+	fingerprint bool      // the key is derived from a fingerprint
+	reconciles  bool      // on_unknown_outcome is set to "reconcile"
+	resends     bool      // on_unknown_outcome is set to "resend"
 }
 
 // An anomaly is a kind of guarantee violation. docs/development/chaos.md defines each one.
@@ -38,7 +40,11 @@ func (a anomaly) String() string {
 
 // anomalies returns the anomalies found in any of a key's hops, in sorted order.
 func (h *history) anomalies() (all []anomaly) {
-	for i, hop := range h.hops() {
+	hops := []history{*h}
+	if !h.resends {
+		hops = h.hops()
+	}
+	for i, hop := range hops {
 		// If an earlier hop is permanently rejected, clients can't reach this hop to learn its
 		// final state.
 		unreachable := i > h.last().hop
@@ -59,6 +65,9 @@ func (h *history) check() [anomalyCount]bool {
 	}
 	if h.reconciles {
 		return h.checkReconciling()
+	}
+	if h.resends {
+		return h.checkResending()
 	}
 	last, operations := h.last(), h.operations()
 	return [anomalyCount]bool{
@@ -130,6 +139,25 @@ func (h *history) recordedBeforeDelivery(a attempt) bool {
 	return fast && a.delivered() && !cutOff(h.events, a)
 }
 
+// undisturbed reports whether an attempt was so fast, and so far from any store fault, that its store writes
+// must have succeeded.
+func (h *history) undisturbed(a attempt) bool {
+	return time.Duration(a.end-a.begin) < storeTimeout/2 && !cutOff(h.events, a)
+}
+
+// forwarded reports whether the upstream executed an attempt.
+func (h *history) forwarded(a attempt) bool {
+	return slices.ContainsFunc(h.executions, func(e execution) bool { return e.attempt == a.number })
+}
+
+// forwardedAfterUnknown reports whether an attempt was forwarded that began after another attempt had ended
+// with an unknown outcome.
+func (h *history) forwardedAfterUnknown() bool {
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
+		return a.unknown() && slices.ContainsFunc(h.attempts, func(b attempt) bool { return b.hop == a.hop && b.begin > a.end && h.forwarded(b) })
+	})
+}
+
 // String returns a timeline of the key's attempts and executions, and of the faults near its first
 // attempt.
 func (h *history) String() string {
@@ -140,6 +168,9 @@ func (h *history) String() string {
 	}
 	for _, e := range h.executions {
 		fmt.Fprintf(&b, "%22.1f ms  executed attempt %d: %x, %s, delay %v\n", ms(e.at), e.attempt, e.digest, e.stage, e.delay)
+	}
+	for _, p := range h.payments {
+		fmt.Fprintf(&b, "%25s  committed %d %x, receipt %s\n", "", p.status, p.digest(), p.receipt)
 	}
 	for _, e := range h.events {
 		if ms(e.to) > -10_000 && ms(e.from) < 10_000 {

@@ -35,11 +35,13 @@ routes:
   - {name: wait-fingerprint, path: /wait/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
   - {name: reject-reconcile, path: /reject/reconcile, RECONCILE}
   - {name: wait-reconcile, path: /wait/reconcile, RECONCILE, in_flight: wait, wait_timeout: 2s}
+  - {name: reject-resend, path: /reject/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504]}
+  - {name: wait-resend, path: /wait/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504], in_flight: wait, wait_timeout: 2s}
 `
 
 // reconcileSettings replaces RECONCILE in the configuration.
 const reconcileSettings = `methods: [POST], reference: {header: X-Key}, on_unknown_outcome: reconcile,
-     reconcile: {url: "/items?reference={reference}", items: /data, match: /reference, status: 201, release_after: RELEASE_AFTER}`
+     reconcile: {url: "/items?reference={reference}", items: /data, match: /reference, status: 201}`
 
 // An instance is an idemproxy process, with one shim to the store and one to the upstream.
 type instance struct {
@@ -69,12 +71,12 @@ func (r *run) startInstance() (err error) {
 	}
 	protocol := []string{"http", "h2c"}[number%2]
 	policy := "hold"
-	if r.releases {
+	if r.only == release {
 		policy = "release"
 	}
 	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
-		"WINDOW", fingerprintWindow.String(), "RELEASE_AFTER", releaseAfter.String()).
+		"WINDOW", fingerprintWindow.String()).
 		Replace(strings.NewReplacer("SECTION", r.section, "RECONCILE", reconcileSettings).Replace(configuration))
 	p.file = filepath.Join(p.dir, "idemproxy.yaml")
 	if err := os.WriteFile(p.file, []byte(text), 0o600); err != nil {

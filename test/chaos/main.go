@@ -27,7 +27,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-const defaultStores = "memory,file,redis,postgres"
+const defaultStores = "memory,file,redis,postgres,redis-resend"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -40,12 +40,12 @@ func main() {
 }
 
 func command(ctx context.Context, args []string) error {
-	if len(args) == 4 && args[0] == "upstream" { // internal subcommand for the upstream process
-		return serveUpstream(ctx, args[1], args[2], args[3])
+	if len(args) == 5 && args[0] == "upstream" { // internal subcommand for the upstream process
+		return serveUpstream(ctx, args[1], args[2], args[3], args[4])
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; four run concurrently (see docs/development/chaos.md)")
+	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five run concurrently (see docs/development/chaos.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
 	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
 	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
@@ -115,14 +115,11 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 		return err
 	}
 	var writing sync.Mutex
-	return fourAtATime(stores, func(s storage) error {
+	return fiveAtATime(stores, func(s storage) error {
 		o := o
 		if o.storage = s; !s.atMostOnce() && o.keys+o.faults > 0 {
 			fmt.Printf("%s doesn't guarantee at-most-once execution; ignoring -keys and -faults\n", s.name)
 			o.keys, o.faults = 0, 0
-		}
-		if s.reconcileOnly {
-			o.clients *= 3 // most of them are waiting for reconcile.release_after
 		}
 		fmt.Printf("%s: running for at least %v\n", s.name, o.time)
 		v, err := o.run(ctx)
@@ -146,12 +143,12 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	})
 }
 
-// fourAtATime calls do for each element. It makes up to four calls concurrently, because a run
+// fiveAtATime calls do for each element. It makes up to five calls concurrently, because a run
 // spends most of its time waiting. A failure doesn't cancel the other calls.
-func fourAtATime[T any](all []T, do func(T) error) error {
+func fiveAtATime[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var runs errgroup.Group
-	runs.SetLimit(4)
+	runs.SetLimit(5)
 	for i, one := range all {
 		runs.Go(func() error {
 			errs[i] = do(one)

@@ -26,11 +26,12 @@ func TestReconcilingAnomalies(t *testing.T) {
 		want     []anomaly
 	}{
 		"recovered":                 {[]attempt{timeout, held, own, own}, []int{0}, nil, nil},
-		"released":                  {[]attempt{timeout, held, fresh, replay}, []int{2}, nil, nil},
+		"forwarded again":           {[]attempt{timeout, held, fresh, replay}, []int{2}, nil, []anomaly{executedTwice}},
+		"never executed":            {[]attempt{timeout, held}, nil, nil, nil},
 		"still unknown":             {[]attempt{timeout, held}, []int{0}, nil, nil},
 		"delivered, not recorded":   {[]attempt{fresh, own}, []int{0}, outage, nil},
 		"recovered, not recorded":   {[]attempt{timeout, own, recovered(8, 1)}, []int{0}, outage, nil},
-		"released too early":        {[]attempt{timeout, fresh, replay}, []int{0, 1}, nil, []anomaly{executedTwice}},
+		"executed again":            {[]attempt{timeout, fresh, replay}, []int{0, 1}, nil, []anomaly{executedTwice}},
 		"another operation's item":  {[]attempt{timeout, recovered(7, 2)}, []int{0}, nil, []anomaly{changed}},
 		"item without execution":    {[]attempt{timeout, own}, nil, nil, []anomaly{changed}},
 		"results of two lookups":    {[]attempt{timeout, own, recovered(8, 1)}, []int{0}, nil, []anomaly{changed}},
@@ -69,12 +70,12 @@ func TestReplayDuringReconciliationIsChanged(t *testing.T) {
 	}
 }
 
-func TestShareOfUnknownKeys(t *testing.T) {
+func TestShareOfMissedKeys(t *testing.T) {
 	for r, passes := range map[reconciliation]bool{
-		{keys: 50_000, recovered: 1, unknown: 50}: true,
-		{keys: 50_000, recovered: 1, unknown: 51}: false,
-		{keys: 500, unknown: 1}:                   true,
-		{keys: 1000}:                              false,
+		{keys: 50_000, recovered: 1, missed: 50, absent: 5000}: true,
+		{keys: 50_000, recovered: 1, missed: 51}:               false,
+		{keys: 500, missed: 1}:                                 true,
+		{keys: 1000}:                                           false,
 	} {
 		if err := r.err(); (err == nil) != passes {
 			t.Errorf("%v: got error %v", &r, err)

@@ -29,8 +29,11 @@ func (v *result) write(commit string) error {
 		{"docs/development/chaos.md", "faults", []any{formatCounts(v.injected), formatCounts(v.stages)}},
 		{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}},
 	}
-	if r := v.reconciliation; v.reconcileOnly {
-		rows = append(rows, row{"docs/development/chaos.md", "reconciliation", []any{r.keys, r.recovered, r.released, r.twice, r.unknown}})
+	if v.only != "" && v.section == onRedis && !v.forgets {
+		rows = append(rows, row{"docs/development/chaos.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
+	}
+	if r := v.resending; v.only == resend {
+		rows = append(rows, row{"docs/development/chaos.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown}})
 	}
 	for _, t := range rows {
 		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {

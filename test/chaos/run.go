@@ -35,6 +35,7 @@ type run struct {
 	fail      context.CancelCauseFunc
 	servers   []*server // the store's servers
 	upstream  process
+	database  string // URL of the service's database; empty unless the keys use the resending routes
 	instances []*instance
 	processes []*process // the servers, the upstream, and the instances
 	shims     []*shim
@@ -66,6 +67,11 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	// routes, or mismatched bodies. A request with a different body, or one for a later redirect hop,
 	// could take over a lost key.
 	c, n := newClients(r), &nemesis{run: r}
+	if r.only == resend {
+		if err := c.warmUp(ctx); err != nil {
+			return nil, err
+		}
+	}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
 		wait(ctx, 100*time.Millisecond)
@@ -93,6 +99,11 @@ func (r *run) start() (err error) {
 	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
 		return err
 	}
+	if r.only == resend {
+		if err := r.startDatabase(); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(r.startUpstream(), r.startStore()); err != nil {
 		return err
 	}
@@ -117,7 +128,7 @@ func (r *run) startUpstream() error {
 	if err := r.register(p, "upstream"); err != nil {
 		return err
 	}
-	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10)}, testenv.Listens(p.addr)
+	p.command, p.ready = []string{self, "upstream", p.addr, r.executionLog(), strconv.FormatUint(r.seed, 10), r.database}, testenv.Listens(p.addr)
 	return p.start()
 }
 

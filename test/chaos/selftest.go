@@ -17,12 +17,13 @@ import (
 type mutant struct {
 	name, store    string
 	want           anomaly
-	reconcileOnly  bool   // all keys use the reconciling routes
+	only           policy // see storage.only
 	file, old, new string // the mutation replaces the text "old" with "new" in the source file
+	old2, new2     string // an optional second replacement in the same file
 }
 
 func mutants() []mutant {
-	return slices.Concat(lifecycleMutants(), workloadMutants(), reconcileMutants())
+	return slices.Concat(lifecycleMutants(), workloadMutants(), policyMutants())
 }
 
 // lifecycleMutants returns the mutants whose bugs affect every kind of key.
@@ -90,15 +91,17 @@ func workloadMutants() []mutant {
 	}
 }
 
-// reconcileMutants returns the mutants whose bugs affect only reconciling routes.
-func reconcileMutants() []mutant {
+// policyMutants returns the mutants whose bugs affect only reconciling or resending routes.
+func policyMutants() []mutant {
 	return []mutant{
 		{
-			name: "ignores release_after", store: "memory", want: executedTwice, reconcileOnly: true,
-			file: "internal/proxy/reconcile/reconcile.go", old: "age < releaseAfter {", new: "false {",
+			name: "sends a new operation ID with each attempt", store: "memory", want: executedTwice, only: resend,
+			file: "internal/proxy/reserved.go", old: "[]string{string(op.ID)}", new: "[]string{string(op.ID) + time.Now().Format(time.RFC3339Nano)}",
+			// Accept any repeated ID, or the mutant would have no evidence and would never resend.
+			old2: "== string(x.operation.ID)", new2: `!= ""`,
 		},
 		{
-			name: "ignores match", store: "memory", want: changed, reconcileOnly: true,
+			name: "ignores match", store: "memory", want: changed, only: reconcile,
 			file: "internal/dedup/policy/reconcile.go", old: "text != reference {", new: "false && text != reference {",
 		},
 	}
@@ -110,7 +113,7 @@ func (o options) selftest(ctx context.Context, dir, filter string) error {
 	if len(selected) == 0 {
 		return fmt.Errorf("-mutant: no name contains %q; see test/chaos/selftest.go", filter)
 	}
-	return fourAtATime(selected, func(m mutant) error {
+	return fiveAtATime(selected, func(m mutant) error {
 		if err := m.try(ctx, o, filepath.Join(dir, m.name)); err != nil {
 			return fmt.Errorf("mutant that %s: %w", m.name, err)
 		}
@@ -124,7 +127,7 @@ func (m mutant) try(ctx context.Context, o options, dir string) error {
 		return err
 	}
 	o.storage, o.program = stores[0], filepath.Join(dir, "idemproxy")
-	o.name, o.reconcileOnly = "mutant that "+m.name, m.reconcileOnly
+	o.name, o.only = "mutant that "+m.name, m.only
 	if err := m.build(ctx, dir, o.program); err != nil {
 		return err
 	}
@@ -145,10 +148,10 @@ func (m mutant) source() ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("run this from the repository root: %w", err)
 	}
-	if strings.Count(string(source), m.old) != 1 {
+	if strings.Count(string(source), m.old) != 1 || m.old2 != "" && strings.Count(string(source), m.old2) != 1 {
 		return nil, errors.New(m.file + " has changed; in test/chaos/selftest.go, update the mutant that " + m.name)
 	}
-	return []byte(strings.Replace(string(source), m.old, m.new, 1)), nil
+	return []byte(strings.Replace(strings.Replace(string(source), m.old, m.new, 1), m.old2, m.new2, 1)), nil
 }
 
 // build builds the mutant in a new directory. It uses an overlay, so the source tree is not

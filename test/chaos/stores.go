@@ -11,17 +11,27 @@ type storage struct {
 	name, description string
 	noRestarts        bool                  // if true, the run never kills or drains an instance
 	section           string                // store settings; SERVER stands for the last server's address and DIR for the instance's directory
-	releases          bool                  // if true, on_unknown_outcome is set to "release"
-	reconcileOnly     bool                  // if true, all keys use the reconciling routes
+	only              policy                // if set, all keys use routes with this policy; otherwise the workload is mixed
+	forgets           bool                  // the store can lose claims
 	setups            []setup               // one for each server
 	healthy           func([]*server) error // health check for a multi-server store
 	allows            []anomaly             // anomalies that are expected with this store; they are counted but don't fail the run
 }
 
+// A policy is a value of on_unknown_outcome.
+type policy string
+
+const (
+	hold      policy = "hold"
+	reconcile policy = "reconcile"
+	resend    policy = "resend"
+	release   policy = "release"
+)
+
 // fails reports whether the given anomaly causes the run to fail.
 func (s storage) fails(a anomaly) bool { return !slices.Contains(s.allows, a) }
 
-// atMostOnce reports whether this store must guarantee at-most-once execution.
+// atMostOnce reports whether this configuration must guarantee at-most-once execution.
 func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 
 // A server is one of a store's processes.
@@ -53,6 +63,7 @@ func storages() []storage {
 	// instance writes it again, or for good if that instance exits. See docs/operations/stores.md.
 	losesRecords := []anomaly{forgotten, contradictory}
 	losesClaims := append([]anomaly{executedTwice, changed, rejectedWithoutCause}, losesRecords...)
+	evicting := redis(durable+"maxmemory-policy allkeys-lru\n", "8mb")
 	return []storage{
 		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},
 		{
@@ -63,8 +74,23 @@ func storages() []storage {
 			name: "pgbouncer", description: "PostgreSQL behind PgBouncer in transaction mode", section: onPostgres,
 			setups: []setup{postgres(), pgBouncer}, healthy: poolerHealthy,
 		},
-		{name: "postgres-reconcile", description: "PostgreSQL, with reconciling routes only", reconcileOnly: true, section: onPostgres, setups: one(postgres())},
-		{name: "redis-reconcile", description: "Redis with `appendfsync always`, with reconciling routes only", reconcileOnly: true, section: onRedis, setups: one(redis(durable, "0"))},
+		{name: "postgres-reconcile", description: "PostgreSQL, with reconciling routes only", only: reconcile, section: onPostgres, setups: one(postgres())},
+		{name: "redis-reconcile", description: "Redis with `appendfsync always`, with reconciling routes only", only: reconcile, section: onRedis, setups: one(redis(durable, "0"))},
+		{name: "redis-hold", description: "Redis with `appendfsync always`, with holding routes only", only: hold, section: onRedis, setups: one(redis(durable, "0"))},
+		{name: "postgres-resend", description: "PostgreSQL, with resending routes only", only: resend, section: onPostgres, setups: one(postgres())},
+		{name: "redis-resend", description: "Redis with `appendfsync always`, with resending routes only", only: resend, section: onRedis, setups: one(redis(durable, "0"))},
+		{
+			name: "redis-failover-resend", description: "`redis-failover` with resending routes only", only: resend,
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, allows: losesRecords,
+		},
+		{
+			name: "redis-evicts-resend", description: "`redis-evicts` with resending routes only", only: resend,
+			section: onRedis, setups: one(evicting), forgets: true, allows: losesRecords,
+		},
+		{
+			name: "redis-forgets-resend", description: "`redis-forgets` with resending routes only", only: resend,
+			section: onRedis, setups: one(redis(volatile, "0")), forgets: true, allows: losesRecords,
+		},
 		{
 			name: "redis-sentinel", description: "Redis with failover, `wait_replicas: 1`",
 			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
@@ -79,19 +105,19 @@ func storages() []storage {
 		{name: "memory", description: "the memory store, without restarts", noRestarts: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
 		{
 			name: "redis-release", description: "`on_unknown_outcome: release`", section: onRedis, setups: one(redis(durable, "0")),
-			releases: true, allows: []anomaly{executedTwice, changed, contradictory},
+			only: release, allows: []anomaly{executedTwice, changed, contradictory},
 		},
 		{
 			name: "redis-failover", description: "Redis with failover, no `wait_replicas`",
-			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, allows: losesClaims,
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, allows: losesClaims,
 		},
 		{
 			name: "redis-evicts", description: "Redis with `allkeys-lru` that runs out of memory", section: onRedis,
-			setups: one(redis(durable+"maxmemory-policy allkeys-lru\n", "8mb")), allows: losesClaims,
+			setups: one(evicting), forgets: true, allows: losesClaims,
 		},
 		{
 			name: "redis-forgets", description: "Redis without persistence that crashes", section: onRedis,
-			setups: one(redis(volatile, "0")), allows: losesClaims,
+			setups: one(redis(volatile, "0")), forgets: true, allows: losesClaims,
 		},
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // An upstream is a service without deduplication: it executes every request that it receives.
@@ -44,11 +46,16 @@ const (
 	stageStream = "streams" // a streamed response, not a failure
 )
 
-// stageOf derives an attempt's stage from the seed.
-func stageOf(seed, attempt string) string {
+// draw derives a number from 0 to 999 from the seed and an attempt's number.
+func draw(seed, attempt string) int {
 	h := fnv.New32a()
 	_, _ = io.WriteString(h, seed+"/"+attempt)
-	switch n := h.Sum32() % 1000; {
+	return int(h.Sum32() % 1000)
+}
+
+// stageOf derives an attempt's stage from the seed.
+func stageOf(seed, attempt string) string {
+	switch n := draw(seed, attempt); {
 	case n < 5:
 		return stageBefore
 	case n < 15:
@@ -70,19 +77,29 @@ func stageOf(seed, attempt string) string {
 	}
 }
 
-// serveUpstream serves HTTP/1.1 and h2c until ctx is canceled and then shuts down gracefully.
-func serveUpstream(ctx context.Context, addr, log, seed string) error {
+// newUpstream returns the upstream's handler, which is a service if database is set.
+func newUpstream(ctx context.Context, log, seed, database string) (http.Handler, error) {
 	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // unbuffered, so that every line survives SIGKILL
 	if err != nil {
-		return err
+		return nil, err
+	}
+	if database != "" {
+		db, err := pgxpool.New(ctx, database+"&pool_max_conns=48") // each stalled transaction occupies a connection
+		return &service{seed: seed, log: file, db: db}, err
 	}
 	items, err := loadItems(log)
-	if err != nil {
-		return err
-	}
 	mux := http.NewServeMux()
 	mux.Handle("POST /", &upstream{seed: seed, log: file, items: items})
 	mux.Handle("GET /items", items)
+	return mux, err
+}
+
+// serveUpstream serves HTTP/1.1 and h2c until ctx is canceled and then shuts down gracefully.
+func serveUpstream(ctx context.Context, addr, log, seed, database string) error {
+	mux, err := newUpstream(ctx, log, seed, database)
+	if err != nil {
+		return err
+	}
 	server := &http.Server{Addr: addr, Handler: mux, ReadHeaderTimeout: time.Minute, Protocols: &http.Protocols{}}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
@@ -110,9 +127,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e := execution{hop: hop, at: time.Now().UnixNano(), delay: u.delay(r, stage), digest: digest(status, id, []byte(body)), stage: stage}
 	e.key, _ = strconv.Atoi(r.Header.Get("X-Key"))
 	e.attempt, _ = strconv.Atoi(attempt)
-	if _, err := fmt.Fprintf(u.log, "%d %d %d %d %d %x %s\n", e.key, e.attempt, e.hop, e.at, e.delay, e.digest, e.stage); err != nil {
-		panic(err) // never execute a request without logging it
-	}
+	e.appendTo(u.log)
 	u.items.add(e)
 	switch stage {
 	case stageBefore, stageAfter:

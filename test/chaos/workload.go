@@ -10,6 +10,7 @@ type operation struct {
 	redirects   int  // number of 307 and 308 responses before the final one
 	fingerprint bool // clients send no key, and the proxy derives one
 	reconcile   bool // the route has on_unknown_outcome: reconcile
+	resend      bool // the route has on_unknown_outcome: resend
 	wait        bool // the route has in_flight: wait
 }
 
@@ -17,16 +18,14 @@ type operation struct {
 // use the same Idempotency-Key, so they get the same operation.
 func (c *clients) operation(key int) operation {
 	shared := key / 2
-	op := operation{wait: shared%4 == 0}
-	if op.reconcile = c.reconcileOnly; op.reconcile || !c.atMostOnce {
-		return op
-	}
-	switch shared / 4 % 8 {
-	case 0:
+	op := operation{wait: shared%4 == 0, reconcile: c.only == reconcile, resend: c.only == resend}
+	switch eighth := shared / 4 % 8; {
+	case !c.keepsClaims:
+	case eighth == 0 && (c.only == "" || op.resend):
 		op.redirects = 1 + shared%3
-	case 1:
+	case eighth == 1 && c.only == "":
 		op.fingerprint = true
-	case 2:
+	case eighth == 2 && c.only == "":
 		op.reconcile = true
 	}
 	return op
@@ -43,6 +42,9 @@ func (op operation) target(hop int) string {
 	}
 	if op.reconcile {
 		path += "/reconcile"
+	}
+	if op.resend {
+		path += "/resend"
 	}
 	return hopTarget(path, hop, op.redirects)
 }
