@@ -141,10 +141,20 @@ func (p *Proxy) activate(r Reloadable) error {
 				Rule: rule, Ledger: p.ledger, Store: p.options.Store,
 				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
 			})
+			p.inheritEvidence(rt.resender)
 		}
 		table.routes = append(table.routes, rt)
 	}
 	p.limits.SetConfig(r.Limits)
 	p.table.Store(table)
 	return nil
+}
+
+// inheritEvidence gives r the evidence of the active route that it replaces, if there is one.
+func (p *Proxy) inheritEvidence(r *resend.Resender) {
+	if old := p.table.Load(); old != nil {
+		for _, rt := range old.routes {
+			r.Inherit(rt.resender)
+		}
+	}
 }

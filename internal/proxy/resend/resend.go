@@ -67,17 +67,29 @@ type Options struct {
 // A Resender keeps the evidence for one route, and resends its unknown outcomes. It is safe for concurrent use.
 type Resender struct {
 	Options
+	*state
+}
 
+// state is the part of a Resender that survives a reload.
+type state struct {
 	syncs    singleflight.Group
 	retrying atomic.Bool // a background task is trying to store the evidence
 
 	mu     sync.Mutex
 	known  evidence
-	synced time.Time // when the latest sync ended
+	synced time.Time // when the latest successful sync ended
 }
 
 // New returns the Resender for a rule with on_unknown_outcome: resend.
-func New(o Options) *Resender { return &Resender{Options: o} }
+func New(o Options) *Resender { return &Resender{Options: o, state: &state{}} }
+
+// Inherit makes a new Resender share the evidence of old, which may be nil, if both are for the same route.
+// Otherwise, a reload would drop the only copy of evidence that the store has lost.
+func (r *Resender) Inherit(old *Resender) {
+	if old != nil && old.Rule.EvidenceID() == r.Rule.EvidenceID() {
+		r.state = old.state
+	}
+}
 
 // Evidence returns the value for dedup.Operation.Evidence, which is 0 without evidence. It waits for the store
 // only while this instance has none. A stale value is safe, because Resend checks it against the store.
@@ -187,11 +199,11 @@ func (r *Resender) sync() error {
 		}
 		return json.Marshal(r.known)
 	})
+	if err != nil { // the next request tries again, because a store that comes back may be empty
+		return fmt.Errorf("exchange evidence: %w", err)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.synced = time.Now()
-	if err != nil {
-		return fmt.Errorf("exchange evidence: %w", err)
-	}
 	return nil
 }
