@@ -217,6 +217,9 @@ func unavailable(err error) Decision {
 	return Decision{Rejection: r}
 }
 
+// StoreFailure returns the decision for a request that cannot be claimed because a store call failed with err.
+func StoreFailure(err error) Decision { return unavailable(err) }
+
 // replay decides whether op may receive a recorded response. The record must be the decoded Data of
 // the given entry.
 func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {

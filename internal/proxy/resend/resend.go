@@ -91,6 +91,16 @@ func (r *Resender) Inherit(old *Resender) {
 	}
 }
 
+// Load returns an error until this instance has evidence or has been able to read the store's. A claim must not
+// be made before that, because its unknown outcome could never be resent.
+func (r *Resender) Load() error {
+	if known, synced := r.snapshot(); known.Confirmed || !synced.IsZero() {
+		return nil
+	}
+	_, err, _ := r.syncs.Do("", func() (any, error) { return nil, r.sync() })
+	return err
+}
+
 // Evidence returns the value for dedup.Operation.Evidence, which is 0 without evidence. It waits for the store
 // only while this instance has none. A stale value is safe, because Resend checks it against the store.
 func (r *Resender) Evidence() int64 {

@@ -28,10 +28,16 @@ func TestFirstClaimAfterOutageHasEvidence(t *testing.T) {
 		f.newInstance().Confirm()
 		f.down.Store(true)
 		restarted := f.newInstance()
+		if restarted.Load() == nil {
+			t.Error("an instance that has not read the evidence may claim keys")
+		}
 		restarted.Evidence()
 		synctest.Wait()
 		time.Sleep(time.Millisecond)
 		f.down.Store(false)
+		if err := restarted.Load(); err != nil {
+			t.Error(err)
+		}
 		f.wantRetry(restarted, f.lose(restarted), resent)
 	})
 }
