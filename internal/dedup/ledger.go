@@ -110,7 +110,7 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 		return l.Claim(ctx, c.rule, c.op.root())
 	}
 	if err != nil {
-		return unavailable(err)
+		return StoreFailure(err)
 	}
 	if found.State != driver.Free {
 		d := l.decideExisting(ctx, c.rule, c.op, found)
@@ -127,7 +127,7 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 	}
 	if c.Lost() {
 		c.RollBack(ctx)
-		return unavailable(errLeaseExpired)
+		return StoreFailure(errLeaseExpired)
 	}
 	c.startRenewing()
 	return Decision{Claim: c, TakenOver: c.takenOver}
@@ -183,7 +183,7 @@ func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operat
 func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
 	record, err := DecodeRecord(found.Data)
 	if err != nil {
-		return unavailable(err)
+		return StoreFailure(err)
 	}
 	// The record may come from an operator, another route, or an earlier configuration.
 	switch record = record.reduceFor(rule); {
@@ -205,8 +205,8 @@ func inProgress(lease time.Duration) Decision {
 	return Decision{Rejection: r}
 }
 
-// unavailable returns the decision for a store error.
-func unavailable(err error) Decision {
+// StoreFailure returns the decision for a store error.
+func StoreFailure(err error) Decision {
 	if errors.Is(err, driver.ErrUnreadable) {
 		r := policy.Reject(policy.ReasonRecordUnreadable, "The record for this idempotency key cannot be read. The request was not forwarded.")
 		r.Err, r.RetryAfter = err, time.Second
@@ -217,15 +217,12 @@ func unavailable(err error) Decision {
 	return Decision{Rejection: r}
 }
 
-// StoreFailure returns the decision for a request that cannot be claimed because a store call failed with err.
-func StoreFailure(err error) Decision { return unavailable(err) }
-
 // replay decides whether op may receive a recorded response. The record must be the decoded Data of
 // the given entry.
 func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {
 	switch {
 	case record.Status == 0:
-		return unavailable(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
+		return StoreFailure(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))
 	case !record.Matches(op.Fingerprint):
 		// If the key was taken from a part of the request, name that part, because the client may
 		// not know that it serves as the key.

@@ -181,7 +181,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 		return nil // the request stays guarded, but its key is not counted
 	case err != nil:
 		c.inDoubt = true
-		return unavailable(err).Rejection
+		return StoreFailure(err).Rejection
 	}
 	c.inDoubt = c.Release(ctx) != nil
 	r := policy.Reject(policy.ReasonTooManyKeys, "You have reached the limit of %d unexpired idempotency keys. The request was not forwarded. Retry with the same key after one of your earlier keys expires.", change.limit)

@@ -220,7 +220,7 @@ func (r *PartReader) Begin(ctx context.Context) *policy.Rejection {
 	case errors.Is(err, ErrTruncated):
 		return r.Record.notStored(causeMissing).notStoredRejection()
 	default:
-		return unavailable(err).Rejection
+		return StoreFailure(err).Rejection
 	}
 }
 

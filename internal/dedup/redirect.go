@@ -150,7 +150,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 	}
 	chain, err := ReadChain(ctx, l.store, root)
 	if err != nil {
-		return unavailable(err)
+		return StoreFailure(err)
 	}
 	if i := slices.IndexFunc(chain, func(e driver.Entry) bool { return e.ID == id }); i >= 0 {
 		return l.decideExisting(ctx, rule, op.hop(id, chain[:i]), chain[i])
@@ -173,7 +173,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 	}
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {
-		return unavailable(err)
+		return StoreFailure(err)
 	}
 	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
 		if rejection := l.requireChallenge(ctx, root, parent); rejection != nil {
@@ -296,7 +296,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *policy.Rejection {
 	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
-		return unavailable(err).Rejection
+		return StoreFailure(err).Rejection
 	case marker.State == driver.Free:
 		return otherCredentials()
 	}

@@ -9,6 +9,14 @@ import (
 	"idemproxy/internal/proxy/router"
 )
 
+// loadEvidence adds the route's evidence to the operation, so that its claim stores it.
+func (x *exchange) loadEvidence() (err error) {
+	if x.route.resender != nil {
+		x.operation.Evidence, err = x.route.resender.Evidence()
+	}
+	return err
+}
+
 // expectsOperationID reports whether the upstream is known to repeat the operation ID with every committed result.
 func (x *exchange) expectsOperationID() bool {
 	return x.outcome.resent || x.route.resender != nil && x.route.resender.Stands(x.operation.Evidence)

@@ -8,6 +8,7 @@ package resend
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -91,31 +92,27 @@ func (r *Resender) Inherit(old *Resender) {
 	}
 }
 
-// Load returns an error until this instance has evidence or has been able to read the store's. A claim must not
-// be made before that, because its unknown outcome could never be resent.
-func (r *Resender) Load() error {
-	if known, synced := r.snapshot(); known.Confirmed || !synced.IsZero() {
-		return nil
-	}
-	_, err, _ := r.syncs.Do("", func() (any, error) { return nil, r.sync() })
-	return err
-}
-
-// Evidence returns the value for dedup.Operation.Evidence, which is 0 without evidence. It waits for the store
-// only while this instance has none. A stale value is safe, because Resend checks it against the store.
-func (r *Resender) Evidence() int64 {
+// Evidence returns the value for dedup.Operation.Evidence, which is 0 without evidence. A stale value is safe,
+// because Resend checks it against the store.
+//
+// Evidence waits for the store only while this instance has no evidence. If it then fails, the caller must
+// not claim a key, because an unknown outcome could never be resent.
+func (r *Resender) Evidence() (int64, error) {
 	known, synced := r.snapshot()
 	if time.Since(synced) >= syncInterval {
 		done := r.syncs.DoChan("", func() (any, error) { return nil, r.sync() })
 		if !known.Confirmed {
-			<-done // the request's own claim reports a store failure
+			// An unreadable entry lasts until it expires, and must not take the route down.
+			if err := (<-done).Err; err != nil && !errors.Is(err, driver.ErrUnreadable) {
+				return 0, err
+			}
 			known, _ = r.snapshot()
 		}
 	}
 	if !known.Confirmed {
-		return 0
+		return 0, nil
 	}
-	return known.generation()
+	return known.generation(), nil
 }
 
 // Stands reports whether a value from Evidence is evidence that, as far as this instance knows, has not been withdrawn.

@@ -24,7 +24,7 @@ type fleet struct {
 	*testing.T
 	driver.Store
 	rule  *policy.Rule
-	down  atomic.Bool
+	err   atomic.Pointer[error]
 	reads atomic.Int64
 }
 
@@ -38,9 +38,14 @@ func withFleet(t *testing.T, test func(f *fleet)) {
 	})
 }
 
+var errRefused = errors.New("connection refused")
+
+// fail makes reads fail with err, or succeed if it is nil.
+func (f *fleet) fail(err error) { f.err.Store(&err) }
+
 func (f *fleet) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	if f.reads.Add(1); f.down.Load() {
-		return driver.Entry{}, errors.New("connection refused")
+	if f.reads.Add(1); f.err.Load() != nil && *f.err.Load() != nil {
+		return driver.Entry{}, *f.err.Load()
 	}
 	return f.Store.Get(ctx, id)
 }
@@ -54,7 +59,11 @@ func (f *fleet) newInstance() *resend.Resender {
 
 // lose leaves an unknown outcome for a new key.
 func (f *fleet) lose(r *resend.Resender) dedup.Operation {
-	op := dedup.Operation{Evidence: r.Evidence()}
+	evidence, err := r.Evidence()
+	if err != nil {
+		f.Fatal(err)
+	}
+	op := dedup.Operation{Evidence: evidence}
 	op.Operation, _ = f.rule.Operation(policy.Scope{}, policy.Key(driver.NewToken()), policy.Request{Method: "POST", Target: "/pay", Header: func(string) []string { return nil }})
 	if err := r.Ledger.Claim(f.Context(), f.rule, op).Claim.MarkUnknown(f.Context(), "timeout"); err != nil {
 		f.Fatal(err)
@@ -166,11 +175,11 @@ func TestWithdrawalDuringStoreOutage(t *testing.T) {
 		a, b := f.newInstance(), f.newInstance()
 		a.Confirm()
 		op := f.lose(b)
-		f.down.Store(true)
+		f.fail(errRefused)
 		a.Withdraw()
 		f.wantRetry(b, op, later)
 		time.Sleep(time.Minute)
-		f.down.Store(false)
+		f.fail(nil)
 		time.Sleep(2 * time.Second) // a gets no further requests
 		f.wantRetry(b, op, held)
 	})
@@ -202,5 +211,42 @@ func TestClaimsShareOneReadPerSecond(t *testing.T) {
 		if reads := f.reads.Load(); reads != 10 {
 			t.Errorf("got %d reads in ten seconds, want 10", reads)
 		}
+	})
+}
+
+func TestLostEvidenceSurvivesReload(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		old := f.newInstance()
+		old.Confirm()
+		f.loseEvidence()
+		reloaded := f.newInstance()
+		reloaded.Inherit(old)
+		f.wantRetry(reloaded, f.lose(reloaded), resent)
+
+		moved := *f.rule
+		moved.Path, f.rule = "/refund", &moved
+		other := f.newInstance()
+		other.Inherit(old)
+		f.wantRetry(other, f.lose(other), held)
+	})
+}
+
+func TestNoClaimBeforeEvidenceHasBeenRead(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		running, restarted := f.newInstance(), f.newInstance()
+		running.Confirm()
+		time.Sleep(time.Minute)
+		f.fail(errRefused)
+		if _, err := restarted.Evidence(); err == nil {
+			t.Error("an instance that has not read the evidence may claim keys")
+		}
+		if evidence, err := running.Evidence(); evidence == 0 || err != nil {
+			t.Errorf("an instance with evidence in memory: got %d, %v", evidence, err)
+		}
+		f.fail(nil)
+		f.wantRetry(restarted, f.lose(restarted), resent)
+
+		f.fail(driver.ErrUnreadable)
+		f.wantRetry(running, f.lose(f.newInstance()), held)
 	})
 }
