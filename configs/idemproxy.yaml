@@ -230,6 +230,8 @@ routes:
     #   items: /data         # JSON pointer to an object or array; default: the whole body
     #   match: /payment_ref  # JSON pointer to the item's field that must equal the reference
     #   status: 201          # of the recovered response; default: 200
-    #   not_found_status: 404 # also means that there is no item; by default, only an empty array does
-    #   release_after: 10m   # from then on, a retry executes if there is no item; default: never
+    #   done_if:             # any other item keeps the key held; default: every item counts
+    #     json: /state
+    #     equals: paid
+    #   wrap: /payment       # respond with {"payment": ITEM}; default: the bare item
     on_store_failure: reject # reject: 503 | pass-through: forward unguarded

@@ -134,9 +134,6 @@ func (c *Config) Validate() setting.Errors {
 		rule := fmt.Sprintf("routes[%d]", i)
 		errs.Nest(rule, c.Routes[i].Validate())
 		c.checkStatuses(&errs, rule, &c.Routes[i])
-		releaseAfter, timeout := c.Routes[i].Reconcile.ReleaseAfter, cmp.Or(c.Routes[i].ResponseTimeout, c.Upstream.ResponseTimeout)
-		errs.Require(releaseAfter <= 0 || releaseAfter >= timeout, rule+".reconcile.release_after",
-			"must be at least the route's response_timeout (%s), or a retry could execute while the first request is still running; raise it or lower the timeout", formatDuration(timeout))
 	}
 	for _, conflict := range router.Validate(c.Routes) {
 		methods := strings.TrimSuffix(conflict.Path, "path") + "methods"

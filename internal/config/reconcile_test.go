@@ -4,7 +4,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"time"
 
 	"idemproxy/internal/dedup/policy"
 )
@@ -13,29 +12,8 @@ const reconcilingDefaults = `
 defaults:
   reference: {json: /ref}
   on_unknown_outcome: reconcile
-  reconcile: {url: "/p?ref={reference}", items: /data, match: /ref, status: 201, not_found_status: 404, release_after: 5m}
+  reconcile: {url: "/p?ref={reference}", items: /data, match: /ref, status: 201, done_if: {json: /paid, equals: true}, wrap: /payment}
 `
-
-func TestReleaseAfterMustCoverResponseTimeout(t *testing.T) {
-	for _, tc := range []struct {
-		upstream, route string
-		want            string // empty if the configuration is valid
-	}{
-		{"5m", "", ""},
-		{"6m", "response_timeout: 5m", ""},
-		{"6m", "reconcile: {release_after: 0}", ""},
-		{"6m", "on_unknown_outcome: hold", ""},
-		{"6m", "", "defaults.reconcile.release_after: must be at least the route's response_timeout (6m)"},
-		{"1m", "response_timeout: 7m", "defaults.reconcile.release_after: must be at least the route's response_timeout (7m)"},
-		{"1m", "reconcile: {release_after: 59s}", "routes[0].reconcile.release_after: must be at least the route's response_timeout (1m)"},
-	} {
-		text := reconcilingDefaults + "upstream: {response_timeout: " + tc.upstream + "}\nroutes: [{name: a, path: /a, methods: [POST], " + tc.route + "}]"
-		_, err := Load(Sources{Text: text})
-		if (err != nil) != (tc.want != "") || err != nil && !strings.Contains(err.Error(), tc.want) {
-			t.Errorf("upstream timeout %s, route {%s}: got error %v, want %q", tc.upstream, tc.route, err, tc.want)
-		}
-	}
-}
 
 func TestRoutesInheritReconciliation(t *testing.T) {
 	cfg := load(t, reconcilingDefaults+`
@@ -45,7 +23,7 @@ routes:
   - {name: held, path: /c, on_unknown_outcome: hold}
 `)
 	same, own, held := cfg.Routes[0], cfg.Routes[1], cfg.Routes[2]
-	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, NotFoundStatus: 404, ReleaseAfter: 5 * time.Minute}
+	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, DoneIf: policy.ReleaseCondition{JSON: "/paid", Equals: "true"}, Wrap: "/payment"}
 	if same.Reconcile != want || same.Reference != (policy.Selector{JSON: "/ref"}) {
 		t.Errorf("got %+v and %+v, want the defaults", same.Reference, same.Reconcile)
 	}
@@ -74,13 +52,13 @@ func TestSelectorsAreInlined(t *testing.T) {
 	t.Setenv("IDEMPROXY_ROUTES_0_KEY_FROM_0_COOKIE", "cart")
 	t.Setenv("IDEMPROXY_ROUTES_0_KEY_FROM_1_PATH", "id")
 	t.Setenv("IDEMPROXY_ROUTES_0_REFERENCE_QUERY", "order")
-	t.Setenv("IDEMPROXY_ROUTES_0_RECONCILE_RELEASE_AFTER", "1h")
+	t.Setenv("IDEMPROXY_ROUTES_0_RECONCILE_DONE_IF_JSON", "/done")
 	cfg := load(t, reconcilingDefaults+`routes: [{name: a, path: "/a/{id}", methods: [POST], missing_header: derive, key_from: [{cookie: basket}]}]`)
 	route := cfg.Routes[0]
 	if want := []policy.KeySource{{Cookie: "cart"}, {Path: "id"}}; !reflect.DeepEqual(route.KeyFrom, want) {
 		t.Errorf("key_from = %+v, want %+v", route.KeyFrom, want)
 	}
-	if route.Reference != (policy.Selector{Query: "order"}) || route.Reconcile.ReleaseAfter != time.Hour {
+	if route.Reference != (policy.Selector{Query: "order"}) || route.Reconcile.DoneIf.JSON != "/done" {
 		t.Errorf("got %+v and %+v, want the values from the environment", route.Reference, route.Reconcile)
 	}
 	if got := loadErrors(t, "routes: [{name: a, path: /a, key_from: [{selector: {json: /a}}]}]"); !strings.Contains(got, "key_from[0].selector: unknown setting") {

@@ -40,6 +40,8 @@ func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 	ok := rule.OnUnknownOutcome == policy.UnknownResend && u.Evidence != 0
 	if rule.OnUnknownOutcome == policy.UnknownReconcile {
 		u.LookupTarget, ok = rule.LookupTarget(claim.Request, op.Target)
+		// The claim may have been made under a rule or by a version that did not notice these problems.
+		ok = ok && op.Request.Method == claim.Request.Method && !op.Request.ReferenceInexact
 	}
 	if !ok {
 		return nil

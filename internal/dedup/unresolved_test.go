@@ -26,3 +26,17 @@ func TestClaimWithoutReferenceIsNotReconcilable(t *testing.T) {
 		}
 	}
 }
+
+// An older version, or a rule that did not reconcile, stores POST and an exact reference for such requests.
+func TestRetryCanShowThatClaimIsNotReconcilable(t *testing.T) {
+	rule := policy.DefaultRule()
+	rule.OnUnknownOutcome, rule.Reference, rule.Reconcile.URL = policy.UnknownReconcile, policy.Selector{Path: "id"}, "/pay?ref={reference}"
+	stored := policy.RequestInfo{Method: "POST", Reference: "order-1.json", ReferenceSource: "path:id"}
+	claim := Record{Time: time.Now(), metadata: metadata{Request: stored}}
+	for retry, want := range map[policy.RequestInfo]bool{{Method: "POST"}: true, {Method: "OTHER"}: false, {Method: "POST", ReferenceInexact: true}: false} {
+		op := Operation{Operation: policy.Operation{Target: "/pay", Request: retry}}
+		if got := unresolved(&rule, op, driver.Entry{State: driver.Unknown, Data: claim.Encode()}) != nil; got != want {
+			t.Errorf("%+v: reconcilable is %v, want %v", retry, got, want)
+		}
+	}
+}

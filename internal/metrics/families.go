@@ -122,7 +122,7 @@ func newFamilies(registry *prometheus.Registry) families {
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 	f.reconciliations = auto.counter("reconciliations_total",
-		"Lookups that retries made to decide an unknown outcome, by route and result.", "route", "result")
+		"Lookups that retries made to recover a lost response, by route and result.", "route", "result")
 	f.resends = auto.counter("resends_total",
 		"Retries of an unknown outcome that were forwarded under the same operation ID.", "route")
 	f.missingOperationIDs = auto.counter("missing_operation_ids_total",

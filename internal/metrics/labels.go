@@ -92,13 +92,13 @@ const (
 	ReloadUnchanged = "unchanged"
 )
 
-// Results of a reconciliation. A background check of the lookup has only the first three.
+// Results of a lookup.
 const (
 	LookupFound        = "found"        // the operation was executed, and its response was recovered
-	LookupAbsent       = "absent"       // no item was found, but release_after is unset or has not passed
-	LookupInconclusive = "inconclusive" // the lookup failed, or its response proves nothing
-	LookupUnverified   = "unverified"   // no item was found, but the lookup is not known to work
-	LookupExecuted     = "executed"     // the operation is proven absent, so the retry took over its key
+	LookupAbsent       = "absent"       // the lookup returned 404 or no matching item
+	LookupNotDone      = "not_done"     // the item does not satisfy done_if
+	LookupInconclusive = "inconclusive" // the lookup failed, or its response is unusable
+	LookupFailing      = "failing"      // replaces the result of a failed background check after several in a row
 )
 
 // Reasons why a reference cannot be used for a lookup.

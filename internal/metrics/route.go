@@ -70,8 +70,8 @@ func newRoute(name string, f families) *Route {
 		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
 		would:     sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
 
-		reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupInconclusive, LookupUnverified, LookupExecuted}),
-		lookupChecks:       counters(f.lookupChecks, route, []string{LookupFound, LookupAbsent, LookupInconclusive}),
+		reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive}),
+		lookupChecks:       counters(f.lookupChecks, route, []string{LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive, LookupFailing}),
 		unusableReferences: counters(f.unusableReferences, route, []string{ReferenceMissing, ReferenceInexact}),
 	}
 }

@@ -132,7 +132,7 @@ func (p *Proxy) activate(r Reloadable) error {
 		}
 		if rule.OnUnknownOutcome == policy.UnknownReconcile {
 			rt.reconciler = reconcile.New(reconcile.Options{
-				Rule: rule, Ledger: p.ledger, Store: p.options.Store, Limits: p.limits, Send: rt.forwarder.Send,
+				Rule: rule, Recover: p.ledger.Recover, Limits: p.limits, Send: rt.forwarder.Send,
 				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
 			})
 		}

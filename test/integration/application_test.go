@@ -207,23 +207,27 @@ func (s *shop) wantEachOrderOnce() {
 	}
 }
 
-// With reconcile, clients recover from both crashes by retrying, without an operator.
+// With reconcile, the clients of executed orders recover from both crashes by retrying. The other orders stay
+// held, and only they need an operator.
 func TestApplicationCrashesAreReconciled(t *testing.T) {
 	t.Parallel()
-	s := startShop(t, `on_unknown_outcome: reconcile, reconcile: {url: "/orders?ref={reference}", match: /ref, status: 201, release_after: 15s}`)
-	s.wantCreated(order{ref: "first"}) // lets the proxy verify the lookup
-	s.proxy.AwaitMetricAtLeast(t, `lookup_checks_total{result="found",route="orders"}`, 1)
-
+	s := startShop(t, `on_unknown_outcome: reconcile, reconcile: {url: "/orders?ref={reference}", match: /ref, status: 201}`)
 	s.crashes(func(orders []order) {
-		for _, o := range orders {
-			if reconciled := s.wantCreated(o).Get("X-Idempotent-Reconciled") == "true"; reconciled != o.executed {
-				t.Errorf("%s: got reconciled = %t, want %t", o.ref, reconciled, o.executed)
+		executed, lost := orders[:inFlight/2], orders[inFlight/2:]
+		for _, o := range executed {
+			if res := s.wantCreated(o); res.Get("X-Idempotent-Reconciled") != "true" {
+				t.Errorf("%s: got %s, want a reconciled response", o.ref, res)
 			}
 		}
+		harness.Eventually(t, "the last lease expires", func() bool { return len(s.exportUnknown()) == 1+len(lost) })
+		for _, o := range lost {
+			s.proxy.Send(t, o.request()).WantRejected(t, 409, "outcome_unknown")
+		}
+		s.followRunbook(len(lost))
+		for _, o := range lost {
+			s.wantCreated(o)
+		}
 	})
-	if rows := s.exportUnknown(); len(rows) != 1 {
-		t.Errorf("got unknown outcomes, want none: %q", rows)
-	}
 }
 
 // With hold, an operator reaches the same result by following "Resolve many keys" in
@@ -235,7 +239,7 @@ func TestApplicationCrashesAreResolvedByRunbook(t *testing.T) {
 		for _, o := range orders {
 			s.retry(o).WantRejected(t, 409, "outcome_unknown")
 		}
-		s.followRunbook()
+		s.followRunbook(inFlight)
 		for _, o := range orders {
 			s.wantCreated(o)
 		}
@@ -263,10 +267,10 @@ func (s *shop) exportUnknown() [][]string {
 
 // followRunbook exports the unknown outcomes, looks up each reference in the application, and
 // imports the results.
-func (s *shop) followRunbook() {
+func (s *shop) followRunbook(keys int) {
 	rows := s.exportUnknown()
-	if len(rows) != 1+inFlight {
-		s.t.Fatalf("got %d rows, want a header and %d keys: %q", len(rows), inFlight, rows)
+	if len(rows) != 1+keys {
+		s.t.Fatalf("got %d rows, want a header and %d keys: %q", len(rows), keys, rows)
 	}
 	for _, row := range rows[1:] {
 		cell := func(column string) *string { return &row[slices.Index(rows[0], column)] }

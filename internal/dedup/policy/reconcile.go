@@ -4,19 +4,18 @@ import (
 	"bytes"
 	"encoding/json/jsontext"
 	"errors"
+	"fmt"
 	"net/url"
+	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"idemproxy/internal/config/setting"
-	"idemproxy/internal/store/driver"
 )
 
-// Reconcile configures the lookup that decides an unknown outcome: a GET request to the upstream that
-// returns the operation's item if the operation was executed.
+// Reconcile configures the lookup that recovers the response of an unknown outcome: a GET request to the
+// upstream that returns the operation's item if the operation was executed.
 type Reconcile struct {
 	// URL is the path and query of the lookup, such as /payments?ref={reference}. It must contain
 	// {reference} and may contain the route's wildcards.
@@ -26,15 +25,14 @@ type Reconcile struct {
 	Items string `yaml:"items"`
 	// Match is a JSON pointer to the field of an item that must equal the reference.
 	Match string `yaml:"match"`
+	// DoneIf shows that an item's operation has taken effect, such as {json: /state, equals: paid}. The pointer
+	// is relative to the item, and header is not allowed. An item that does not match keeps the key held.
+	DoneIf ReleaseCondition `yaml:"done_if"`
+	// Wrap is a JSON pointer to the item's position in the recovered response. For example, /issue gives
+	// {"issue":ITEM}, and /data/0 gives {"data":[ITEM]}. If empty, the item is the whole body.
+	Wrap string `yaml:"wrap"`
 	// Status is the status code of the recovered response.
 	Status int `yaml:"status"`
-	// NotFoundStatus is a status code, such as 404, with which the lookup reports that there is no item.
-	// If 0, only an empty array counts as no item, because a server that is starting may also send 404.
-	NotFoundStatus int `yaml:"not_found_status"`
-	// ReleaseAfter lets a retry execute if a lookup finds no item this long after the outcome became unknown.
-	// It must exceed any queueing, execution time, replication lag, or process freeze, and every client must
-	// be able to find its items for the whole ttl. If 0, reconciliation never lets a retry execute.
-	ReleaseAfter time.Duration `yaml:"release_after"`
 }
 
 // placeholder matches {reference} or a wildcard in Reconcile.URL.
@@ -43,8 +41,8 @@ var placeholder = regexp.MustCompile(`\{(\w+)(?:\.\.\.)?\}`)
 // LookupTarget returns the path and query that look up an operation. original describes the operation's
 // first request, and target is that of a request with the same fingerprint.
 //
-// It returns false if no lookup is safe: the reference is missing, inexact, or came from a selector that
-// has since been changed, or a value could escape from its path segment.
+// It returns false if no lookup is safe: the request may have run as another method, the reference is missing
+// or came from a selector that has since been changed, or a value is inexact or could escape from its path segment.
 func (r *Rule) LookupTarget(original RequestInfo, target string) (string, bool) {
 	ok := slices.Contains(r.Methods, original.Method) && original.Reference != "" && !original.ReferenceInexact && original.ReferenceSource == r.Reference.source()
 	wildcards := wildcardValues(r.Path, target)
@@ -53,27 +51,38 @@ func (r *Rule) LookupTarget(original RequestInfo, target string) (string, bool) 
 			value := original.Reference
 			if name := strings.Trim(p, "{.}"); name != "reference" {
 				value = wildcards[name]
+				ok = ok && !isInexactWildcard(value, target)
 			}
 			ok = ok && value != "" && (!inPath || strings.Trim(value, ".") != "" && !strings.ContainsAny(value, `/\`))
 			return strings.ReplaceAll(url.QueryEscape(value), "+", "%20")
 		})
 	}
-	path, query, hasQuery := strings.Cut(r.Reconcile.URL, "?")
-	lookup := expand(path, true)
+	lookup, query, hasQuery := strings.Cut(r.Reconcile.URL, "?")
+	lookup = expand(lookup, true)
 	if hasQuery {
 		lookup += "?" + expand(query, false)
 	}
 	return lookup, ok
 }
 
+// isInexactWildcard reports whether the upstream may have read another value for a wildcard in target. Rails
+// and Spring strip an extension such as .json from the last segment, and servers disagree on whether %2F
+// and a backslash separate segments and whether a plus sign is a space.
+func isInexactWildcard(value, target string) bool {
+	raw, _, _ := strings.Cut(target, "?")
+	decoded, _ := url.PathUnescape(strings.TrimSuffix(raw, "/"))
+	hasExtension := path.Ext(value) != "" && strings.HasSuffix(decoded, "/"+value)
+	return hasExtension || value != strings.TrimSpace(value) || strings.ContainsAny(raw, `+\`) || strings.Contains(strings.ToUpper(raw), "%2F")
+}
+
 // FindItem searches the body of a lookup's 200 response. It returns the item if exactly one matches
-// reference. absent is true only for an empty array. Any other body is inconclusive, and err says why.
-func (c *Reconcile) FindItem(body []byte, reference string) (item []byte, absent bool, err error) {
+// reference, and nil if none does. Otherwise, err says why the body is unusable.
+func (c *Reconcile) FindItem(body []byte, reference string) (item []byte, err error) {
 	items, ambiguous := jsonValueAt(body, c.Items)
 	var candidates []jsontext.Value
 	switch kind := items.Kind(); {
 	case ambiguous, kind != '[' && kind != '{':
-		return nil, false, errors.New("the response is not JSON, or has no object or array at reconcile.items")
+		return nil, errors.New("the response is not JSON, or has no object or array at reconcile.items")
 	case kind == '{':
 		candidates = append(candidates, items)
 	default:
@@ -87,22 +96,28 @@ func (c *Reconcile) FindItem(body []byte, reference string) (item []byte, absent
 			continue
 		}
 		if item != nil || ambiguous {
-			return nil, false, errors.New("several items match the reference")
+			return nil, errors.New("several items match the reference")
 		}
 		item = bytes.TrimSpace(candidate)
 	}
-	if item == nil && len(candidates) > 0 {
-		return nil, false, errors.New("the response contains only items that do not match the reference")
-	}
-	return item, item == nil, nil
+	return item, nil
 }
 
-// LookupMarkerID returns the ID of the entry that marks the rule's lookup as known to work. The ID changes
-// with every setting that affects what a lookup finds.
-func (r *Rule) LookupMarkerID() driver.ID {
-	c := r.Reconcile
-	scope := Scope{Version: r.Version, Route: r.Name}
-	return ".lookup." + driver.ID(scope.hash("idemproxy lookup 1", r.Host, r.Path, r.Reference.source(), c.URL, c.Items, c.Match, strconv.Itoa(c.NotFoundStatus)))
+// IsDone reports whether an item satisfies done_if.
+func (c *Reconcile) IsDone(item []byte) bool {
+	return c.DoneIf.JSON == "" || c.DoneIf.matchesJSON(unambiguousJSON(nil, item))
+}
+
+// WrapItem returns the body of the recovered response, which has item at the position that wrap names.
+func (c *Reconcile) WrapItem(item []byte) []byte {
+	for _, token := range slices.Backward(slices.Collect(jsontext.Pointer(c.Wrap).Tokens())) {
+		if name, _ := jsontext.AppendQuote(nil, token); token == "0" {
+			item = fmt.Appendf(nil, "[%s]", item)
+		} else {
+			item = fmt.Appendf(nil, "{%s:%s}", name, item)
+		}
+	}
+	return item
 }
 
 const needsReconcile = `has no effect unless on_unknown_outcome is "reconcile"`
@@ -121,14 +136,11 @@ func (r *Rule) checkReconcile(errs *setting.Errors) {
 	errs.Require(c.Items == "" || isPointer(c.Items), "reconcile.items", notAPointer)
 	errs.Require(isPointer(c.Match), "reconcile.match", "must be a JSON pointer (RFC 6901) to the field of an item that holds the reference, such as /payment_ref")
 	errs.Require(c.Status >= 200 && c.Status <= 203, "reconcile.status", "must be 200, 201, 202, or 203")
-	errs.Require(slices.Contains([]int{0, 204, 400, 404, 410, 422}, c.NotFoundStatus), "reconcile.not_found_status", "must be 204, 400, 404, 410, or 422")
-	hold := r.TTL
-	for _, source := range r.KeyFrom {
-		if source.Fingerprint > 0 {
-			hold = max(source.Fingerprint, minFingerprintHold)
-		}
+	errs.Require(c.Wrap == "" || isPointer(c.Wrap), "reconcile.wrap", notAPointer)
+	if c.DoneIf != (ReleaseCondition{}) {
+		errs.Require(isPointer(c.DoneIf.JSON) && c.DoneIf.Header == "", "reconcile.done_if", "requires json, a JSON pointer (RFC 6901) into the item such as /state, and does not support header")
+		errs.Require(c.DoneIf.Equals != "", "reconcile.done_if.equals", "is required; set the value that means that the operation has taken effect, such as paid")
 	}
-	errs.Require(c.ReleaseAfter >= 0 && c.ReleaseAfter < hold, "reconcile.release_after", "must be positive and less than the time for which an unknown outcome is held (%v)", hold)
 }
 
 func (r *Rule) checkLookupURL(errs *setting.Errors) {

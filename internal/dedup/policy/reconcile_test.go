@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"idemproxy/internal/dedup/policy"
 )
@@ -49,7 +48,11 @@ func TestLookupTarget(t *testing.T) {
 		{"/p/{reference}", "a/b", "s", ""},
 		{"/p/{reference}", `a\b`, "s", ""},
 		{"/{shop}/p?ref={reference}", "a", "s%20t", "/s%20t/p?ref=a"},
-		{"/p?shop={shop}&ref={reference}", "a", "s%2Ft&u", "/p?shop=s%2Ft%26u&ref=a"},
+		{"/p?shop={shop}&ref={reference}", "a", "s.t&u", "/p?shop=s.t%26u&ref=a"},
+		{"/p?shop={shop}&ref={reference}", "a", "s%2Bt", "/p?shop=s%2Bt&ref=a"},
+		{"/p?shop={shop}&ref={reference}", "a", "s%2ft", ""},
+		{"/p?shop={shop}&ref={reference}", "a", "s+t", ""},
+		{"/p?shop={shop}&ref={reference}", "a", "s%20", ""},
 		{"/{shop}/p?ref={reference}", "a", "s%2Ft", ""},
 		{"/{shop}/p?ref={reference}", "a", "%2e%2e", ""},
 		{"/p?shop={shop}&ref={reference}", "a", "s;v=1", ""},
@@ -113,7 +116,7 @@ func checkLookup(t *testing.T, lookup string, segments []string, query url.Value
 }
 
 func TestFindItem(t *testing.T) {
-	const item, unusable, others, several = `{"ref": "7", "id": 1}`, "no object or array", "do not match", "several items"
+	const item, unusable, several = `{"ref": "7", "id": 1}`, "no object or array", "several items"
 	for _, tc := range []struct {
 		items, body string
 		want        string // the item; empty if it is absent or there is an error
@@ -128,11 +131,11 @@ func TestFindItem(t *testing.T) {
 		{"/data/0", `{"data": [` + item + `]}`, item, ""},
 		{"", " [ ] ", "", ""},
 		{"/data", `{"data": []}`, "", ""},
-		{"", `{}`, "", others},
-		{"", `[null]`, "", others},
-		{"", `[[]]`, "", others},
-		{"", `{"data": []}`, "", others},
-		{"", `[{"ref": "70"}, {"ref": 7.0}, {"ref": " 7"}, {"ref": ["7"]}]`, "", others},
+		{"", `{}`, "", ""},
+		{"", `[null]`, "", ""},
+		{"", `[[]]`, "", ""},
+		{"", `{"data": []}`, "", ""},
+		{"", `[{"ref": "70"}, {"ref": 7.0}, {"ref": " 7"}, {"ref": ["7"]}]`, "", ""},
 		{"", `[` + item + `,` + item + `]`, "", several},
 		{"", `[{"ref": "7", "ref": "7"}]`, "", several},
 		{"", ``, "", unusable},
@@ -147,37 +150,73 @@ func TestFindItem(t *testing.T) {
 		{"/data", `{"data": [], "data": []}`, "", unusable},
 	} {
 		c := policy.Reconcile{Items: tc.items, Match: "/ref"}
-		got, absent, err := c.FindItem([]byte(tc.body), "7")
+		got, err := c.FindItem([]byte(tc.body), "7")
 		wrongError := (err != nil) != (tc.err != "") || err != nil && !strings.Contains(err.Error(), tc.err)
-		if string(got) != tc.want || absent != (tc.want == "" && tc.err == "") || wrongError {
-			t.Errorf("items %q in %s: got %q, absent %v, error %v; want %q, error %q", tc.items, tc.body, got, absent, err, tc.want, tc.err)
+		if string(got) != tc.want || wrongError {
+			t.Errorf("items %q in %s: got %q, error %v; want %q, error %q", tc.items, tc.body, got, err, tc.want, tc.err)
 		}
 	}
 }
 
-func TestLookupMarkerIDCoversSettingsThatAffectLookup(t *testing.T) {
-	base := newRule(t, reconciling(nil)).LookupMarkerID()
-	for name, tc := range map[string]struct {
-		change  func(*policy.Rule)
-		differs bool
-	}{
-		"name":             {func(r *policy.Rule) { r.Name = "other" }, true},
-		"version":          {func(r *policy.Rule) { r.Version = "2" }, true},
-		"host":             {func(r *policy.Rule) { r.Host = "example.com" }, true},
-		"path":             {func(r *policy.Rule) { r.Path = "/other" }, true},
-		"reference name":   {func(r *policy.Rule) { r.Reference.JSON = "/other" }, true},
-		"reference kind":   {func(r *policy.Rule) { r.Reference = policy.Selector{Query: "/ref"} }, true},
-		"url":              {func(r *policy.Rule) { r.Reconcile.URL += "&all=1" }, true},
-		"items":            {func(r *policy.Rule) { r.Reconcile.Items = "/data" }, true},
-		"match":            {func(r *policy.Rule) { r.Reconcile.Match = "/other" }, true},
-		"not_found_status": {func(r *policy.Rule) { r.Reconcile.NotFoundStatus = 404 }, true},
-		"status":           {func(r *policy.Rule) { r.Reconcile.Status = 201 }, false},
-		"release_after":    {func(r *policy.Rule) { r.Reconcile.ReleaseAfter = time.Hour }, false},
-		"ttl":              {func(r *policy.Rule) { r.TTL = time.Hour }, false},
+func TestIsDone(t *testing.T) {
+	c := policy.Reconcile{DoneIf: policy.ReleaseCondition{JSON: "/charge/paid", Equals: "true"}}
+	for item, want := range map[string]bool{
+		`{"charge": {"paid": true}}`:                true,
+		`{"charge": {"paid": false}}`:               false,
+		`{"charge": {"paid": false, "paid": true}}`: false,
+		`{"charge": null}`:                          false,
 	} {
-		got := newRule(t, reconciling(tc.change)).LookupMarkerID()
-		if (got != base) != tc.differs || !strings.HasPrefix(string(got), ".lookup.") {
-			t.Errorf("changing %s turns %s into %s; want a different ID: %v", name, base, got, tc.differs)
+		if got := c.IsDone([]byte(item)); got != want {
+			t.Errorf("%s: got %v, want %v", item, got, want)
+		}
+	}
+}
+
+func TestWrapItem(t *testing.T) {
+	for wrap, want := range map[string]string{
+		"": `{ }`, "/issue": `{"issue":{ }}`, "/data/0/tx": `{"data":[{"tx":{ }}]}`, `/a~1"b`: `{"a/\"b":{ }}`,
+	} {
+		c := policy.Reconcile{Wrap: wrap}
+		if got := string(c.WrapItem([]byte(`{ }`))); got != want {
+			t.Errorf("wrap %q: got %s, want %s", wrap, got, want)
+		}
+	}
+}
+
+func TestOverridesMethod(t *testing.T) {
+	const form, json, multipart = "Content-Type: application/x-www-form-urlencoded", "Content-Type: application/json", "Content-Type: multipart/form-data; boundary=b"
+	part := func(name string) string {
+		return "--b\r\nContent-Disposition: form-data; name=" + name + "\r\n\r\nDELETE\r\n--b--\r\n"
+	}
+	large := strings.Repeat("x", 2<<20)
+	for want, requests := range map[bool][]policy.Request{
+		true: {
+			post("/", "", "X-Http-Method-Override: DELETE"),
+			post("/?_method=DELETE", ""),
+			post("/?a=1;%5Fmethod=put", ""),
+			post("/?.method=DELETE", ""),
+			post("/?+_%6Dethod%00x=DELETE", ""),
+			post("/?[_method]=DELETE", ""),
+			post("/?_method=POST&_method=DELETE", ""),
+			post("/", "a="+large+"&_method=DELETE", form+"; charset"),
+			post("/", "_method=DELETE"),
+			post("/", `{"_method": "DELETE"}`, json),
+			post("/", `{"\u005fmethod": "DELETE"}`, json),
+			post("/", part(`"_method"`), multipart),
+			post("/", "preamble\n"+part(".method"), multipart),
+		},
+		false: {
+			post("/?payment_method=card&method=card&_methods=2&a=_method", ""),
+			post("/", "_method=post&payment.method=card&order[_method]=card", form),
+			post("/", "a="+large, form),
+			post("/", `{"payment_method": "card", "next": "/?a=1&_method=DELETE", "a": {"_method": "`+large+`"}}`, json),
+			post("/", part(`"payment_method"`), multipart),
+		},
+	} {
+		for _, req := range requests {
+			if got := req.OverridesMethod(); got != want {
+				t.Errorf("%s with the body %.80q: got %v, want %v", req.Target, req.Body, got, want)
+			}
 		}
 	}
 }
@@ -198,14 +237,12 @@ func reconcileChecks() []ruleCheck {
 		{func(r *policy.Rule) { r.Reconcile.Match = "" }, "reconcile.match", "JSON pointer"},
 		{func(r *policy.Rule) { r.Reconcile.Status = 199 }, "reconcile.status", "must be 200"},
 		{func(r *policy.Rule) { r.Reconcile.Status = 204 }, "reconcile.status", "must be 200"},
-		{func(r *policy.Rule) { r.Reconcile.NotFoundStatus = 200 }, "reconcile.not_found_status", "404"},
-		{func(r *policy.Rule) { r.Reconcile.NotFoundStatus = 503 }, "reconcile.not_found_status", "404"},
-		{func(r *policy.Rule) { r.Reconcile.ReleaseAfter = -1 }, "reconcile.release_after", "must be positive"},
-		{func(r *policy.Rule) { r.Reconcile.ReleaseAfter = r.TTL }, "reconcile.release_after", "is held (24h"},
+		{func(r *policy.Rule) { r.Reconcile.Wrap = "issue" }, "reconcile.wrap", "JSON pointer"},
+		{func(r *policy.Rule) { r.Reconcile.DoneIf.Equals = "paid" }, "reconcile.done_if", "requires json"},
+		{func(r *policy.Rule) { r.Reconcile.DoneIf.JSON = "/state" }, "reconcile.done_if.equals", "is required"},
 		{func(r *policy.Rule) {
-			r.MissingHeader, r.KeyFrom, r.IdentityHeader = policy.MissingDerive, []policy.KeySource{{Fingerprint: time.Second}}, "X-User"
-			r.Reconcile.ReleaseAfter = time.Hour
-		}, "reconcile.release_after", "is held (10m"},
+			r.Reconcile.DoneIf = policy.ReleaseCondition{JSON: "/state", Header: "X-State", Equals: "paid"}
+		}, "reconcile.done_if", "does not support header"},
 	}
 	for _, template := range []string{
 		"", "{reference}", "p/{reference}", "http://app/{reference}", "//app/{reference}", `/\app/{reference}`, "/p#{reference}",

@@ -33,11 +33,8 @@ const (
 
 // Describe returns the RequestInfo of req. It never fails: a missing or malformed value is left out.
 func (r *Rule) Describe(req Request) RequestInfo {
-	info := RequestInfo{Method: "OTHER"} // with a method override header, the client can choose any method
-	if method := strings.ToUpper(req.Method); method == "GET" || slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method) {
-		info.Method = method
-	}
-	if !r.RedactPath && !r.secretInPath() {
+	info := RequestInfo{Method: r.describeMethod(req)}
+	if !r.secretInPath() {
 		path, _, _ := strings.Cut(req.Target, "?")
 		path, _, _ = strings.Cut(path, ";") // Java servers put the session ID in a path parameter
 		info.Path = printable(path, maxPathInfo)
@@ -55,7 +52,8 @@ func (r *Rule) Describe(req Request) RequestInfo {
 		value, isNumber = jsonScalar(value)
 	}
 	info.Reference, info.ReferenceSource = printable(value, maxReference), found.kind+":"+found.name
-	info.ReferenceInexact = found.ambiguous || info.Reference != value || mayBeNormalized(found.kind, value, isNumber)
+	info.ReferenceInexact = found.ambiguous || info.Reference != value || mayBeNormalized(found.kind, value, isNumber) ||
+		found.kind == "path" && isInexactWildcard(value, req.Target)
 	return info
 }
 
@@ -66,11 +64,23 @@ func mayBeNormalized(kind, value string, isNumber bool) bool {
 		kind == "header" && value[0] == '"' || kind == "cookie" && strings.ContainsAny(value, `"%+`)
 }
 
+// describeMethod returns "OTHER" for a method that the client made up and, on a route that reconciles, for one
+// that it may have overridden. The claim must show an override, because a retry need not repeat it.
+func (r *Rule) describeMethod(req Request) string {
+	method := strings.ToUpper(req.Method)
+	known := method == "GET" || slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method)
+	if !known || r.OnUnknownOutcome == UnknownReconcile && req.OverridesMethod() {
+		return "OTHER"
+	}
+	return method
+}
+
 // requestID returns the value of X-Request-Id, unless that would reveal the key or the client's identity.
 func (r *Rule) requestID(header Header) string {
 	const name = "X-Request-Id"
 	values := header(name)
-	if len(values) == 0 || r.IsKeyHeader(name) || r.isCredentialHeader(name) {
+	inHeader := func(s Selector) bool { return strings.EqualFold(s.Header, name) }
+	if len(values) == 0 || hasName(r.HeaderName, name) || r.hasKeySelector(inHeader) || r.isCredentialHeader(name) {
 		return ""
 	}
 	if key, _ := r.Key(header); string(key) == values[0] { // some clients send one UUID as both
@@ -113,15 +123,10 @@ func (r *Rule) hasKeySelector(match func(Selector) bool) bool {
 	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return match(s.Selector) || slices.ContainsFunc(s.All, match) })
 }
 
-// secretInPath reports whether the path contains an identity, or a key that is not also the reference.
+// secretInPath reports whether the path is redacted, or contains an identity or a key that is not also the reference.
 func (r *Rule) secretInPath() bool {
 	inPath := func(s Selector) bool { return s.Path != "" && s != r.Reference }
-	return r.hasKeySelector(inPath) || slices.ContainsFunc(r.Identity.From, inPath)
-}
-
-// IsKeyHeader reports whether the named header carries the key or part of it.
-func (r *Rule) IsKeyHeader(name string) bool {
-	return hasName(r.HeaderName, name) || r.hasKeySelector(func(s Selector) bool { return strings.EqualFold(s.Header, name) })
+	return r.RedactPath || r.hasKeySelector(inPath) || slices.ContainsFunc(r.Identity.From, inPath)
 }
 
 // isCredentialHeader reports whether the named header authenticates or identifies the client.

@@ -205,7 +205,7 @@ func (r *Rule) Excludes(setting string) []string { //nolint:gocyclo // a flat ta
 	case slices.Contains(references, setting):
 		return slices.DeleteFunc(references, func(s string) bool { return s == setting })
 	case setting == "on_unknown_outcome" && r.OnUnknownOutcome != UnknownReconcile:
-		return []string{"reconcile.url", "reconcile.items", "reconcile.match", "reconcile.not_found_status", "reconcile.release_after"}
+		return []string{"reconcile.url", "reconcile.items", "reconcile.match", "reconcile.done_if.json", "reconcile.done_if.equals", "reconcile.wrap"}
 	case setting == "identity_header":
 		return append(keys, jwt+"claim", jwt+"issuer", jwt+"audience", "identity.headers", "identity.from")
 	case setting == "identity.headers", setting == jwt+"claim" && r.Identity.JWT.Claim != "":
@@ -265,7 +265,8 @@ func (r *Rule) TenantRequired() bool {
 
 // ReadsBody reports whether the rule may parse request bodies, rather than only hash them.
 func (r *Rule) ReadsBody() bool {
-	return r.Fingerprint.Body != BodyExact || r.KeyInBody() || r.Reference.inBody() || slices.ContainsFunc(r.Identity.From, Selector.inBody)
+	return r.Fingerprint.Body != BodyExact || r.KeyInBody() || r.Reference.inBody() || r.OnUnknownOutcome == UnknownReconcile ||
+		slices.ContainsFunc(r.Identity.From, Selector.inBody)
 }
 
 // KeyInBody reports whether the rule may derive a key from the request body.

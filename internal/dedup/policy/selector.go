@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -198,14 +199,36 @@ func wildcardValues(pattern, target string) map[string]string {
 	return values
 }
 
-// OverridesMethod reports whether the upstream may execute req as another method, such as DELETE, because
-// of a method override header or a parameter named _method.
+// Spellings of _method as a parameter and as the name of a multipart field. PHP drops leading spaces, turns a dot
+// into an underscore, and stops at a null byte. Rack drops surrounding brackets.
+var (
+	methodParameter = regexp.MustCompile(`^[ \[\]]*[_.]method($|[\[\]\x00])`)
+	methodPart      = regexp.MustCompile(`=["']?[ \[\]]*[_.]method\b`)
+)
+
+// OverridesMethod reports whether the upstream may execute req as another method, such as DELETE, because of a
+// parameter named _method or a method override header. Validation rejects other spellings of those headers.
 func (req Request) OverridesMethod() bool {
-	inHeader := func(name string) bool { return len(req.Header(name)) > 0 }
-	inParameter := func(s Selector) bool {
-		found := s.find("", req)
-		return found.present || found.ambiguous
+	_, query, _ := strings.Cut(req.Target, "?")
+	media := strings.ToLower(strings.Join(req.Header("Content-Type"), ","))
+	isForm := media == "" || strings.Contains(media, typeURLEncoded)                             // Rack treats a body without a type as a form
+	if bytes.Contains(req.Body, []byte("_method")) || bytes.Contains(req.Body, []byte(`\u00`)) { // avoids parsing most bodies
+		if value, _ := jsonValueAt(req.Body, "/_method"); value != nil {
+			return true
+		}
 	}
-	return slices.ContainsFunc(MethodOverrides, inHeader) ||
-		slices.ContainsFunc([]Selector{{Query: "_method"}, {Form: "_method"}, {JSON: "/_method"}}, inParameter)
+	return slices.ContainsFunc(MethodOverrides, func(name string) bool { return len(req.Header(name)) > 0 }) ||
+		hasOtherMethod([]byte(query), req.Method) || isForm && hasOtherMethod(req.Body, req.Method) ||
+		strings.Contains(media, "multipart/") && methodPart.Match(req.Body)
+}
+
+// hasOtherMethod reports whether a URL-encoded form sets _method to anything but method.
+func hasOtherMethod(form []byte, method string) bool {
+	for field := range bytes.FieldsFuncSeq(form, func(c rune) bool { return c == '&' || c == ';' }) {
+		escaped, value, _ := bytes.Cut(field, []byte("="))
+		if name, _ := url.QueryUnescape(string(escaped)); methodParameter.MatchString(name) && !strings.EqualFold(string(value), method) {
+			return true
+		}
+	}
+	return false
 }

@@ -15,85 +15,70 @@ import (
 )
 
 const (
-	checkInterval = time.Minute      // minimum time between two background checks of a route
+	checkInterval = time.Minute      // usual time between two background checks of a route
 	checkTimeout  = 10 * time.Second // how long a check waits for the item to appear
-	// markerTTL lets a quiet route keep its marker between successful requests.
-	markerTTL = 30 * 24 * time.Hour
+	// alarmAfter is the number of checks that must fail in a row. One failure means little, because many
+	// services decline a payment with status 200.
+	alarmAfter = 5
 )
 
-// Check verifies in the background that the lookup finds an operation that has just succeeded, unless the
-// route was checked within the last minute. Without this check, a mistyped filter that matches nothing would
-// make every operation look absent.
-//
-// Finding the item stores a marker that all instances share. Not finding it removes the marker and raises a
-// health condition. An inconclusive check changes nothing.
-func (r *Reconciler) Check(succeeded *http.Request, op dedup.Operation) {
-	due := r.nextCheck.Load()
-	if due != nil && time.Now().Before(*due) {
+// Check verifies in the background that the lookup finds an operation that has just succeeded with the given
+// status, if a check is due. It only raises an alarm, and has no effect on retries.
+func (r *Reconciler) Check(succeeded *http.Request, op dedup.Operation, status int) {
+	reference := op.Request.Reference
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Now().Before(r.nextCheck) || reference == r.lastFailed {
 		return
 	}
 	target, ok := r.Rule.LookupTarget(op.Request, op.Target)
-	if !ok || overridesMethod(succeeded) || !r.nextCheck.CompareAndSwap(due, new(time.Now().Add(checkInterval))) {
+	if !ok {
 		return
 	}
-	req, reference := r.newLookup(succeeded, target), op.Request.Reference
-	r.Background.Go(func(ctx context.Context) {
+	r.nextCheck = time.Now().Add(checkInterval)
+	req := r.newLookup(succeeded, target)
+	r.Background.Go(func(context.Context) {
 		found := r.awaitItem(req, reference)
-		if r.Serving.Err() != nil && found.label != metrics.LookupFound { // the shutdown cut the check short
-			return
+		if found.label == metrics.LookupNotDone && status == http.StatusAccepted { // it may stay pending for hours
+			found.label = metrics.LookupFound
 		}
-		if err := r.applyCheck(ctx, found); err != nil {
-			r.nextCheck.Store(nil) // try again with the next successful request
-			r.Log.Warn("lookup check result not stored", zap.Error(err))
-		}
-		r.Metrics.LookupChecked(found.label)
+		r.Metrics.LookupChecked(r.applyCheck(found, reference))
 	})
 }
 
-// awaitItem repeats a lookup until it finds the item or checkTimeout has passed, and returns the last
-// conclusive result, if there is one.
+// awaitItem repeats a lookup until it finds the item or checkTimeout has passed, and returns the last result.
 func (r *Reconciler) awaitItem(req *http.Request, reference string) result {
 	ctx, cancel := context.WithTimeout(r.Serving, checkTimeout)
 	defer cancel()
-	last := r.lookup(ctx, req, reference)
-	for last.label != metrics.LookupFound && driver.Sleep(ctx, lookupInterval) {
-		// A later error, such as a rate limit or the timeout itself, does not undo an earlier answer.
-		if next := r.lookup(ctx, req, reference); next.label != metrics.LookupInconclusive {
-			last = next
+	for {
+		if found := r.lookup(r.Serving, req, reference); found.label == metrics.LookupFound || !driver.Sleep(ctx, lookupInterval) {
+			return found
 		}
-	}
-	return last
-}
-
-// applyCheck updates the marker and the health condition with the result of a check.
-func (r *Reconciler) applyCheck(ctx context.Context, found result) error {
-	id := r.Rule.LookupMarkerID()
-	switch found.label {
-	case metrics.LookupFound:
-		if r.failing.Swap(nil) != nil {
-			r.Log.Info("lookup check passed")
-		}
-		return driver.Update(ctx, r.Store, id, markerTTL, func(driver.Entry) ([]byte, error) { return []byte("found"), nil })
-	case metrics.LookupAbsent:
-		r.failing.CompareAndSwap(nil, new(time.Now()))
-		r.Log.Error("lookup check failed", zap.String("hint", "the lookup did not find an operation that had just succeeded, so no retry will be executed until it does; check reconcile.url and the client's read permissions"))
-		marker, err := r.Store.Get(ctx, id)
-		if err == nil && marker.State != driver.Free {
-			_, _, err = r.Store.Swap(ctx, id, marker.Version(), driver.Entry{}) // a conflict means that a newer check has passed
-		}
-		return err
-	default:
-		r.Log.Warn("lookup check inconclusive", zap.Error(found.err), zap.String("hint", "if this persists, unknown outcomes cannot be reconciled; check the reconcile settings"))
-		return nil
 	}
 }
 
-// Condition returns the health condition of a lookup that failed its latest conclusive check, if there is one.
+// applyCheck updates the alarm with the result of a check, and returns the label to count.
+func (r *Reconciler) applyCheck(found result, reference string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if found.label == metrics.LookupFound {
+		r.failures, r.lastFailed = 0, ""
+		return found.label
+	}
+	r.failures, r.lastFailed = r.failures+1, reference
+	if r.failures < alarmAfter {
+		r.nextCheck, r.failingSince = time.Time{}, time.Now() // check the next success too
+		return found.label
+	}
+	r.Log.Error("lookup check failed", zap.String("result", found.label), zap.String("reference", reference), zap.Error(found.err),
+		zap.String("hint", "lost responses cannot be recovered; check the reconcile settings and the client's read permissions"))
+	return metrics.LookupFailing
+}
+
+// Condition returns the health condition of a lookup that keeps failing its checks, if there is one.
 func (r *Reconciler) Condition() (health.Condition, bool) {
-	since := r.failing.Load()
-	if since == nil {
-		return health.Condition{}, false
-	}
-	detail := fmt.Sprintf("the lookup of route %q did not find an operation that had just succeeded; check reconcile.url", r.Rule.Name)
-	return health.Condition{Code: "reconcile", Since: *since, Detail: detail}, true
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	detail := fmt.Sprintf("the lookup of route %q failed for %d successful operations in a row; check the reconcile settings", r.Rule.Name, r.failures)
+	return health.Condition{Code: "reconcile", Since: r.failingSince, Detail: detail}, r.failures >= alarmAfter
 }

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -24,9 +26,10 @@ const (
 
 // A result is the answer of one lookup.
 type result struct {
-	label string // metrics.LookupFound, LookupAbsent, or LookupInconclusive
-	item  []byte // set if found
-	err   error  // why the lookup is inconclusive; contains no client data
+	label  string      // a metrics.Lookup constant
+	item   []byte      // set if found
+	header http.Header // of the lookup's response; set if found
+	err    error       // why the lookup is inconclusive; contains no client data
 }
 
 func inconclusive(err error) result {
@@ -50,28 +53,31 @@ func (r *Reconciler) lookup(ctx context.Context, req *http.Request, reference st
 		return inconclusive(upstream.RedactError(err))
 	case len(body) > maxLookupBody:
 		return inconclusive(errors.New("the response is larger than 1 MiB"))
-	case res.StatusCode == r.Rule.Reconcile.NotFoundStatus:
-		return absent(res)
+	case res.StatusCode == http.StatusNotFound:
+		return result{label: metrics.LookupAbsent}
 	case res.StatusCode != http.StatusOK:
 		return inconclusive(fmt.Errorf("the upstream responded with status %d", res.StatusCode))
 	}
-	switch item, empty, err := r.Rule.Reconcile.FindItem(body, reference); {
+	switch item, err := r.Rule.Reconcile.FindItem(body, reference); {
 	case err != nil:
 		return inconclusive(err)
-	case empty:
-		return absent(res)
+	case item == nil:
+		return result{label: metrics.LookupAbsent}
+	case !r.Rule.Reconcile.IsDone(item):
+		return result{label: metrics.LookupNotDone}
 	default:
-		return result{label: metrics.LookupFound, item: item}
+		return result{label: metrics.LookupFound, item: item, header: res.Header}
 	}
 }
 
-// absent returns the result for a response without an item. A cache that ignored the request's
-// Cache-Control may have stored that response before the operation ran (RFC 9111, section 5.1).
-func absent(res *http.Response) result {
-	if age := res.Header.Get("Age"); age != "" && age != "0" {
-		return inconclusive(errors.New("the response came from a cache"))
-	}
-	return result{label: metrics.LookupAbsent}
+// jsonType matches a JSON media type and its parameters in a list, such as application/vnd.shop.v2+json.
+var jsonType = regexp.MustCompile(`(?i)application/([\w.+-]+\+)?json\s*(;([^,"]|"[^"]*")*)?(,|$)`)
+
+// jsonTypes returns the JSON media types in an Accept or Content-Type header, which may select a version of the
+// upstream's API. If there are none, it returns application/json.
+func jsonTypes(values []string) string {
+	types := strings.Join(jsonType.FindAllString(strings.Join(values, ","), -1), "")
+	return cmp.Or(strings.TrimSuffix(types, ","), "application/json")
 }
 
 // newLookup returns a GET request for target that carries the credentials of the client's request.
@@ -79,10 +85,9 @@ func (r *Reconciler) newLookup(client *http.Request, target string) *http.Reques
 	u, _ := url.ParseRequestURI(target) // validation has checked the template, and its values are escaped
 	header := client.Header.Clone()
 	maps.DeleteFunc(header, func(name string, _ []string) bool { return r.drops(name) })
-	header.Set("Accept", "application/json")
+	header.Set("Accept", jsonTypes(header["Accept"]))
 	header.Set("Accept-Encoding", "identity")
 	header.Set("Cache-Control", "no-cache, no-store")
-	header.Set("Pragma", "no-cache")
 	return &http.Request{Method: http.MethodGet, URL: u, RequestURI: target, Host: client.Host, Header: header, RemoteAddr: client.RemoteAddr, TLS: client.TLS}
 }
 
@@ -92,12 +97,14 @@ var droppedHeaders = []string{
 	"Connection", "Range", "Range-Unit", "Prefer", "Expect", "Digest", "Repr-Digest", "Idempotency-Claim", "Idempotency-Key",
 }
 
-// drops reports whether a header of the client's request is left out of the lookup.
+// drops reports whether a header of the client's request is left out of the lookup. Headers in key_from are
+// kept, because they may select a shop or an account.
 func (r *Reconciler) drops(name string) bool {
 	standard := http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) // CGI treats underscores as hyphens
-	if strings.EqualFold(name, r.Rule.TenantHeader) || r.Rule.IsIdentityHeader(name) {
+	isNamed := func(other string) bool { return strings.EqualFold(name, other) }
+	if isNamed(r.Rule.TenantHeader) || r.Rule.IsIdentityHeader(name) {
 		return false
 	}
-	return strings.HasPrefix(standard, "If-") || strings.HasPrefix(standard, "Content-") || r.Rule.IsKeyHeader(name) ||
+	return strings.HasPrefix(standard, "If-") || strings.HasPrefix(standard, "Content-") || slices.ContainsFunc(r.Rule.HeaderName, isNamed) ||
 		slices.Contains(policy.MethodOverrides, standard) || slices.Contains(droppedHeaders, standard)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/csv"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -14,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/cdp"
@@ -188,18 +190,26 @@ func TestMarkExecuted(t *testing.T) {
 	}
 }
 
-// The page shows a warning when a reconciliation lookup does not find a request that succeeded.
-func TestReconcileWarning(t *testing.T) {
+// The page shows warnings when an upstream ignores the operation ID, and when a lookup keeps missing requests
+// that succeeded.
+func TestRecoveryWarnings(t *testing.T) {
 	t.Parallel()
 	u := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))
 	t.Cleanup(u.Close)
-	p := start(t, setup{upstream: u.URL, routes: `[{name: payments, path: /payments, methods: [POST], response_timeout: 10s, reference: {header: X-Account},
-  on_unknown_outcome: reconcile, reconcile: {url: "/payments?ref={reference}", match: /ref, release_after: 1m}}]`})
+	p := start(t, setup{upstream: u.URL, routes: `[{name: payments, path: /payments, methods: [POST], reference: {json: /ref},
+  on_unknown_outcome: reconcile, reconcile: {url: "/payments?ref={reference}", match: /ref}}, {name: orders, path: /orders, on_unknown_outcome: resend}]`})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
-	p.mustSend(t, 200, "/payments", "pay-1", "{}")
-	b.waitText("#health", "lookup not working")
-	b.waitText("#notices > [data-tone=warn]", "payments")
+	p.mustSend(t, 200, "/orders", "order-1", "{}")
+	b.waitText("#notices", "held instead of resent")
+	for n := 0; !js[bool](b, "document.querySelector('#notices').innerText.includes('lookup has been failing')"); n++ {
+		if n == 300 { // five checks take 50 seconds
+			t.Fatal("the page does not warn about the lookup")
+		}
+		p.mustSend(t, 200, "/payments", fmt.Sprint("pay-", n), fmt.Sprintf(`{"ref": %d}`, n))
+		time.Sleep(500 * time.Millisecond)
+	}
+	b.waitText("#notices", `route "payments"`)
 	b.screenshot("reconcile")
 }
 

@@ -57,11 +57,12 @@ func withHeader(name, value string, h harness.Handler) harness.Handler {
 	}
 }
 
-// Both conditions for executing a retry hold, so mistaking any of these answers for absent executes twice.
-func TestInconclusiveLookupKeepsHolding(t *testing.T) {
+func TestNoLookupResultForwardsRequestTwice(t *testing.T) {
 	t.Parallel()
 	const item = `{"state":"paid","ref":"order"}`
 	answers := map[string]harness.Handler{
+		"empty array":        emptyList,
+		"declined":           harness.Text(200, `{"data":[{"state":"declined","ref":"order"}]}`),
 		"404":                harness.Text(404, `{"data":[]}`),
 		"401":                harness.Text(401, `{"data":[]}`),
 		"500 with the item":  harness.Text(500, `{"data":[`+item+`]}`),
@@ -83,21 +84,30 @@ func TestInconclusiveLookupKeepsHolding(t *testing.T) {
 		"other items only":   harness.Text(200, `{"data":[{"ref":"order-2"},{"ref":"ORDER"},{"id":"order"}]}`),
 		"several matches":    harness.Text(200, `{"data":[`+item+`,`+item+`]}`),
 	}
-	s, p := start(t, harness.MemoryStore(), releasingRoute(lookupByQuery))
-	s.verifyLookup(t, p)
-	payments := map[string]*payment{}
+	s, p := start(t, harness.MemoryStore(), route(lookupByQuery+", "+donePaid, "on_store_failure: pass-through"))
+	p.Send(t, s.newPayment().Request).WantFresh(t, 201) // not even a lookup that is known to work proves absence
+	p.AwaitMetrics(t, map[string]float64{checks("payments", "found"): 1})
+	var ran, lost []*payment
 	for name, answer := range answers {
-		payments[name] = s.newPayment().withReference("order").loseResponse(t, p)
-		payments[name].onLookup(answer)
+		ran, lost = append(ran, s.newPayment().withReference("order").loseResponse(t, p)), append(lost, s.newPayment().withReference("order").loseRequest(t, p))
+		t.Run(name, func(t *testing.T) {
+			for _, pay := range []*payment{ran[len(ran)-1], lost[len(lost)-1]} {
+				pay.onLookup(answer)
+				wantHeld(t, p.Send(t, pay.Request), true)
+			}
+		})
 	}
-	outliveReleaseAfter()
-	for name, pay := range payments {
-		t.Run(name, func(t *testing.T) { wantHeld(t, p.Send(t, pay.Request), true) })
-	}
-	p.AwaitMetrics(t, map[string]float64{reconciliations("inconclusive"): float64(len(answers))})
-	for _, pay := range payments {
+	const absent, notDone = 5, 1 // 404, the empty array, its cached copy, the empty object, and other items; declined
+	p.AwaitMetrics(t, map[string]float64{
+		reconciliations("absent"): 2 * absent, reconciliations("not_done"): 2 * notDone,
+		reconciliations("inconclusive"): float64(2 * (len(answers) - absent - notDone)),
+	})
+	for i, pay := range ran {
+		wantHeld(t, lost[i].retry(t, p), true)
+		lost[i].wantOnlyOriginal(t)
 		pay.onLookup(pay.list)
 		pay.wantRecovered(t, pay.retryPastConflict(t, p))
+		pay.wantOnlyOriginal(t)
 	}
 	for _, r := range s.Requests() {
 		if r.Target == "/elsewhere" {
@@ -229,15 +239,6 @@ func TestOnlyMatchingRetryCausesLookup(t *testing.T) {
 	if res := p.Send(t, otherUser); res.Status < 400 {
 		t.Errorf("the recovered response was replayed to other credentials:\n%s", res)
 	}
-}
-
-func TestOverriddenMethodIsNotReconciled(t *testing.T) {
-	t.Parallel()
-	s, p := start(t, harness.MemoryStore(), route(lookupByQuery))
-	pay := s.newPayment("X-HTTP-Method-Override: DELETE").loseResponse(t, p)
-	wantHeld(t, p.Send(t, pay.Request), false)
-	pay.wantLookups(t, 0)
-	pay.wantExecutions(t, 1)
 }
 
 func TestReplayAuthPrecedesLookup(t *testing.T) {

@@ -11,16 +11,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"idemproxy/test/e2e/harness"
 )
 
 const (
-	// releaseAfter is short because tests wait for it. It is also the response timeout, so it must allow
-	// for a slow machine.
-	releaseAfter = 5 * time.Second
-
 	lookupByQuery = `url: "/pay?ref={reference}", items: /data, match: /ref, status: 201`
 	reconciled    = "X-Idempotent-Reconciled"
 )
@@ -29,11 +24,6 @@ const (
 func route(reconcile string, more ...string) string {
 	return "  - {" + strings.Join(append(more, "name: payments, path: /pay, methods: [POST], reference: {json: /ref}",
 		"on_unknown_outcome: reconcile, reconcile: {"+reconcile+"}"), ", ") + "}\n"
-}
-
-// releasingRoute is like route, but sets release_after.
-func releasingRoute(reconcile string, more ...string) string {
-	return route(fmt.Sprintf("%s, release_after: %v", reconcile, releaseAfter), append(more, fmt.Sprintf("response_timeout: %v", releaseAfter))...)
 }
 
 // A service is an upstream that creates payments and looks them up. It attributes requests to payments
@@ -69,6 +59,8 @@ func (s *service) handle(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	handler := pay.post
 	if r.Method == http.MethodGet {
 		handler, pay.lookups = pay.get, append(pay.lookups, r)
+	} else {
+		pay.forwarded.Add(1)
 	}
 	pay.mu.Unlock()
 	handler(w, r)
@@ -80,6 +72,7 @@ type payment struct {
 	ref        string
 	hash       string // set by lose
 	executions atomic.Int64
+	forwarded  atomic.Int64 // requests other than lookups that reached the service
 
 	mu        sync.Mutex
 	post, get harness.Handler
@@ -148,6 +141,14 @@ func (pay *payment) wantExecutions(t *testing.T, want int64) {
 	t.Helper()
 	if got := pay.executions.Load(); got != want {
 		t.Fatalf("the payment was executed %d times, want %d", got, want)
+	}
+}
+
+// wantOnlyOriginal checks that no retry has reached the service.
+func (pay *payment) wantOnlyOriginal(t *testing.T) {
+	t.Helper()
+	if got := pay.forwarded.Load(); got != 1 {
+		t.Fatalf("the payment was forwarded %d times, want 1", got)
 	}
 }
 
@@ -245,22 +246,8 @@ func keyHash(t *testing.T, res *harness.Response) string {
 	return body.Hash
 }
 
-// verifyLookup makes a successful payment and waits for the background check to find it.
-func (s *service) verifyLookup(t *testing.T, p *harness.ControlledProxy) {
-	t.Helper()
-	p.Send(t, s.newPayment().Request).WantFresh(t, 201)
-	p.AwaitMetricAtLeast(t, checks("found"), 1)
-}
-
-// outliveReleaseAfter returns once every existing unknown outcome is older than release_after.
-func outliveReleaseAfter() { time.Sleep(releaseAfter + 100*time.Millisecond) }
-
 func reconciliations(result string) string {
 	return fmt.Sprintf(`reconciliations_total{result=%q,route="payments"}`, result)
-}
-
-func checks(result string) string {
-	return fmt.Sprintf(`lookup_checks_total{result=%q,route="payments"}`, result)
 }
 
 // reload activates new routes.

@@ -147,6 +147,7 @@ const conditions = {
   paused: ["warn", "paused", "Requests have been waiting"],
   overloaded: ["warn", "overloaded", "Requests have been rejected"],
   reconcile: ["warn", "lookup not working", "A reconciliation lookup has been failing its check"],
+  resend: ["warn", "not resending", "Unknown outcomes have been held instead of resent"],
   capacity: ["warn", "store nearly full", "The store has been nearly full"],
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
