@@ -31,7 +31,8 @@ tests:
       - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '120x60'}
       - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x60'}
       - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="found"}', values: '0+1x60'}
-      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="absent"}', values: '0x60'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="failing"}', values: '0x60'}
+      - {series: 'idemproxy_missing_operation_ids_total{job="p",instance="a",route="pay"}', values: '0x60'}
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
 
@@ -179,11 +180,19 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{job="stopped"}', value: 1}, {labels: '{job="never"}', value: 1}]
 
-  - name: the lookup check misses one operation
+  - name: a lookup keeps failing, a response lacks the operation ID, and other routes decline payments or resend
     interval: 1m
     input_series:
-      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="absent"}', values: '0x10 1x30'}
-      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="other",result="inconclusive"}', values: '0+1x40'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="lookup",result="failing"}', values: '0x10 1x30'}
+      - {series: 'idemproxy_missing_operation_ids_total{job="p",instance="a",route="resend"}', values: '0x10 1x30'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="other",result="absent"}', values: '0x10 1x30'}
+      - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="other",result="not_done"}', values: '0x10 1x30'}
+      - {series: 'idemproxy_resends_total{job="p",instance="a",route="other"}', values: '0+1x40'}
     promql_expr_test:
-      - {expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})', eval_time: 12m, exp_samples: [{labels: '{alertname="IdemproxyLookupCheckFailing", route="pay"}', value: 1}]}
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyRecoveryFailing", route="lookup"}', value: 1}
+          - {labels: '{alertname="IdemproxyRecoveryFailing", route="resend"}', value: 1}
+      - {expr: 'sum by (route) (ALERTS)', eval_time: 22m, exp_samples: [{labels: '{route="lookup"}', value: 1}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}

@@ -49,6 +49,10 @@ groups:
     expr: "sum by (route, result) (increase(idemproxy_lookup_checks_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_47_0
     expr: "sum by (route, reason) (increase(idemproxy_unusable_references_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_50_0
+    expr: "sum by (route) (increase(idemproxy_resends_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_50_1
+    expr: "sum by (route) (increase(idemproxy_missing_operation_ids_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_20_0
     expr: "histogram_quantile(0.5, sum by (outcome, le) (rate(idemproxy_overhead_seconds_bucket{job=~\".*\",route=~\".*\"}[5m])))"
   - record: panel_20_1
