@@ -100,16 +100,18 @@ groups:
             unknown` can scan the store.
           runbook: docs/operations/troubleshooting.md#the-count-of-unresolved-keys-is-stale
 
-      - alert: IdemproxyLookupCheckFailing
-        expr: sum by (job, route) (increase(idemproxy_lookup_checks_total{result="absent"}[15m])) > 0
+      - alert: IdemproxyRecoveryFailing
+        expr: |
+          sum by (job, route) (increase(idemproxy_lookup_checks_total{result="failing"}[15m])) > 0
+            or sum by (job, route) (increase(idemproxy_missing_operation_ids_total[10m])) > 0
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'The reconcile lookup of route {{ $labels.route }} did not find an operation that had just succeeded.'
+          summary: 'Route {{ $labels.route }} cannot reconcile or resend unknown outcomes.'
           description: >-
-            Clients that retry after an unknown outcome may keep getting 409 outcome_unknown, because "not found" is no longer trusted.
-            First send the lookup for a known reference to the upstream, and compare the response with the route's reconcile settings.
-          runbook: docs/operations/troubleshooting.md#the-lookup-check-fails
+            Clients that retry after an unknown outcome keep getting 409 outcome_unknown. First check what changed in the upstream: either
+            the route's lookup keeps missing operations that succeeded, or a successful response lacked Idempotency-Operation.
+          runbook: docs/operations/troubleshooting.md#automatic-recovery-fails
 
       - alert: IdemproxyUnrecorded
         expr: sum by (job, instance) (idemproxy_unrecorded) > 0
