@@ -39,7 +39,7 @@ func (f reconcileFixture) retry(t *testing.T) dedup.Decision {
 
 // A retry with an expired session can get both an empty lookup and a 401. Freeing the key would let the
 // client execute the operation again after logging in.
-func TestUnexecutedTakeoverRestoresUnknownOutcome(t *testing.T) {
+func TestUnexecutedResendRestoresUnknownOutcome(t *testing.T) {
 	for name, end := range map[string]func(*dedup.Claim, context.Context) error{
 		"release":   (*dedup.Claim).Release,
 		"401":       (*dedup.Claim).ReleaseUnauthenticated,

@@ -26,6 +26,7 @@ func (x *exchange) expectsOperationID() bool {
 // It needs the request body.
 func (e *execution) matchedExactly() bool {
 	request := policy.Request{Method: e.r.Method, Target: router.Target(e.r), Header: e.r.Header.Values, Body: e.body.Bytes()}
+	defer e.proxy.parsers.Acquire(len(request.Body))()
 	return e.route.pattern.MatchesExactly(e.r) && !request.OverridesMethod()
 }
 

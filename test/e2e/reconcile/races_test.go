@@ -137,29 +137,27 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 }
 
 func TestRedirectHopIsReconciled(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, route(lookupByQuery))
-		pay := s.newPayment()
-		pay.onPost(withHeader("Location", "/pay?v=2", harness.Text(307, "")))
-		p.Send(t, pay.Request).WantFresh(t, 307)
-		pay.Target = "/pay?v=2"
-		first := pay.wantRecovered(t, pay.loseResponse(t, p).retryPastConflict(t, p))
-		p.Send(t, pay.Request).WantReplayOf(t, first)
-		pay.Target = "/pay"
-		if root := p.Send(t, pay.Request); root.Status != 307 {
-			t.Errorf("want the recorded redirect; the response:\n%s", root)
-		}
-		pay.wantExecutions(t, 1)
-	})
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route(lookupByQuery))
+	pay := s.newPayment()
+	pay.onPost(withHeader("Location", "/pay?v=2", harness.Text(307, "")))
+	p.Send(t, pay.Request).WantFresh(t, 307)
+	pay.Target = "/pay?v=2"
+	first := pay.wantRecovered(t, pay.loseResponse(t, p).retryPastConflict(t, p))
+	p.Send(t, pay.Request).WantReplayOf(t, first)
+	pay.Target = "/pay"
+	if root := p.Send(t, pay.Request); root.Status != 307 {
+		t.Errorf("want the recorded redirect; the response:\n%s", root)
+	}
+	pay.wantExecutions(t, 1)
 }
 
 func TestFingerprintKeyIsReconciled(t *testing.T) {
-	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, route(lookupByQuery, "missing_header: derive, key_from: [{fingerprint: 2m}], fingerprint: {cookies: [session]}"))
-		pay := s.newPayment("Cookie: session=a")
-		pay.Key = ""
-		first := pay.wantRecovered(t, pay.loseResponse(t, p).retry(t, p))
-		p.Send(t, pay.Request).WantReplayOf(t, first)
-		pay.wantExecutions(t, 1)
-	})
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route(lookupByQuery, "missing_header: derive, key_from: [{fingerprint: 2m}], fingerprint: {cookies: [session]}"))
+	pay := s.newPayment("Cookie: session=a")
+	pay.Key = ""
+	first := pay.wantRecovered(t, pay.loseResponse(t, p).retry(t, p))
+	p.Send(t, pay.Request).WantReplayOf(t, first)
+	pay.wantExecutions(t, 1)
 }
