@@ -49,7 +49,7 @@ func newPause() *cobra.Command {
 	var stdin bool
 	cmd := &cobra.Command{
 		Use:     "pause [flags] -- COMMAND [ARG...]",
-		Short:   "Hold requests while a command restarts the upstream",
+		Short:   "Delay requests while a command restarts the upstream",
 		Long:    pauseHelp,
 		Example: pauseExample,
 		Args: func(_ *cobra.Command, args []string) error {

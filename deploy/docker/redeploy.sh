@@ -9,7 +9,7 @@
 #
 #   READY_PATH   path that reports when the application is ready, such as /health. By default, the
 #                application is ready when it accepts connections.
-#   PAUSE_LIMIT  longest time to hold requests (default 90s, at most 5m). Running requests must finish
+#   PAUSE_LIMIT  longest delay for new requests (default 90s, at most 5m). Running requests must finish
 #                within the first half, and the application must be ready by the end.
 #
 # Images are built or pulled first. If that fails, or if a proxy can't be paused, no container is

@@ -201,7 +201,8 @@ func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.C
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
 		c.RemoveParts(ctx, r.Parts.Count)
 	}
-	// A redirect's next hop may already have extended the ancestors, and Reopen may follow an unstored response.
+	// Keep the long TTL after a redirect, whose next hop may already rely on it, and after an unstored
+	// response, which Reopen may still turn into an unknown outcome.
 	if err == nil && !PreservesRequest(r.Status) && !r.NotStored {
 		c.shortenAncestors(ctx)
 	}

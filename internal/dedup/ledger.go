@@ -67,7 +67,7 @@ type Decision struct {
 	SameRequest bool          // the conflicting claim has the same fingerprint
 	TTL         time.Duration // remaining TTL of the replayed record
 	TakenOver   bool          // the new claim replaced an unknown outcome
-	// Stuck reports that the key may stay blocked until its TTL expires, even though the request
+	// Stuck reports that the key may stay blocked until its UnknownTTL expires, even though the request
 	// was not forwarded. This happens when the store does not reply and the rollback queue is full.
 	Stuck bool
 

@@ -202,7 +202,7 @@ type Operation struct {
 	Evidence int64
 
 	ancestors   []driver.Entry // for a hop, the redirects that led to it, root first and without Data
-	redirectTTL time.Duration  // for a hop, the longest TTL that the ancestors need for their own sake
+	redirectTTL time.Duration  // for a hop, the longest TTL that any ancestor would have without the hop
 }
 
 // hop returns a copy of op that is positioned in a redirect chain, with the given ID and ancestors.
@@ -255,8 +255,8 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	return nil
 }
 
-// shortenAncestors takes back most of ancestorTTL once the hop cannot become an unknown outcome. It ignores
-// store errors, because an ancestor that lives too long does no harm.
+// shortenAncestors removes UnknownTTL from the ancestors' TTL once the hop cannot become an unknown outcome. It
+// ignores store errors, because an ancestor that lives too long does no harm.
 func (c *Claim) shortenAncestors(ctx context.Context) {
 	if !c.op.isHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
 		return

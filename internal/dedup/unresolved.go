@@ -25,7 +25,7 @@ type Unresolved struct {
 // UnknownFor returns how long the outcome in e has been unknown, by the store's clock. r must be the
 // decoded Data of e.
 func (r *Record) UnknownFor(e driver.Entry) time.Duration {
-	// Whether the outcome was marked or its lease expired, the TTL equaled the hold time at that moment.
+	// Whether the outcome was marked or its lease expired, the TTL equaled Operation.UnknownTTL at that moment.
 	return max(0, r.hold-e.TTL)
 }
 

@@ -23,7 +23,7 @@ func (x *exchange) expectsOperationID() bool {
 }
 
 // matchedExactly reports whether the request must have reached the handler that the route was written for.
-// It needs the request body.
+// It must be called before the request body is released.
 func (e *execution) matchedExactly() bool {
 	request := policy.Request{Method: e.r.Method, Target: router.Target(e.r), Header: e.r.Header.Values, Body: e.body.Bytes()}
 	defer e.proxy.parsers.Acquire(len(request.Body))()
@@ -48,9 +48,10 @@ func (e *execution) isInconclusive(v verdict) bool {
 	return hasOtherAttempt && v.action == release && v.status != http.StatusUnauthorized && v.redirect == nil
 }
 
+// errInconclusive reports a response that the client must not receive; see isInconclusive.
 var errInconclusive = errors.New("the response does not repeat the operation ID")
 
-// checkConclusive returns an error, which handleError answers, if the response is inconclusive.
+// checkConclusive returns errInconclusive if the response is inconclusive. handleError then sends outcome_unknown.
 func (e *execution) checkConclusive() error {
 	if e.isInconclusive(e.verdict) {
 		return fmt.Errorf("upstream status %d: %w", e.verdict.status, errInconclusive)

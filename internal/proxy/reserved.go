@@ -19,8 +19,8 @@ const (
 
 func httpDate(t time.Time) string { return t.UTC().Format(http.TimeFormat) }
 
-// rewrite prepares the outbound request on an enforcing route. The operation ID is that of the key, even
-// for a redirect's hop.
+// rewrite prepares the outbound request on an enforcing route. Every hop of a redirect chain carries
+// the operation ID of the original request.
 func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	x.route.forwarder.Rewrite(pr)
 	if op := &x.operation; op.ID != "" && !op.FromFingerprint {
@@ -38,6 +38,8 @@ func (x *exchange) filterResponse(res *http.Response) {
 	}
 }
 
+// removeReserved removes the reserved fields from h. On a route that resends, it first sets x.committed if h
+// repeats the operation ID.
 func (x *exchange) removeReserved(h http.Header) {
 	rule := x.route.rule
 	if x.route.resender != nil && h.Get(policy.OperationHeader) == string(x.operation.ID) {

@@ -85,7 +85,7 @@ func (x *exchange) passThrough(body []byte) {
 	span, up := x.span.Upstream(), x.proxy.forwarder.Upstream
 	rp := x.proxy.forwarder.ReverseProxy(up.Unguarded)
 	if x.outcome.id != "" {
-		// A request with a key must never be resent, so use the guarded transport.
+		// The transport must never retry a request that has a key, so use the guarded one.
 		rp.Transport, rp.FlushInterval = up.Guarded, -1
 	}
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {

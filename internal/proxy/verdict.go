@@ -34,7 +34,7 @@ type action int
 
 const (
 	record      action = iota // the request was executed
-	release                   // the request was not processed
+	release                   // this attempt was not processed
 	markUnknown               // the request may have been executed
 )
 
@@ -45,7 +45,7 @@ func (x *exchange) classify(res *http.Response, body []byte) verdict {
 	v := verdict{status: problem.EffectiveStatus(res.StatusCode, res.Header), redirect: redirectLocation(x.r, res)}
 	v.succeeded = isSuccess(res)
 	switch {
-	case x.committed.Load() && !rule.IsUnknownOutcome(v.status):
+	case x.committed.Load() && !rule.IsUnknownOutcome(v.status): // record a committed result, even if the rule would release it
 	case rule.Releases(v.status),
 		changesOnlyOrigin(x.r, res, v.redirect),
 		rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location")),

@@ -1,6 +1,6 @@
 // Package admission decides whether an instance has the capacity for a request, and owns the resources
-// that the request takes. The request path says what a request is about to do, and does not know which
-// limits apply.
+// that the request takes. Callers report what a request is about to do, and this package chooses the
+// limits that apply.
 package admission
 
 import (
@@ -135,10 +135,10 @@ func (a *Admission) reserveReplay(d dedup.Decision) bool {
 	}
 }
 
-// Bodies returns the request's memory for bodies, for a stream that resizes it as needed.
+// Bodies returns the request's reservation under limits.max_buffered_bytes, for callers that resize it themselves.
 func (a *Admission) Bodies() *limits.Reservation { return &a.bodies }
 
-// Streaming accounts for the given number of copy buffers.
+// Streaming adds the given number of copy buffers to the request's client memory.
 func (a *Admission) Streaming(buffers int64) { a.client.Add(buffers * listener.CopyCost) }
 
 // Writing returns the Stall to which the caller must report its writes to the client.

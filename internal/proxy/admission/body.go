@@ -81,7 +81,7 @@ func bodyRejection(err error) *policy.Rejection {
 	}
 }
 
-// smallBody is the number of bytes that are read ahead of a request that may turn out to be unguarded.
+// smallBody is the size, in bytes, up to which the body of a possibly unguarded request is read before it is forwarded.
 const smallBody = 64 << 10
 
 // readSmallBody reads the small body of an unguarded request into memory in two cases:

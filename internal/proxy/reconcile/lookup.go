@@ -91,7 +91,8 @@ func (r *Reconciler) newLookup(client *http.Request, target string) *http.Reques
 	return &http.Request{Method: http.MethodGet, URL: u, RequestURI: target, Host: client.Host, Header: header, RemoteAddr: client.RemoteAddr, TLS: client.TLS}
 }
 
-// droppedHeaders would make a lookup act on something else, return less, or describe a body that it lacks.
+// droppedHeaders are left out of a lookup, because they could change its target or method, shorten its
+// response, or apply only to the client's own request.
 var droppedHeaders = []string{
 	"X-Original-Url", "X-Original-Uri", "X-Original-Method", "X-Rewrite-Url", "X-Forwarded-Uri", "X-Forwarded-Method", "X-Http-Destinationurl",
 	"Connection", "Range", "Range-Unit", "Prefer", "Expect", "Digest", "Repr-Digest", "Idempotency-Claim", "Idempotency-Key",

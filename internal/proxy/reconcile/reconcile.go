@@ -47,8 +47,8 @@ type Reconciler struct {
 	mu           sync.Mutex // guards the state of the background checks
 	nextCheck    time.Time
 	failures     int       // consecutive failed checks
-	failingSince time.Time // time of the last of them before the alarm
-	lastFailed   string    // reference of the last of them, so that repeating a declined payment counts once
+	failingSince time.Time // time of the last failed check before the alarm
+	lastFailed   string    // reference of the last failed check, so that repeating a declined payment counts once
 }
 
 // New returns the Reconciler for a rule with on_unknown_outcome: reconcile.

@@ -27,7 +27,7 @@ const maxDenialBody = 1 << 20
 type Client struct{ http *http.Client }
 
 // NewClient returns a Client. Authorization requests have no side effects, so it can use http.Transport,
-// which may resend requests.
+// which may retry requests.
 func NewClient() *Client {
 	return &Client{&http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // pass login redirects on to the client

@@ -33,7 +33,7 @@ const (
 	syncInterval = time.Second
 )
 
-// evidence is what is known about a route's upstream. It is also the stored format. Two values can be merged
+// evidence says whether a route's upstream deduplicates. It is also the stored format. Two values can be merged
 // in any order, so instances agree without coordination, and any of them can restore a lost entry.
 type evidence struct {
 	Withdrawn int64 `json:"withdrawn"` // time of the latest withdrawal in Unix milliseconds; 0 if there was none
@@ -115,7 +115,8 @@ func (r *Resender) Evidence() (int64, error) {
 	return known.generation(), nil
 }
 
-// Stands reports whether a value from Evidence is evidence that, as far as this instance knows, has not been withdrawn.
+// Stands reports whether generation, a result of Evidence, is still the current evidence on this instance.
+// It is false for 0, and does not access the store.
 func (r *Resender) Stands(generation int64) bool {
 	known, _ := r.snapshot()
 	return known.Confirmed && known.generation() == generation
@@ -129,7 +130,7 @@ func (r *Resender) Resend(d dedup.Decision) dedup.Decision {
 		return d
 	}
 	switch known, _ := r.snapshot(); {
-	case known.generation() > d.Unresolved.Evidence:
+	case known.generation() > d.Unresolved.Evidence: // withdrawn since the claim, so the key stays held
 		d.Unresolved = nil
 	case r.Stands(d.Unresolved.Evidence):
 		return r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved)
