@@ -1,10 +1,12 @@
 package testenv
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -33,7 +35,27 @@ func (d *daemon) Log() string { return d.logFile().String() }
 func (d *daemon) logFile() LogFile { return LogFile(filepath.Join(d.dir, "log")) }
 
 // Pause suspends the server. The kernel still accepts connections, but clients get no reply.
-func (d *daemon) Pause() { d.signalAll(syscall.SIGSTOP) }
+func (d *daemon) Pause() {
+	// Signals arrive asynchronously, and a server that has not stopped yet can still start a child.
+	Poll(func() bool {
+		pid := d.process.Cmd.Process.Pid
+		stopped := isStopped(pid) && !slices.ContainsFunc(Children(pid), func(child int) bool { return !isStopped(child) })
+		d.signalAll(syscall.SIGSTOP)
+		return stopped
+	})
+}
+
+// isStopped reports whether a process is suspended or has exited. It returns true on systems without /proc.
+func isStopped(pid int) bool {
+	fields := statFields(fmt.Sprintf("/proc/%d/stat", pid))
+	return len(fields) == 0 || fields[0] == "T" || fields[0] == "Z"
+}
+
+// statFields returns the fields of a /proc/PID/stat file, starting with the process state and the parent's PID.
+func statFields(file string) []string {
+	text, _ := os.ReadFile(file)
+	return strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
+}
 
 // Resume resumes a paused server.
 func (d *daemon) Resume() { d.signalAll(syscall.SIGCONT) }
@@ -90,11 +112,8 @@ func (d *daemon) signalAll(sig syscall.Signal) {
 func Children(parent int) (pids []int) {
 	files, _ := filepath.Glob("/proc/[0-9]*/stat")
 	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		id, rest, _ := strings.Cut(string(text), " (")
-		fields := strings.Fields(rest[strings.LastIndexByte(rest, ')')+1:]) // the fields start with the process state and the parent's PID
-		if len(fields) > 1 && fields[1] == strconv.Itoa(parent) {
-			pid, _ := strconv.Atoi(id)
+		if fields := statFields(file); len(fields) > 1 && fields[1] == strconv.Itoa(parent) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
 			pids = append(pids, pid)
 		}
 	}
