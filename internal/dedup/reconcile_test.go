@@ -37,8 +37,7 @@ func (f reconcileFixture) retry(t *testing.T) dedup.Decision {
 	return f.ledger.Claim(t.Context(), f.rule, f.op)
 }
 
-// A retry with an expired session can get both an empty lookup and a 401. Freeing the key would let the
-// client execute the operation again after logging in.
+// A resend that was not executed says nothing about the first attempt, so it must not free the key.
 func TestUnexecutedResendRestoresUnknownOutcome(t *testing.T) {
 	for name, end := range map[string]func(*dedup.Claim, context.Context) error{
 		"release":   (*dedup.Claim).Release,

@@ -107,8 +107,7 @@ func startBank(t *testing.T, service *exec.Cmd, addr string) *bank {
 	b := &bank{db: testenv.StartPostgres(t), addr: addr}
 	b.db.Exec(guideBlock(t, "sql"))
 	service.Env, service.Stderr = append(service.Environ(), "DATABASE_URL="+b.db.URL()), t.Output()
-	harness.StartCommand(t, service)
-	harness.Eventually(t, "the service is listening", func() bool { return testenv.Dial(addr) == nil })
+	testenv.StartProcess(t, service, testenv.Listens(addr))
 
 	link := httptest.NewServer(&httputil.ReverseProxy{
 		Transport: &http.Transport{DisableKeepAlives: true},

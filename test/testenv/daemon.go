@@ -37,7 +37,7 @@ func (d *daemon) logFile() LogFile { return LogFile(filepath.Join(d.dir, "log"))
 // Pause suspends the server. The kernel still accepts connections, but clients get no reply.
 func (d *daemon) Pause() {
 	// Signals arrive asynchronously, and a server that has not stopped yet can still start a child.
-	Poll(func() bool {
+	Poll(Timeout, func() bool {
 		pid := d.process.Cmd.Process.Pid
 		stopped := isStopped(pid) && !slices.ContainsFunc(Children(pid), func(child int) bool { return !isStopped(child) })
 		d.signalAll(syscall.SIGSTOP)

@@ -164,11 +164,11 @@ func TestRecordExpires(t *testing.T) {
 	})
 }
 
-// TestUnknownOutcomeExpires verifies that a key with an unknown outcome is held for its TTL and
+// TestUnknownOutcomeExpires verifies that a key with an unknown outcome is held for unknown_ttl and
 // then becomes free.
 func TestUnknownOutcomeExpires(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
-		up, p := harness.StartWithUpstream(t, s, harness.DropConnection(), `  - {name: payments, path: /pay, ttl: 8s, lease: 6s}`)
+		up, p := harness.StartWithUpstream(t, s, harness.DropConnection(), `  - {name: payments, path: /pay, ttl: 8s, unknown_ttl: 8s, lease: 6s}`)
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		p.Send(t, req).WantRejected(t, 502, "upstream_failed")
 		p.Send(t, req).WantRejected(t, 409, "outcome_unknown")

@@ -49,7 +49,7 @@ func TestFingerprintKeyIsHeldAfterCrash(t *testing.T) {
 func TestHoldStartsWhenOutcomeBecomesUnknown(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Text(504, "")), `  - {name: payments, path: /pay, ttl: 6s, lease: 2s}`)
+		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Text(504, "")), `  - {name: payments, path: /pay, ttl: 6s, unknown_ttl: 6s, lease: 2s}`)
 		req := harness.Request{Key: harness.NewKey(), Body: harness.Unique("payment")}
 		running := p.SendAsync(req)
 		g.AwaitArrival(t)
@@ -254,11 +254,11 @@ func TestHungUpstreamHitsDefaultConcurrencyLimit(t *testing.T) {
 }
 
 // Each lease renewal also extends the entry's lifetime in the store. The key therefore stays
-// blocked after a crash, even if the request had been running for longer than lease + ttl.
+// blocked after a crash, even if the request had been running for longer than lease + unknown_ttl.
 func TestRenewalExtendsHold(t *testing.T) {
 	harness.ForEachPersistentStore(t, func(t *testing.T, s harness.Store) {
 		g := harness.NewGate(t)
-		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), `  - {name: payments, path: /pay, ttl: 8s, lease: 3s}`)
+		up, p := harness.StartWithUpstream(t, s, harness.Gated(g, harness.Created), `  - {name: payments, path: /pay, ttl: 8s, unknown_ttl: 8s, lease: 3s}`)
 		req := harness.Request{Key: harness.NewKey(), Body: harness.Unique("payment")}
 		p.SendAsync(req)
 		g.AwaitArrival(t)

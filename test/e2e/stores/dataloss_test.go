@@ -169,7 +169,7 @@ func TestChangedKeySettings(t *testing.T) {
 func TestKeySettingsMismatchEndsWithTheOldKeys(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.Created)
-		before := harness.Config{Store: s, UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay, ttl: 4s}"}
+		before := harness.Config{Store: s, UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay, ttl: 4s, unknown_ttl: 4s}"}
 		after := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute}
 		old := harness.Start(t, before)
 		awaitCheckFails(t, after)
