@@ -4,10 +4,27 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httputil"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/router"
 )
+
+// rewrite prepares the outbound request on an enforcing route. Every hop of a redirect chain carries
+// the operation ID of the original request.
+func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
+	x.route.forwarder.Rewrite(pr)
+	if op := &x.operation; op.ID != "" && !op.FromFingerprint {
+		pr.Out.Header[policy.OperationHeader] = []string{string(op.ID)}
+	}
+}
+
+// noteOperationID sets x.committed if the route resends and h, a response's header or trailer, repeats the ID.
+func (x *exchange) noteOperationID(h http.Header) {
+	if id := x.operation.ID; x.route.resender != nil && id != "" && h.Get(policy.OperationHeader) == string(id) {
+		x.committed.Store(true)
+	}
+}
 
 // loadEvidence adds the route's evidence to the operation, so that its claim stores it.
 func (x *exchange) loadEvidence() (err error) {
@@ -19,7 +36,7 @@ func (x *exchange) loadEvidence() (err error) {
 
 // expectsOperationID reports whether the upstream is known to repeat the operation ID with every committed result.
 func (x *exchange) expectsOperationID() bool {
-	return x.outcome.resent || x.route.resender != nil && x.route.resender.Stands(x.operation.Evidence)
+	return x.outcome.resent || x.route.resender != nil && x.route.resender.IsCurrent(x.operation.Evidence)
 }
 
 // matchedExactly reports whether the request must have reached the handler that the route was written for.
@@ -35,7 +52,7 @@ func (e *execution) updateEvidence() {
 	switch {
 	case e.committed.Load():
 		e.route.resender.Confirm()
-	case e.exact && e.verdict.succeeded && e.verdict.action == record:
+	case e.mayWithdraw && e.verdict.succeeded && e.verdict.action == record:
 		e.route.resender.Withdraw()
 	}
 }

@@ -82,7 +82,7 @@ func workloadMutants() []mutant {
 		},
 		{
 			name: "holds a fingerprint only for its window", store: "memory", want: executedTwice,
-			file: "internal/dedup/policy/operation.go", old: "minFingerprintHold = 10 * time.Minute", new: "minFingerprintHold = 0",
+			file: "internal/dedup/policy/operation.go", old: "minFingerprintRetention = 10 * time.Minute", new: "minFingerprintRetention = 0",
 		},
 		{
 			name: "ignores that a client disconnected", store: "memory", want: executedTwice,

@@ -38,8 +38,8 @@ type Operation struct {
 	IdentityFrom *Selector
 }
 
-// minFingerprintHold is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
-const minFingerprintHold = 10 * time.Minute
+// minFingerprintRetention is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
+const minFingerprintRetention = 10 * time.Minute
 
 // minDefaultUnknownTTL leaves an operator time to resolve a key, even after a vacation.
 const minDefaultUnknownTTL = 30 * 24 * time.Hour
@@ -59,7 +59,7 @@ func (r *Rule) KeyLifetime() time.Duration {
 	longest := r.EffectiveUnknownTTL()
 	for _, source := range r.KeyFrom {
 		if source.Fingerprint != 0 {
-			longest = max(longest, source.Fingerprint, minFingerprintHold)
+			longest = max(longest, source.Fingerprint, minFingerprintRetention)
 		}
 	}
 	return r.Lease + longest
@@ -93,7 +93,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		}
 		op.ID, op.KeyLocation = scope.derivedID(derived), derived.location
 		if derived.TTL != 0 {
-			op.TTL, op.UnknownTTL = derived.TTL, max(derived.TTL, minFingerprintHold)
+			op.TTL, op.UnknownTTL = derived.TTL, max(derived.TTL, minFingerprintRetention)
 			op.UndeliveredTTL, op.FromFingerprint = op.UnknownTTL, true
 		}
 	}

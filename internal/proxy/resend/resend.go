@@ -115,9 +115,9 @@ func (r *Resender) Evidence() (int64, error) {
 	return known.generation(), nil
 }
 
-// Stands reports whether generation, a result of Evidence, is still the current evidence on this instance.
+// IsCurrent reports whether generation, a result of Evidence, is still the current evidence on this instance.
 // It is false for 0, and does not access the store.
-func (r *Resender) Stands(generation int64) bool {
+func (r *Resender) IsCurrent(generation int64) bool {
 	known, _ := r.snapshot()
 	return known.Confirmed && known.generation() == generation
 }
@@ -132,7 +132,7 @@ func (r *Resender) Resend(d dedup.Decision) dedup.Decision {
 	switch known, _ := r.snapshot(); {
 	case known.generation() > d.Unresolved.Evidence: // withdrawn since the claim, so the key stays held
 		d.Unresolved = nil
-	case r.Stands(d.Unresolved.Evidence):
+	case r.IsCurrent(d.Unresolved.Evidence):
 		return r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved)
 	default: // the store has lost the evidence, and another instance may restore it
 	}
