@@ -6,9 +6,9 @@ import "regexp"
 // A route setting is listed once, under "defaults".
 var removedSettings = map[string]string{
 	"server.status_path": "a client learns the state of its key by retrying the request, and an operator by running `idemproxy keys show`",
-	"defaults.reconcile.release_after": "use `on_unknown_outcome: resend` or resolve held keys manually; release_after could execute a request twice, " +
-		"because an empty lookup does not prove that the request did not run",
-	"defaults.reconcile.not_found_status": "a lookup that finds no item keeps the key held; to execute such a request safely, use `on_unknown_outcome: resend`",
+	"defaults.reconcile.release_after": "resolve the keys that a lookup does not find manually, or change your service to support `on_unknown_outcome: resend` " +
+		"(see docs/guides/exactly-once.md); release_after could execute a request twice, because an empty lookup does not prove that the request did not run",
+	"defaults.reconcile.not_found_status": "a lookup that finds no item keeps the key held, whatever its status",
 }
 
 // routeVariable matches the prefix of a route's environment variables.

@@ -9,7 +9,7 @@ func TestRemovedSettings(t *testing.T) {
 	const (
 		removed   = "this setting was removed; delete it, whatever its value; instead, "
 		useRetry  = removed + "a client learns the state of its key by retrying the request"
-		successor = removed + "use `on_unknown_outcome: resend` or resolve held keys manually; release_after could execute a request twice"
+		successor = removed + "resolve the keys that a lookup does not find manually, or change your service to support `on_unknown_outcome: resend` (see docs/guides/exactly-once.md); release_after could execute a request twice"
 	)
 	for _, tc := range []struct{ name, text, variable, want string }{
 		{name: "file", text: "server:\n  status_path: /status", want: ":2:3: server.status_path: " + useRetry},

@@ -201,9 +201,7 @@ func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.C
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
 		c.RemoveParts(ctx, r.Parts.Count)
 	}
-	// Keep the long TTL after a redirect, whose next hop may already rely on it, and after an unstored
-	// response, which Reopen may still turn into an unknown outcome.
-	if err == nil && !PreservesRequest(r.Status) && !r.NotStored {
+	if err == nil && !PreservesRequest(r.Status) { // after a redirect, the next hop may already rely on the long TTL
 		c.shortenAncestors(ctx)
 	}
 	return err
@@ -244,9 +242,6 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 // Release frees the key of an operation that was provably not executed. A claim from
 // Ledger.Resend restores the unknown outcome instead.
 func (c *Claim) Release(ctx context.Context) error {
-	if c.replaces == nil && !c.mayBeFree {
-		c.shortenAncestors(ctx) // first, because a retry extends them as soon as the key is free
-	}
 	err := c.end(ctx, c.released())
 	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
 		c.releaseSlot(ctx)

@@ -138,6 +138,9 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 // Reopen undoes a successful Complete. It is used when a response that was not stored is later cut
 // off. The caller must then end the claim with MarkUnknown.
 func (c *Claim) Reopen(ctx context.Context) error {
+	if err := c.forceExtendAncestors(ctx); err != nil { // Complete has shortened them
+		return err
+	}
 	next := c.lease()
 	next.State, next.Token, next.Data = driver.Claimed, c.token, c.encodeClaim("")
 	switch _, swapped, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), next); {

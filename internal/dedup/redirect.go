@@ -242,6 +242,14 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 	if !c.op.isHop() || time.Since(c.extended) < chainMargin/2 {
 		return nil
 	}
+	err := c.forceExtendAncestors(ctx)
+	if err == nil {
+		c.extended = time.Now()
+	}
+	return err
+}
+
+func (c *Claim) forceExtendAncestors(ctx context.Context) error {
 	for _, e := range slices.Backward(c.op.ancestors) { // extend the root last so that it expires last
 		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: max(e.TTL, c.ancestorTTL())})
 		if err != nil {
@@ -251,12 +259,12 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 			return errChainChanged
 		}
 	}
-	c.extended = time.Now()
 	return nil
 }
 
-// shortenAncestors removes UnknownTTL from the ancestors' TTL once the hop cannot become an unknown outcome. It
-// ignores store errors, because an ancestor that lives too long does no harm.
+// shortenAncestors removes UnknownTTL from the ancestors' TTL once the hop has completed. It ignores store errors,
+// because an ancestor that lives too long does no harm. It must not follow a release, because a retry may already
+// have extended the ancestors for its own claim.
 func (c *Claim) shortenAncestors(ctx context.Context) {
 	if !c.op.isHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
 		return

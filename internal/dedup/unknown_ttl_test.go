@@ -1,6 +1,7 @@
 package dedup_test
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -90,8 +91,13 @@ func TestLifetimeOfRedirects(t *testing.T) {
 		end     func(*dedup.Claim) error
 		want    time.Duration
 	}{
-		"completed":           {day, func(c *dedup.Claim) error { return c.Complete(t.Context(), &dedup.Record{Status: 201}) }, short},
-		"released":            {day, func(c *dedup.Claim) error { return c.Release(t.Context()) }, short},
+		"completed": {day, func(c *dedup.Claim) error { return c.Complete(t.Context(), &dedup.Record{Status: 201}) }, short},
+		"not stored": {day, func(c *dedup.Claim) error {
+			return c.Complete(t.Context(), &dedup.Record{Status: 201, NotStored: true})
+		}, short},
+		"reopened": {day, func(c *dedup.Claim) error {
+			return errors.Join(c.Complete(t.Context(), &dedup.Record{Status: 201, NotStored: true}), c.Reopen(t.Context()), c.MarkUnknown(t.Context(), "timeout"))
+		}, long},
 		"root has longer ttl": {7 * day, func(c *dedup.Claim) error { return c.Complete(t.Context(), &dedup.Record{Status: 201}) }, 8*day + time.Hour},
 		"unknown":             {day, func(c *dedup.Claim) error { return c.MarkUnknown(t.Context(), "timeout") }, long},
 		"crashed":             {day, func(c *dedup.Claim) error { c.Crash(); return nil }, long},
@@ -124,4 +130,22 @@ func TestLifetimeOfRedirects(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A waiting retry extends the redirect before the running hop releases its key, and does not extend it again.
+func TestRedirectOutlivesHopOfWaitingRetry(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger, r := dedup.NewLedger(store, "a"), newRule(t, nil)
+		claim := func(target string) dedup.Decision {
+			op, _ := r.Operation(policy.Scope{}, "key", policy.Request{Method: "POST", Target: target, Header: headers()})
+			return ledger.Claim(t.Context(), r, dedup.Operation{Operation: op})
+		}
+		root := claim("/old")
+		root.Claim.SetRedirect("/new")
+		must(t, root.Claim.Complete(t.Context(), &dedup.Record{Status: 308}))
+		running := claim("/new")
+		time.AfterFunc(time.Second, func() { must(t, running.Claim.Release(t.Context())) })
+		must(t, ledger.Wait(t.Context(), r, claim("/new").Operation).Claim.MarkUnknown(t.Context(), "timeout"))
+		wantTTL(t, store, root.Operation.ID, 31*day+time.Hour)
+	})
 }

@@ -33,7 +33,7 @@ func entries() [][2]string {
 		{"clients_gone_total", "An increase suggests that client timeouts are shorter than the upstream's latency."},
 		{"# Unknown outcomes"},
 		{"unresolved_keys", "**Always.** Retries with these keys get 409 `outcome_unknown`. Keys of a route that is no longer configured are counted under `route=\"\"`."},
-		{"oldest_unresolved_key_age_seconds", "**Always.** Resolve each key before its `ttl` expires. After that, a retry is executed again."},
+		{"oldest_unresolved_key_age_seconds", "**Always.** Resolve each key before its `unknown_ttl` expires. After that, a retry is executed again."},
 		{"unresolved_scan_timestamp_seconds", "To see how current `unresolved_keys` is. A [scan](../operations/stores.md#counting-unresolved-keys) takes longer on a large store."},
 		{"unknown_outcomes_total", "**Always.** Each one is an operation that may have been executed but has no response."},
 		{"lost_leases_total", "**Always.** An instance was paused, or partitioned from the store, for longer than `lease`."},

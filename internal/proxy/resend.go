@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httputil"
+	"strings"
 
 	"idemproxy/internal/dedup/policy"
-	"idemproxy/internal/proxy/router"
 )
 
 // rewrite prepares the outbound request on an enforcing route. Every hop of a redirect chain carries
@@ -26,9 +26,11 @@ func (x *exchange) noteOperationID(h http.Header) {
 	}
 }
 
-// loadEvidence adds the route's evidence to the operation, so that its claim stores it.
+// loadEvidence adds the route's evidence to the operation, so that its claim stores it. Evidence concerns only
+// the route's own handler, so a request that may reach another is treated as under on_unknown_outcome: hold.
 func (x *exchange) loadEvidence() (err error) {
-	if x.route.resender != nil {
+	// The described method differs if the request overrides its own.
+	if x.exact = x.exact && x.operation.Request.Method == x.r.Method; x.exact {
 		x.operation.Evidence, err = x.route.resender.Evidence()
 	}
 	return err
@@ -36,23 +38,24 @@ func (x *exchange) loadEvidence() (err error) {
 
 // expectsOperationID reports whether the upstream is known to repeat the operation ID with every committed result.
 func (x *exchange) expectsOperationID() bool {
-	return x.outcome.resent || x.route.resender != nil && x.route.resender.IsCurrent(x.operation.Evidence)
+	return x.outcome.resent || x.exact && x.route.resender.IsCurrent(x.operation.Evidence)
 }
 
-// matchedExactly reports whether the request must have reached the handler that the route was written for.
-// It must be called before the request body is released.
-func (e *execution) matchedExactly() bool {
-	request := policy.Request{Method: e.r.Method, Target: router.Target(e.r), Header: e.r.Header.Values, Body: e.body.Bytes()}
-	defer e.proxy.parsers.Acquire(len(request.Body))()
-	return e.route.pattern.MatchesExactly(e.r) && !request.OverridesMethod()
+// promisesSuccess reports whether the status and header of res alone show that the request has succeeded.
+// A gRPC status, and with it the operation ID, may still follow in the trailers.
+func promisesSuccess(res *http.Response) bool {
+	return isSuccess(res) && !strings.HasPrefix(res.Header.Get("Content-Type"), "application/grpc")
 }
 
 // updateEvidence tells the route's Resender what the response shows about the upstream.
 func (e *execution) updateEvidence() {
-	switch {
-	case e.committed.Load():
+	switch v, committed := e.verdict, e.committed.Load(); {
+	case committed && !e.exact:
+		e.route.resender.WarnOfLenientMatch()
+	case committed:
 		e.route.resender.Confirm()
-	case e.mayWithdraw && e.verdict.succeeded && e.verdict.action == record:
+	case !e.exact:
+	case v.action == record && v.succeeded, v.action == markUnknown && e.promisedSuccess: // the body may have been cut off
 		e.route.resender.Withdraw()
 	}
 }

@@ -31,7 +31,6 @@ type Reloadable struct {
 // A route is a rule together with the state needed to serve its requests.
 type route struct {
 	rule       *policy.Rule
-	pattern    *router.Route
 	metrics    *metrics.Route
 	validator  *validation.Validator
 	forwarder  *forward.Route
@@ -121,7 +120,7 @@ func (p *Proxy) activate(r Reloadable) error {
 	for i := range r.Routes {
 		rule := &r.Routes[i]
 		rt := &route{
-			rule: rule, pattern: matcher.Route(i), metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
+			rule: rule, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
 			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
 		}
 		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {

@@ -64,12 +64,12 @@ func mayBeNormalized(kind, value string, isNumber bool) bool {
 		kind == "header" && value[0] == '"' || kind == "cookie" && strings.ContainsAny(value, `"%+`)
 }
 
-// describeMethod returns "OTHER" for a method that the client made up and, on a route that reconciles, for one
-// that it may have overridden. The claim must show an override, because a retry need not repeat it.
+// describeMethod returns "OTHER" for a method that the client made up and, on a route that reconciles or resends,
+// for one that it may have overridden. The claim must show an override, because a retry need not repeat it.
 func (r *Rule) describeMethod(req Request) string {
 	method := strings.ToUpper(req.Method)
 	known := method == "GET" || slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method)
-	if !known || r.OnUnknownOutcome == UnknownReconcile && req.OverridesMethod() {
+	if !known || r.recovers() && req.OverridesMethod() {
 		return "OTHER"
 	}
 	return method

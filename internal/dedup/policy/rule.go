@@ -263,9 +263,14 @@ func (r *Rule) TenantRequired() bool {
 	return r.TenantHeader != "" && (r.RequireTenant == nil || *r.RequireTenant)
 }
 
+// recovers reports whether a retry can end an unknown outcome by a lookup or a resend.
+func (r *Rule) recovers() bool {
+	return r.OnUnknownOutcome == UnknownReconcile || r.OnUnknownOutcome == UnknownResend
+}
+
 // ReadsBody reports whether the rule may parse request bodies, rather than only hash them.
 func (r *Rule) ReadsBody() bool {
-	return r.Fingerprint.Body != BodyExact || r.KeyInBody() || r.Reference.inBody() || r.OnUnknownOutcome == UnknownReconcile ||
+	return r.Fingerprint.Body != BodyExact || r.KeyInBody() || r.Reference.inBody() || r.recovers() ||
 		slices.ContainsFunc(r.Identity.From, Selector.inBody)
 }
 

@@ -104,7 +104,7 @@ func (g *Gate) Pause(ctx context.Context, limit time.Duration, requester string)
 		running := g.inFlight.Load()
 		g.log.Warn("pause failed", zap.Int64("requests", running), zap.String("hint", "requests such as long polls, large transfers, or stalled uploads were still running"))
 		p.end()
-		return nil, fmt.Errorf("%d in-flight requests did not finish within %v (half of the pause duration); retry with a longer pause", running, limit/2)
+		return nil, fmt.Errorf("%d in-flight requests did not finish within %v (half of the pause duration); retry later, or with a longer pause unless they are long polls or stalled transfers", running, limit/2)
 	}
 	g.upstream.Close()
 	if active.Err() != nil {

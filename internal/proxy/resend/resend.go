@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,9 +48,6 @@ func (e evidence) merge(other evidence) evidence {
 	return e
 }
 
-// generation identifies the period between two withdrawals. It is never 0, and it only grows.
-func (e evidence) generation() int64 { return e.Withdrawn + 1 }
-
 func (e evidence) inQuietPeriod() bool {
 	return !e.Confirmed && time.Since(time.UnixMilli(e.Withdrawn)) < quietPeriod
 }
@@ -69,6 +67,8 @@ type Options struct {
 type Resender struct {
 	Options
 	*state
+	id     driver.ID // of the stored evidence
+	warned sync.Once
 }
 
 // state is the part of a Resender that survives a reload.
@@ -78,16 +78,22 @@ type state struct {
 
 	mu     sync.Mutex
 	known  evidence
-	synced time.Time // when the latest successful sync ended
+	synced time.Time // when the store was last read
 }
 
 // New returns the Resender for a rule with on_unknown_outcome: resend.
-func New(o Options) *Resender { return &Resender{Options: o, state: &state{}} }
+func New(o Options) *Resender { return &Resender{Options: o, state: &state{}, id: o.Rule.EvidenceID()} }
+
+// generation identifies the period since the latest withdrawal, and is never 0. It depends on the entry's ID, so
+// that an edit of the route, which starts over with new evidence, cannot make earlier claims current again.
+func (r *Resender) generation(e evidence) int64 {
+	return 1 + e.Withdrawn + int64(crc32.ChecksumIEEE([]byte(r.id)))
+}
 
 // Inherit makes a new Resender share the evidence of old, which may be nil, if both are for the same route.
 // Otherwise, a reload would drop the only copy of evidence that the store has lost.
 func (r *Resender) Inherit(old *Resender) {
-	if old != nil && old.Rule.EvidenceID() == r.Rule.EvidenceID() {
+	if old != nil && old.id == r.id {
 		r.state = old.state
 	}
 }
@@ -102,24 +108,24 @@ func (r *Resender) Evidence() (int64, error) {
 	if time.Since(synced) >= syncInterval {
 		done := r.syncs.DoChan("", func() (any, error) { return nil, r.sync() })
 		if !known.Confirmed {
-			// An unreadable entry lasts until it expires, and must not take the route down.
-			if err := (<-done).Err; err != nil && !errors.Is(err, driver.ErrUnreadable) {
+			err, before := (<-done).Err, synced
+			// Only a failed read matters. An unreadable entry lasts until it expires, and must not take the route down.
+			if known, synced = r.snapshot(); err != nil && synced.Equal(before) && !errors.Is(err, driver.ErrUnreadable) {
 				return 0, err
 			}
-			known, _ = r.snapshot()
 		}
 	}
 	if !known.Confirmed {
 		return 0, nil
 	}
-	return known.generation(), nil
+	return r.generation(known), nil
 }
 
 // IsCurrent reports whether generation, a result of Evidence, is still the current evidence on this instance.
 // It is false for 0, and does not access the store.
 func (r *Resender) IsCurrent(generation int64) bool {
 	known, _ := r.snapshot()
-	return known.Confirmed && known.generation() == generation
+	return known.Confirmed && r.generation(known) == generation
 }
 
 // Resend returns the new decision for the unknown outcome d.Unresolved, normally a claim. If the decision is
@@ -129,12 +135,11 @@ func (r *Resender) Resend(d dedup.Decision) dedup.Decision {
 		d.Rejection.Err = err
 		return d
 	}
-	switch known, _ := r.snapshot(); {
-	case known.generation() > d.Unresolved.Evidence: // withdrawn since the claim, so the key stays held
-		d.Unresolved = nil
-	case r.IsCurrent(d.Unresolved.Evidence):
+	if r.IsCurrent(d.Unresolved.Evidence) {
 		return r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved)
-	default: // the store has lost the evidence, and another instance may restore it
+	}
+	if known, _ := r.snapshot(); known != (evidence{}) { // otherwise the store has lost it, and another instance may restore it
+		d.Unresolved = nil
 	}
 	return d
 }
@@ -162,7 +167,18 @@ func (r *Resender) Withdraw() {
 		r.Log.Error("upstream did not repeat the operation ID",
 			zap.String("hint", "unknown outcomes are held instead of resent; the service must send Idempotency-Operation with every committed result; see docs/guides/exactly-once.md"))
 		r.publish()
+	} else {
+		r.publishLater() // the other instances must extend their quiet periods too
 	}
+}
+
+// WarnOfLenientMatch reports, once for each configuration, that a request was deduplicated by the upstream but
+// could not have been resent.
+func (r *Resender) WarnOfLenientMatch() {
+	r.warned.Do(func() {
+		r.Log.Warn("request matches a resending route only leniently",
+			zap.String("hint", "its unknown outcome would be held instead of resent; add a route with the exact method and path that the client sends"))
+	})
 }
 
 // Condition returns the health condition of a route whose evidence was recently withdrawn, if there is one.
@@ -180,11 +196,16 @@ func (r *Resender) snapshot() (known evidence, synced time.Time) {
 
 // publish stores a change of the evidence now, or keeps trying in the background.
 func (r *Resender) publish() {
-	err := r.sync()
-	if err == nil || r.retrying.Swap(true) {
+	if err := r.sync(); err != nil {
+		r.Log.Warn("evidence not stored", zap.Error(err))
+		r.publishLater()
+	}
+}
+
+func (r *Resender) publishLater() {
+	if r.retrying.Swap(true) {
 		return
 	}
-	r.Log.Warn("evidence not stored", zap.Error(err))
 	r.Background.Go(func(context.Context) {
 		defer r.retrying.Store(false)
 		for driver.Sleep(r.Serving, syncInterval) && r.sync() != nil {
@@ -196,22 +217,19 @@ func (r *Resender) publish() {
 // date, or could expire before a key that is claimed now.
 func (r *Resender) sync() error {
 	lifetime := r.Rule.KeyLifetime()
-	err := driver.Update(context.Background(), r.Store, r.Rule.EvidenceID(), 2*lifetime, func(old driver.Entry) ([]byte, error) {
+	err := driver.Update(context.Background(), r.Store, r.id, 2*lifetime, func(old driver.Entry) ([]byte, error) {
 		var stored evidence
 		_ = json.Unmarshal(old.Data, &stored) // a missing entry is no evidence
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.known = r.known.merge(stored)
+		r.known, r.synced = r.known.merge(stored), time.Now()
 		if r.known == stored && (old.State == driver.Free || old.TTL > lifetime) {
 			return nil, nil
 		}
 		return json.Marshal(r.known)
 	})
-	if err != nil { // the next request tries again, because a store that comes back may be empty
+	if err != nil {
 		return fmt.Errorf("exchange evidence: %w", err)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.synced = time.Now()
 	return nil
 }

@@ -250,3 +250,17 @@ func TestNoClaimBeforeEvidenceHasBeenRead(t *testing.T) {
 		f.wantRetry(running, f.lose(f.newInstance()), held)
 	})
 }
+
+func TestRepeatedWithdrawalIsShared(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a, b := f.newInstance(), f.newInstance()
+		a.Withdraw()
+		time.Sleep(9 * time.Minute)
+		f.lose(a) // the request's own sync
+		a.Withdraw()
+		time.Sleep(time.Minute + time.Second)
+		f.lose(b)
+		b.Confirm()
+		f.wantRetry(b, f.lose(b), held)
+	})
+}

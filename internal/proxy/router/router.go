@@ -154,15 +154,15 @@ func (rs *Router) Match(r *http.Request, form Fields) *Route {
 	return rt
 }
 
-// Route returns the route for the rule with the given index.
-func (rs *Router) Route(index int) *Route { return rs.all[index] }
-
-// MatchesExactly reports whether the method, host, and path of r match rt without any normalization. A request
-// that matches only leniently may have reached another handler at the upstream, or none.
-func (rt *Route) MatchesExactly(r *http.Request) bool {
+// MatchesExactly reports whether r matches rt without any normalization, so that all servers agree. A request
+// that matches only leniently may reach another handler at the upstream, or none.
+func (rs *Router) MatchesExactly(rt *Route, r *http.Request, form Fields) bool {
 	path := r.URL.Path
-	return !isAmbiguous(path) && !strings.Contains(strings.ToLower(r.URL.RawPath), "%2f") && strings.HasPrefix(path, literalPrefix(rt.Rule.Path)) &&
-		rt.patterns.find(&http.Request{Method: r.Method, Host: cleanHost(r.Host), URL: r.URL}) == rt
+	if isAmbiguous(path) || strings.Contains(strings.ToLower(r.URL.RawPath), "%2f") || !strings.HasPrefix(path, literalPrefix(rt.Rule.Path)) {
+		return false
+	}
+	return rt.patterns.find(&http.Request{Method: r.Method, Host: cleanHost(r.Host), URL: r.URL}) == rt &&
+		(len(rt.conditions) == 0 || slices.Contains(rs.candidates(&request{Request: r, form: form}), candidate{rt, true}))
 }
 
 // HasUnmatchedKey reports whether r has an idempotency key and an unsafe method (RFC 9110, section

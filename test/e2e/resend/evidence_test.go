@@ -80,3 +80,97 @@ func TestLenientMatchKeepsEvidence(t *testing.T) {
 	p.Send(t, unknown).WantFresh(t, 201)
 	s.want(t, unknown, 2, 1)
 }
+
+// A lenient match cannot withdraw the evidence, so it must not be resent either.
+func TestLenientMatchIsNotResent(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{"/pay.json", "/pay/", "/pay?_method=DELETE"} {
+		t.Run(target, func(t *testing.T) {
+			s, p := start(t, harness.MemoryStore(), route())
+			payment := func() harness.Request { r := newPayment(); r.Target = target; return r }
+			p.Send(t, payment()).WantFresh(t, 201)
+			p.AwaitLog(t, "only leniently")
+			req := payment()
+			s.sendWith(t, p, req, s.old(harness.DropConnection()))
+			wantUnknown(t, p.Send(t, req), false)
+			s.want(t, req, 1, 1)
+		})
+	}
+}
+
+func TestAmbiguousConditionKeepsEvidence(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{"/pay?action=list&action=pay", "/pay?ACTION=pay", "/pay?action=PAY"} {
+		t.Run(target, func(t *testing.T) {
+			s := newService(t)
+			p := s.startProxy(t, harness.MemoryStore(), route("query: {action: pay}"))
+			payment := func(target string) harness.Request { r := newPayment(); r.Target = target; return r }
+			p.Send(t, payment("/pay?action=pay")).WantFresh(t, 201)
+			unknown := s.loseResponse(t, p, payment("/pay?action=pay"))
+			s.sendWith(t, p, payment(target), harness.Text(200, "the list"))
+			if res := p.Send(t, unknown); res.Status != 201 {
+				t.Errorf("the victim's retry got %d", res.Status)
+			}
+		})
+	}
+}
+
+func TestTruncatedSuccessWithdrawsEvidence(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"application/json", "text/event-stream"} {
+		t.Run(kind, func(t *testing.T) {
+			s, p := start(t, harness.MemoryStore(), route())
+			req := newPayment()
+			s.SetHandler(s.old(harness.Hijack("HTTP/1.1 201 Created\r\nContent-Type: " + kind + "\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n")))
+			for range 3 {
+				_, _ = harness.RoundTrip(p.Addr, req)
+				p.AwaitInFlight(t, 0)
+			}
+			s.want(t, req, 1, 1)
+		})
+	}
+}
+
+func TestEditOfRouteDoesNotReviveWithdrawnEvidence(t *testing.T) {
+	t.Parallel()
+	store := harness.RedisStore(t)
+	s, p := start(t, store, route("methods: [POST]"))
+	req := newPayment()
+	s.sendWith(t, p, req, s.old(harness.DropConnection()))
+	s.sendWith(t, p, newPayment(), s.old(harness.Created))
+	wantUnknown(t, p.Send(t, req), false)
+
+	p = s.startProxy(t, store, route("methods: [POST, PUT]"))
+	p.Send(t, newPayment()).WantFresh(t, 201) // the service has been rolled forward
+	wantUnknown(t, p.Send(t, req), false)
+	s.want(t, req, 1, 1)
+}
+
+// A store that is too full for the evidence still serves its records.
+func TestReplayWhileEvidenceCannotBeStored(t *testing.T) {
+	t.Parallel()
+	for _, failure := range []string{"reject", "pass-through"} {
+		t.Run(failure, func(t *testing.T) {
+			s := newService(t)
+			store := harness.Store{Kind: "memory", YAML: "type: memory, memory: {max_entries: 3}"}
+			p := s.startProxy(t, store, route("on_store_failure: "+failure)+"\n  - {name: other, path: /other}")
+			req, gate := newPayment(), harness.NewGate(t)
+			s.SetHandler(harness.Gated(gate, s.old(harness.Created)))
+			pending := p.SendAsync(req)
+			gate.AwaitArrival(t)
+			s.SetHandler(s.old(harness.Created))
+			for range 5 {
+				p.Send(t, harness.Request{Target: "/other", Key: harness.NewKey()})
+			}
+			gate.Open()
+			first := pending.Wait(t).WantFresh(t, 201)
+			const failures = `idemproxy_store_failures_total{op="shared"}`
+			before := p.Metric(t, failures)
+			harness.Eventually(t, "further attempts to store the evidence", func() bool {
+				p.Send(t, req).WantReplayOf(t, first)
+				return p.Metric(t, failures) >= before+3
+			})
+			s.want(t, req, 1, 1)
+		})
+	}
+}

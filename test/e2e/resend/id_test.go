@@ -125,3 +125,24 @@ func TestOuterProxyDoesNotRecordInconclusiveResend(t *testing.T) {
 	outer.SendAndReplay(t, req, 201)
 	s.want(t, req, 3, 1)
 }
+
+func TestInterimResponseHasNoOperationID(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route())
+	s.SetHandler(withID(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		w.WriteHeader(103)
+		w.WriteHeader(201)
+	}))
+	c := p.Open(t, newPayment())
+	var all strings.Builder
+	for !strings.Contains(all.String(), " 201 ") {
+		line, err := c.Reader.ReadLine()
+		if err != nil {
+			t.Fatal(err)
+		}
+		all.WriteString(line + "\n")
+	}
+	if strings.Contains(all.String(), operationHeader) {
+		t.Errorf("the client received the operation ID:\n%s", all.String())
+	}
+}

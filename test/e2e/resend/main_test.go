@@ -85,6 +85,16 @@ func (s *service) pay(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	harness.Text(stored.status, stored.response)(w, r)
 }
 
+// old returns the handler of an old version of the service, which ignores the ID.
+func (s *service) old(then harness.Handler) harness.Handler {
+	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		s.mu.Lock()
+		s.effects[string(r.Body)]++
+		s.mu.Unlock()
+		then(w, r)
+	}
+}
+
 // sendWith sends req while the service is replaced by h.
 func (s *service) sendWith(t *testing.T, p *harness.Proxy, req harness.Request, h harness.Handler) *harness.Response {
 	t.Helper()
