@@ -84,8 +84,9 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 	// A canceled request cannot be reported as not sent, because its headers may still be written
 	// after RoundTrip returns.
 	case !s.opened.Load() && ctx.Err() == nil:
-		// If the connection is still usable, net/http has rejected the request itself.
-		return nil, c.Available() == 0, notSent(err)
+		// If the connection is still usable, net/http has rejected the request itself. It reports a
+		// connection that closed before its first stream as available.
+		return nil, c.Available() == 0 || c.Err() != nil, notSent(err)
 	}
 	return nil, false, err
 }

@@ -242,3 +242,24 @@ func TestHTTP2UploadBufferIsSmall(t *testing.T) {
 		}
 	})
 }
+
+// net/http reports a connection that closed before its first stream as available.
+func TestHTTP2RetriesIfNewConnectionHasClosed(t *testing.T) {
+	forEachHTTP2(t, nil, func(t *testing.T, u *Upstream, _ *atomic.Int32) {
+		pool, ok := u.Guarded.(*http2)
+		if !ok {
+			pool = u.Guarded.(byProtocol).http2.(*http2)
+		}
+		req := call(t, u, "/", "x")
+		c, err := pool.reserve(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.abort()
+		abort(c.socket)
+		testenv.Eventually(t, "the connection has closed", func() bool { return c.Err() != nil })
+		if _, retry, err := pool.send(c, req); !retry || !errors.Is(err, ErrNotSent) {
+			t.Errorf("got retry = %v and error %v, want a retry of an unsent request", retry, err)
+		}
+	})
+}
