@@ -132,6 +132,32 @@ func TestObserveTracksUpstreamOutcomes(t *testing.T) {
 	p.AwaitObserved(t, "upstream_failed", 2)
 }
 
+// A concurrent duplicate counts even if it ends after the original's window.
+func TestObserveDuplicateOfSlowRequest(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
+  - {name: payments, path: /pay, mode: observe, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: 1s}]}
+  - {name: short, path: /short, ttl: 3s}
+  - {name: long, path: /long, ttl: 8s}`)
+	req := harness.Request{Body: "x", Header: harness.AccountHeader()}
+	begin := func() *harness.Gate {
+		g := harness.NewGate(t)
+		up.SetHandler(harness.Gated(g, harness.Created))
+		p.SendAsync(req)
+		g.AwaitArrival(t)
+		up.SetHandler(harness.Created)
+		return g
+	}
+	original := begin()
+	p.AwaitExpiry(t, harness.Request{Target: "/long", Key: harness.NewKey()})
+	duplicate := begin()
+	original.Open()
+	p.AwaitObserved(t, "executed", 1)
+	p.AwaitExpiry(t, harness.Request{Target: "/short", Key: harness.NewKey()})
+	duplicate.Open()
+	p.AwaitObserved(t, "replayed", 1)
+}
+
 func TestObserveUnreachableUpstream(t *testing.T) {
 	t.Parallel()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(1), Routes: observeRoute})
