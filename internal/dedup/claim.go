@@ -350,10 +350,10 @@ func (c *Claim) stopRenewing() {
 
 // Persist calls end, retrying with exponential backoff, and returns the last error. The callback
 // must call Complete, MarkUnknown, or Release. Persist stops when the callback succeeds or returns
-// ErrFenced, when the entry would have expired, or when ctx is done. While Persist runs, this
+// ErrFenced, when the record would have expired, or when ctx is done. While Persist runs, this
 // instance reports the key as in progress.
 func (c *Claim) Persist(ctx context.Context, end func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, c.lease().TTL)
+	ctx, cancel := context.WithTimeout(ctx, c.rule.Lease+c.op.UndeliveredTTL)
 	defer cancel()
 	defer c.stopRenewing() // the callback may fail before it stops the renewals
 	c.ledger.ending.Store(c.token, nil)

@@ -18,7 +18,7 @@ func rules(description string) (all []policy.Rule) {
 	for one := range strings.SplitSeq(description, ",") {
 		words := strings.Fields(one)
 		r := policy.DefaultRule()
-		r.Name, r.Path, r.TTL = words[0], "/pay", time.Hour
+		r.Name, r.Path, r.TTL, r.UnknownTTL = words[0], "/pay", time.Hour, time.Hour
 		for _, option := range words[1:] {
 			switch option {
 			case "identity":
@@ -33,7 +33,7 @@ func rules(description string) (all []policy.Rule) {
 				r.HeaderName = append(r.HeaderName, "X-Key")
 				r.MissingHeader = policy.MissingPassThrough
 			case "long":
-				r.TTL = 100 * time.Hour
+				r.UnknownTTL = 100 * time.Hour
 			default:
 				r.Path = option
 			}
