@@ -49,7 +49,7 @@ func (r keyRing) seal(id driver.ID, plain []byte) []byte {
 	b = append(b, sealedMagic...)
 	b = append(b, byte(len(key.id)))
 	b = append(b, key.id...)
-	return key.aead.Seal(b, nil, plain, additionalData(id, key.id)) // appends a random nonce, then the ciphertext
+	return key.aead.Seal(b, nil, plain, additionalData(id, key.id)) //nolint:gosec // appends a random nonce, then the ciphertext
 }
 
 // open decrypts the output of seal. Unencrypted data is returned unchanged.

@@ -96,7 +96,7 @@ func policyMutants() []mutant {
 	return []mutant{
 		{
 			name: "sends a new operation ID with each attempt", store: "memory", want: executedTwice, only: resend,
-			file: "internal/proxy/reserved.go", old: "[]string{string(op.ID)}", new: "[]string{string(op.ID) + time.Now().Format(time.RFC3339Nano)}",
+			file: "internal/proxy/resend.go", old: "[]string{string(op.ID)}", new: "[]string{string(op.ID) + time.Now().Format(time.RFC3339Nano)}",
 			// Accept any repeated ID, or the mutant would have no evidence and would never resend.
 			old2: "== string(x.operation.ID)", new2: `!= ""`,
 		},

@@ -1,6 +1,7 @@
 package resend
 
 import (
+	"bytes"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -98,7 +99,7 @@ func TestPassThroughHasOperationID(t *testing.T) {
 	})
 	req := newPayment()
 	first := healthy.Send(t, req).WantFresh(t, 201)
-	if res := down.Send(t, req).WantFresh(t, 201); string(res.Body) != string(first.Body) || res.Values(operationHeader) != nil {
+	if res := down.Send(t, req).WantFresh(t, 201); !bytes.Equal(res.Body, first.Body) || res.Values(operationHeader) != nil {
 		t.Errorf("want the first charge without the operation ID:\n%s", res)
 	}
 	s.want(t, req, 2, 1)

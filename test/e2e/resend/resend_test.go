@@ -1,6 +1,7 @@
 package resend
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"strings"
@@ -204,7 +205,7 @@ func TestEffectSurvivesLossOfStore(t *testing.T) {
 	redis.Kill()
 	redis.Restart()
 
-	if res := p.SendUntilFinal(t, completed).WantFresh(t, 201); string(res.Body) != string(first.Body) {
+	if res := p.SendUntilFinal(t, completed).WantFresh(t, 201); !bytes.Equal(res.Body, first.Body) {
 		t.Errorf("got %q, want the first response %q", res.Body, first.Body)
 	}
 	s.want(t, completed, 2, 1)
