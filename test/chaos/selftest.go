@@ -96,9 +96,9 @@ func policyMutants() []mutant {
 	return []mutant{
 		{
 			name: "sends a new operation ID with each attempt", store: "memory", want: executedTwice, only: resend,
-			file: "internal/proxy/resend.go", old: "[]string{string(op.ID)}", new: "[]string{string(op.ID) + time.Now().Format(time.RFC3339Nano)}",
+			file: "internal/proxy/resend.go", old: "[]string{string(op.ID)}", new: "[]string{string(op.ID) + fmt.Sprint(x.outcome.forwarded.UnixNano())}",
 			// Accept any repeated ID, or the mutant would have no evidence and would never resend.
-			old2: "== string(x.operation.ID)", new2: `!= ""`,
+			old2: "== string(id)", new2: `!= ""`,
 		},
 		{
 			name: "ignores match", store: "memory", want: changed, only: reconcile,
