@@ -143,7 +143,7 @@ func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Opera
 		d = l.decideRunning(ctx, rule, op, found)
 	case driver.Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
-			d.Rejection, d.Unresolved = outcomeUnknown(), unresolved(rule, op, found)
+			d.Rejection, d.Unresolved = rejectUnknown(rule, op, found), unresolved(rule, op, found)
 		}
 	case driver.Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)

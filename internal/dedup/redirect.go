@@ -166,7 +166,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 		case state == driver.Claimed:
 			return inProgress(last.Lease)
 		default:
-			return Decision{Rejection: outcomeUnknown()}
+			return Decision{Rejection: rejectUnknown(rule, op, last)}
 		}
 	case len(chain) > maxHops:
 		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}

@@ -49,6 +49,27 @@ func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 	return u
 }
 
+// rejectUnknown returns the rejection for op, which found the unknown outcome in e. If a resend can resolve that
+// outcome, another request is told to retry, because it may be following a redirect that the resend will record.
+func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *policy.Rejection {
+	claim, err := DecodeRecord(e.Data)
+	if err != nil || claim.Fingerprint == op.Fingerprint || rule.OnUnknownOutcome != policy.UnknownResend {
+		return outcomeUnknown()
+	}
+	if op.Fingerprint = claim.Fingerprint; unresolved(rule, op, e) == nil {
+		return outcomeUnknown()
+	}
+	return RetryableUnknown(0, nil)
+}
+
+// RetryableUnknown returns the rejection for an unknown outcome that a later retry may resolve.
+func RetryableUnknown(retryAfter time.Duration, err error) *policy.Rejection {
+	return &policy.Rejection{
+		Reason: policy.ReasonOutcomeUnknown, RetryAfter: max(retryAfter, time.Second), Err: err,
+		Detail: "A request with this idempotency key was forwarded, and its outcome is not known yet. Retry later with the same key, not a new one.",
+	}
+}
+
 // Recover replaces an unknown outcome with the response that a lookup found, and returns the decision to
 // replay it. The caller must set response.Time to the current time.
 //

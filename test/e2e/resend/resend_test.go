@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -87,7 +88,8 @@ func TestOnlyTheSameRequestIsResent(t *testing.T) {
 	req := s.loseResponse(t, p, newPayment())
 	payload, credentials, otherRoute := req, req, req
 	payload.Body, credentials.Header, otherRoute.Target = "another payload", []string{"Authorization: Bearer 0123456789abcdef"}, "/other"
-	for _, other := range []harness.Request{payload, credentials, otherRoute} {
+	wantUnknown(t, p.Send(t, payload), true)
+	for _, other := range []harness.Request{credentials, otherRoute} {
 		wantUnknown(t, p.Send(t, other), false)
 	}
 	s.WantExecutions(t, 3)
@@ -147,7 +149,7 @@ func TestResponses(t *testing.T) {
 					return
 				}
 				if resend { // the key is still unknown rather than free
-					wantUnknown(t, p.Send(t, harness.Request{Key: req.Key, Body: "another payload"}), false)
+					wantUnknown(t, p.Send(t, harness.Request{Key: req.Key, Body: "another payload"}), true)
 				}
 				p.Send(t, req).WantFresh(t, 201)
 				s.want(t, req, attempts+1, 1)
@@ -180,6 +182,21 @@ func TestRedirectHopIsResent(t *testing.T) {
 	p.Send(t, req).WantReplayOf(t, first)
 	p.SendAndReplay(t, hop, 201)
 	s.want(t, req, 3, 1)
+}
+
+// A client can receive a redirect that the store never records. It must not give up at the next hop.
+func TestHopOfUnrecordedRedirectIsRetryable(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route())
+	hops := slices.Repeat([]harness.Request{newPayment()}, 3)
+	hops[1].Target, hops[2].Target = "/pay?second", "/pay?third"
+	for i, next := range hops[1:] {
+		s.sendWith(t, p, hops[i], harness.DropConnection())
+		wantUnknown(t, p.Send(t, next), true)
+		s.sendWith(t, p, hops[i], redirect(307, next.Target)).WantFresh(t, 307)
+	}
+	p.SendAndReplay(t, hops[2], 201)
+	s.want(t, hops[0], 5, 1)
 }
 
 func TestNoResendDuringPause(t *testing.T) {
