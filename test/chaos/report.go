@@ -33,7 +33,7 @@ func (v *result) write(commit string) error {
 		rows = append(rows, row{"docs/development/chaos.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
 	}
 	if r := v.resending; v.only == resend {
-		rows = append(rows, row{"docs/development/chaos.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown}})
+		rows = append(rows, row{"docs/development/chaos.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
 	}
 	for _, t := range rows {
 		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {

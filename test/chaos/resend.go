@@ -147,8 +147,8 @@ func (r *resending) String() string {
 // err fails a run that left too many keys unknown, or that did not exercise resending.
 func (r *resending) err() error {
 	switch {
-	case r.unknown*10_000 > r.keys:
-		return fmt.Errorf("%d of %d resending keys are left unknown, which is more than 0.01%%", r.unknown, r.keys)
+	case (r.unknown+r.abandoned)*10_000 > r.keys:
+		return fmt.Errorf("%d of %d resending keys are left unknown, which is more than 0.01%%", r.unknown+r.abandoned, r.keys)
 	case r.keys > 0 && (r.resent == 0 || r.declined == 0), r.keys >= 5000 && r.overtaken == 0:
 		return errors.New("inconclusive run: nothing was resent or declined, or no resend overtook a stalled request; increase -time")
 	default:
