@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -73,10 +74,14 @@ func upTo(rng *rand.Rand, d time.Duration) time.Duration {
 // cutOff reports whether a fault may have prevented an attempt's instance from reaching the store
 // during the attempt.
 func cutOff(events []event, a attempt) bool {
-	const recovery = int64(2 * storeTimeout) // operations may keep failing for this long after a fault
 	return slices.ContainsFunc(events, func(e event) bool {
+		recovery := 2 * storeTimeout // operations may keep failing for this long after a fault
+		if strings.HasSuffix(e.name, " lost") || strings.HasSuffix(e.name, " late") {
+			// A handshake that the fault stalled fails after connect_timeout, along with the calls that are waiting then.
+			recovery = 5*time.Second + storeTimeout
+		}
 		hit := e.effect == cutsOffAll || e.effect == cutsOffInstance && e.instance == a.instance
-		return hit && e.from <= a.end && a.begin <= e.to+recovery
+		return hit && e.from <= a.end && a.begin <= e.to+int64(recovery)
 	})
 }
 
