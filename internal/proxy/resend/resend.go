@@ -75,6 +75,7 @@ type Resender struct {
 type state struct {
 	syncs    singleflight.Group
 	retrying atomic.Bool // a background task is trying to store the evidence
+	failed   atomic.Bool // the latest sync failed
 
 	mu     sync.Mutex
 	known  evidence
@@ -105,7 +106,9 @@ func (r *Resender) Inherit(old *Resender) {
 // not claim a key, because an unknown outcome could never be resent.
 func (r *Resender) Evidence() (int64, error) {
 	known, synced := r.snapshot()
-	if time.Since(synced) >= syncInterval {
+	// After the store has lost the evidence, a new instance makes claims that cannot be resent until another
+	// instance has restored it. Neither of the two waits for the next interval.
+	if time.Since(synced) >= syncInterval || known == (evidence{}) || r.failed.Load() {
 		done := r.syncs.DoChan("", func() (any, error) { return nil, r.sync() })
 		if !known.Confirmed {
 			err, before := (<-done).Err, synced
@@ -228,6 +231,7 @@ func (r *Resender) sync() error {
 		}
 		return json.Marshal(r.known)
 	})
+	r.failed.Store(err != nil)
 	if err != nil {
 		return fmt.Errorf("exchange evidence: %w", err)
 	}

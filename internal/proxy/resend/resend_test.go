@@ -170,6 +170,21 @@ func TestLostEvidenceIsRestoredFromMemory(t *testing.T) {
 	})
 }
 
+func TestNewInstanceLearnsRestoredEvidenceImmediately(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		running, fresh := f.newInstance(), f.newInstance()
+		running.Confirm()
+		op := f.lose(running)
+		f.loseEvidence()
+		f.wantRetry(fresh, op, later)
+		f.fail(errRefused)
+		f.wantRetry(running, op, later)
+		f.fail(nil)
+		f.lose(running)
+		f.wantRetry(fresh, f.lose(fresh), resent)
+	})
+}
+
 func TestWithdrawalDuringStoreOutage(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a, b := f.newInstance(), f.newInstance()
