@@ -50,7 +50,8 @@ func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 }
 
 // rejectUnknown returns the rejection for op, which found the unknown outcome in e. If a resend can resolve that
-// outcome, another request is told to retry, because it may be following a redirect that the resend will record.
+// outcome, a request with a different fingerprint is told to retry, because it may be following a redirect that
+// the resend will record.
 func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *policy.Rejection {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Fingerprint == op.Fingerprint || rule.OnUnknownOutcome != policy.UnknownResend {

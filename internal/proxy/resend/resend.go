@@ -107,7 +107,7 @@ func (r *Resender) Inherit(old *Resender) {
 func (r *Resender) Evidence() (int64, error) {
 	known, synced := r.snapshot()
 	// After the store has lost the evidence, a new instance makes claims that cannot be resent until another
-	// instance has restored it. Neither of the two waits for the next interval.
+	// instance has restored it. To keep that time short, sync at once if there is no evidence or the last sync failed.
 	if time.Since(synced) >= syncInterval || known == (evidence{}) || r.failed.Load() {
 		done := r.syncs.DoChan("", func() (any, error) { return nil, r.sync() })
 		if !known.Confirmed {
