@@ -19,6 +19,7 @@ import (
 	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/cmd/idemproxy/internal/daemon"
 	"idemproxy/cmd/idemproxy/internal/keys"
+	"idemproxy/internal/budget"
 	"idemproxy/internal/config"
 )
 
@@ -33,9 +34,7 @@ func main() {
 	// Silence the standard logger. net/http uses it to log unsolicited upstream responses, which
 	// may contain sensitive data.
 	log.SetOutput(io.Discard)
-	// Set GOMEMLIMIT to 75% of the container's memory limit, if there is one. The rest is headroom
-	// for kernel memory and for the Go runtime, which can exceed GOMEMLIMIT when starved of CPU.
-	_, _ = memlimit.Set(memlimit.WithRatio(0.75))
+	_, _ = memlimit.Set(memlimit.WithRatio(budget.ContainerRatio)) // fails outside a container
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 

@@ -42,6 +42,7 @@ func rows() map[string]row {
 		cmd + "keys":                 {imports: cmd + "cli config dedup dedup/keyadmin dedup/policy store store/driver", tests: "proxy/control store/memstore"},
 		cmd + "sampleapi":            {forbids: commandLine},
 		"internal/config":            {imports: "proxy proxy/control proxy/health proxy/limits proxy/problem proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
+		"internal/budget":            {forbids: noHTTP},
 		"internal/config/setting":    {forbids: noHTTP},
 		"internal/proxy":             {imports: core + "proxy/admission proxy/bearer proxy/chained proxy/forward proxy/health proxy/limits proxy/listener proxy/livefile proxy/pause proxy/problem proxy/reconcile proxy/recorder proxy/replayauth proxy/resend proxy/router proxy/sse proxy/task proxy/tracing proxy/upstream proxy/validation", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/admission":   {imports: "proxy/limits proxy/listener proxy/pause proxy/upstream dedup dedup/policy", forbids: commandLine},
@@ -105,7 +106,7 @@ func isForbidden(from, imports string, test bool) bool {
 	if local, ok := strings.CutPrefix(imports, module); ok {
 		allowed := strings.Fields(r.imports)
 		if known {
-			allowed = append(allowed, "config/setting") // always allowed, because every configuration section uses it
+			allowed = append(allowed, "config/setting", "budget") // leaf packages that every layer uses
 		}
 		if test {
 			allowed = append(allowed, strings.Fields(r.tests)...)

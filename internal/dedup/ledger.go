@@ -5,10 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"sync"
 	"time"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 )
@@ -44,7 +44,7 @@ func NewLedger(store driver.Store, instance string) *Ledger {
 		store: store, instance: instance,
 		quotas:      quotaWriter{store: store, pending: map[driver.ID][]*quotaChange{}},
 		rollbacks:   rollbacks{capacity: maxRollbacks},
-		largeWrites: make(chan struct{}, min(max(debug.SetMemoryLimit(-1)/(24<<20), 2), 1024)),
+		largeWrites: make(chan struct{}, budget.Current().LargeOperations()),
 	}
 }
 

@@ -44,7 +44,9 @@ func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 			zap.String("hint", "such requests are forwarded unguarded and are counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
 	}
 	w.enableFullDuplex(r)
-	p.unmatched.proxy.ServeHTTP(w, r)
+	rp := *p.unmatched.proxy
+	rp.BufferPool = p.forwarder.UnguardedBuffers(w)
+	rp.ServeHTTP(w, r)
 }
 
 // rejectUnmatched ends a request that matches no route and was not admitted.
@@ -54,8 +56,6 @@ func (p *Proxy) rejectUnmatched(w *responseWriter, r *http.Request, rejection *p
 	}
 	if w.admission.Exhausted() {
 		p.health.Overloaded()
-		p.unmatched.log.Warn("client memory exhausted",
-			zap.String("hint", "unguarded requests get 503; give the proxy more memory or add instances, and see idemproxy_client_memory_bytes"))
 	}
 	p.unmatched.metrics.Rejected(string(rejection.Reason), 0)
 	limitUnreadBody(w, r)
@@ -119,6 +119,7 @@ func (x *exchange) forwardUnguarded(rp *httputil.ReverseProxy) (failure verdict)
 		x.outcome.reason = rejection.Reason
 		x.route.problems.Write(x.w, x.r, rejection)
 	}
+	rp.BufferPool = x.proxy.forwarder.UnguardedBuffers(x.w)
 	x.w.enableFullDuplex(x.r)
 	x.outcome.result = passedThrough
 	x.outcome.aborted = forward.Serve(rp, x.w, x.r)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
@@ -166,7 +167,7 @@ func (c Config) MaxMemory() int64 {
 	case "memory":
 		return int64(c.Memory.MaxBytes.OrMemoryShare())
 	case "file":
-		return filestore.MaxIndexBytes()
+		return budget.Current().FileIndex()
 	default:
 		return 0
 	}

@@ -3,9 +3,10 @@ package setting
 import (
 	"fmt"
 	"math"
-	"runtime/debug"
 	"strconv"
 	"strings"
+
+	"idemproxy/internal/budget"
 )
 
 // Size is a number of bytes, written as plain digits or with a unit: B, KiB, MiB, or
@@ -43,14 +44,12 @@ func (s *Size) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// OrMemoryShare returns s if s is positive. If not, it returns one-third of the Go memory limit,
-// capped at 256 MiB. With the limit that idemproxy sets at startup, that is one-quarter of the
-// container's memory.
+// OrMemoryShare returns s if s is positive, and otherwise a quarter of the container's memory, up to 256 MiB.
 func (s Size) OrMemoryShare() Size {
 	if s > 0 {
 		return s
 	}
-	return min(Size(debug.SetMemoryLimit(-1))/3, 256*MiB)
+	return Size(budget.Current().Default())
 }
 
 // MarshalText implements encoding.TextMarshaler using String.

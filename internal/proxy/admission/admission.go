@@ -83,7 +83,7 @@ func (a *Admission) Exhausted() bool { return a.client.Rejected }
 
 // AdmitExecution reports whether the request may claim its key and be forwarded.
 func (a *Admission) AdmitExecution() bool {
-	a.hasSlot = a.client.Admit(listener.ExecutionCost)
+	a.hasSlot = a.client.Admit(listener.ExecutionCost + a.controller.Upstream.ExtraMemory(a.request))
 	return a.hasSlot
 }
 
@@ -92,7 +92,7 @@ func (a *Admission) AdmitRecovery() bool { return a.hasSlot && a.AcquireUpstream
 
 // AdmitUnguarded returns nil if the request may be forwarded unguarded. It waits for any pause to end.
 func (a *Admission) AdmitUnguarded() *policy.Rejection {
-	if !a.client.AdmitUnguarded() {
+	if !a.client.AdmitUnguarded(a.controller.Upstream.ExtraMemory(a.request)) {
 		return Overloaded()
 	}
 	if rejection := a.readSmallBody(); rejection != nil {
@@ -140,6 +140,9 @@ func (a *Admission) Bodies() *limits.Reservation { return &a.bodies }
 
 // Streaming adds the given number of copy buffers to the request's client memory.
 func (a *Admission) Streaming(buffers int64) { a.client.Add(buffers * listener.CopyCost) }
+
+// Responding reports that the response has begun.
+func (a *Admission) Responding() { a.client.Reading.Excuse() }
 
 // Writing returns the Stall to which the caller must report its writes to the client.
 func (a *Admission) Writing() *limits.Stall { return &a.client.Writing }

@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"strings"
-	"sync"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/upstream"
@@ -18,8 +18,9 @@ import (
 // A Forwarder has the state that all requests to the upstream share. It is safe for concurrent use.
 type Forwarder struct {
 	Upstream *upstream.Upstream
-	Buffers  httputil.BufferPool
+	Buffers  httputil.BufferPool // for guarded requests
 
+	unguarded    unguardedBuffers
 	preserveHost bool
 	trusted      TrustedProxies
 	silent       *log.Logger // discards ReverseProxy's messages; the proxy reports errors itself
@@ -27,7 +28,11 @@ type Forwarder struct {
 
 // New returns a Forwarder for up. If preserveHost is true, the upstream receives the client's Host header.
 func New(up *upstream.Upstream, preserveHost bool, trusted TrustedProxies) *Forwarder {
-	return &Forwarder{up, newBuffers(), preserveHost, trusted, log.New(io.Discard, "", 0)}
+	large := new(largeBuffers)
+	f := &Forwarder{Upstream: up, Buffers: large, preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
+	f.unguarded.large = large
+	f.unguarded.available.Store(budget.Current().CopyBuffers() / largeBuffer)
+	return f
 }
 
 // ReverseProxy returns a ReverseProxy with the settings that all requests share.
@@ -163,16 +168,3 @@ func RemoveHopByHop(h http.Header) {
 	}
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return policy.IsHopByHop(name) })
 }
-
-// buffers is a pool of the 32 KiB buffers that ReverseProxy uses to copy bodies.
-type buffers struct{ pool sync.Pool }
-
-func newBuffers() *buffers {
-	return &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
-}
-
-// Get implements httputil.BufferPool.
-func (b *buffers) Get() []byte { return b.pool.Get().(*[32 << 10]byte)[:] }
-
-// Put implements httputil.BufferPool.
-func (b *buffers) Put(buf []byte) { b.pool.Put((*[32 << 10]byte)(buf)) }

@@ -1,39 +1,38 @@
 package limits
 
 import (
+	"fmt"
 	"sync/atomic"
 	"time"
-)
 
-// clientMemory returns the limit on the memory for connections and requests. They get the part of the
-// Go memory limit that is left by the other users, which are the buffered bodies and the store, and by
-// the garbage collector, but at least a third. Without a container, they get a quarter of the machine.
-func clientMemory(goLimit, machine, others int64) int64 {
-	limit := max(goLimit/3, goLimit-others-max(goLimit/8, 32<<20))
-	if machine > 0 && goLimit > machine {
-		limit = machine / 4
-	}
-	return min(max(limit, 16<<20), 1<<40)
-}
+	"go.uber.org/zap"
+
+	"idemproxy/internal/budget"
+)
 
 // ClientMemory returns the limit on the memory that all Accounts may use, in bytes.
 func (l *Limits) ClientMemory() int64 { return l.maxClientBytes }
 
-// A Share is the fraction of the client memory, in 32nds, up to which a kind of use is
-// admitted. What lies above a share is kept for the uses with larger shares.
+// A Share says up to which use of the client memory a kind of request is admitted. Its value is the number
+// of units that must remain free for more important requests. A unit is 1/32 of the client memory, up to 8 MiB.
 type Share int64
 
 // The shares, in order of increasing priority.
 const (
-	ShareUnguarded  Share = 24
-	ShareCostly     Share = 25 // possibly guarded requests that are unusually large or that wait
-	ShareExecution  Share = 26 // guarded requests that may be forwarded
-	ShareConnection Share = 28
-	ShareGuarded    Share = 32
+	ShareUnguarded  Share = 8
+	ShareCostly     Share = 7 // possibly guarded requests that are unusually large or that wait
+	ShareExecution  Share = 6 // guarded requests that may be forwarded
+	ShareConnection Share = 4
+	ShareGuarded    Share = 0
 )
 
+func (l *Limits) unit() int64 { return min(l.maxClientBytes/32, 8<<20) }
+
+// limit returns the client memory, in bytes, up to which share is admitted.
+func (l *Limits) limit(share Share) int64 { return l.maxClientBytes - int64(share)*l.unit() }
+
 func (s Share) patience() time.Duration {
-	if s >= ShareExecution {
+	if s <= ShareExecution {
 		return urgentPatience
 	}
 	return patience
@@ -63,6 +62,7 @@ type Account struct {
 	client    Client // nil once closed
 	index     int    // position in limits.accounts
 	bytes     int64
+	confined  bool          // see Confine
 	reclaimed time.Duration // when Disconnect was called, according to clock; 0 if it was not
 }
 
@@ -98,6 +98,18 @@ func (a *Account) Grow(n int64, share Share) bool {
 	}
 	a.add(n)
 	return true
+}
+
+// Confine is like Grow with ShareUnguarded, for a request that will be forwarded unguarded. Such a request
+// cannot take the memory that guarded requests need, so its client is then allowed to be slow; see Account.stall.
+func (a *Account) Confine(n int64) bool {
+	l := a.limits
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if a.confined = l.ensureCapacity(n, ShareUnguarded); a.confined {
+		a.add(n)
+	}
+	return a.confined
 }
 
 // HasCapacity reports whether the current total is within share, if necessary after disconnecting stalled clients.
@@ -151,47 +163,26 @@ func (a *Account) Reserve() Reservation { return Reservation{limits: a.limits, a
 // ensureCapacity reports whether n more bytes fit within share. It does not wait for disconnected clients
 // to free their memory, so the total may briefly exceed the share by a quarter. l.mu must be held.
 func (l *Limits) ensureCapacity(n int64, share Share) bool {
-	limit := l.maxClientBytes / int64(ShareGuarded) * int64(share)
+	limit := l.limit(share)
 	excess := l.clientBytes + n - limit
-	return excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
-}
-
-// epoch is long enough ago for clock to be positive, even under a test's fake time.
-var epoch = time.Now().Add(-100 * 365 * 24 * time.Hour)
-
-func clock() time.Duration { return time.Since(epoch) }
-
-// stallProgress is the number of bytes that a client must transfer to end a stall.
-const stallProgress = 16 << 10
-
-// A Stall measures the time spent waiting for a client since it last made progress. Calls to Begin
-// and End must alternate. The zero value is ready to use.
-type Stall struct {
-	since  atomic.Int64 // start of the current wait, minus the earlier waits; 0 if not waiting
-	waited time.Duration
-	moved  int
-}
-
-// Begin marks the start of a wait.
-func (s *Stall) Begin() { s.since.Store(int64(clock() - s.waited)) }
-
-// End marks the end of a wait in which n bytes were transferred.
-func (s *Stall) End(n int) {
-	s.waited = clock() - time.Duration(s.since.Swap(0))
-	if s.moved += n; s.moved >= stallProgress {
-		s.waited, s.moved = 0, 0
+	if excess > 0 && (!l.reclaim(&l.byBytes, excess, share.patience()) || excess > limit/4) {
+		l.warn("client memory exhausted", "new requests get 503")
+		return false
 	}
-}
-
-// Reset ends any wait, and forgets the earlier ones.
-func (s *Stall) Reset() {
-	s.since.Store(0)
-	s.waited, s.moved = 0, 0
-}
-
-func (s *Stall) duration(now time.Duration) time.Duration {
-	if since := s.since.Load(); since != 0 {
-		return now - time.Duration(since)
+	if l.clientBytes > l.limit(ShareUnguarded)/5*4 {
+		l.warn("client memory is nearly exhausted", "new requests get 503 once it is exhausted")
 	}
-	return 0
+	return true
+}
+
+// warn logs the use of the client memory, with the size of a container in which the current clients
+// would use half of their share. l.mu must be held.
+func (l *Limits) warn(event, effect string) {
+	entry := l.log.Check(zap.WarnLevel, event)
+	if entry == nil {
+		return
+	}
+	enough := budget.ContainerFor(2 * l.clientBytes / 3 * 4) // ShareUnguarded is at least three quarters
+	entry.Write(zap.Int64("used", l.clientBytes), zap.Int64("max", l.limit(ShareUnguarded)),
+		zap.String("hint", fmt.Sprintf("%s; a container of %d MiB is enough for twice as many clients, or add instances", effect, enough>>20)))
 }

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -38,25 +37,6 @@ func TestSharesKeepMemoryForGuardedRequests(t *testing.T) {
 	c.Close()
 	if c.Add(-400); l.clientBytes != 0 || len(l.accounts) != 0 {
 		t.Errorf("got %d bytes in %d accounts after Close, want none", l.clientBytes, len(l.accounts))
-	}
-}
-
-func TestClientMemory(t *testing.T) {
-	const machine = 16 << 30
-	for _, c := range []struct {
-		name                  string
-		goLimit, others, want int64
-	}{
-		{"128 MiB with the memory store", 96 << 20, 64 << 20, 32 << 20},
-		{"128 MiB with Redis", 96 << 20, 32 << 20, 32 << 20},
-		{"1 GiB with the memory store", 768 << 20, 512 << 20, 256 << 20},
-		{"1 GiB with Redis", 768 << 20, 256 << 20, 416 << 20},
-		{"4 GiB with Redis", 3 << 30, 256 << 20, 2432 << 20},
-		{"no container", math.MaxInt64, 512 << 20, machine / 4},
-	} {
-		if got := clientMemory(c.goLimit, machine, c.others); got != c.want {
-			t.Errorf("%s: got %d MiB, want %d MiB", c.name, got>>20, c.want>>20)
-		}
 	}
 }
 

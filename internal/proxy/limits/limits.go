@@ -6,13 +6,14 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/pbnjay/memory"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/metrics"
 )
 
@@ -23,7 +24,8 @@ var ErrFull = errors.New("limits.max_buffered_bytes reached")
 // it can be resized. It is safe for concurrent use.
 type Limits struct {
 	metrics        *metrics.Metrics
-	maxClientBytes int64 // limit on clientBytes
+	log            *zap.Logger // sampled to one line a minute for each message
+	maxClientBytes int64       // limit on clientBytes
 
 	replaying atomic.Int64 // bytes of the replays that are waiting for a reservation
 
@@ -48,9 +50,10 @@ type waiter struct {
 }
 
 // New returns Limits configured by c. The store may use up to storeMemory bytes of this process.
-func New(c Config, storeMemory int64, m *metrics.Metrics) *Limits {
+func New(c Config, storeMemory int64, m *metrics.Metrics, log *zap.Logger) *Limits {
 	others := min(storeMemory, 1<<60) + min(int64(c.MaxBufferedBytes.OrMemoryShare()), 1<<60)
-	l := &Limits{metrics: m, maxClientBytes: clientMemory(debug.SetMemoryLimit(-1), int64(memory.TotalMemory()), others)}
+	l := &Limits{metrics: m, maxClientBytes: budget.Current().Clients(others)}
+	l.log = zap.New(zapcore.NewSamplerWithOptions(log.Core(), time.Minute, 1, 0))
 	l.byBytes.size = func(a *Account) int64 { return a.bytes }
 	l.byBuffers.size = func(a *Account) int64 { return a.buffered.Load() }
 	m.MaxClientMemory(l.maxClientBytes)

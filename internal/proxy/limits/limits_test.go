@@ -11,12 +11,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/metrics"
 )
 
 func newLimits(requests int, bytes setting.Size) *Limits {
-	return New(Config{MaxConcurrent: requests, MaxBufferedBytes: bytes}, 0, metrics.New("test"))
+	return New(Config{MaxConcurrent: requests, MaxBufferedBytes: bytes}, 0, metrics.New("test"), zap.NewNop())
 }
 
 func TestConfig(t *testing.T) {

@@ -6,12 +6,14 @@ import (
 	"time"
 )
 
-// A client is disconnected to free memory only if it has stalled for this long. Ordinary guarded
-// requests and new connections cannot afford patience, because an attacker can fill the memory in a
-// fraction of a second.
+// How long a client must have stalled before it is disconnected to free memory.
 const (
-	patience       = time.Second
+	patience = time.Second
+	// urgentPatience applies when an ordinary guarded request or a new connection needs memory during a
+	// flood of stalled requests, which can fill the memory in a fraction of a second.
 	urgentPatience = 20 * time.Millisecond
+	// unguardedPatience applies to unguarded requests, which cannot take the memory of guarded ones.
+	unguardedPatience = 10 * time.Second
 	// minIdle protects the connection of a busy client between two requests.
 	minIdle = 100 * time.Millisecond
 )
@@ -26,6 +28,7 @@ type ranking struct {
 	size    func(*Account) int64
 	scanned time.Duration // according to clock
 	stalled []candidate
+	waiting int64 // memory of the stalled accounts
 	freeing int64 // memory of the accounts that are being disconnected
 }
 
@@ -37,7 +40,7 @@ type candidate struct {
 }
 
 func (r *ranking) scan(accounts []*Account, now time.Duration) {
-	r.scanned, r.freeing, r.stalled = now, 0, nil
+	r.scanned, r.waiting, r.freeing, r.stalled = now, 0, 0, nil
 	for _, a := range accounts {
 		switch size, stall := r.size(a), a.stall(now); {
 		case a.reclaimed != 0:
@@ -49,6 +52,7 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 			if a.Idle.duration(now) >= patience {
 				cost *= 1e9 // closing an idle connection does the least harm
 			}
+			r.waiting += size
 			r.stalled = append(r.stalled, candidate{a, size, stall, cost})
 		}
 	}
@@ -63,6 +67,9 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 	if now-r.scanned >= scanInterval {
 		r.scan(l.accounts, now)
 		time.AfterFunc(scanInterval, func() { l.expire(r, now) })
+	}
+	if r == &l.byBytes && r.waiting+r.freeing < 2*l.unit() {
+		minStall = patience // this is no flood, only some clients that are a round trip away
 	}
 	var victims []candidate
 	need -= r.freeing
@@ -93,10 +100,17 @@ func (l *Limits) expire(r *ranking, scanned time.Duration) {
 	}
 }
 
-// stall returns how long the proxy has been waiting for the account's client.
+// stall returns how long the proxy has been waiting for the account's client, or 0 if that is normal.
+// Limits.mu must be held.
 func (a *Account) stall(now time.Duration) time.Duration {
 	if idle := a.Idle.duration(now); idle >= minIdle {
 		return idle
 	}
-	return max(a.Reading.duration(now), a.Writing.duration(now))
+	if !a.confined || a.buffered.Load() > 0 {
+		return max(a.Reading.duration(now), a.Writing.duration(now))
+	}
+	if stall := max(a.Reading.overdue(now), a.Writing.overdue(now)); stall >= unguardedPatience {
+		return stall
+	}
+	return 0
 }

@@ -49,7 +49,7 @@ func (l *clientListener) Accept() (net.Conn, error) {
 	c.pacer.wake = make(chan struct{}, 1)
 	limitUnsent(c.tcp)
 	if c.tls {
-		cost *= 2
+		cost += tlsCost
 	}
 	s.options.Limits.Open(&c.memory, c)
 	for !c.memory.Grow(cost, limits.ShareConnection) {
@@ -127,7 +127,7 @@ func (c *clientConn) addRequests(n int32, headers int64) int64 {
 	return c.headers
 }
 
-// keep accounts for the n bytes that net/http keeps of the latest HTTP/1 request.
+// keep accounts for the n bytes that net/http keeps of the latest HTTP/1 request, or for HTTP/2.
 func (c *clientConn) keep(n int64) {
 	const included = 1 << 10 // in connCost
 	c.mu.Lock()

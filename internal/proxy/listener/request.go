@@ -10,17 +10,20 @@ import (
 	"time"
 
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/upstream"
 )
 
 // Estimates of the memory that a client makes the proxy hold, in bytes. They include goroutine
 // stacks, and are checked by make abuse.
 const (
-	connCost    = 32 << 10 // doubled for TLS
-	requestCost = 40 << 10 // includes the connection to the upstream
+	connCost    = 20 << 10 // includes the stack of an HTTP/1 request's handler
+	tlsCost     = 40 << 10 // in addition to connCost
+	http2Cost   = 20 << 10 // in addition to connCost, and to each request's requestCost
+	requestCost = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
 	fieldCost   = 128      // for each header field, in addition to two copies of its text
-	// ExecutionCost is the additional stack of a guarded request that may be forwarded.
-	ExecutionCost = 24 << 10
-	// CopyCost is the memory for streaming a body in one direction, or an upgraded connection in both.
+	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be forwarded.
+	ExecutionCost = 56 << 10
+	// CopyCost is the memory for streaming a body in one direction.
 	CopyCost = 32 << 10
 	// ordinaryHeaderCost is the cost of a header of about 16 KiB. Larger ones have a lower priority.
 	ordinaryHeaderCost = 40 << 10
@@ -65,13 +68,19 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 			q.body.window = min(q.body.window, r.ContentLength)
 		}
 	}
-	share, connHeaders := limits.ShareGuarded, int64(0)
+	share, cost, connHeaders := limits.ShareGuarded, requestCost+q.header+q.body.window, int64(0)
+	if r.ProtoMajor == 2 {
+		cost += http2Cost
+	}
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr); ok {
 		q.conn = addr.conn
 		q.conn.http1.Store(r.ProtoMajor == 1)
 		q.conn.pacer.entering.Add(1)
 		defer q.conn.pacer.started()
 		connHeaders = q.conn.addRequests(1, q.header)
+		if r.ProtoMajor == 2 {
+			q.conn.keep(http2Cost)
+		}
 	}
 	l.Open(&q.Account, q)
 	if q.header > ordinaryHeaderCost {
@@ -80,7 +89,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	if q.conn != nil && q.conn.endSpare != nil {
 		w.Header().Set("Connection", "close")
 		q.reject()
-	} else if connHeaders > l.ClientMemory()/4 || !q.Grow(requestCost+q.header+q.body.window, share) {
+	} else if connHeaders > l.ClientMemory()/4 || !q.Grow(cost, share) {
 		q.reject()
 	}
 }
@@ -104,7 +113,7 @@ func (q *Request) reject() {
 	_ = r.Body.Close() // discards what has been received
 	q.conn.pacer.rejected.Add(1)
 	q.expiry = time.AfterFunc(rejectionTimeout, q.Disconnect)
-	if q.server.rejecting.Add(1) > q.server.options.Limits.ClientMemory()/4/requestCost {
+	if q.server.rejecting.Add(1) > q.server.options.Limits.ClientMemory()/4/(requestCost+http2Cost) {
 		q.Disconnect()
 	}
 }
@@ -122,16 +131,19 @@ func headerCost(r *http.Request) int64 {
 	return int64(n + len(r.Trailer)*fieldCost)
 }
 
-// AdmitUnguarded reports whether there is memory to forward the request unguarded. Unguarded requests
-// can last indefinitely, so they never get the memory that is kept for guarded ones.
-func (q *Request) AdmitUnguarded() bool {
-	cost := int64(CopyCost)
+// AdmitUnguarded reports whether there is memory to forward the request unguarded, which includes extra
+// bytes for its connection to the upstream. Unguarded requests can last indefinitely, so they never get
+// the memory that is kept for guarded ones.
+func (q *Request) AdmitUnguarded(extra int64) bool {
 	if length := q.request.ContentLength; length > 0 {
-		cost += min(length, 2*CopyCost)
+		extra += min(length, 2*CopyCost)
 	} else if length < 0 {
-		cost += CopyCost
+		extra += CopyCost + CopyCost/2 // a copy buffer and a write buffer
 	}
-	if !q.Rejected && !q.Grow(cost, limits.ShareUnguarded) {
+	if upstream.IsGRPC(q.request) {
+		q.Reading.Excuse() // either side of a gRPC stream may be silent, even before the response header
+	}
+	if !q.Rejected && !q.Confine(extra) {
 		q.reject()
 	}
 	return !q.Rejected

@@ -118,7 +118,7 @@ func start(t *testing.T, s setup) *recording {
 	r := &recording{T: t, sent: s.prefix, limit: cmp.Or(s.memory, 64<<20)}
 	r.store = &faultyStore{Store: memstore.Open(memstore.DefaultConfig())}
 	t.Cleanup(func() { r.store.Close() })
-	r.limits = limits.New(limits.Config{MaxBufferedBytes: setting.Size(r.limit)}, 0, metrics.New("test"))
+	r.limits = limits.New(limits.Config{MaxBufferedBytes: setting.Size(r.limit)}, 0, metrics.New("test"), zap.NewNop())
 
 	rule := policy.DefaultRule()
 	rule.MaxResponseBody = setting.Size(cmp.Or(s.maxBody, len(content)))

@@ -30,7 +30,7 @@ type conn struct {
 	net.Conn
 	stream net.Conn // carries the HTTP messages; either this conn or a TLS connection on top of it
 	reader *bufio.Reader
-	writer *bufio.Writer
+	writer *bufio.Writer     // nil unless a request is being written
 	limit  *io.LimitedReader // wraps stream to limit the size of response headers
 
 	pool      *http1
@@ -67,7 +67,6 @@ func (c *conn) open(ctx context.Context, config *tls.Config) (err error) {
 	}
 	c.limit = &io.LimitedReader{R: c.stream, N: math.MaxInt64}
 	c.reader = bufio.NewReader(c.limit)
-	c.writer = bufio.NewWriterSize(c.stream, writeBufferSize)
 	c.expiry = time.AfterFunc(idleTimeout, func() { c.pool.expire(c) })
 	c.expiry.Stop()
 	c.readAvailable, err = availableReader(c.Conn)

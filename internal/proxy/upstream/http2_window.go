@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"encoding/binary"
 	"net"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 
 	h2 "golang.org/x/net/http2"
+
+	"idemproxy/internal/budget"
 )
 
 // The receive window limits both how much of a response is buffered while its client is not reading,
@@ -26,8 +27,8 @@ type windowBudget struct {
 	used atomic.Int64
 }
 
-// windows is the budget of the process, which is a sixteenth of the Go memory limit.
-var windows = sync.OnceValue(func() *windowBudget { return &windowBudget{size: debug.SetMemoryLimit(-1) / 16} })
+// windows is the budget of the process.
+var windows = sync.OnceValue(func() *windowBudget { return &windowBudget{size: budget.Current().ReceiveWindows()} })
 
 // A windowConn varies the receive window of the one stream on an HTTP/2 connection. The window of
 // net/http is fixed, so net/http is configured with maxWindow, and windowConn announces minWindow

@@ -112,7 +112,8 @@ func (c *conn) attach(res *http.Response) {
 		if c.unwatch() {
 			context.AfterFunc(res.Request.Context(), func() { _ = c.Close() })
 		}
-		res.Body = upgraded{c.reader, c.stream}
+		early, _ := c.reader.Peek(c.reader.Buffered())
+		res.Body, c.reader = upgraded{io.MultiReader(strings.NewReader(string(early)), c.stream), c.stream}, nil
 		return
 	}
 	c.pinned = c.pinned || IsConnectionAuth(res.Header["Www-Authenticate"])
@@ -151,20 +152,6 @@ type upgraded struct {
 
 // Write implements io.Writer.
 func (u upgraded) Write(p []byte) (int, error) { return u.stream.Write(p) }
-
-// relayBufferSize is half of what io.Copy would hold for as long as an idle WebSocket stays open.
-const relayBufferSize = 16 << 10
-
-// WriteTo implements io.WriterTo.
-func (u upgraded) WriteTo(w io.Writer) (int64, error) { return relay(w, u.Reader) }
-
-// ReadFrom implements io.ReaderFrom.
-func (u upgraded) ReadFrom(r io.Reader) (int64, error) { return relay(u.stream, r) }
-
-// relay copies r to w. It hides their other methods, which would make io.CopyBuffer ignore the buffer.
-func relay(w io.Writer, r io.Reader) (int64, error) {
-	return io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{r}, make([]byte, relayBufferSize))
-}
 
 // Close implements io.Closer.
 func (u upgraded) Close() error { return u.stream.Close() }

@@ -145,10 +145,27 @@ type byProtocol struct{ http1, http2 http.RoundTripper }
 
 // RoundTrip implements http.RoundTripper.
 func (b byProtocol) RoundTrip(req *http.Request) (*http.Response, error) {
-	// Match application/grpc but not application/grpc-web, because gRPC-Web works over HTTP/1.1.
-	rest, ok := strings.CutPrefix(req.Header.Get("Content-Type"), "application/grpc")
-	if ok && (rest == "" || rest[0] == '+' || rest[0] == ';') {
+	if IsGRPC(req) {
 		return b.http2.RoundTrip(req)
 	}
 	return b.http1.RoundTrip(req)
+}
+
+// IsGRPC reports whether req is a gRPC call. It excludes gRPC-Web, which works over HTTP/1.1.
+func IsGRPC(req *http.Request) bool {
+	rest, ok := strings.CutPrefix(req.Header.Get("Content-Type"), "application/grpc")
+	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
+}
+
+// ExtraMemory estimates how many more bytes the connection for req needs than a plain HTTP/1.1 connection.
+// For HTTP/2, that includes the part of the response that may arrive before it is read.
+func (u *Upstream) ExtraMemory(req *http.Request) (n int64) {
+	const tlsCost, http2Cost = 32 << 10, 32 << 10
+	if u.tls != nil {
+		n += tlsCost
+	}
+	if _, h2c := u.Guarded.(*http2); h2c || u.tls != nil && IsGRPC(req) {
+		n += http2Cost + minWindow
+	}
+	return n
 }

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"bufio"
 	"cmp"
 	"errors"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/net/http/httpguts"
@@ -89,9 +91,19 @@ func (c *conn) startWrite(req *http.Request) {
 	go func() { writing <- c.write(req) }()
 }
 
+// writers is a pool of write buffers. A connection needs none while it waits for the response.
+var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, writeBufferSize) }}
+
 // write writes a request and closes its body.
 func (c *conn) write(req *http.Request) error {
-	defer closeBody(req)
+	c.writer = writers.Get().(*bufio.Writer)
+	c.writer.Reset(c.stream)
+	defer func() {
+		closeBody(req)
+		c.writer.Reset(nil)
+		writers.Put(c.writer)
+		c.writer = nil
+	}()
 	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req))
 	// If the body is streamed from the client, flush the header now, because the client may wait
 	// for a response before it sends the body.

@@ -3,22 +3,18 @@ package filestore
 import (
 	"cmp"
 	"crypto/sha256"
-	"runtime/debug"
 	"slices"
 	"sync"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/store/driver"
 )
 
 // indexBytesPerID is the memory that the index needs for one ID just after its maps have grown.
 const indexBytesPerID = 96
 
-// MaxIndexBytes returns the limit on the index's memory: a third of the Go memory limit, which is a
-// quarter of the container's memory. Without a memory limit, it is unreachable.
-func MaxIndexBytes() int64 { return debug.SetMemoryLimit(-1) / 3 }
-
-// indexCapacity returns the number of IDs that fit in MaxIndexBytes.
-func indexCapacity() int64 { return MaxIndexBytes() / indexBytesPerID }
+// indexCapacity returns the number of IDs that fit in the index's share of the memory.
+func indexCapacity() int64 { return budget.Current().FileIndex() / indexBytesPerID }
 
 // A digest is a 128-bit hash of an ID, used as a key in the index. Unlike a string, it contains no
 // pointer, so the garbage collector does not have to scan millions of keys.

@@ -3,12 +3,12 @@ package redisstore
 import (
 	"context"
 	"fmt"
-	"runtime/debug"
 	"slices"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/store/batch"
 )
 
@@ -16,9 +16,6 @@ const (
 	// largeArgument is the argument size in bytes at which a command counts as large. Large
 	// commands bypass batching so that they do not delay small ones.
 	largeArgument = 16 << 10
-	// memoryPerLargeCommand is the part of the Go memory limit that allows one concurrent large
-	// command. No other limit counts a reply while it is being read.
-	memoryPerLargeCommand = 24 << 20
 )
 
 // A batchHook pipelines concurrent scripts for one server into shared round trips.
@@ -43,7 +40,7 @@ func (s *Store) enableBatching(client redis.UniversalClient) {
 		if s.waitReplicas > 0 {
 			conns /= 2 // the other half is for WAIT; see replication.slots
 		}
-		large := min(int64(max(conns/2, 1)), max(debug.SetMemoryLimit(-1)/memoryPerLargeCommand, 2))
+		large := min(max(conns/2, 1), budget.Current().LargeOperations())
 		h := &batchHook{client: client, large: make(chan struct{}, large)}
 		h.batcher = batch.New(conns-conns/2, s.timeout, h.send)
 		h.batcher.Connections = h.connections

@@ -1,0 +1,61 @@
+// Package budget divides the process's memory among its uses. Every limit that depends on the Go memory
+// limit (GOMEMLIMIT) is computed here. All sizes are in bytes.
+//
+// Together, the shares exceed the Go memory limit, and come to about 85% of the container's memory. They
+// are rarely full at the same time, and make abuse checks that the process survives when they are.
+package budget
+
+import (
+	"runtime/debug"
+
+	"github.com/pbnjay/memory"
+)
+
+// ContainerRatio is the part of a container's memory that becomes the Go memory limit. The rest is
+// headroom for the kernel and for the Go runtime, which can exceed its limit when starved of CPU.
+const ContainerRatio = 0.75
+
+const (
+	mib           = 1 << 20
+	runtimeMemory = 10 * mib // what the process needs without any clients
+)
+
+// A Limit is a Go memory limit. Outside a container, it is math.MaxInt64 unless GOMEMLIMIT is set.
+type Limit int64
+
+// Current returns the Go memory limit of the process.
+func Current() Limit { return Limit(debug.SetMemoryLimit(-1)) }
+
+// Default returns the default of limits.max_buffered_bytes and of store.memory.max_bytes.
+func (l Limit) Default() int64 { return min(int64(l)/3, 256*mib) }
+
+// FileIndex returns the limit on the file store's index.
+func (l Limit) FileIndex() int64 { return int64(l) / 3 }
+
+// ReceiveWindows returns the limit on the total growth of HTTP/2 receive windows for the upstream's responses.
+func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
+
+// CopyBuffers returns the limit on the large buffers through which unguarded bodies are copied.
+func (l Limit) CopyBuffers() int64 { return int64(l) / 32 }
+
+// LargeOperations returns how many store operations with a large entry may run concurrently. No other
+// limit counts the copies that they make.
+func (l Limit) LargeOperations() int { return int(min(max(l/(24*mib), 2), 1024)) }
+
+// Clients returns the limit on the memory for client connections and requests, if buffered bodies and the
+// store may use others. Clients get what those and the garbage collector leave, but at least five ninths,
+// less what the runtime itself needs. Without a Go memory limit, they get a quarter of the machine.
+func (l Limit) Clients(others int64) int64 {
+	limit := int64(l)
+	clients := max(limit/9*5-runtimeMemory, limit-others-max(limit/8, 32*mib))
+	if machine := int64(memory.TotalMemory()); machine > 0 && limit > machine {
+		clients = machine / 4
+	}
+	return min(max(clients, 16*mib), 1<<40)
+}
+
+// ContainerFor returns a container size, in multiples of 64 MiB, for which Limit.Clients is at least n.
+func ContainerFor(n int64) int64 {
+	const step = 64 * mib
+	return (int64(float64((n+runtimeMemory)/5*9)/ContainerRatio)/step + 1) * step
+}

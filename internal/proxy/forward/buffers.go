@@ -1,0 +1,120 @@
+package forward
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"sync"
+	"sync/atomic"
+)
+
+// The sizes of copy buffers, in bytes.
+const (
+	smallBuffer = 2 << 10
+	largeBuffer = 32 << 10
+)
+
+// largeBuffers is the pool for guarded requests, whose buffers count toward the client memory.
+type largeBuffers struct{ pool sync.Pool }
+
+// Get implements httputil.BufferPool.
+func (b *largeBuffers) Get() []byte { return get[[largeBuffer]byte](&b.pool)[:] }
+
+// Put implements httputil.BufferPool.
+func (b *largeBuffers) Put(buf []byte) { b.pool.Put((*[largeBuffer]byte)(buf)) }
+
+func get[T any](pool *sync.Pool) *T {
+	if buf, ok := pool.Get().(*T); ok {
+		return buf
+	}
+	return new(T)
+}
+
+// unguardedBuffers is the pool for unguarded requests, which are admitted with memory for a small buffer.
+// Only a limited number of them get a large one, so when thousands of waiting requests are answered
+// together, they are copied more slowly instead of exceeding their share of the memory.
+type unguardedBuffers struct {
+	small     sync.Pool
+	large     *largeBuffers
+	available atomic.Int64 // large buffers that may still be handed out
+}
+
+func (b *unguardedBuffers) get(preferLarge bool) []byte {
+	if preferLarge {
+		if b.available.Add(-1) >= 0 {
+			return b.large.Get()
+		}
+		b.available.Add(1)
+	}
+	return get[[smallBuffer]byte](&b.small)[:]
+}
+
+// Put implements httputil.BufferPool.
+func (b *unguardedBuffers) Put(buf []byte) {
+	if len(buf) == smallBuffer {
+		b.small.Put((*[smallBuffer]byte)(buf))
+		return
+	}
+	b.large.Put(buf)
+	b.available.Add(1)
+}
+
+// UnguardedBuffers returns the pool from which ReverseProxy takes the buffer for the unguarded response in w.
+func (f *Forwarder) UnguardedBuffers(w http.ResponseWriter) httputil.BufferPool {
+	return responseBuffers{&f.unguarded, w}
+}
+
+type responseBuffers struct {
+	*unguardedBuffers
+	response http.ResponseWriter
+}
+
+// Get implements httputil.BufferPool. Server-Sent Events get a small buffer, because they are mostly idle.
+func (b responseBuffers) Get() []byte {
+	return b.get(!strings.HasPrefix(b.response.Header().Get("Content-Type"), "text/event-stream"))
+}
+
+// Upgrade wraps a hijacked client connection. While the connection is idle, ReverseProxy then holds only
+// a small buffer for each direction.
+func (f *Forwarder) Upgrade(conn net.Conn) net.Conn { return upgradedConn{conn, &f.unguarded} }
+
+type upgradedConn struct {
+	net.Conn
+	buffers *unguardedBuffers
+}
+
+// WriteTo implements io.WriterTo.
+func (c upgradedConn) WriteTo(w io.Writer) (int64, error) { return c.relay(w, c.Conn) }
+
+// ReadFrom implements io.ReaderFrom.
+func (c upgradedConn) ReadFrom(r io.Reader) (int64, error) { return c.relay(c.Conn, r) }
+
+// CloseWrite half-closes the connection. ReverseProxy detects this method by type assertion.
+func (c upgradedConn) CloseWrite() error {
+	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// relay copies r to w. It uses a large buffer only while more data is likely to be waiting, which is
+// after a read that filled its buffer.
+func (c upgradedConn) relay(w io.Writer, r io.Reader) (written int64, err error) {
+	for n, filled := 0, false; err == nil; written += int64(n) {
+		buf := c.buffers.get(filled)
+		if n, err = r.Read(buf); n > 0 {
+			if _, writeErr := w.Write(buf[:n]); writeErr != nil {
+				err = writeErr
+			}
+		}
+		filled = n == len(buf)
+		c.buffers.Put(buf)
+	}
+	if errors.Is(err, io.EOF) {
+		return written, nil
+	}
+	return written, err
+}
