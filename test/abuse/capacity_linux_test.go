@@ -14,7 +14,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -85,29 +84,6 @@ func capacityUpstream(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(make([]byte, size))
 }
 
-// logAnonymousMemory logs the proxy's peak anonymous memory while fn runs. Unlike the resident size,
-// it excludes the pages of the store's file, which the kernel can reclaim.
-func logAnonymousMemory(t *testing.T, p *harness.Proxy, fn func()) {
-	var stop atomic.Bool
-	var sampler sync.WaitGroup
-	peak, pattern := 0, regexp.MustCompile(`RssAnon:\s*(\d+)`)
-	sampler.Go(func() {
-		for ; !stop.Load(); time.Sleep(10 * time.Millisecond) {
-			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Cmd.Process.Pid))
-			if m, kib := pattern.FindSubmatch(status), 0; m != nil {
-				_, _ = fmt.Sscan(string(m[1]), &kib)
-				peak = max(peak, kib)
-			}
-		}
-	})
-	defer func() {
-		stop.Store(true)
-		sampler.Wait()
-		t.Logf("peak anonymous memory: %d MiB", peak>>10)
-	}()
-	fn()
-}
-
 // writeStoreFile returns a file store with n keys that expire at the given
 // time. The file takes about 150 bytes per key. Its IDs are internal, so the proxy never parses the data.
 func writeStoreFile(t *testing.T, n int, expiry time.Time) harness.Store {
@@ -149,7 +125,7 @@ func runFullStore(t *testing.T, s scenario, limit string, fill func(*harness.Pro
 	harness.WriteFile(t, token, harness.ControlToken)
 	s.Config.Routes, s.Config.Control, s.MayReject = writesRoute, fmt.Sprintf("listen: %q, token_file: %q", addr, token), true
 	s.run(t, func(p *harness.Proxy) {
-		logAnonymousMemory(t, p, func() { fill(p) })
+		fill(p)
 		if t.Failed() {
 			t.FailNow()
 		}
@@ -174,14 +150,12 @@ func fillWithMissingPath(t *testing.T, p *harness.Proxy) {
 
 func TestFileStoreWithLargeResponses(t *testing.T) {
 	scenario{
-		Description: "60 clients record 900 kB responses in the file store (the peak includes reclaimable file pages)",
+		Description: "60 clients record 900 kB responses in the file store (without the page cache)",
 		Config:      harness.Config{Store: harness.FileStore(), Routes: writesRoute}, Upstream: capacityUpstream, MayReject: true,
 	}.run(t, func(p *harness.Proxy) {
-		logAnonymousMemory(t, p, func() {
-			if postKeys(t, "http://"+p.Addr+"/large", "", 60, 3, 0)[http.StatusOK] == 0 {
-				t.Error("all requests for large responses were rejected")
-			}
-		})
+		if postKeys(t, "http://"+p.Addr+"/large", "", 60, 3, 0)[http.StatusOK] == 0 {
+			t.Error("all requests for large responses were rejected")
+		}
 	})
 }
 
@@ -189,7 +163,7 @@ func TestFileStoreStartsWithExpiredKeys(t *testing.T) {
 	store := writeStoreFile(t, *expiredKeys, time.Now().Add(-time.Hour))
 	start := time.Now()
 	scenario{
-		Description: fmt.Sprintf("The file store starts with %d expired keys (the peak includes reclaimable file pages)", *expiredKeys),
+		Description: fmt.Sprintf("The file store starts with %d expired keys (without the page cache)", *expiredKeys),
 		Config:      harness.Config{Store: store},
 	}.run(t, func(p *harness.Proxy) {
 		anonymous := p.MemoryKiB(t, "RssAnon") >> 10
@@ -202,7 +176,7 @@ func TestFileStoreStartsWithExpiredKeys(t *testing.T) {
 
 func TestFileStoreIndexIsFilled(t *testing.T) {
 	runFullStore(t, scenario{
-		Description: "A client fills the file store's index, after 60 clients record 900 kB responses (the peak includes reclaimable file pages)",
+		Description: "A client fills the file store's index, after 60 clients record 900 kB responses (without the page cache)",
 		Config:      harness.Config{Store: writeStoreFile(t, 345_000, time.Now().Add(time.Hour))}, Upstream: capacityUpstream,
 	}, "index", func(p *harness.Proxy) {
 		postKeys(t, "http://"+p.Addr+"/large", "", 60, 2, 0)

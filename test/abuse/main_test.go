@@ -2,6 +2,9 @@
 // makes payments through it. Every attack stays on loopback, and is bounded in count and time.
 // Attackers have the same IP address as the paying client, as they would behind a load balancer.
 //
+// The tests named TestHealthy check the other side: that the proxy's defenses leave heavy,
+// legitimate traffic alone.
+//
 // Run the tests with `make abuse`. They run one at a time, so that each is measured alone.
 package abuse
 
@@ -24,9 +27,12 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-const memoryLimit = 128 * harness.MiB
+const (
+	smallContainer = 128 * harness.MiB
+	largeContainer = 1024 * harness.MiB
+)
 
-var write = flag.Bool("write", false, "write the results to docs/development/abuse.md")
+var write = flag.Bool("write", false, "write the results to docs/development/abuse.md and docs/reference/limits.md")
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -34,6 +40,8 @@ func TestMain(m *testing.M) { harness.Main(m) }
 type scenario struct {
 	// Description is the scenario's row in docs/development/abuse.md.
 	Description string
+	// Memory is the size of the container in bytes. The default is smallContainer.
+	Memory int
 	// Config overrides the default configuration, which has the memory store and a route for /pay.
 	// Routes are added to that route. UpstreamURL is set only by Front.
 	Config harness.Config
@@ -48,12 +56,32 @@ type scenario struct {
 	// MayReject allows the proxy to reject payments with a retryable error during the attack.
 	// Otherwise, 99% of their first attempts must succeed.
 	MayReject bool
+	// Finish, if set, is called after the payments that follow the load, while the clients keep paying.
+	Finish func()
 }
 
-// run starts a proxy and the paying clients, and calls attack. The clients make more payments after
-// attack has returned, so an attack can leave its connections open until the test ends.
+// A result holds the measurements of a scenario.
+type result struct {
+	peak             int // in bytes
+	attempts, failed int64
+	firstFailure     any
+}
+
+func (r result) success() float64 { return 100 * float64(r.attempts-r.failed) / float64(r.attempts) }
+
+// run measures an attack, and records it in the table of attacks.
 func (s scenario) run(t *testing.T, attack func(*harness.Proxy)) {
 	t.Helper()
+	r := s.measure(t, attack)
+	attackTable.writeRow(t, s.Description, fmt.Sprintf("%d MiB | %.1f%%", r.peak/harness.MiB, r.success()))
+}
+
+// measure starts a proxy and the paying clients, and calls load. The clients make more payments after
+// load has returned, so it can leave its connections open until the test ends. The test fails if
+// the proxy uses more than 90% of its container, which is 115 of 128 MiB.
+func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
+	t.Helper()
+	memory := cmp.Or(s.Memory, smallContainer)
 	app := &application{others: s.Upstream}
 	config := s.Config
 	config.UpstreamURL = s.startUpstream(t, app)
@@ -66,23 +94,48 @@ func (s scenario) run(t *testing.T, attack func(*harness.Proxy)) {
 		cert, key := s.CA.Issue("server", "proxy")
 		config.Server = fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", cert, key)
 	}
-	p := harness.StartInContainer(t, memoryLimit, config)
+	c := harness.StartInContainer(t, memory, config)
+	peak := c.Peak
+	if config.Store.Kind == "file" {
+		peak = samplePeakWithoutCache(t, c)
+	}
 
-	payer := startPayer(t, p, app, s.CA)
+	payer := startPayer(t, c.Proxy, app, s.CA)
 	payer.await(20)
-	attack(p)
+	load(c.Proxy)
 	payer.await(300)
-	attempts, failed := payer.stop()
+	if s.Finish != nil {
+		s.Finish()
+	}
+	var r result
+	r.attempts, r.failed = payer.stop()
+	r.peak, r.firstFailure = peak(t), payer.firstFailure.Load()
 
-	peak := p.MemoryKiB(t, "VmHWM") << 10
-	success := 100 * float64(attempts-failed) / float64(attempts)
-	t.Logf("%s: peak memory %d MiB; %.1f%% of %d first attempts succeeded", s.Description, peak/harness.MiB, success, attempts)
-	if success < 99 && !s.MayReject {
-		t.Errorf("%d of %d payments failed at the first attempt, want at most 1%%; the first got %v", failed, attempts, payer.firstFailure.Load())
+	t.Logf("%s: peak memory %d MiB; %.1f%% of %d first attempts succeeded", s.Description, r.peak/harness.MiB, r.success(), r.attempts)
+	if limit := memory / 128 * 115; r.peak > limit {
+		t.Errorf("the cgroup's peak is %.1f MiB, want at most %d", float64(r.peak)/harness.MiB, limit/harness.MiB)
 	}
-	if *write && !t.Failed() {
-		writeRow(t, s.Description, fmt.Sprintf("%d MiB | %.1f%%", peak/harness.MiB, success))
+	if r.success() < 99 && !s.MayReject {
+		t.Errorf("%d of %d payments failed at the first attempt, want at most 1%%; the first got %v", r.failed, r.attempts, r.firstFailure)
 	}
+	if *write && r.peak == 0 {
+		t.Error("-write requires a cgroup")
+	}
+	return r
+}
+
+// samplePeakWithoutCache returns a replacement for c.Peak that leaves out the page cache. The file
+// store fills any container with cached pages, which the kernel reclaims when it needs the memory.
+func samplePeakWithoutCache(t *testing.T, c *harness.Container) func(*testing.T) int {
+	var peak atomic.Int64
+	var sampler sync.WaitGroup
+	sampler.Go(func() {
+		for ; t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) {
+			peak.Store(max(peak.Load(), int64(c.UsageWithoutCache(t))))
+		}
+	})
+	t.Cleanup(sampler.Wait)
+	return func(*testing.T) int { return int(peak.Load()) }
 }
 
 func (s scenario) startUpstream(t *testing.T, app *application) (url string) {
@@ -214,23 +267,34 @@ func (p *payer) send(client *http.Client, key string) (status int, detail string
 	return res.StatusCode, string(body)
 }
 
-// writeRow adds or replaces a row of the results table in docs/development/abuse.md.
-func writeRow(t *testing.T, description, figures string) {
+// A table is a generated Markdown table, which is followed by a blank line and the comment end.
+type table struct{ file, end string }
+
+var (
+	attackTable   = table{"../../docs/development/abuse.md", "<!-- end of the attack results of make abuse -->"}
+	healthyTable  = table{"../../docs/development/abuse.md", "<!-- end of the legitimate load results of make abuse -->"}
+	capacityTable = table{"../../docs/reference/limits.md", "<!-- end of the capacity results of make abuse -->"}
+)
+
+// writeRow adds or replaces the row that starts with description, if the test has passed with -write.
+func (tb table) writeRow(t *testing.T, description, figures string) {
 	t.Helper()
-	const file, end = "../../docs/development/abuse.md", "<!-- end of the results of make abuse -->"
-	text, err := os.ReadFile(file)
+	if !*write || t.Failed() {
+		return
+	}
+	text, err := os.ReadFile(tb.file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	lines, start := strings.Split(string(text), "\n"), "| "+description+" | "
 	if i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, start) }); i >= 0 {
 		lines[i] = start + figures + " |"
-	} else if i := slices.Index(lines, end); i > 0 {
-		lines = slices.Insert(lines, i-1, start+figures+" |") // a blank line precedes the marker
+	} else if i := slices.Index(lines, tb.end); i > 0 {
+		lines = slices.Insert(lines, i-1, start+figures+" |")
 	} else {
-		t.Fatalf("%s lacks the line %s", file, end)
+		t.Fatalf("%s lacks the line %s", tb.file, tb.end)
 	}
-	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
+	if err := os.WriteFile(tb.file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -259,16 +259,10 @@ func TestStalledUploads(t *testing.T) {
 }
 
 func TestIdleWebSockets(t *testing.T) {
-	upgrade := func(w http.ResponseWriter, _ *http.Request) {
-		conn, _, _ := http.NewResponseController(w).Hijack()
-		defer conn.Close()
-		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-		_, _ = io.Copy(conn, conn)
-	}
-	scenario{Description: "3,000 WebSockets stay open", Upstream: upgrade}.run(t, func(p *harness.Proxy) {
+	scenario{Description: "3,000 WebSockets stay open", Upstream: echoWebSocket}.run(t, func(p *harness.Proxy) {
 		var conns []net.Conn
 		for range 3000 {
-			conns = append(conns, dialAttacker(t, p, "GET /chat HTTP/1.1\r\nHost: service.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"))
+			conns = append(conns, dialAttacker(t, p, webSocketRequest))
 		}
 		awaitPlateau(t, p)
 		for _, conn := range conns {
