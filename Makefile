@@ -53,7 +53,7 @@ test: ## run the unit and end-to-end tests (needs Redis and PostgreSQL), or SUIT
 cover: ## measure the coverage of make test, and write .cache/cover/index.html
 	scripts/test.sh cover
 
-abuse: ## attack a proxy with 128 MiB of memory while a client pays; ABUSE=-write updates docs/development/abuse.md
+abuse: ## run attacks and heavy legitimate load against a proxy with limited memory; ABUSE=-write updates the docs
 	scripts/test.sh abuse $(ABUSE)
 
 clients: ## test third-party clients and write docs/guides/clients.md (needs installed Debian packages)

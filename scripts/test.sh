@@ -20,7 +20,7 @@ suites='
   forms         the form recipes with real frameworks in Chromium (needs installed Debian packages)
   clients       third-party clients; writes docs/guides/clients.md (needs installed Debian packages)
   deploy        the chart, Dockerfile, Compose files and control page, without containers
-  abuse         hostile clients against a proxy with 128 MiB of memory'
+  abuse         attacks and heavy legitimate load against a proxy with limited memory'
 
 # By default, the binary and the tests are compiled like `make build`, so that they share its build cache.
 cgo=0 flags='-trimpath -tags grpcnotrace'

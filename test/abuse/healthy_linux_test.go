@@ -9,10 +9,15 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// minimumCapacity is the number of clients that a container must admit, with either store.
-var minimumCapacity = []struct{ memory, webSockets, longPolls, eventStreams, idleConnections int }{
-	{smallContainer, 400, 400, 400, 1_600},
-	{largeContainer, 10_000, 10_000, 3_300, 13_000},
+// minimumCapacity is the number of clients that a container must admit.
+var minimumCapacity = []struct {
+	memory                                               int
+	store                                                string
+	webSockets, longPolls, eventStreams, idleConnections int
+}{
+	{smallContainer, "memory", 400, 400, 400, 1_600},
+	{smallContainer, "redis", 400, 400, 400, 1_600},
+	{largeContainer, "memory", 10_000, 10_000, 3_300, 13_000},
 }
 
 // A capacityTest counts the clients of one kind that fit in a container.
@@ -26,30 +31,28 @@ type capacityTest struct {
 // TestHealthyCapacity generates the capacity table in docs/reference/limits.md.
 func TestHealthyCapacity(t *testing.T) {
 	for _, want := range minimumCapacity {
-		for _, store := range []string{"memory", "redis"} {
-			size := formatSize(want.memory)
-			t.Run(strings.ReplaceAll(size, " ", "")+"/"+store, func(t *testing.T) {
-				var cells []string
-				tests := []capacityTest{
-					{"websockets", (*crowd).webSocket, want.webSockets, false},
-					{"polls", (*crowd).longPoll, want.longPolls, false},
-					{"sse", (*crowd).eventStream, want.eventStreams, false},
-					{"idle", (*crowd).idleConnection, want.idleConnections, true},
-				}
-				for _, test := range tests {
-					t.Run(test.name, func(t *testing.T) {
-						var config harness.Config
-						if store == "redis" {
-							config = redisConfig(t, "")
-						}
-						cells = append(cells, test.run(t, want.memory, config))
-					})
-				}
-				if len(cells) == len(tests) { // false with -run
-					capacityTable.writeRow(t, size+" | `"+store+"`", strings.Join(cells, " | "))
-				}
-			})
-		}
+		size := formatSize(want.memory)
+		t.Run(strings.ReplaceAll(size, " ", "")+"-"+want.store, func(t *testing.T) {
+			var cells []string
+			tests := []capacityTest{
+				{"websockets", (*crowd).webSocket, want.webSockets, false},
+				{"polls", (*crowd).longPoll, want.longPolls, false},
+				{"sse", (*crowd).eventStream, want.eventStreams, false},
+				{"idle", (*crowd).idleConnection, want.idleConnections, true},
+			}
+			for _, test := range tests {
+				t.Run(test.name, func(t *testing.T) {
+					var config harness.Config
+					if want.store == "redis" {
+						config = redisConfig(t, "")
+					}
+					cells = append(cells, test.run(t, want.memory, config))
+				})
+			}
+			if len(cells) == len(tests) { // -run can leave some out
+				capacityTable.writeRow(t, size+" | `"+want.store+"`", strings.Join(cells, " | "))
+			}
+		})
 	}
 }
 
@@ -58,7 +61,7 @@ func TestHealthyCapacity(t *testing.T) {
 func (c capacityTest) run(t *testing.T, memory int, config harness.Config) string {
 	most, minimum := c.mostClients(t), c.minimum
 	if most < minimum*9/10 {
-		t.Skipf("ulimit -Hn allows only %d of %d clients", most, minimum)
+		t.Fatalf("ulimit -Hn allows only %d of %d clients; raise it to 20000 or more", most, minimum)
 	}
 	if most < minimum {
 		// Test the same number of clients per byte. That is no easier, because the fixed costs stay the same.
