@@ -142,7 +142,7 @@ func (a *Admission) Bodies() *limits.Reservation { return &a.bodies }
 func (a *Admission) Streaming(buffers int64) { a.client.Add(buffers * listener.CopyCost) }
 
 // Responding reports that the response has begun.
-func (a *Admission) Responding() { a.client.Reading.Excuse() }
+func (a *Admission) Responding() { a.client.Responding() }
 
 // Writing returns the Stall to which the caller must report its writes to the client.
 func (a *Admission) Writing() *limits.Stall { return &a.client.Writing }

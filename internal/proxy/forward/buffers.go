@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"bufio"
 	"errors"
 	"io"
 	"net"
@@ -77,17 +78,29 @@ func (b responseBuffers) Get() []byte {
 	return b.get(!strings.HasPrefix(b.response.Header().Get("Content-Type"), "text/event-stream"))
 }
 
-// Upgrade wraps a hijacked client connection. While the connection is idle, ReverseProxy then holds only
-// a small buffer for each direction.
-func (f *Forwarder) Upgrade(conn net.Conn) net.Conn { return upgradedConn{conn, &f.unguarded} }
+// Hijack takes over the connection of w for ReverseProxy, which then holds only a small buffer for each
+// direction while the connection is idle.
+func (f *Forwarder) Hijack(w http.ResponseWriter) (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return nil, nil, err
+	}
+	// The server's buffers now belong to us, but the server refers to them until the handler returns.
+	// Replace them with tiny ones, because ReverseProxy uses them only for the response header.
+	early, _ := buffered.Peek(buffered.Reader.Buffered())
+	reader := io.MultiReader(strings.NewReader(string(early)), conn)
+	*buffered.Reader, *buffered.Writer = *bufio.NewReaderSize(reader, 16), *bufio.NewWriterSize(conn, 512)
+	return upgradedConn{conn, reader, &f.unguarded}, buffered, nil
+}
 
 type upgradedConn struct {
 	net.Conn
+	reader  io.Reader // begins with the bytes that the client sent before the upgrade was accepted
 	buffers *unguardedBuffers
 }
 
 // WriteTo implements io.WriterTo.
-func (c upgradedConn) WriteTo(w io.Writer) (int64, error) { return c.relay(w, c.Conn) }
+func (c upgradedConn) WriteTo(w io.Writer) (int64, error) { return c.relay(w, c.reader) }
 
 // ReadFrom implements io.ReaderFrom.
 func (c upgradedConn) ReadFrom(r io.Reader) (int64, error) { return c.relay(c.Conn, r) }

@@ -112,6 +112,17 @@ func (a *Account) Confine(n int64) bool {
 	return a.confined
 }
 
+// AddConfined is like Add, but does nothing unless Confine has succeeded and the bytes fit within
+// ShareUnguarded. Thousands of long polls that are answered together thus cannot lock out guarded requests.
+func (a *Account) AddConfined(n int64) {
+	l := a.limits
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if a.confined && l.clientBytes+n <= l.limit(ShareUnguarded) {
+		a.add(n)
+	}
+}
+
 // HasCapacity reports whether the current total is within share, if necessary after disconnecting stalled clients.
 func (a *Account) HasCapacity(share Share) bool { return a.Grow(0, share) }
 

@@ -16,11 +16,12 @@ import (
 // Estimates of the memory that a client makes the proxy hold, in bytes. They include goroutine
 // stacks, and are checked by make abuse.
 const (
-	connCost    = 20 << 10 // includes the stack of an HTTP/1 request's handler
-	tlsCost     = 40 << 10 // in addition to connCost
-	http2Cost   = 20 << 10 // in addition to connCost, and to each request's requestCost
-	requestCost = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
-	fieldCost   = 128      // for each header field, in addition to two copies of its text
+	connCost     = 20 << 10 // includes the stack of an HTTP/1 request's handler
+	tlsCost      = 32 << 10 // in addition to connCost
+	http2Cost    = 20 << 10 // in addition to connCost, and to each request's requestCost
+	requestCost  = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
+	responseCost = 12 << 10 // of an unguarded response, whose handler needs a larger stack
+	fieldCost    = 128      // for each header field, in addition to two copies of its text
 	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be forwarded.
 	ExecutionCost = 56 << 10
 	// CopyCost is the memory for streaming a body in one direction.
@@ -147,6 +148,12 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 		q.reject()
 	}
 	return !q.Rejected
+}
+
+// Responding reports that the response has begun. From then on, a client that sends nothing is not stalled.
+func (q *Request) Responding() {
+	q.Reading.Excuse()
+	q.AddConfined(responseCost)
 }
 
 // End ends the accounting. net/http keeps an HTTP/2 request in memory until its last frame has been

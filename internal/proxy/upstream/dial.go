@@ -50,7 +50,7 @@ const maxDialBackoff = 200 * time.Millisecond
 // dial connects to the upstream. It retries with backoff until ctx is done, so that requests
 // survive an upstream restart.
 func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error) {
-	c, err := dialer.DialContext(ctx, u.network, u.address)
+	c, err := u.dialOnce(ctx, &dialer)
 	if err == nil || ctx.Err() != nil {
 		return c, err
 	}
@@ -65,7 +65,7 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 			return nil, err // the dial error is more informative than ctx.Err()
 		case <-time.After(backoff):
 		}
-		next, nextErr := dialer.DialContext(ctx, u.network, u.address)
+		next, nextErr := u.dialOnce(ctx, &dialer)
 		if nextErr == nil {
 			return next, nil
 		}
@@ -75,6 +75,18 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 			err = nextErr
 		}
 	}
+}
+
+// loopbackBuffer is the size of the kernel's receive buffer for an upstream on the same host. Linux would
+// grow it to megabytes for each slow download, and cgroup v2 counts those toward the container's memory.
+const loopbackBuffer = 128 << 10
+
+func (u *Upstream) dialOnce(ctx context.Context, dialer *net.Dialer) (net.Conn, error) {
+	c, err := dialer.DialContext(ctx, u.network, u.address)
+	if tcp, ok := c.(*net.TCPConn); ok && tcp.LocalAddr().(*net.TCPAddr).IP.IsLoopback() {
+		_ = tcp.SetReadBuffer(loopbackBuffer) // only an optimization
+	}
+	return c, err
 }
 
 // abort closes the socket of a failed or abandoned request with a TCP reset. After a normal close, the
