@@ -219,9 +219,15 @@ func StartStandby(t testing.TB, primary *PostgresServer) *PostgresServer {
 // conditions as RequireProgram.
 func StartPgBouncer(t testing.TB, server *PostgresServer) string {
 	t.Helper()
+	return StartPgBouncerWithPool(t, server, 3)
+}
+
+// StartPgBouncerWithPool is like StartPgBouncer, but with the given number of server connections.
+func StartPgBouncerWithPool(t testing.TB, server *PostgresServer, poolSize int) string {
+	t.Helper()
 	RequireProgram(t, "pgbouncer")
 	p := &daemon{dir: server.dir, port: FreePort(), owner: server.owner}
-	command, err := server.PgBouncerCommand(p.port, 3)
+	command, err := server.PgBouncerCommand(p.port, poolSize)
 	must(t, err)
 	t.Cleanup(func() { p.stop(syscall.SIGKILL) })
 	must(t, p.start(command, Listens(p.Addr())))

@@ -3,7 +3,6 @@ package pgstore
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -16,12 +15,15 @@ import (
 )
 
 // Concurrent calls share a transaction, which must not let one call delay or fail the others. A
-// shared transaction therefore skips locked rows and omits large values. The affected calls, and all
-// calls of a shared transaction that was rolled back, are repeated in transactions of their own.
+// shared transaction therefore omits large values. The affected calls, and all calls of a shared
+// transaction that was rolled back, are repeated in transactions of their own.
 const (
 	maxSharedWrite = 16 << 10 // bytes of data
 	maxSharedRead  = 64 << 10
 )
+
+// commitWait is how long a batch waits for a concurrent insert of the same ID to commit.
+const commitWait = 4 * time.Millisecond
 
 // A writeKind selects the statement that performs a Swap. A transaction runs them in this order.
 //
@@ -51,27 +53,25 @@ type call struct {
 
 // A result is the outcome of one attempt at a call.
 type result struct {
-	sent     bool // the transaction may have reached the server
-	err      error
-	found    *row // the row before the transaction's writes, if there was one
-	changed  bool // the call wrote or deleted the row
-	deferred bool // the write was left out, because the same statement already writes the ID
+	sent    bool // the transaction may have reached the server
+	err     error
+	found   *row // the row before the transaction's writes, if there was one
+	changed bool // the call wrote or deleted the row
 }
 
 // rolledBack reports whether the server received the transaction and rolled it back.
 func (r *result) rolledBack() bool { return r.sent && sqlState(r.err) != "" && isNotApplied(r.err) }
 
 // do performs c and passes the entry that it found to decide, unless c changed the row. If decide
-// returns errRepeat, do performs c again.
+// returns errBlocked, do performs c again.
 func (s *Store) do(ctx context.Context, c *call, decide func(found *driver.Stored) error) error {
-	alone, attemptsAlone, start := len(c.data) > maxSharedWrite, 0, time.Now()
+	alone, start := len(c.data) > maxSharedWrite, time.Now()
+	defer s.pollers.CompareAndDelete(c.id, c)
 	return s.run(ctx, func(ctx context.Context) (sent bool, err error) {
 		if alone {
-			// A trigger or a row security policy can make a write miss its row every time.
-			if attemptsAlone++; attemptsAlone > 2 && !driver.Sleep(ctx, time.Duration(attemptsAlone)*firstBackoff) {
-				return false, fmt.Errorf("the write keeps missing its row; check the table's triggers and row security policies: %w", ctx.Err())
-			}
-			return s.queryAlone(ctx, func(ctx context.Context, conn *pgx.Conn) error { return s.execute(ctx, conn, []*call{c}, false) })
+			sent, err = s.queryAlone(ctx, func(ctx context.Context, conn *pgx.Conn) error { return s.execute(ctx, conn, []*call{c}, false) })
+			s.electPoller(c, err)
+			return sent, err
 		}
 		if err := s.batcher.Do(ctx, c); err != nil {
 			return !errors.Is(err, batch.ErrNotSent), err
@@ -80,6 +80,7 @@ func (s *Store) do(ctx context.Context, c *call, decide func(found *driver.Store
 			return false, errRepeat // the batch had started to wait for a connection before c joined it
 		}
 		if alone = c.rolledBack(); alone {
+			s.electPoller(c, c.err)
 			return false, errRepeat // another call may have caused the error
 		}
 		alone = errors.As(c.err, new(pgx.ScanArgError)) // the row may belong to another call
@@ -96,9 +97,17 @@ func (s *Store) do(ctx context.Context, c *call, decide func(found *driver.Store
 			alone = true
 			return errRepeat
 		}
-		alone = alone || !c.deferred // in case the row was skipped because it is locked
+		alone = len(c.data) > maxSharedWrite // a blocked call polls more cheaply in a batch
 		return decide(stored)
 	})
+}
+
+// electPoller lets the first insert of an ID that hits a lock timeout poll the lock for all others.
+// Until that call returns, the others only read the row, which never waits.
+func (s *Store) electPoller(c *call, err error) {
+	if c.kind == insert && isLockTimeout(err) {
+		s.pollers.LoadOrStore(c.id, c)
+	}
 }
 
 // sendBatch implements batch.Sender.
@@ -118,26 +127,24 @@ func (s *Store) sendBatch(ctx context.Context, take func() []*call) {
 
 // execute performs calls in one transaction. Their results are valid only if it returns nil.
 func (s *Store) execute(ctx context.Context, conn *pgx.Conn, calls []*call, shared bool) error {
-	sql, maxRead := s.sql.alone, math.MaxInt32
+	maxRead, insertWait := math.MaxInt32, time.Duration(0)
 	if shared {
-		sql, maxRead = s.sql.shared, maxSharedRead
+		maxRead, insertWait = maxSharedRead, commitWait
 	}
 	slices.SortStableFunc(calls, func(a, b *call) int { return strings.Compare(a.id, b.id) })
 	ids := make([]string, len(calls))
 	var writes [remove + 1][]*call
 	for i, c := range calls {
-		// A statement can change a row only once.
-		same := writes[c.kind]
-		ids[i], c.result = c.id, result{deferred: len(same) > 0 && same[len(same)-1].id == c.id}
-		if c.kind != readOnly && !c.deferred {
-			writes[c.kind] = append(same, c)
+		ids[i], c.result = c.id, result{}
+		if c.kind != readOnly && !s.mustYield(c, writes[c.kind]) {
+			writes[c.kind] = append(writes[c.kind], c)
 		}
 	}
 	var pid int32
 	var r row
 	steps := []step{
-		{sql.settings, nil, func(rows pgx.Rows) error { return scanFirstColumn(rows, &pid) }},
-		{sql.get, []any{ids, maxRead}, scanInto(r.columns(), func() {
+		{s.sql.settings, nil, func(rows pgx.Rows) error { return scanFirstColumn(rows, &pid) }},
+		{s.sql.get, []any{ids, maxRead}, scanInto(r.columns(), func() {
 			found := r
 			for _, c := range withID(calls, r.ID) {
 				c.found = &found
@@ -146,7 +153,7 @@ func (s *Store) execute(ctx context.Context, conn *pgx.Conn, calls []*call, shar
 	}
 	for kind := insert; kind <= remove; kind++ {
 		if writers := writes[kind]; len(writers) > 0 {
-			steps = append(steps, step{sql.write[kind], arrays(kind, writers), scanInto([]any{&r.ID}, func() {
+			steps = append(steps, step{s.sql.write[kind], s.parameters(kind, writers, insertWait), scanInto([]any{&r.ID}, func() {
 				for _, c := range withID(writers, r.ID) {
 					c.changed = true
 				}
@@ -160,6 +167,13 @@ func (s *Store) execute(ctx context.Context, conn *pgx.Conn, calls []*call, shar
 		s.direct.Store(session.direct)
 	}
 	return err
+}
+
+// mustYield reports whether to leave c's write out of a statement that already contains earlier. The
+// write then misses its row. A statement can change a row only once, and only one call polls a lock.
+func (s *Store) mustYield(c *call, earlier []*call) bool {
+	poller, ok := s.pollers.Load(c.id)
+	return ok && poller != c && c.kind == insert || len(earlier) > 0 && earlier[len(earlier)-1].id == c.id
 }
 
 // withID returns the calls that have the given ID. The calls must be sorted by ID.
@@ -183,8 +197,9 @@ func scanFirstColumn(rows pgx.Rows, dest any) error {
 	return rows.Scan(all...)
 }
 
-// arrays returns the parameters of the statement that performs the given writes.
-func arrays(kind writeKind, calls []*call) []any {
+// parameters returns the parameters of the statement that performs the given writes. An insert may wait
+// for a lock for insertWait, plus roughly the time that it would take to repeat its calls.
+func (s *Store) parameters(kind writeKind, calls []*call, insertWait time.Duration) []any {
 	n := len(calls)
 	ids, tokens, oldTokens := make([]string, n), make([]string, n), make([]string, n)
 	states, oldStates := make([]int16, n), make([]int16, n)
@@ -193,10 +208,11 @@ func arrays(kind writeKind, calls []*call) []any {
 		ids[i], leases[i], ttls[i], data[i] = c.id, c.lease, c.ttl, c.data
 		states[i], tokens[i] = int16(c.next.State), string(c.next.Token)
 		oldStates[i], oldTokens[i] = int16(c.expected.State), string(c.expected.Token)
+		insertWait += time.Duration(1+len(c.data)/4096) * time.Millisecond
 	}
 	switch kind {
 	case insert:
-		return []any{ids, states, tokens, leases, ttls, data}
+		return []any{ids, states, tokens, leases, ttls, data, driver.Millis(min(insertWait, s.timeout/8))}
 	case update:
 		return []any{ids, states, tokens, leases, ttls, data, oldStates, oldTokens}
 	default:

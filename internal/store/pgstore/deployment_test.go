@@ -1,6 +1,7 @@
 package pgstore_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -125,32 +126,19 @@ func testPurgeResumes(t *testing.T, server *testenv.PostgresServer) {
 
 // testPoolWait checks that a call stops waiting for a connection after half of its timeout.
 func testPoolWait(t *testing.T, server *testenv.PostgresServer) {
-	prefix := newPrefix()
-	c := newClaim()
-	mustSwap(t, open(t, server.URL(), prefix, nil), "id", free, c)
+	const timeout = 4 * time.Second
 	cfg := pgstore.DefaultConfig()
 	cfg.URL, cfg.MaxConns = setting.Secret(server.URL()), 1
-	s, err := pgstore.Open(cfg, prefix, 4*time.Second)
+	s, err := pgstore.Open(cfg, newPrefix(), timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	unlock := lockRows(t, server, prefix)
-	first := make(chan error, 1)
-	go func() {
-		_, _, err := s.Swap(t.Context(), "id", c.Version(), newRecord())
-		first <- err
-	}()
-	testenv.Eventually(t, "the pool is exhausted", func() bool {
-		_, err = s.Get(t.Context(), "id")
-		return err != nil
-	})
-	if !errors.Is(err, driver.ErrNotApplied) || len(first) > 0 {
-		t.Errorf("Get with an exhausted pool: got %v (Swap finished: %v), want ErrNotApplied before Swap finishes", err, len(first) > 0)
-	}
-	unlock()
-	if err := <-first; err != nil {
-		t.Errorf("Swap that held the connection: %v", err)
+	defer s.HoldConnections(t)()
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	if _, err := s.Get(ctx, "id"); !errors.Is(err, driver.ErrNotApplied) || ctx.Err() != nil {
+		t.Errorf("Get with an exhausted pool: got %v (context: %v), want ErrNotApplied before the timeout", err, ctx.Err())
 	}
 }
 

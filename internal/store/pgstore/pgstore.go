@@ -25,6 +25,7 @@ type Store struct {
 	pool        *pgxpool.Pool
 	batcher     *batch.Batcher[*call]
 	alone       chan struct{} // semaphore for calls that need a transaction of their own
+	pollers     sync.Map      // ID to *call; see electPoller
 	sql         statements
 	prefix      string
 	timeout     time.Duration
@@ -101,11 +102,11 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 			// The earlier attempt may have been interrupted while it waited for a synchronous standby.
 			// Rewrite the row unchanged, because only a transaction that writes waits for the standby.
 			*c = call{id: c.id, kind: update, expected: c.next, next: c.next}
-			return errRepeat
+			return errBlocked
 		case change == driver.Repeated, change == driver.Removed && !stored.Alive(0):
 		default: // the row is locked, or it changed between the read and the write
 			*c = *s.newSwap(id, expected, next)
-			return errRepeat
+			return errBlocked
 		}
 		return nil
 	})

@@ -20,30 +20,33 @@ const (
 	migrationTimeout = time.Minute
 )
 
-// errRepeat means that an attempt changed nothing and decided nothing, so it must be repeated.
-var errRepeat = errors.New("attempt was inconclusive")
+// These errors mean that an attempt changed nothing and decided nothing, so it must be repeated.
+var (
+	errRepeat  = errors.New("attempt was inconclusive")
+	errBlocked = fmt.Errorf("%w: the row is locked, or a trigger or row security policy prevents the write", errRepeat)
+)
 
 // run calls attempt, and then read if attempt succeeds, within the store's timeout. attempt reports
 // whether its transaction may have reached the server. run retries after transient failures and when
-// either function returns errRepeat. The error wraps driver.ErrNotApplied only if it is certain that no
-// attempt was applied.
+// an attempt is inconclusive or blocked. The error wraps driver.ErrNotApplied only if it is certain that
+// no attempt was applied.
 func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent bool, err error), read func() error) error {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	maybeApplied := false
-	for failures := 0; ; {
+	maybeApplied, start := false, time.Now()
+	for failures, blocked := 0, 0; ; {
 		existed := s.tableSeen.Load() // load first, because another call may create the table during the query
 		sent, err := attempt(ctx)
 		if err == nil {
 			s.tableSeen.Store(true)
-			if err = read(); !errors.Is(err, errRepeat) {
+			if sent, err = false, read(); !errors.Is(err, errRepeat) { // the attempt is not in doubt
 				return err
 			}
 		}
-		if errors.Is(err, errRepeat) {
+		if s.awaitRepeat(ctx, err, &blocked, time.Since(start)) {
 			continue
 		}
 		maybeApplied = maybeApplied || sent && !isNotApplied(err)
@@ -59,6 +62,18 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 			return s.storeError(err, maybeApplied)
 		}
 	}
+}
+
+// awaitRepeat reports whether to repeat an attempt that ended with err, and counts the blocked attempts.
+// A blocked call waits here instead of on the server, where it would occupy a connection. Its last
+// attempt starts early enough to get a reply.
+func (s *Store) awaitRepeat(ctx context.Context, err error, blocked *int, elapsed time.Duration) bool {
+	if !errors.Is(err, errBlocked) && !isLockTimeout(err) {
+		return errors.Is(err, errRepeat)
+	}
+	*blocked++
+	pause := min(firstBackoff+elapsed, s.timeout*3/4-elapsed)
+	return *blocked == 1 || pause > 0 && driver.Sleep(ctx, pause) // the first miss is usually a lost race
 }
 
 // migrate creates the table. If ctx is done first, migrate returns but the migration continues in
@@ -114,6 +129,10 @@ func sqlState(err error) string {
 // isMissing reports whether err indicates that the table or one of its columns is missing.
 func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err) == "42703" }
 
+// isLockTimeout reports whether a statement gave up on a lock. If the timeout fires just as the lock
+// is granted, the server may report a cancellation instead.
+func isLockTimeout(err error) bool { return sqlState(err) == "55P03" || sqlState(err) == "57014" }
+
 // isStale reports whether err indicates that a connection's prepared statements are unusable: DDL
 // changed a result type, or a statement is unexpectedly missing or present.
 func isStale(err error) bool {
@@ -146,7 +165,7 @@ func isTransient(err error) bool {
 	}
 	switch sqlState(err) {
 	case "":
-		return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) && !pgconn.Timeout(err)
+		return !errors.Is(err, errBlocked) && !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) && !pgconn.Timeout(err)
 	case "25006", "40001", "40P01":
 		return true
 	default:

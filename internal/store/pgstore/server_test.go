@@ -113,9 +113,14 @@ func testReplaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 		t.Fatal(err)
 	}
 	defer shortTimeout.Close()
-	if _, _, err := shortTimeout.Swap(t.Context(), "id", c.Version(), newRecord()); err == nil || errors.Is(err, driver.ErrNotApplied) {
-		t.Errorf("Swap on a locked row: got %v, want an error without ErrNotApplied", err)
-	}
+	testenv.Eventually(t, "a swap gives up on the locked row with ErrNotApplied", func() bool {
+		_, _, err := shortTimeout.Swap(t.Context(), "id", c.Version(), newRecord())
+		if err == nil {
+			t.Fatal("Swap on a locked row succeeded")
+		}
+		return errors.Is(err, driver.ErrNotApplied) && strings.Contains(err.Error(), "row is locked")
+	})
+	wantState(t, s, "id", driver.Claimed)
 	unlock()
 	mustSwap(t, s, "id", c.Version(), newRecord())
 }

@@ -53,22 +53,25 @@ const (
 	sqlGet = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $2 THEN data END FROM {table} WHERE id = ANY ($1)`
 
 	// sqlInsert creates entries or replaces expired ones. It takes the IDs, states, tokens, leases
-	// (ms), TTLs (ms), and data. It locks no row that is alive in its snapshot, but it has to wait for
-	// a concurrent insert of the same ID. OFFSET 0 keeps the planner from turning the lookup into a join.
+	// (ms), TTLs (ms), data, and a lock timeout (ms). It locks no row that is alive in its snapshot, but
+	// it cannot skip a locked expired row or an uncommitted insert. It sets the timeout itself, after it
+	// has locked the table, because VACUUM yields a table only to a transaction that keeps waiting.
+	// OFFSET 0 keeps the planner from turning the lookup into a join.
 	sqlInsert = `INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
 SELECT id, state, token, clock_timestamp() + lease * interval '1 ms', clock_timestamp() + ttl * interval '1 ms', coalesce(data, '')
 FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6)) AS op (id, state, token, lease, ttl, data)
 WHERE NOT EXISTS (SELECT FROM {table} WHERE id = op.id AND expires_at > clock_timestamp() OFFSET 0)
+  AND (SELECT set_config('lock_timeout', $7::text, true)) IS NOT NULL
 ON CONFLICT (id) DO UPDATE SET state = excluded.state, token = excluded.token,
   lease_until = excluded.lease_until, expires_at = excluded.expires_at, data = excluded.data
 WHERE e.expires_at <= clock_timestamp() RETURNING id`
 
 	// lockExpected locks each unexpired row that has the expected version, and joins it to e. If the
-	// row has changed since the statement's snapshot, the join fails and the row is left alone.
+	// row is locked or has changed since the statement's snapshot, the join fails and the row is left alone.
 	lockExpected = `, LATERAL (
   SELECT ctid, tableoid FROM {table} WHERE id = op.id AND token = op.old_token AND expires_at > clock_timestamp()
     AND (state = op.old_state OR op.old_state = 2 AND state = 1 AND lease_until <= clock_timestamp())
-  FOR UPDATE {wait}) locked
+  FOR UPDATE SKIP LOCKED) locked
 WHERE e.ctid = locked.ctid AND e.tableoid = locked.tableoid RETURNING e.id`
 
 	// sqlUpdate takes the parameters of sqlInsert, followed by the expected states and tokens. If a
@@ -107,35 +110,26 @@ SELECT count(*), coalesce(max(expires_at), $2) FROM gone`
 
 // statements holds the SQL for one table.
 type statements struct {
-	migrate            string
-	list, purge, check *statement
-	shared, alone      entryStatements
-}
-
-// entryStatements holds the statements of a transaction that reads and writes entries.
-type entryStatements struct {
-	settings, get *statement
-	write         map[writeKind]*statement
+	migrate                           string
+	list, purge, check, settings, get *statement
+	write                             map[writeKind]*statement
 }
 
 func newStatements(table string, lockTimeout time.Duration) statements {
 	r := nameReplacer(table)
 	const text, small, big, bytes = pgtype.TextArrayOID, pgtype.Int2ArrayOID, pgtype.Int8ArrayOID, pgtype.ByteaArrayOID
-	entries := func(settings, wait string) entryStatements {
-		sql := func(template string) string { return strings.Replace(r.Replace(template), "{wait}", wait, 1) }
-		return entryStatements{newStatement("settings", settings), newStatement("get", sql(sqlGet), text, pgtype.Int8OID), map[writeKind]*statement{
-			insert: newStatement("insert", sql(sqlInsert), text, small, text, big, big, bytes),
-			update: newStatement("update", sql(sqlUpdate), text, small, text, big, big, bytes, small, text),
-			remove: newStatement("delete", sql(sqlDelete), text, small, text),
-		}}
-	}
 	return statements{
-		migrate: r.Replace(sqlMigrate),
-		list:    newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID),
-		purge:   newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
-		check:   newStatement("check", r.Replace(sqlCheck)),
-		shared:  entries(sqlSettings+fmt.Sprintf(", pg_catalog.set_config('lock_timeout', '%d', true)", driver.Millis(lockTimeout)), "SKIP LOCKED"),
-		alone:   entries(sqlSettings, ""),
+		migrate:  r.Replace(sqlMigrate),
+		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID),
+		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
+		check:    newStatement("check", r.Replace(sqlCheck)),
+		settings: newStatement("settings", sqlSettings+fmt.Sprintf(", pg_catalog.set_config('lock_timeout', '%d', true)", driver.Millis(lockTimeout))),
+		get:      newStatement("get", r.Replace(sqlGet), text, pgtype.Int8OID),
+		write: map[writeKind]*statement{
+			insert: newStatement("insert", r.Replace(sqlInsert), text, small, text, big, big, bytes, pgtype.Int8OID),
+			update: newStatement("update", r.Replace(sqlUpdate), text, small, text, big, big, bytes, small, text),
+			remove: newStatement("delete", r.Replace(sqlDelete), text, small, text),
+		},
 	}
 }
 

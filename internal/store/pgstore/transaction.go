@@ -13,7 +13,7 @@ import (
 )
 
 // Every transaction overrides the session settings that could change its results. Setting them
-// once per connection would not work behind a transaction pooler. Timeouts and
+// once per connection would not work behind a transaction pooler. statement_timeout and
 // default_transaction_read_only are deliberate restrictions, so they stay in effect.
 const (
 	// Swap relies on PostgreSQL rechecking a concurrently updated row. At stricter isolation
