@@ -115,8 +115,8 @@ func (c *Claim) encode(r *Record) []byte {
 // finish fills in the Operation and Stuck fields of d. Unless d grants this claim, it also rolls
 // back any write that may have reached the store.
 func (c *Claim) finish(d Decision) Decision {
-	if d.Operation.ID == "" {
-		d.Operation = c.op
+	if d.Operation == nil {
+		d.Operation = &c.op
 	}
 	if d.Claim != c {
 		c.rollBackIfInDoubt()

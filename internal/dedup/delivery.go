@@ -38,7 +38,7 @@ func (c *Claim) MarkDelivered(ctx context.Context) error {
 // d.Replay. Call AwaitsDelivery before reading from d.Reader, because reading can change the
 // result.
 func (d *Decision) AwaitsDelivery() bool {
-	op := &d.Operation
+	op := d.Operation
 	return op.UndeliveredTTL > op.TTL && (d.TTL > op.TTL || d.IsLive())
 }
 

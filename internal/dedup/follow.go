@@ -19,7 +19,7 @@ const pollInterval = 200 * time.Millisecond
 // follow decides whether op can receive a running request's response while that response is being
 // recorded. The decision is empty if no part has been recorded yet. If op is not entitled to a
 // replay of the response, cannotFollow is true.
-func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op Operation, running driver.Entry) (d Decision, cannotFollow bool) {
+func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op *Operation, running driver.Entry) (d Decision, cannotFollow bool) {
 	if rule.InFlight != policy.InFlightWait || rule.RecordResponse == policy.RecordStatus {
 		return Decision{}, false
 	}

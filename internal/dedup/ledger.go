@@ -59,8 +59,9 @@ type Decision struct {
 	Unresolved *Unresolved
 
 	// Operation is the operation that the decision applies to. If the request follows a recorded
-	// redirect, Operation has the ID of that hop instead of the key's ID.
-	Operation Operation
+	// redirect, Operation has the ID of that hop instead of the key's ID. It is read-only, and nil if the
+	// decision did not come from a Ledger. It is a pointer because decisions are copied through many calls.
+	Operation *Operation
 
 	Reader      *PartReader   // reads the body of Replay if it is stored in parts
 	Token       driver.Token  // token of the conflicting claim or the replayed record
@@ -92,7 +93,7 @@ func (l *Ledger) Peek(ctx context.Context, rule *policy.Rule, op Operation) (Dec
 	if err != nil {
 		return Decision{}, false
 	}
-	d := l.decideExisting(ctx, rule, op, found)
+	d := l.decideExisting(ctx, rule, &op, found)
 	return d, !d.claimable() && d.Err() == nil
 }
 
@@ -113,12 +114,12 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 		return StoreFailure(err)
 	}
 	if found.State != driver.Free {
-		d := l.decideExisting(ctx, c.rule, c.op, found)
+		d := l.decideExisting(ctx, c.rule, &c.op, found)
 		// The existing entry does not always block this request. The request may start a new
 		// redirect hop, or take over an unknown outcome that a waiting request from another route
 		// could not.
 		if d.claimable() {
-			return l.Claim(ctx, c.rule, d.Operation)
+			return l.Claim(ctx, c.rule, *d.Operation)
 		}
 		return d
 	}
@@ -136,19 +137,19 @@ func (l *Ledger) decide(ctx context.Context, c *Claim, found driver.Entry, err e
 // decideExisting returns the decision for op, given the entry stored under its ID. It does not
 // write to the store. If the request should be executed, only the decision's Operation field is
 // set.
-func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) (d Decision) {
+func (l *Ledger) decideExisting(ctx context.Context, rule *policy.Rule, op *Operation, found driver.Entry) (d Decision) {
 	switch l.stateOf(found) {
 	case driver.Free:
 	case driver.Claimed:
 		d = l.decideRunning(ctx, rule, op, found)
 	case driver.Unknown:
 		if _, ok := mayTakeOver(rule, found); !ok {
-			d.Rejection, d.Unresolved = rejectUnknown(rule, op, found), unresolved(rule, op, found)
+			d.Rejection, d.Unresolved = rejectUnknown(rule, *op, found), unresolved(rule, *op, found)
 		}
 	case driver.Recorded:
 		d = l.decideRecorded(ctx, rule, op, found)
 	}
-	if d.Operation.ID == "" {
+	if d.Operation == nil {
 		d.Operation = op
 	}
 	return d
@@ -168,7 +169,7 @@ func mayTakeOver(rule *policy.Rule, unknown driver.Entry) (*Record, bool) {
 	return claim, err == nil && claim.Route == rule.Name
 }
 
-func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
+func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op *Operation, found driver.Entry) Decision {
 	following, cannotFollow := l.follow(ctx, rule, op, found)
 	if following.Replay != nil {
 		return following
@@ -180,7 +181,7 @@ func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op Operat
 	return d
 }
 
-func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op Operation, found driver.Entry) Decision {
+func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op *Operation, found driver.Entry) Decision {
 	record, err := DecodeRecord(found.Data)
 	if err != nil {
 		return StoreFailure(err)
@@ -219,7 +220,7 @@ func StoreFailure(err error) Decision {
 
 // replay decides whether op may receive a recorded response. The record must be the decoded Data of
 // the given entry.
-func (l *Ledger) replay(op Operation, found driver.Entry, record *Record) Decision {
+func (l *Ledger) replay(op *Operation, found driver.Entry, record *Record) Decision {
 	switch {
 	case record.Status == 0:
 		return StoreFailure(fmt.Errorf("completed entry holds a claim instead of a response: %w", driver.ErrUnreadable))

@@ -142,7 +142,7 @@ func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entr
 
 // decideInChain returns the decision for an operation whose key holds a recorded redirect. The
 // request is either a retry of the original request, a retry of a hop, or the start of a new hop.
-func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operation, root driver.Entry, record *Record) Decision {
+func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *Operation, root driver.Entry, record *Record) Decision {
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
 	if record.isOriginalRequest(id, op) {
@@ -166,7 +166,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 		case state == driver.Claimed:
 			return inProgress(last.Lease)
 		default:
-			return Decision{Rejection: rejectUnknown(rule, op, last)}
+			return Decision{Rejection: rejectUnknown(rule, *op, last)}
 		}
 	case len(chain) > maxHops:
 		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}
@@ -185,7 +185,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op Operat
 
 // isOriginalRequest reports whether op, whose target has the given hopID, is a retry of the request
 // that received the redirect r.
-func (r *Record) isOriginalRequest(id driver.ID, op Operation) bool {
+func (r *Record) isOriginalRequest(id driver.ID, op *Operation) bool {
 	// The target alone cannot distinguish the original request from the first hop if the record has
 	// no link or if the redirect leads to the same target. In that case, compare fingerprints.
 	if link := r.redirect; link.from == "" || link.from == id && link.to == id {
@@ -206,7 +206,7 @@ type Operation struct {
 }
 
 // hop returns a copy of op that is positioned in a redirect chain, with the given ID and ancestors.
-func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
+func (op Operation) hop(id driver.ID, ancestors []driver.Entry) *Operation {
 	op.ID, op.ancestors = id, slices.Clone(ancestors)
 	for i, e := range ancestors {
 		if r, err := DecodeRecord(e.Data); err == nil && r.ttl > 0 {
@@ -215,7 +215,7 @@ func (op Operation) hop(id driver.ID, ancestors []driver.Entry) Operation {
 		op.redirectTTL = max(op.redirectTTL, e.TTL)
 		op.ancestors[i].Data = nil
 	}
-	return op
+	return &op
 }
 
 // root returns a copy of op that is positioned at the start of its redirect chain and has the key's
@@ -314,7 +314,7 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 // replayRedirect is like Ledger.replay, but for a recorded redirect. If the upstream has rejected
 // the original credentials, the redirect is also replayed to requests with different credentials,
 // with its cookies and body removed.
-func (l *Ledger) replayRedirect(ctx context.Context, op Operation, found driver.Entry, record *Record) Decision {
+func (l *Ledger) replayRedirect(ctx context.Context, op *Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
 	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonReplayScope || record.NotStored {
 		return d

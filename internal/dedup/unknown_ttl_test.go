@@ -145,7 +145,7 @@ func TestRedirectOutlivesHopOfWaitingRetry(t *testing.T) {
 		must(t, root.Claim.Complete(t.Context(), &dedup.Record{Status: 308}))
 		running := claim("/new")
 		time.AfterFunc(time.Second, func() { must(t, running.Claim.Release(t.Context())) })
-		must(t, ledger.Wait(t.Context(), r, claim("/new").Operation).Claim.MarkUnknown(t.Context(), "timeout"))
+		must(t, ledger.Wait(t.Context(), r, *claim("/new").Operation).Claim.MarkUnknown(t.Context(), "timeout"))
 		wantTTL(t, store, root.Operation.ID, 31*day+time.Hour)
 	})
 }

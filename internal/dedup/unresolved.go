@@ -85,14 +85,14 @@ func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u
 		found, swapped, err = l.store.Swap(ctx, op.ID, driver.Version{}, next)
 	}
 	if err != nil {
-		return l.replay(op, next, response), fmt.Errorf("record recovered response: %w", err)
+		return l.replay(&op, next, response), fmt.Errorf("record recovered response: %w", err)
 	}
 	if swapped {
 		go removeUnfinishedParts(context.WithoutCancel(ctx), l.store, u.entry.Token)
-	} else if d := l.decideExisting(ctx, rule, op, found); !d.claimable() && d.Err() == nil {
+	} else if d := l.decideExisting(ctx, rule, &op, found); !d.claimable() && d.Err() == nil {
 		return d, nil
 	}
-	return l.replay(op, next, response), nil
+	return l.replay(&op, next, response), nil
 }
 
 // errEntryGone reports that an unknown outcome disappeared before it could be resent.
@@ -106,7 +106,7 @@ func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op Operation, u 
 	c.replaces = u
 	found, err := c.acquire(ctx)
 	if errors.Is(err, errEntryGone) {
-		return Decision{Operation: op, Rejection: outcomeUnknown(), Unresolved: u}
+		return Decision{Operation: &c.op, Rejection: outcomeUnknown(), Unresolved: u}
 	}
 	return c.finish(l.decide(ctx, c, found, err))
 }

@@ -48,7 +48,7 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 			return d
 		}
 		if d.Operation.ID != op.ID { // the request was redirected, so wait for the hop that is running
-			op, queueID = d.Operation, d.Operation.ID
+			op, queueID = *d.Operation, d.Operation.ID
 		}
 		// If this request may not read the response while it is being recorded, wait for the
 		// recording to finish.

@@ -71,7 +71,7 @@ func (r *Reconciler) Reconcile(retry *http.Request, d dedup.Decision) (_ dedup.D
 		d.Rejection.Err = found.err
 		return d, found.label
 	}
-	d, err := r.Recover(context.Background(), r.Rule, op, u, r.recovered(found))
+	d, err := r.Recover(context.Background(), r.Rule, *op, u, r.recovered(found))
 	if err != nil {
 		r.Log.Warn("recovered response not stored", zap.String("key_hash", string(op.ID)), zap.Error(err))
 	}

@@ -139,7 +139,7 @@ func (r *Resender) Resend(d dedup.Decision) dedup.Decision {
 		return d
 	}
 	if r.IsCurrent(d.Unresolved.Evidence) {
-		return r.Ledger.Resend(context.Background(), r.Rule, d.Operation, d.Unresolved)
+		return r.Ledger.Resend(context.Background(), r.Rule, *d.Operation, d.Unresolved)
 	}
 	if known, _ := r.snapshot(); known != (evidence{}) { // otherwise the store has lost it, and another instance may restore it
 		d.Unresolved = nil
