@@ -32,13 +32,14 @@ type bench struct {
 	detail   bool // also measure added latency and storage per key
 	subjects []*subject
 
+	baselines []string // paths of other idemproxy binaries
 	dir       string   // temporary directory for all files
 	self      string   // path of this executable
 	program   string   // path of the idemproxy binary
 	upstream  string   // address of the upstream
 	direct    *subject // the upstream without a proxy
 	processes []*process
-	missing   []string // titles of subjects whose programs are not installed
+	missing   []string // titles of subjects whose programs are not installed or too old
 	busy      float64  // fraction of the CPU used by other processes
 }
 
@@ -62,9 +63,11 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	for _, s := range slices.Clone(b.subjects) {
+		running := len(b.processes)
 		err := b.start(ctx, s)
 		switch {
-		case errors.Is(err, exec.ErrNotFound):
+		case errors.Is(err, exec.ErrNotFound), errors.Is(err, errUnsupported):
+			b.stopFrom(running)
 			fmt.Printf("skipping %s: %v\n", s.title, err)
 			b.missing = append(b.missing, s.title)
 			b.subjects = slices.DeleteFunc(b.subjects, func(other *subject) bool { return other == s })
@@ -103,16 +106,14 @@ func (b *bench) measure(ctx context.Context) error {
 	return b.measureThroughput(ctx)
 }
 
-// measureThroughput runs each subject once per round, in random order. Round 0 is a short warm-up whose
-// results are discarded.
+// measureThroughput runs each subject once per round. Round 0 is a short warm-up whose results are discarded.
 func (b *bench) measureThroughput(ctx context.Context) error {
 	for round := range b.rounds + 1 {
 		d := b.time
 		if round == 0 {
 			d = 100 * time.Millisecond
 		}
-		for _, i := range rand.Perm(len(b.subjects)) {
-			s := b.subjects[i]
+		for _, s := range b.order(round) {
 			if err := b.runRound(ctx, s, d); err != nil {
 				return err
 			}
@@ -131,6 +132,21 @@ func (b *bench) measureThroughput(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// order returns the subjects in a random order. A subject and its baselines run back to back, so that
+// they see the same background load, and take turns going first.
+func (b *bench) order(round int) (all []*subject) {
+	for _, i := range rand.Perm(len(b.subjects)) {
+		s := b.subjects[i]
+		if s.current != nil {
+			continue
+		}
+		group := slices.DeleteFunc(slices.Clone(b.subjects), func(other *subject) bool { return other != s && other.current != s })
+		first := round % len(group)
+		all = slices.Concat(all, group[first:], group[:first])
+	}
+	return all
 }
 
 func (b *bench) startUpstream(ctx context.Context) error {

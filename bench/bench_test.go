@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -157,6 +158,36 @@ func TestPaceOmitsNothing(t *testing.T) {
 	}
 	if len(f.latencies) != 20 {
 		t.Errorf("got %d requests, want 20 although the only client is too slow for the rate", len(f.latencies))
+	}
+}
+
+func TestCompare(t *testing.T) {
+	for _, test := range []struct {
+		values []float64
+		want   string
+	}{
+		{[]float64{90, 90, 90, 90, 90}, "× 0.90 too few rounds"},
+		{[]float64{99, 80, 90, 90, 90, 90}, "× 0.90 (0.80 to 0.99) **slower**"},
+		{[]float64{101, 80, 90, 90, 90, 90}, "× 0.90 (0.80 to 1.01) within noise"},
+		{[]float64{50, 60, 102, 110, 110, 110, 110, 110, 110, 120, 200, 300}, "× 1.10 (1.02 to 1.20) faster"},
+	} {
+		c := compare(test.values, slices.Repeat([]float64{100}, len(test.values)))
+		if got := c.String() + " " + c.result(); got != test.want {
+			t.Errorf("%v: got %q, want %q", test.values, got, test.want)
+		}
+	}
+}
+
+func TestBaselinesTakeTurns(t *testing.T) {
+	b := bench{subjects: withBaselines([]*subject{{name: "memory"}}, []string{"a", "b"})}
+	for round, want := range [][]string{{"", "a", "b"}, {"a", "b", ""}, {"b", "", "a"}} {
+		var programs []string
+		for _, s := range b.order(round) {
+			programs = append(programs, s.program)
+		}
+		if !slices.Equal(programs, want) {
+			t.Errorf("round %d: got %q, want %q", round, programs, want)
+		}
 	}
 }
 

@@ -84,12 +84,15 @@ func cpuRatio(f, base *samples) float64        { return ratio(f.cpu, base.cpu) }
 
 // ratio returns the median of values[i]/base[i], where i is the round. Comparing measurements from
 // the same round keeps temporary background load from favoring any subject.
-func ratio(values, base []float64) float64 {
-	var all []float64
+func ratio(values, base []float64) float64 { return median(ratios(values, base)) }
+
+// ratios returns values[i]/base[i] for all rounds, in increasing order.
+func ratios(values, base []float64) (all []float64) {
 	for i, v := range values {
 		all = append(all, v/base[i])
 	}
-	return median(all)
+	slices.Sort(all)
+	return all
 }
 
 func median(values []float64) float64 {

@@ -64,7 +64,7 @@ func parse(args []string) (*bench, error) {
 	b := &bench{}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	only := flags.String("only", "", "subjects to measure in addition to the bare proxy, such as unguarded,memory (default: all)")
-	baseline := flags.String("baseline", "", "another idemproxy `binary` to measure in the same rounds")
+	flags.Func("baseline", "another idemproxy `binary` to measure in the same rounds; may be repeated", b.addBaseline)
 	flags.IntVar(&b.rounds, "rounds", fullRounds, "number of rounds")
 	flags.DurationVar(&b.time, "time", time.Second, "duration of one measurement")
 	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject")
@@ -80,23 +80,22 @@ func parse(args []string) (*bench, error) {
 		return nil, errors.New("-rounds and -records must be at least 1")
 	case b.time < 100*time.Millisecond || b.time > 20*time.Second:
 		return nil, errors.New("-time must be between 100ms and 20s, because records expire after a minute")
-	case b.write && (*only != "" || *baseline != ""):
+	case b.write && (*only != "" || len(b.baselines) > 0):
 		return nil, errors.New("-write publishes all subjects of the current source; remove -only and -baseline")
 	}
 	b.detail = b.detail || *only == ""
-	var err error
-	if b.subjects, err = choose(subjects(b.records), *only); err != nil || *baseline == "" {
-		return b, err
-	}
-	program, err := filepath.Abs(*baseline)
+	chosen, err := choose(subjects(b.records), *only)
+	b.subjects = withBaselines(chosen, b.baselines)
+	return b, err
+}
+
+func (b *bench) addBaseline(path string) error {
+	program, err := filepath.Abs(path)
 	if err == nil {
 		_, err = exec.LookPath(program)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("-baseline: %w", err)
-	}
-	b.subjects = withBaselines(b.subjects, program)
-	return b, nil
+	b.baselines = append(b.baselines, program)
+	return err
 }
 
 // choose returns the bare proxy and the subjects in a comma-separated list of names. An empty list

@@ -41,7 +41,7 @@ func (b *bench) report() error {
 	text := map[string]string{
 		"summary": b.summaryTable() + b.caveat(), "latency": b.latencyTable(), "throughput": throughput, "replays": b.retryTable(),
 		"losses": b.losses(), "remote": b.remoteTable(), "storage": b.storageTable(), "sizing": b.sizingTable(),
-		"conditions": b.conditions(), "baseline": b.baselineTable(),
+		"conditions": b.conditions(), "baseline": b.baselineTables(),
 	}
 	for _, name := range append(sections(), "baseline") {
 		if text[name] != "" {
@@ -122,7 +122,7 @@ func (b *bench) conditions() string {
 		}
 	}
 	if len(b.missing) > 0 {
-		text += fmt.Sprintf("\n**Skipped** (not installed): %s.\n", strings.Join(b.missing, ", "))
+		text += fmt.Sprintf("\n**Skipped** (not installed or not supported): %s.\n", strings.Join(b.missing, ", "))
 	}
 	return text
 }

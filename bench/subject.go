@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"embed"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -38,8 +40,8 @@ type subject struct {
 	latency   bool   // measure added latency
 	size      *gauge // measures storage per key; nil to skip
 
-	program  string   // path of the baseline binary; empty for the current source
-	baseline *subject // the same subject with the baseline binary, or nil
+	program string   // path of a baseline binary; empty for the current source
+	current *subject // for a baseline, the same subject with the current source
 
 	proxy   *process
 	servers []*process // the store's servers, without the relay
@@ -97,14 +99,17 @@ func subjects(records int) []*subject {
 	}
 }
 
-// withBaselines inserts a copy that runs program after each idemproxy subject.
-func withBaselines(subjects []*subject, program string) (all []*subject) {
+// withBaselines inserts a copy for each of the programs after each idemproxy subject.
+func withBaselines(subjects []*subject, programs []string) (all []*subject) {
 	for _, s := range subjects {
 		all = append(all, s)
-		if s.isIdemproxy() {
+		if !s.isIdemproxy() {
+			continue
+		}
+		for i, program := range programs {
 			old := *s
-			old.name, old.title, old.program = s.name+"-baseline", s.title+" (baseline)", program
-			s.baseline = &old
+			old.name, old.title = fmt.Sprintf("%s-baseline%d", s.name, i+1), fmt.Sprintf("%s (baseline %d)", s.title, i+1)
+			old.program, old.current = program, s
 			all = append(all, &old)
 		}
 	}
@@ -145,6 +150,9 @@ func newClients(path string) []*client {
 	return all
 }
 
+// errUnsupported means that a baseline is too old for a subject.
+var errUnsupported = errors.New("the baseline rejects the configuration")
+
 // start starts the subject's store, if it has one, and its proxy.
 func (b *bench) start(ctx context.Context, s *subject) error {
 	s.clients = newClients(cmp.Or(s.path, plain))
@@ -182,6 +190,11 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	command := strings.Fields(fill(cmp.Or(s.command, "IDEMPROXY serve -c DIR/"+file)))
 	if command[0], err = testenv.FindProgram(command[0]); err != nil {
 		return err
+	}
+	if s.program != "" {
+		if out, err := testenv.Command(s.program, "validate", "-c", filepath.Join(dir, file)).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", errUnsupported, bytes.TrimSpace(out))
+		}
 	}
 	s.proxy, err = start(ctx, dir, listen, nil, func() error { return s.probe(listen) }, command...)
 	return b.track(s.proxy, err)

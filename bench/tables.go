@@ -90,24 +90,6 @@ func (b *bench) remoteTable() string {
 		"Requests/s", "Proxy CPU per request", "Store CPU per request", fmt.Sprintf("Rejected with %d clients", overloadClients))
 }
 
-// baselineTable compares each subject's throughput with that of the baseline binary.
-func (b *bench) baselineTable() string {
-	var t table
-	for _, s := range b.subjects {
-		if s.baseline == nil {
-			continue
-		}
-		add := func(kind string, now, old *samples) {
-			if len(now.rate) > 0 {
-				t.add(s.name+kind, b.formatRate(old), b.formatRate(now), fmt.Sprintf("× %.2f", throughputRatio(now, old)), fmt.Sprintf("× %.2f", cpuRatio(now, old)))
-			}
-		}
-		add("", &s.first, &s.baseline.first)
-		add(", replays", &s.retry, &s.baseline.retry)
-	}
-	return t.format("Subject", "Baseline requests/s", "Current requests/s", "Throughput change", "Proxy CPU change")
-}
-
 // addedLatency formats how much the subject adds to the pth percentile of direct requests.
 func (b *bench) addedLatency(s *subject, p int) string {
 	return fmt.Sprintf("%.2f ms", 1e3*(s.paced.percentile(p)-b.direct.paced.percentile(p)))
