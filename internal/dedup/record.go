@@ -99,8 +99,8 @@ func (r *Record) Encode() []byte {
 	if flags&flagTraced != 0 {
 		b = append(b, r.Trace[:]...)
 	}
-	b = r.Header.appendTo(b, &r.metadata)
-	b = r.Trailer.appendTo(b, &metadata{})
+	b = r.Header.appendTo(b, r.appendNames(make([]string, 0, 16)))
+	b = r.Trailer.appendTo(b, nil)
 	b = binary.AppendUvarint(b, uint64(len(r.Body)))
 	b = append(b, r.Body...)
 	if r.Parts.Count > 0 {
@@ -170,8 +170,8 @@ func (f Fields) size() int {
 	return n
 }
 
-func (f Fields) appendTo(b []byte, m *metadata) []byte {
-	names := m.appendNames(make([]string, 0, 16))
+// appendTo appends the encoding of f to b. It includes the given names as fields without values.
+func (f Fields) appendTo(b []byte, names []string) []byte {
 	for name := range f {
 		names = append(names, name)
 	}

@@ -62,11 +62,8 @@ func isChunked(req *http.Request) bool {
 // isFraming reports whether name is Host or a field that controls message framing. appendHeader
 // generates these fields instead of copying them from the request.
 func isFraming(name string) bool {
-	switch http.CanonicalHeaderKey(name) {
-	case "Host", "Content-Length", "Transfer-Encoding", "Trailer":
-		return true
-	}
-	return false
+	return strings.EqualFold(name, "Host") || strings.EqualFold(name, "Content-Length") ||
+		strings.EqualFold(name, "Transfer-Encoding") || strings.EqualFold(name, "Trailer")
 }
 
 // continueTimeout is how long to wait for 100 Continue before sending the body anyway.

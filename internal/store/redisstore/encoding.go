@@ -3,7 +3,6 @@ package redisstore
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
@@ -42,7 +41,8 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
-	args := append(make([]any, 0, 6), encodeVersion(expected), encodeVersion(version))
+	written := encodeVersion(version)
+	args := append(make([]any, 0, 6), encodeVersion(expected), written)
 	claims := version.State == driver.Claimed
 	if expected.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
 		args = append(args, driver.Millis(next.TTL), append([]byte{}, next.Data...), driver.Millis(next.Lease))
@@ -56,8 +56,8 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 		ttl = max(ttl, driver.Millis(next.Lease))
 		margin = ttl - driver.Millis(next.Lease)
 	}
-	value := make([]byte, 0, headerLength+len(next.Data))
-	value = fmt.Appendf(value, "%s%014d", args[1], margin)
+	value, digits := append(make([]byte, 0, headerLength+len(next.Data)), written...), strconv.FormatInt(margin, 10)
+	value = append(append(value, "00000000000000"[len(digits):]...), digits...)
 	return append(args, ttl, append(value, next.Data...)), nil
 }
 
