@@ -202,7 +202,7 @@ func formatValue(v any) string {
 
 // setOperation fills in the key, scope, fingerprint, and result of a request that matches a rule.
 func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
-	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: r.Header.Values, Body: body})
+	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: policy.Header(r.Header), Body: body})
 	e.Scope = scopeParts(rule, r, found.Operation.IdentityFrom)
 	e.Key = "missing"
 	if found.HasKey {

@@ -14,12 +14,12 @@ import (
 // headers builds a policy.Header from "Name: value" lines. As in net/http, names are
 // case-insensitive and values keep their order.
 func headers(lines ...string) policy.Header {
-	h := map[string][]string{}
+	h := policy.Header{}
 	for _, line := range lines {
 		name, value, _ := strings.Cut(line, ": ")
-		h[strings.ToLower(name)] = append(h[strings.ToLower(name)], value)
+		h.Add(name, value)
 	}
-	return func(name string) []string { return h[strings.ToLower(name)] }
+	return h
 }
 
 // newRule returns the default rule as modified by the callback. It fails the test if the modified
@@ -61,12 +61,11 @@ func shortRule(t testing.TB) *policy.Rule {
 // newOperation returns the operation of a POST request with the given key and body.
 func newOperation(t testing.TB, r *policy.Rule, key, body string) dedup.Operation {
 	t.Helper()
-	none := func(string) []string { return nil }
-	scope, rejection := r.Scope(none, nil)
+	scope, rejection := r.Scope(nil, nil)
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Header: none, Body: []byte(body)})
+	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Body: []byte(body)})
 	if rejection != nil {
 		t.Fatal(rejection)
 	}

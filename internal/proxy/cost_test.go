@@ -151,7 +151,7 @@ func (c costlyRequest) parser(t testing.TB, rules []policy.Rule, routes *router.
 	validator := validation.New(rule, assumeValidToken(rule), nil)
 	trusted, _ := forward.ParseTrustedProxies("0.0.0.0/0")
 	forwarder := forward.New(&upstream.Upstream{URL: new(url.URL)}, false, trusted).Route(rule)
-	request := policy.Request{Method: r.Method, Target: c.target, Header: r.Header.Values, Body: []byte(c.body)}
+	request := policy.Request{Method: r.Method, Target: c.target, Header: policy.Header(r.Header), Body: []byte(c.body)}
 	return func() {
 		_ = router.Normalize(r)
 		if r.Header.Get("Origin") != "" && routes.MatchPreflight(r) != nil {

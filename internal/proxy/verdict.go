@@ -49,7 +49,7 @@ func (x *exchange) classify(res *http.Response, body []byte) verdict {
 	case rule.Releases(v.status),
 		changesOnlyOrigin(x.r, res, v.redirect),
 		rule.ReleasesRedirect(x.r.URL, res.StatusCode, res.Header.Get("Location")),
-		body != nil && rule.ReleasesResponse(res.Header.Values, res.Trailer.Values, body):
+		body != nil && rule.ReleasesResponse(policy.Header(res.Header), policy.Header(res.Trailer), body):
 		v.action = release
 	case rule.IsUnknownOutcome(v.status):
 		v.action, v.cause = markUnknown, metrics.CauseGateway

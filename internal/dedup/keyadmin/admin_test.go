@@ -24,7 +24,7 @@ func newRule(name string) *policy.Rule {
 }
 
 func newOperation(r *policy.Rule, key string) dedup.Operation {
-	op, _ := r.Operation(policy.Scope{}, policy.Key(key), policy.Request{Header: func(string) []string { return nil }})
+	op, _ := r.Operation(policy.Scope{}, policy.Key(key), policy.Request{})
 	return dedup.Operation{Operation: op}
 }
 

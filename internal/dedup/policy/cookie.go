@@ -13,7 +13,7 @@ import (
 // allCookies yields the name and value of each cookie in a request (RFC 6265, section 4.2).
 func allCookies(header Header) iter.Seq2[string, string] {
 	return func(yield func(name, value string) bool) {
-		for _, line := range header("Cookie") {
+		for _, line := range header.Values("Cookie") {
 			for pair := range strings.SplitSeq(line, ";") {
 				if name, value, _ := strings.Cut(pair, "="); !yield(strings.TrimSpace(name), strings.TrimSpace(value)) {
 					return

@@ -75,9 +75,9 @@ func (r *Rule) UnguardedReason(scope Scope, req Request) string {
 // encoding or is invalid JSON.
 func hasOpaqueBody(req Request) bool {
 	has := func(name, text string) bool {
-		return strings.Contains(strings.ToLower(strings.Join(req.Header(name), ",")), text)
+		return strings.Contains(strings.ToLower(strings.Join(req.Header.Values(name), ",")), text)
 	}
-	encoded := len(req.Header("Content-Encoding")) > 0 && !has("Content-Encoding", "identity")
+	encoded := len(req.Header.Values("Content-Encoding")) > 0 && !has("Content-Encoding", "identity")
 	json := has("Content-Type", "/json") || has("Content-Type", "+json") // excludes application/x-ndjson
 	return len(req.Body) > 0 && (encoded || json && !isJSON(req.Body))
 }
@@ -89,7 +89,7 @@ func (r *Rule) knowsClient(scope Scope, header Header) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return v != "" })
 	}
 	return slices.ContainsFunc(scope.Principals, func(p *string) bool { return p != nil }) ||
-		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(header(name)) }) ||
+		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(header.Values(name)) }) ||
 		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool { return given(cookies(header, name)) })
 }
 

@@ -28,8 +28,8 @@ func IsSafeMethod(method string) bool {
 	return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE"
 }
 
-// semanticHeaders lists the headers, other than MethodOverrides, that select a request's action or
-// target.
+// semanticHeaders lists the canonical names of the headers, other than MethodOverrides, that select a
+// request's action or target.
 var semanticHeaders = []string{
 	"Soapaction", "Content-Range", "Upload-Offset", "Destination", "X-Amz-Copy-Source",
 	"X-Amz-Copy-Source-Range", "X-Goog-Copy-Source", "X-Ms-Copy-Source",
@@ -63,9 +63,6 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 	if !f.Enabled {
 		return Fingerprint{}
 	}
-	if req.Header == nil {
-		req.Header = func(string) []string { return nil }
-	}
 	path, query, hasQuery := strings.Cut(req.Target, "?")
 	b := make([]byte, 0, 1024)
 	b = append(b, FingerprintVersion)
@@ -79,7 +76,7 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 		b = appendQuery(b, query)
 	}
 	for _, name := range f.CoveredHeaders(req.Header) {
-		b = appendHeader(append(b, tagHeader), name, req.Header(name))
+		b = appendHeader(append(b, tagHeader), name, req.Header.Values(name))
 	}
 	for _, name := range f.Cookies {
 		b = appendValues(appendPart(append(b, tagCookie), name), cookies(req.Header, name))
@@ -98,7 +95,7 @@ func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 	names := slices.Clip(f.Headers)
 	for _, list := range [][]string{MethodOverrides, semanticHeaders} {
 		for _, name := range list {
-			if len(header(name)) > 0 {
+			if len(header[name]) > 0 {
 				names = append(names, name)
 			}
 		}
@@ -133,7 +130,7 @@ func (f *FingerprintRule) writeBody(h hash.Hash, req Request) {
 
 // writeBytes hashes b, prefixed with tag and its length.
 func writeBytes(h hash.Hash, tag byte, b []byte) {
-	h.Write(binary.AppendUvarint([]byte{tag}, uint64(len(b))))
+	h.Write(binary.AppendUvarint(append(make([]byte, 0, 16), tag), uint64(len(b))))
 	h.Write(b)
 }
 
@@ -231,7 +228,7 @@ func (r *Rule) ReplayScope(id driver.ID, header Header, subject *Subject) Replay
 		if subject != nil && strings.EqualFold(name, "Authorization") {
 			continue
 		}
-		b = appendHeader(b, name, header(name))
+		b = appendHeader(b, name, header.Values(name))
 	}
 	return sha256.Sum256(b)
 }

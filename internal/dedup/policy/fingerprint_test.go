@@ -185,9 +185,6 @@ func TestFingerprintIsUnambiguous(t *testing.T) {
 	}
 	seen := map[policy.Fingerprint]int{}
 	for i, req := range requests {
-		if req.Header == nil {
-			req.Header = headers()
-		}
 		got := f.Of(req)
 		if first, ok := seen[got]; ok {
 			t.Errorf("requests %d and %d share a fingerprint", first, i)

@@ -89,10 +89,10 @@ func (f *FingerprintRule) ignores(field string) bool {
 func isField(ignored string) bool { return !strings.HasPrefix(ignored, "/") }
 
 // formType returns the request's media type and multipart boundary. Both are empty if Content-Type
-// is missing, repeated, or malformed.
+// is missing, repeated, or malformed, or if it is plain JSON, which is too common to parse every time.
 func formType(header Header) (media, boundary string) {
-	values := header("Content-Type")
-	if len(values) != 1 {
+	values := header.Values("Content-Type")
+	if len(values) != 1 || values[0] == "application/json" {
 		return "", ""
 	}
 	media, params, err := mime.ParseMediaType(values[0])

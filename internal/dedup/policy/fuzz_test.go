@@ -74,7 +74,7 @@ func fuzzHeader(text string) policy.Header {
 		}
 		return strings.Split(s, "\n")
 	}
-	return func(name string) []string { return map[string][]string{"X-A": values(a), "X-B": values(b)}[name] }
+	return policy.Header{"X-A": values(a), "X-B": values(b)}
 }
 
 // rotateQuery moves the first n query parameters to the end.
@@ -103,7 +103,7 @@ func sameRequest(r *policy.FingerprintRule, a, b policy.Request) bool {
 		}
 	}
 	for _, name := range r.Headers {
-		if !slices.Equal(a.Header(name), b.Header(name)) {
+		if !slices.Equal(a.Header.Values(name), b.Header.Values(name)) {
 			return false
 		}
 	}

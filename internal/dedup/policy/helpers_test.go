@@ -10,12 +10,12 @@ import (
 // headers builds a policy.Header from "Name: value" lines. As in net/http, names are
 // case-insensitive and values keep their order.
 func headers(lines ...string) policy.Header {
-	h := map[string][]string{}
+	h := policy.Header{}
 	for _, line := range lines {
 		name, value, _ := strings.Cut(line, ": ")
-		h[strings.ToLower(name)] = append(h[strings.ToLower(name)], value)
+		h.Add(name, value)
 	}
-	return func(name string) []string { return h[strings.ToLower(name)] }
+	return h
 }
 
 // newRule returns the default rule after applying change to it, unless change is nil. It fails the

@@ -9,9 +9,8 @@ import (
 // (0x21 to 0x7E).
 type Key string
 
-// A Header returns the values of a request header in order, or nil if the header is absent. For an
-// http.Header h, h.Values can be used as a Header.
-type Header func(name string) []string
+// A Header holds header fields under their canonical names, like the http.Header that it is converted from.
+type Header = textproto.MIMEHeader
 
 // Key reads the idempotency key from the rule's key headers. It returns "" if none is present, and
 // an invalid_key rejection if the key is empty, repeated, too long, not printable ASCII, or
@@ -22,7 +21,7 @@ type Header func(name string) []string
 func (r *Rule) Key(header Header) (Key, *Rejection) {
 	found := make([]string, 0, 4) // constant capacity avoids a heap allocation
 	for _, name := range r.HeaderName {
-		found = append(found, header(name)...)
+		found = append(found, header.Values(name)...)
 	}
 	switch len(found) {
 	case 0:

@@ -126,7 +126,7 @@ func TestRejectionDoesNotEchoKey(t *testing.T) {
 		`"` + marker + `\x"`, "\"" + marker + "\x01\"", `"a b` + marker + `"`, strings.Repeat(marker, 50),
 	} {
 		for _, lines := range [][]string{{value}, {value, value}} {
-			_, rejection := newRule(t, nil).Key(func(string) []string { return lines })
+			_, rejection := newRule(t, nil).Key(policy.Header{"Idempotency-Key": lines})
 			if rejection == nil {
 				t.Errorf("%q was accepted, want a rejection", lines)
 				continue
@@ -149,7 +149,7 @@ func FuzzKey(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value string) {
 		r := newRule(t, func(r *policy.Rule) { r.MaxKeyLength = 16 })
-		key, rejection := r.Key(func(string) []string { return []string{value} })
+		key, rejection := r.Key(headers("Idempotency-Key: " + value))
 		want, ok := referenceKey(value, 16)
 		if (rejection == nil) != ok || string(key) != want {
 			t.Errorf("Key(%q) = %q, %v; want %q, %v", value, key, rejection, want, ok)
@@ -158,7 +158,7 @@ func FuzzKey(f *testing.F) {
 			t.Errorf("Key(%q) rejected with %#v, want invalid_key with a detail and no RetryAfter", value, rejection)
 		}
 		if rejection == nil {
-			if again, _ := r.Key(func(string) []string { return []string{quote(string(key))} }); again != key {
+			if again, _ := r.Key(headers("Idempotency-Key: " + quote(string(key)))); again != key {
 				t.Errorf("quoting key %q changed it to %q", key, again)
 			}
 		}

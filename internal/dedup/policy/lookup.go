@@ -63,12 +63,11 @@ func (r *Rule) derivations(value string) (keys []derivedKey) {
 	if value == "" {
 		return nil
 	}
-	empty := Request{Header: func(string) []string { return nil }}
 	for _, source := range r.KeyFrom {
 		if source.Pass || source.Fingerprint != 0 || len(source.All) > 0 || strings.HasSuffix(source.Cookie, "*") {
 			continue
 		}
-		found := source.find(r.Path, empty) // describes the source even if it has no value
+		found := source.find(r.Path, Request{}) // describes the source even if it has no value
 		key := derivedKey{kind: found.kind, name: found.name, value: value, location: found.location}
 		if found.kind == "json" { // see jsonAt
 			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {

@@ -78,7 +78,7 @@ func (r *Rule) describeMethod(req Request) string {
 // requestID returns the value of X-Request-Id, unless that would reveal the key or the client's identity.
 func (r *Rule) requestID(header Header) string {
 	const name = "X-Request-Id"
-	values := header(name)
+	values := header.Values(name)
 	inHeader := func(s Selector) bool { return strings.EqualFold(s.Header, name) }
 	if len(values) == 0 || hasName(r.HeaderName, name) || r.hasKeySelector(inHeader) || r.isCredentialHeader(name) {
 		return ""
@@ -111,7 +111,7 @@ func printable(s string, limit int) string {
 
 // source returns a name that identifies s, such as "json:/payment_ref".
 func (s Selector) source() string {
-	m := s.find("", Request{Target: "/", Header: func(string) []string { return nil }})
+	m := s.find("", Request{Target: "/"})
 	return m.kind + ":" + m.name
 }
 

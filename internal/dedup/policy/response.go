@@ -51,13 +51,13 @@ func (l *Literal) UnmarshalText(text []byte) error {
 // false match executes the operation twice, so nothing that is unreadable or ambiguous matches.
 func (r *Rule) ReleasesResponse(header, trailer Header, body []byte) bool {
 	if slices.ContainsFunc(r.ReleaseIf, func(c ReleaseCondition) bool { return c.JSON != "" }) {
-		body = unambiguousJSON(header("Content-Encoding"), body)
+		body = unambiguousJSON(header.Values("Content-Encoding"), body)
 	}
 	return slices.ContainsFunc(r.ReleaseIf, func(c ReleaseCondition) bool {
 		if c.JSON != "" {
 			return c.matchesJSON(body)
 		}
-		values := slices.Concat(header(c.Header), trailer(c.Header))
+		values := slices.Concat(header.Values(c.Header), trailer.Values(c.Header))
 		return slices.Equal(slices.Compact(values), []string{string(c.Equals)})
 	})
 }

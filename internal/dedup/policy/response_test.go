@@ -52,7 +52,7 @@ func TestReleaseIfJSON(t *testing.T) {
 		"gzip bomb":            {"gzip", gzipped(later + strings.Repeat(" ", 1<<20)), false},
 	} {
 		header := textproto.MIMEHeader{"Content-Encoding": strings.Fields(tc.encoding)}
-		if got := rule.ReleasesResponse(header.Values, textproto.MIMEHeader{}.Values, []byte(tc.body)); got != tc.want {
+		if got := rule.ReleasesResponse(header, nil, []byte(tc.body)); got != tc.want {
 			t.Errorf("%s: ReleasesResponse = %v, want %v", name, got, tc.want)
 		}
 	}
@@ -76,7 +76,7 @@ func TestReleaseIfHeader(t *testing.T) {
 		{"0", "8", false},
 	} {
 		header, trailer := textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.header)}, textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.trailer)}
-		if got := rule.ReleasesResponse(header.Values, trailer.Values, nil); got != tc.want {
+		if got := rule.ReleasesResponse(header, trailer, nil); got != tc.want {
 			t.Errorf("header %q, trailer %q: ReleasesResponse = %v, want %v", tc.header, tc.trailer, got, tc.want)
 		}
 	}

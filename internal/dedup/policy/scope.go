@@ -164,7 +164,7 @@ func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 // Rejections include the header's name, which comes from the configuration, but never the header's
 // value.
 func (r *Rule) principal(header Header, name string, required bool) (*string, *Rejection) {
-	values, isAuthorization := header(name), strings.EqualFold(name, "Authorization")
+	values, isAuthorization := header.Values(name), strings.EqualFold(name, "Authorization")
 	switch {
 	case len(values) == 0 || len(values) == 1 && values[0] == "":
 		if required {

@@ -253,7 +253,7 @@ func TestNewToken(t *testing.T) {
 func TestScopeOfCredentials(t *testing.T) {
 	r := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "authorization" })
 	id := func(value string) driver.ID {
-		s, rejection := r.Scope(func(string) []string { return []string{value} }, nil)
+		s, rejection := r.Scope(headers("Authorization: "+value), nil)
 		if rejection != nil {
 			t.Fatalf("%q: %v", value, rejection)
 		}
@@ -262,11 +262,11 @@ func TestScopeOfCredentials(t *testing.T) {
 	if id("Bearer abc") == id("Bearer abd") || id("Bearer a") == id("Basic a") {
 		t.Error("different credentials share a scope")
 	}
-	if _, rejection := r.Scope(func(string) []string { return []string{"Bearer\tabc"} }, nil); rejection == nil {
+	if _, rejection := r.Scope(headers("Authorization: Bearer\tabc"), nil); rejection == nil {
 		t.Error("credentials with a tab were accepted")
 	}
 	other := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account" })
-	if _, rejection := other.Scope(func(string) []string { return []string{"a b"} }, nil); rejection == nil {
+	if _, rejection := other.Scope(headers("X-Account: a b"), nil); rejection == nil {
 		t.Error("a space was accepted in an identity header other than Authorization")
 	}
 }

@@ -58,7 +58,7 @@ func (s Selector) find(pattern string, req Request) keyMatch {
 	switch {
 	case s.Header != "":
 		f := keyMatch{kind: "header", name: strings.ToLower(s.Header), location: "the header " + s.Header}
-		return f.withValues(req.Header(s.Header))
+		return f.withValues(req.Header.Values(s.Header))
 	case s.JSON != "":
 		f := keyMatch{kind: "json", name: s.JSON, location: "the JSON body field " + s.JSON}
 		f.value, f.ambiguous = jsonAt(req.Body, s.JSON)
@@ -210,14 +210,14 @@ var (
 // parameter named _method or a method override header. Validation rejects other spellings of those headers.
 func (req Request) OverridesMethod() bool {
 	_, query, _ := strings.Cut(req.Target, "?")
-	media := strings.ToLower(strings.Join(req.Header("Content-Type"), ","))
+	media := strings.ToLower(strings.Join(req.Header.Values("Content-Type"), ","))
 	isForm := media == "" || strings.Contains(media, typeURLEncoded)                             // Rack treats a body without a type as a form
 	if bytes.Contains(req.Body, []byte("_method")) || bytes.Contains(req.Body, []byte(`\u00`)) { // avoids parsing most bodies
 		if value, _ := jsonValueAt(req.Body, "/_method"); value != nil {
 			return true
 		}
 	}
-	return slices.ContainsFunc(MethodOverrides, func(name string) bool { return len(req.Header(name)) > 0 }) ||
+	return slices.ContainsFunc(MethodOverrides, func(name string) bool { return len(req.Header[name]) > 0 }) ||
 		hasOtherMethod([]byte(query), req.Method) || isForm && hasOtherMethod(req.Body, req.Method) ||
 		strings.Contains(media, "multipart/") && methodPart.Match(req.Body)
 }

@@ -270,7 +270,7 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 	for name, value := range l.Headers {
 		header.Set(name, value)
 	}
-	candidates, rejection := routes[i].Rule.LookupIDs(l.Key, header.Values)
+	candidates, rejection := routes[i].Rule.LookupIDs(l.Key, policy.Header(header))
 	if rejection != nil {
 		return nil, badRequest(rejection.Detail)
 	}

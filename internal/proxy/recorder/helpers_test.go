@@ -125,9 +125,8 @@ func start(t *testing.T, s setup) *recording {
 	if s.followable {
 		rule.InFlight = policy.InFlightWait
 	}
-	noHeader := func(string) []string { return nil }
-	scope, _ := rule.Scope(noHeader, nil)
-	op, _ := rule.Operation(scope, "key", policy.Request{Method: "POST", Target: "/", Header: noHeader})
+	scope, _ := rule.Scope(nil, nil)
+	op, _ := rule.Operation(scope, "key", policy.Request{Method: "POST", Target: "/"})
 	ledger := dedup.NewLedger(r.store, "test")
 	r.retry = func() dedup.Decision { return ledger.Claim(t.Context(), &rule, dedup.Operation{Operation: op}) }
 

@@ -64,7 +64,7 @@ func (f *fleet) lose(r *resend.Resender) dedup.Operation {
 		f.Fatal(err)
 	}
 	op := dedup.Operation{Evidence: evidence}
-	op.Operation, _ = f.rule.Operation(policy.Scope{}, policy.Key(driver.NewToken()), policy.Request{Method: "POST", Target: "/pay", Header: func(string) []string { return nil }})
+	op.Operation, _ = f.rule.Operation(policy.Scope{}, policy.Key(driver.NewToken()), policy.Request{Method: "POST", Target: "/pay"})
 	if err := r.Ledger.Claim(f.Context(), f.rule, op).Claim.MarkUnknown(f.Context(), "timeout"); err != nil {
 		f.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func (v *Validator) Validate(r *http.Request, readBody func() ([]byte, *policy.R
 	if rejection != nil {
 		return result, rejection
 	}
-	request := policy.Request{Method: r.Method, Target: router.Target(r), Header: r.Header.Values}
+	request := policy.Request{Method: r.Method, Target: router.Target(r), Header: policy.Header(r.Header)}
 	if result.Key == "" {
 		// The checks for guarded requests, including max_request_body, apply only if a key might be derived.
 		if op.Unguarded = rule.UnguardedReason(scope, request); op.Unguarded != "" {
@@ -77,7 +77,7 @@ func (v *Validator) Validate(r *http.Request, readBody func() ([]byte, *policy.R
 
 // key returns the key that the client sent, if any, and checks the request's headers.
 func (v *Validator) key(r *http.Request) (policy.Key, *policy.Rejection) {
-	key, rejection := v.rule.Key(r.Header.Values)
+	key, rejection := v.rule.Key(policy.Header(r.Header))
 	switch {
 	case rejection != nil:
 		return key, rejection
@@ -93,7 +93,7 @@ func (v *Validator) scope(r *http.Request) (policy.Scope, *policy.Rejection) {
 	if rejection != nil {
 		return policy.Scope{}, rejection
 	}
-	return v.rule.Scope(r.Header.Values, subject)
+	return v.rule.Scope(policy.Header(r.Header), subject)
 }
 
 // Parsers is a semaphore that limits concurrent parsing of large bodies. Parsing briefly uses

@@ -258,7 +258,7 @@ func (k *keyFlags) candidates() ([]policy.Candidate, error) {
 	if err != nil {
 		return nil, err
 	}
-	candidates, rejection := rule.LookupIDs(k.key, header.Values)
+	candidates, rejection := rule.LookupIDs(k.key, policy.Header(header))
 	if rejection != nil {
 		return nil, cli.Usagef("route %s: %s", rule.Name, rejection.Detail)
 	}
