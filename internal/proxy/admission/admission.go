@@ -29,7 +29,7 @@ type Controller struct {
 
 // An Admission owns everything that one request takes from the instance: client memory, memory for
 // bodies, a slot under max_concurrent, and its ticket for the pause gate. It is not safe for concurrent
-// use, except for ReleaseUpstream.
+// use, except for ReleaseUpstream and Detach.
 type Admission struct {
 	controller *Controller
 	writer     http.ResponseWriter
@@ -46,12 +46,15 @@ type Admission struct {
 }
 
 // Begin starts accounting for r in a, and replaces r.Body. w must be the server's own ResponseWriter. The
-// caller must call a.End before its handler returns.
+// caller must call a.End or a.Detach before its handler returns.
 func (c *Controller) Begin(a *Admission, w http.ResponseWriter, r *http.Request) {
 	a.controller, a.writer, a.request, a.ticket = c, w, r, c.Gate.Ticket()
 	c.Server.Begin(&a.client, w, r)
 	a.bodies = a.client.Reserve()
 }
+
+// Detach lets the request outlive its handler; see listener.Request.Detach.
+func (a *Admission) Detach() { a.client.Detach() }
 
 // End frees all of the request's resources.
 func (a *Admission) End() {

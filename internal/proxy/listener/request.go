@@ -51,11 +51,11 @@ type Request struct {
 	body    trackedBody
 
 	mu     sync.Mutex
-	writer http.ResponseWriter // nil once the request has ended
+	writer http.ResponseWriter // nil once the request has been detached or has ended
 }
 
-// Begin starts accounting for r in q, and replaces r.Body. The caller must call q.End before its
-// handler returns.
+// Begin starts accounting for r in q, and replaces r.Body. The caller must call q.End or q.Detach
+// before its handler returns.
 func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	l := s.options.Limits
 	q.server, q.request, q.writer, q.header = s, r, w, headerCost(r)
@@ -159,7 +159,7 @@ func (q *Request) Responding() {
 // End ends the accounting. net/http keeps an HTTP/2 request in memory until its last frame has been
 // written, so End first waits for a connection whose client is not reading.
 func (q *Request) End() {
-	if q.request.ProtoMajor == 2 && q.conn != nil {
+	if q.request.ProtoMajor == 2 && q.conn != nil && q.writer != nil {
 		q.Writing.Begin()
 		q.conn.awaitWrite()
 	}
@@ -172,17 +172,24 @@ func (q *Request) End() {
 		}
 		q.conn.keep(kept)
 	}
-	q.mu.Lock()
-	q.writer = nil
-	q.mu.Unlock()
+	q.Detach()
 	q.Close()
-	if q.conn != nil {
-		q.conn.addRequests(-1, -q.header)
-	}
 	if q.expiry != nil {
 		q.expiry.Stop()
 		q.server.rejecting.Add(-1)
 		q.conn.pacer.decrease(&q.conn.pacer.rejected)
+	}
+}
+
+// Detach separates the request from its ResponseWriter and its connection. Its memory stays accounted
+// for until End is called.
+func (q *Request) Detach() {
+	q.mu.Lock()
+	attached := q.writer != nil
+	q.writer = nil
+	q.mu.Unlock()
+	if attached && q.conn != nil {
+		q.conn.addRequests(-1, -q.header)
 	}
 }
 

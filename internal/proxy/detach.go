@@ -1,0 +1,105 @@
+package proxy
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"sync"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/task"
+)
+
+// startExecution is like execute, but returns immediately. The caller must then call awaitExecution.
+//
+// net/http limits the handlers of an HTTP/2 connection, so an execution that outlives its stream must
+// not keep one. All other requests do keep theirs, because that limit is the defense against rapid resets.
+func (x *exchange) startExecution(d dedup.Decision, body []byte) {
+	w := &detachableWriter{server: x.w.ResponseWriter, header: x.w.Header().Clone(), done: make(chan struct{})}
+	x.detachable, x.w.ResponseWriter = w, w
+	go func() {
+		defer close(w.done)
+		defer task.Recover(x.proxy.options.Log) // in case the error response for a panic also panics
+		x.run(func() { x.execute(d, body) })
+	}()
+}
+
+// awaitExecution waits for the execution to end. If the client leaves first, it aborts the handler,
+// and the request keeps its resources until it has been concluded in the background.
+func (x *exchange) awaitExecution(began time.Time) {
+	w := x.detachable
+	select {
+	case <-w.done:
+		w.copyHeader() // for the trailers
+	case <-x.w.client.Done():
+		w.mu.Lock() // a pending write fails promptly, because the stream is closed
+		w.server = nil
+		w.mu.Unlock()
+		x.admission.Detach()
+		x.w.detached = true
+		go func() {
+			defer task.Recover(x.proxy.options.Log)
+			defer x.proxy.end(x.w)
+			<-w.done
+			x.conclude(began)
+		}()
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// A detachableWriter separates an execution from net/http's ResponseWriter and its header map, which
+// must not be used after the handler has returned. An execution never reads the request body.
+type detachableWriter struct {
+	header http.Header
+	done   chan struct{} // closed when the execution has ended
+
+	mu     sync.Mutex
+	server http.ResponseWriter // nil once detached
+}
+
+// use calls f, which may use w.server, unless w is detached.
+func (w *detachableWriter) use(f func() error) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.server == nil {
+		return context.Canceled
+	}
+	return f()
+}
+
+func (w *detachableWriter) copyHeader() {
+	clear(w.server.Header())
+	maps.Copy(w.server.Header(), w.header)
+}
+
+// Header implements http.ResponseWriter.
+func (w *detachableWriter) Header() http.Header { return w.header }
+
+// WriteHeader implements http.ResponseWriter.
+func (w *detachableWriter) WriteHeader(status int) {
+	_ = w.use(func() error {
+		w.copyHeader()
+		w.server.WriteHeader(status)
+		return nil
+	})
+}
+
+// Write implements http.ResponseWriter.
+func (w *detachableWriter) Write(b []byte) (n int, err error) {
+	err = w.use(func() error {
+		n, err = w.server.Write(b)
+		return err
+	})
+	return n, err
+}
+
+// FlushError implements flushing for http.ResponseController.
+func (w *detachableWriter) FlushError() error {
+	return w.use(func() error { return http.NewResponseController(w.server).Flush() })
+}
+
+// SetWriteDeadline implements deadlines for http.ResponseController.
+func (w *detachableWriter) SetWriteDeadline(t time.Time) error {
+	return w.use(func() error { return http.NewResponseController(w.server).SetWriteDeadline(t) })
+}
