@@ -29,17 +29,25 @@ const (
 	maxSpares     = 32
 )
 
-// A clientListener wraps each accepted TCP connection in a clientConn.
+// A clientListener wraps each accepted TCP connection in a clientConn, and enforces max_connections.
+// Another wrapper around the connection would hide its CloseWrite method.
 type clientListener struct {
 	net.Listener
 	server    *Server
-	fullSince time.Time    // zero if there was memory for the latest connection
-	spares    atomic.Int32 // open connections for which there was no memory
+	fullSince time.Time     // zero if there was memory for the latest connection
+	spares    atomic.Int32  // open connections for which there was no memory
+	open      atomic.Int64  // all open connections
+	wake      chan struct{} // signals that a connection or the listener has closed; has a capacity of one
 }
 
-// Accept implements net.Listener. While there is no memory for another connection, clients wait in
-// the kernel's accept queue; but see spareDelay.
+// Accept implements net.Listener. At max_connections, or while there is no memory for another
+// connection, clients wait in the kernel's accept queue; but see spareDelay.
 func (l *clientListener) Accept() (net.Conn, error) {
+	for limit := int64(l.server.options.MaxConnections); limit > 0 && l.open.Load() >= limit; <-l.wake {
+		if l.server.stopping.Load() {
+			return nil, net.ErrClosed
+		}
+	}
 	raw, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
@@ -47,6 +55,11 @@ func (l *clientListener) Accept() (net.Conn, error) {
 	s, cost := l.server, int64(connCost)
 	c := &clientConn{Conn: raw, tcp: raw.(*net.TCPConn), timeout: s.options.SendTimeout, closed: &s.closed, tls: s.tls != nil}
 	c.pacer.wake = make(chan struct{}, 1)
+	l.open.Add(1)
+	c.release = sync.OnceFunc(func() {
+		l.open.Add(-1)
+		signal(l.wake)
+	})
 	limitUnsent(c.tcp)
 	if c.tls {
 		cost += tlsCost
@@ -85,6 +98,7 @@ func (l *clientListener) makeSpare(c *clientConn) bool {
 // Close implements net.Listener.
 func (l *clientListener) Close() error {
 	l.server.stopping.Store(true)
+	signal(l.wake)
 	return l.Listener.Close()
 }
 
@@ -101,6 +115,7 @@ type clientConn struct {
 	memory  limits.Account
 	pacer   pacer // also counts the running handlers
 
+	release  func() // stops counting the connection toward max_connections
 	endSpare func() // nil unless the connection was accepted without memory; see spareDelay
 
 	writing sync.Mutex   // held during Write
@@ -169,6 +184,7 @@ func (c *clientConn) setReceived(n int64) {
 func (c *clientConn) Close() error {
 	c.pacer.closed.Store(true)
 	c.memory.Close()
+	defer c.release()
 	if c.endSpare != nil {
 		c.endSpare()
 	}

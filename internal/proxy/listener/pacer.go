@@ -109,8 +109,13 @@ func (p *pacer) started() {
 
 func (p *pacer) decrease(counter *atomic.Int32) {
 	counter.Add(-1)
+	signal(p.wake)
+}
+
+// signal wakes the goroutine that waits on c, or else the next one to wait.
+func signal(c chan<- struct{}) {
 	select {
-	case p.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"golang.org/x/net/netutil"
 
 	"idemproxy/internal/proxy/limits"
 	"idemproxy/internal/proxy/livefile"
@@ -139,10 +138,7 @@ func (s *Server) Serve() <-chan error {
 			failed <- fmt.Errorf("serve on %v: %w", l.Addr(), err)
 		}
 	}
-	var l net.Listener = &clientListener{Listener: s.listener, server: s}
-	if s.options.MaxConnections > 0 {
-		l = netutil.LimitListener(l, s.options.MaxConnections)
-	}
+	var l net.Listener = &clientListener{Listener: s.listener, server: s, wake: make(chan struct{}, 1)}
 	if s.tls != nil {
 		l = tlsListener{l, s.tls}
 	}
