@@ -2,12 +2,14 @@ package harness
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -175,4 +177,29 @@ func (c *FrameClient) Post(t *testing.T, stream uint32, target, key, body string
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// Abandon sends r on the given stream, and resets the stream once the request has arrived at g. It
+// returns when the proxy has seen the reset.
+func (c *FrameClient) Abandon(t *testing.T, stream uint32, r Request, g *Gate) {
+	t.Helper()
+	c.Post(t, stream, cmp.Or(r.Target, "/pay"), r.Key, r.Body, true)
+	g.AwaitArrival(t)
+	if err := c.WriteRSTStream(stream, http2.ErrCodeCancel); err != nil {
+		t.Fatal(err)
+	}
+	c.Ping(t)
+}
+
+// Ping sends a PING and discards all frames up to its acknowledgment.
+func (c *FrameClient) Ping(t *testing.T) {
+	t.Helper()
+	err := errors.Join(c.SetDeadline(time.Now().Add(Timeout)), c.WritePing(false, [8]byte{}))
+	for err == nil {
+		var f http2.Frame
+		if f, err = c.ReadFrame(); err == nil && f.Header().Type == http2.FramePing {
+			return
+		}
+	}
+	t.Fatalf("waiting for the response to a PING: %v", err)
 }

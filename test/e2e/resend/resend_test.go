@@ -235,3 +235,18 @@ func TestEffectSurvivesLossOfStore(t *testing.T) {
 	s.want(t, unknown, 3, 1)
 	s.want(t, next, 2, 1)
 }
+
+func TestAbandonedResendIsRecorded(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route())
+	req, gate := s.loseResponse(t, p, newPayment()), harness.NewGate(t)
+	s.SetHandler(harness.Gated(gate, s.pay))
+	harness.NewFrameClient(t, p).Abandon(t, 1, req, gate)
+	p.Send(t, req).WantRejected(t, 409, "in_progress")
+	gate.Open()
+	if res := p.SendUntilFinal(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
+		t.Errorf("got\n%s\nwant a replayed 201", res)
+	}
+	s.want(t, req, 2, 1)
+	p.AwaitLog(t, `"resent":true`, `"client_gone":true`)
+}
