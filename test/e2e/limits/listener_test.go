@@ -166,6 +166,17 @@ func TestMaxConnections(t *testing.T) {
 	third.Wait(t).WantFresh(t, 201)
 }
 
+// shutdown_grace also applies while the listener is waiting for a connection to close.
+func TestShutdownAtMaxConnections(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "max_connections: 1, shutdown_grace: 1s", Routes: harness.PaymentsRoute})
+	p.Open(t, harness.Request{Method: "GET", Target: "/poll"})
+	g.AwaitArrival(t)
+	p.Stop()
+}
+
 // The upstream is raw because a net/http server would enforce the same limit itself.
 func TestHeaderFieldLimit(t *testing.T) {
 	t.Parallel()
