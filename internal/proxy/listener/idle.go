@@ -128,6 +128,7 @@ func (c *trackedConn) sweep() {
 // goAway tells an HTTP/2 client to open no more streams; a request that is already on its way is
 // still served (RFC 9113, section 6.8). net/http has no API for that. Writing directly is safe
 // because net/http has finished writing, and no stream can start while the lock is held.
+// TestDrainClosesIdleConnections and TestDrainSparesSlowHTTP2Client in test/e2e/operations check that.
 //
 // Closing is left to the client. A slow one may still be receiving its last response, and its next
 // WINDOW_UPDATE to a closed socket would reset the connection and discard the rest.

@@ -25,6 +25,8 @@ const (
 // A pacer keeps net/http from reading HTTP/2 requests faster than it starts their handlers. A request
 // is accounted for only once its handler runs, and with HPACK, 50 bytes can decode to 64 KiB. Without
 // pacing, net/http holds up to 1,250 such requests for each connection.
+//
+// TestNetHTTPReadsOneFrameAtATime and TestNetHTTPLimitsHandlersOfResetStreams check what it assumes of net/http.
 type pacer struct {
 	starting, running atomic.Int32  // requests before and in their handlers
 	entering          atomic.Int32  // those starting requests that have reached Server.Begin

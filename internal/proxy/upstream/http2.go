@@ -93,7 +93,7 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 
 // streamRefused reports whether err proves that the upstream did not process the stream (RFC 9113,
 // sections 6.8 and 8.7): RST_STREAM with REFUSED_STREAM, or GOAWAY with a lower stream ID. net/http
-// exposes the latter only as error text.
+// exposes the latter only as error text, which TestNetHTTPReportsRefusedStreams checks.
 func streamRefused(err error) bool {
 	if stream, ok := errors.AsType[h2.StreamError](err); ok {
 		return stream.Code == h2.ErrCodeRefusedStream

@@ -121,7 +121,8 @@ func (h *http2) handshake(ctx context.Context, conn net.Conn) (*http.ClientConn,
 
 // A prefaceConn reports on its result channel whether the server's HTTP/2 preface arrived. It sends
 // nil on success, or an error if the connection fails first. A second call to Read implies a valid
-// preface, because the HTTP/2 client stops reading after an invalid one.
+// preface, because the HTTP/2 client stops reading after an invalid one. It also lowers the server's
+// frame size. TestNetHTTPStopsReadingAfterInvalidPreface and TestHTTP2UploadBufferIsSmall check both.
 type prefaceConn struct {
 	net.Conn
 	hasRead bool

@@ -233,7 +233,7 @@ func TestHTTP2UploadBufferIsSmall(t *testing.T) {
 		req := call(t, u, "/", "")
 		req.Body = io.NopCloser(readerFunc(func(p []byte) (int, error) {
 			if len(p) > maxFrameSize {
-				return 0, errors.New("the buffer is larger than maxFrameSize")
+				return 0, errors.New("the buffer is larger than maxFrameSize; prefaceConn (http2_conn.go) relies on net/http reading the whole SETTINGS frame in its first Read")
 			}
 			return 0, io.EOF
 		}))

@@ -33,6 +33,7 @@ var windows = sync.OnceValue(func() *windowBudget { return &windowBudget{size: b
 // A windowConn varies the receive window of the one stream on an HTTP/2 connection. The window of
 // net/http is fixed, so net/http is configured with maxWindow, and windowConn announces minWindow
 // instead and grants the difference in WINDOW_UPDATE frames of its own.
+// TestHTTP2WindowGrowsWithinBudget checks what it assumes of net/http's writes.
 type windowConn struct {
 	net.Conn
 	budget *windowBudget

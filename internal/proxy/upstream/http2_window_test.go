@@ -43,9 +43,9 @@ func TestHTTP2WindowGrowsWithinBudget(t *testing.T) {
 			if i < 8 {
 				window += share
 			}
-			testenv.Eventually(t, "the server fills the window", func() bool { return written.Load() >= read+window-chunk })
+			testenv.Eventually(t, "the server fills the window; windowConn (http2_window.go) relies on net/http ending a Write with each WINDOW_UPDATE", func() bool { return written.Load() >= read+window-chunk })
 			if got := written.Load() - read; got > window+chunk {
-				t.Errorf("response %d: %d bytes are unread, want at most %d", i, got, window)
+				t.Errorf("response %d: %d bytes are unread, want at most %d; windowConn (http2_window.go) relies on net/http sending its SETTINGS in its first Write", i, got, window)
 			}
 		}
 	})

@@ -8,6 +8,7 @@ import (
 
 // RedactError returns an error that wraps err and is safe to log. Its message is cut at the first
 // quotation mark, because net/http quotes the bytes it read, which may contain secrets.
+// TestNetHTTPQuotesWhatItReceived checks that.
 func RedactError(err error) error {
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		err = urlErr.Err // a url.Error's message begins with the URL

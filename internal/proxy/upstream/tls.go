@@ -40,6 +40,7 @@ func (c TLS) config(host string, report livefile.Reporter) (*tls.Config, error) 
 // isCertificateRejection reports whether err is a TLS alert that rejects the client certificate. In
 // TLS 1.3, the alert arrives after the request has been written. Even so, the request cannot have
 // been executed, because the upstream does not read requests until it has accepted the certificate.
+// TestRejectedClientCertificate checks the undocumented form of the error.
 func isCertificateRejection(err error) bool {
 	remote, ok := errors.AsType[*net.OpError](err)
 	if !ok || remote.Op != "remote error" {

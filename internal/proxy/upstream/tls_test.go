@@ -162,6 +162,9 @@ func TestRejectedClientCertificate(t *testing.T) {
 			req := request(t, u, "POST", "/", "x")
 			req.Header.Set("Content-Type", kind)
 			_, _, err = roundTrip(u.Guarded, req)
+			if version == tls.VersionTLS13 && !isCertificateRejection(err) {
+				t.Errorf("isCertificateRejection (tls.go) does not recognize the error from crypto/tls: %v", err)
+			}
 			if wantNotSent(t, err); s.executed.Load() != 0 {
 				t.Error("the request was executed")
 			}

@@ -116,7 +116,7 @@ func TestDrainClosesIdleConnections(t *testing.T) {
 		for {
 			f, err := h2.ReadFrame()
 			if err != nil {
-				t.Fatalf("waiting for %v: %v", kind, err)
+				t.Fatalf("waiting for %v: %v; %s", kind, err, goAwayAssumption)
 			}
 			if f.Header().Type == kind {
 				return
@@ -148,6 +148,8 @@ func TestDrainClosesIdleConnections(t *testing.T) {
 	g.Open()
 	slow.Wait(t).WantFresh(t, 201)
 }
+
+const goAwayAssumption = "trackedConn.goAway (listener/idle.go) relies on net/http reporting an idle HTTP/2 connection, and leaving no frame half written"
 
 // net/http reports an HTTP/2 connection as idle while its last frames are still on their way to a
 // slow client. Draining must neither close it nor put a GOAWAY in the middle of a frame.
@@ -185,9 +187,11 @@ func TestDrainSparesSlowHTTP2Client(t *testing.T) {
 		must(c.SetDeadline(time.Now().Add(harness.Timeout)))
 		for goAway := false; !goAway; {
 			f, err := c.ReadFrame()
-			must(err)
+			if err != nil {
+				t.Fatalf("waiting for GOAWAY: %v; %s", err, goAwayAssumption)
+			}
 			if data, ok := f.(*http2.DataFrame); ok && strings.Trim(string(data.Data()), "x") != "" {
-				t.Fatalf("corrupt DATA frame: %q", strings.Trim(string(data.Data()), "x"))
+				t.Fatalf("corrupt DATA frame: %q; %s", strings.Trim(string(data.Data()), "x"), goAwayAssumption)
 			}
 			goAway = f.Header().Type == http2.FrameGoAway
 		}
