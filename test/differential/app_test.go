@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -44,6 +45,7 @@ func (a goApp) handler() http.Handler {
 		a.execute(r)
 		http.Error(w, "crash", 500) // as recovery middleware would
 	})
+	mux.HandleFunc("GET /socket", a.socket)
 	mux.Handle("/static/", http.StripPrefix("/static", http.FileServer(http.Dir("testdata"))))
 	return mux
 }
@@ -97,6 +99,21 @@ func (a goApp) upload(w http.ResponseWriter, r *http.Request) {
 	a.execute(r)
 	w.WriteHeader(201)
 	fmt.Fprintln(w, header.Filename, digest(file))
+}
+
+// socket upgrades the connection and half-closes it. It executes once the client has sent a line.
+// Only the Go server has this endpoint.
+func (a goApp) socket(w http.ResponseWriter, r *http.Request) {
+	conn, rw, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		panic(err)
+	}
+	defer conn.Close()
+	io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: test\r\n\r\nready")
+	conn.(*net.TCPConn).CloseWrite()
+	if _, err := rw.ReadString('\n'); err == nil {
+		a.execute(r)
+	}
 }
 
 // scripted sends the response that the query describes.

@@ -71,12 +71,20 @@ type client struct {
 	previous response
 }
 
-func (d deployment) newClient(t *testing.T, addr string) *client {
+func newTransport(t *testing.T, addr string) *http.Transport {
 	transport := &http.Transport{
 		DialContext:           func(context.Context, string, string) (net.Conn, error) { return net.Dial("tcp", addr) },
 		ExpectContinueTimeout: testenv.Timeout,
 	}
 	t.Cleanup(transport.CloseIdleConnections)
+	return transport
+}
+
+func (d deployment) newClient(t *testing.T, addr string) *client {
+	transport := d.toProxy
+	if transport == nil || addr != d.proxyAddr {
+		transport = newTransport(t, addr)
+	}
 	jar, err := cookiejar.New(nil)
 	must(t, err)
 	id := rand.Text()
@@ -96,6 +104,11 @@ func (l tlsTerminator) RoundTrip(req *http.Request) (*http.Response, error) {
 		req.Header.Set("X-Forwarded-Proto", "https")
 	}
 	return l.next.RoundTrip(req)
+}
+
+// header returns the default request header.
+func (c *client) header() http.Header {
+	return http.Header{"Idempotency-Key": {c.id}, "X-Run": {c.id}, "Content-Type": {"application/json"}}
 }
 
 // executions returns the method and path of each request that the server has executed for c, one
@@ -142,7 +155,7 @@ func send(method, target, body string, fields ...string) step {
 	return func(c *client) response {
 		req, err := http.NewRequest(method, origin+target, strings.NewReader(body))
 		must(c.t, err)
-		req.Header = http.Header{"Idempotency-Key": {c.id}, "X-Run": {c.id}, "Content-Type": {"application/json"}}
+		req.Header = c.header()
 		for _, field := range fields {
 			if name, value, _ := strings.Cut(field, ":"); value == "" {
 				req.Header.Del(name)

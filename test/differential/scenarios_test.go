@@ -34,31 +34,30 @@ type scenario struct {
 
 // TestRecordedOperations compares the direct and proxied runs of each scenario and then repeats
 // the proxied run with the same key. The retry must return the same response and execute nothing.
-func TestRecordedOperations(t *testing.T) {
-	scenarios := slices.Concat(redirects(), redirectTargets(), authentication(), retries(), uploads(), requests(), responses())
-	forEachServer(t, func(t *testing.T, d deployment) {
-		for _, s := range scenarios {
-			t.Run(s.name, func(t *testing.T) {
-				c, want := s.compare(t, d)
-				executed := c.executions()
-				if got := s.run(c); got.String() != want.String() {
-					t.Errorf("the retry got a different response\nfirst: %v\nretry: %v", want, got)
-				}
-				if again := strings.TrimPrefix(c.executions(), executed); again != "" {
-					t.Errorf("the retry executed %q", again)
-				}
-			})
-		}
-	})
+func TestRecordedOperations(t *testing.T) { forEachServer(t, testRecorded) }
+
+func testRecorded(t *testing.T, d deployment) {
+	for _, s := range slices.Concat(redirects(), redirectTargets(), authentication(), retries(), uploads(), requests(), responses()) {
+		t.Run(s.name, func(t *testing.T) {
+			c, want := s.compare(t, d)
+			executed := c.executions()
+			if got := s.run(c); got.String() != want.String() {
+				t.Errorf("the retry got a different response\nfirst: %v\nretry: %v", want, got)
+			}
+			if again := strings.TrimPrefix(c.executions(), executed); again != "" {
+				t.Errorf("the retry executed %q", again)
+			}
+		})
+	}
 }
 
 // TestUnrecordedOperations covers unguarded requests, and responses that the proxy does not replay.
-func TestUnrecordedOperations(t *testing.T) {
-	forEachServer(t, func(t *testing.T, d deployment) {
-		for _, s := range unrecorded() {
-			t.Run(s.name, func(t *testing.T) { s.compare(t, d) })
-		}
-	})
+func TestUnrecordedOperations(t *testing.T) { forEachServer(t, testUnrecorded) }
+
+func testUnrecorded(t *testing.T, d deployment) {
+	for _, s := range unrecorded() {
+		t.Run(s.name, func(t *testing.T) { s.compare(t, d) })
+	}
 }
 
 // compare runs s directly and through the proxy. It returns the proxied client and its response.

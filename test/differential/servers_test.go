@@ -41,6 +41,7 @@ var servers = []server{
 type deployment struct {
 	serverAddr, proxyAddr string
 	executionDir          string
+	toProxy               http.RoundTripper // if not nil, all clients of the proxy share it
 }
 
 // forEachServer runs test against a new deployment of each server.
@@ -89,10 +90,11 @@ func serverCommand(args []string) *exec.Cmd {
 	return cmd
 }
 
-func startProxy(t *testing.T, program, upstream string) (addr string) {
+func startProxy(t *testing.T, program, upstream string, env ...string) (addr string) {
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
 	cmd := testenv.Command(program, "serve", "--upstream", "http://"+upstream)
 	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin)
+	cmd.Env = append(cmd.Env, env...)
 	testenv.StartProcess(t, cmd, testenv.Responds("http://"+admin+"/readyz", http.StatusOK))
 	return addr
 }
