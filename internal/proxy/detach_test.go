@@ -125,7 +125,8 @@ func TestDetachedExecution(t *testing.T) {
 				f.ServeHTTP(rw, r)
 			})
 
-			transport := &http.Transport{Protocols: new(http.Protocols)}
+			// The small window blocks the write of a large response until the client leaves.
+			transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
 			transport.Protocols.SetUnencryptedHTTP2(true)
 			defer transport.CloseIdleConnections()
 			r, _ := http.NewRequestWithContext(ctx, "POST", f.server.URL+"/pay", strings.NewReader("k"))
