@@ -86,7 +86,7 @@ func (a *Admission) Exhausted() bool { return a.client.Rejected }
 
 // AdmitExecution reports whether the request may claim its key and be forwarded.
 func (a *Admission) AdmitExecution() bool {
-	a.hasSlot = a.client.Admit(listener.ExecutionCost + a.controller.Upstream.ExtraMemory(a.request))
+	a.hasSlot = a.client.Admit(listener.ExecutionCost)
 	return a.hasSlot
 }
 

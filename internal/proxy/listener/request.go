@@ -23,7 +23,7 @@ const (
 	responseCost = 12 << 10 // of an unguarded response, whose handler needs a larger stack
 	fieldCost    = 128      // for each header field, in addition to two copies of its text
 	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be forwarded.
-	ExecutionCost = 56 << 10
+	ExecutionCost = 48 << 10
 	// CopyCost is the memory for streaming a body in one direction.
 	CopyCost = 32 << 10
 	// ordinaryHeaderCost is the cost of a header of about 16 KiB. Larger ones have a lower priority.
