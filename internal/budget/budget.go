@@ -1,8 +1,8 @@
 // Package budget divides the process's memory among its uses. Every limit that depends on the Go memory
 // limit (GOMEMLIMIT) is computed here. All sizes are in bytes.
 //
-// Together, the shares exceed the Go memory limit, and come to about 85% of the container's memory. They
-// are rarely full at the same time, and make abuse checks that the process survives when they are.
+// The shares are rarely full at the same time, so together they exceed the Go memory limit. make abuse
+// checks that the process then stays within 90% of its container.
 package budget
 
 import (
@@ -42,16 +42,21 @@ func (l Limit) CopyBuffers() int64 { return int64(l) / 32 }
 // limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(24*mib), 2), 1024)) }
 
-// Clients returns the limit on the memory for client connections and requests, if buffered bodies and the
-// store may use others. Clients get what those and the garbage collector leave, but at least five ninths,
-// less what the runtime itself needs. Without a Go memory limit, they get a quarter of the machine.
-func (l Limit) Clients(others int64) int64 {
+// Clients returns the limit on the memory for client connections and requests, given the limits of the
+// store and of buffered bodies.
+//
+// Clients get what those and the garbage collector leave. If that is less than about five ninths, they get
+// that much anyway, and the last shared bytes of it are also part of the limit on bodies. Without a Go
+// memory limit, clients get a quarter of the machine.
+func (l Limit) Clients(store, bodies int64) (clients, shared int64) {
+	const most = 1 << 40 // prevents overflows
 	limit := int64(l)
-	clients := max(limit/9*5-runtimeMemory, limit-others-max(limit/8, 32*mib))
+	left := limit - min(store, most) - min(bodies, most) - max(limit/8, 32*mib)
 	if machine := int64(memory.TotalMemory()); machine > 0 && limit > machine {
-		clients = machine / 4
+		return max(machine/4, 16*mib), 0
 	}
-	return min(max(clients, 16*mib), 1<<40)
+	clients = min(max(left, limit/9*5-runtimeMemory, 16*mib), most)
+	return clients, max(0, min(clients-left, bodies/4*3, clients/8*5))
 }
 
 // ContainerFor returns a container size, in multiples of 64 MiB, for which Limit.Clients is at least n.

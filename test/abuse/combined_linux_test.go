@@ -10,8 +10,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestAllBudgetsAtOnce fills every memory budget. It starts with WebSockets, whose memory the proxy
-// cannot reclaim.
+// TestAllBudgetsAtOnce fills every memory budget. Clients and bodies share some memory, so it tries both
+// orders. The proxy cannot reclaim the memory of the WebSockets and the store.
 func TestAllBudgetsAtOnce(t *testing.T) {
 	upstream := func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/chat" {
@@ -20,21 +20,38 @@ func TestAllBudgetsAtOnce(t *testing.T) {
 		}
 		capacityUpstream(w, r)
 	}
-	scenario{
-		Description: "WebSockets until one is rejected, then 29 MB in the memory store, then 400 stalled bodies and 1,500 stalled headers",
-		Config:      harness.Config{Routes: "  - {name: large, path: /large}"}, Upstream: upstream,
-	}.run(t, func(p *harness.Proxy) {
-		clients := newCrowd(t)
-		t.Logf("%d WebSockets", clients.fill(p, clients.webSocket, 3000))
-		postKeys(t, "http://"+p.Addr+"/large", "", 1, 32, 0)
-		for range 400 {
-			dialAttacker(t, p, "POST /pay HTTP/1.1\r\nHost: service.example\r\nIdempotency-Key: k\r\nContent-Length: 1000000\r\n\r\n"+strings.Repeat("x", 500_000))
-		}
-		for range 1500 {
-			dialAttacker(t, p, "POST /pay HTTP/1.1\r\nHost: service.example\r\nCookie: "+strings.Repeat("c", 60_000))
-		}
-		awaitPlateau(t, p)
-	})
+	for name, c := range map[string]struct {
+		memory      int
+		bodiesFirst bool
+	}{"sockets-first": {smallContainer, false}, "bodies-first": {smallContainer, true}, "1GiB": {largeContainer, false}} {
+		t.Run(name, func(t *testing.T) {
+			order := "WebSockets, then stalled bodies"
+			if c.bodiesFirst {
+				order = "stalled bodies, then WebSockets"
+			}
+			scenario{
+				Description: "In " + formatSize(c.memory) + ", the memory store is filled to 90%, followed by " + order + ", then stalled headers",
+				Config:      harness.Config{Routes: "  - {name: large, path: /large}"}, Upstream: upstream, Memory: c.memory,
+			}.run(t, func(p *harness.Proxy) {
+				postKeys(t, "http://"+p.Addr+"/large", "", 1, 32*c.memory/smallContainer, 0)
+				stallBodies := func() {
+					for range 400 {
+						dialAttacker(t, p, "POST /pay HTTP/1.1\r\nHost: service.example\r\nIdempotency-Key: k\r\nContent-Length: 1000000\r\n\r\n"+strings.Repeat("x", 700_000))
+					}
+				}
+				if c.bodiesFirst {
+					stallBodies()
+				}
+				clients := newCrowd(t)
+				t.Logf("%d WebSockets", clients.fill(p, clients.webSocket, 9000)) // more would exceed ulimit -n 20000
+				stallBodies()
+				for range 1000 {
+					dialAttacker(t, p, "POST /pay HTTP/1.1\r\nHost: service.example\r\nCookie: "+strings.Repeat("c", 60_000))
+				}
+				awaitPlateau(t, p)
+			})
+		})
+	}
 }
 
 // TestPollsAnsweredAtOnce sends requests that are cheap when they are admitted, and then makes them

@@ -48,12 +48,14 @@ type Client interface {
 // An Account tracks the memory of one client connection or request.
 //
 // A limit alone would let one client lock out all others. When memory runs out, Limits therefore
-// disconnects the clients that have kept the most memory waiting for the longest time. A client for
-// which the proxy is not waiting is never disconnected. An Account is safe for concurrent use.
+// closes idle connections and disconnects stalled clients. A client that behaves normally for its
+// protocol is not disconnected; see Limits.reclaim. An Account is safe for concurrent use.
 type Account struct {
 	// Reading and Writing measure how long the proxy has been waiting for the client. Idle does the
 	// same for a connection that has no request.
 	Reading, Writing, Idle Stall
+	// KeepAlive means that the account is a connection that has served a request.
+	KeepAlive atomic.Bool
 
 	limits   *Limits
 	buffered atomic.Int64 // bytes in the account's reservations
@@ -176,7 +178,9 @@ func (a *Account) Reserve() Reservation { return Reservation{limits: a.limits, a
 func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	limit := l.limit(share)
 	excess := l.clientBytes + n - limit
-	if excess > 0 && (!l.reclaim(&l.byBytes, excess, share.patience()) || excess > limit/4) {
+	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
+	// Any client takes shared memory back from stalled bodies, but only an unguarded one depends on that.
+	if !fits || !l.borrow(n) && share == ShareUnguarded {
 		l.warn("client memory exhausted", "new requests get 503")
 		return false
 	}
@@ -184,6 +188,13 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 		l.warn("client memory is nearly exhausted", "new requests get 503 once it is exhausted")
 	}
 	return true
+}
+
+// borrow reports whether the bodies leave room for n more bytes of client memory, if necessary after
+// disconnecting stalled clients. l.mu must be held.
+func (l *Limits) borrow(n int64) bool {
+	excess := min(l.reserved, int64(l.config.MaxBufferedBytes)) - l.bodyLimit(n)
+	return excess <= 0 || l.reclaim(&l.byBuffers, excess, patience)
 }
 
 // warn logs the use of the client memory, with the size of a container in which the current clients

@@ -1,9 +1,15 @@
 package limits
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"idemproxy/internal/metrics"
 )
 
 // A testClient frees its memory when it is disconnected.
@@ -89,4 +95,107 @@ func TestBuffersAreReclaimed(t *testing.T) {
 			t.Errorf("got %s, want the memory of the stalled client to be granted", state())
 		}
 	})
+}
+
+// TestNormalClientsAreNotDisconnected fills the memory with running requests and one waiting client, and
+// then asks for that client's memory with the highest priority.
+func TestNormalClientsAreNotDisconnected(t *testing.T) {
+	const size = 32_000 // so that a unit is 1,000 bytes
+	for name, c := range map[string]struct {
+		bytes        int64
+		prepare      func(*testClient)
+		wait         time.Duration
+		disconnected bool
+	}{
+		"slow guarded upload":      {1000, func(c *testClient) { c.Reading.Begin() }, time.Minute, false},
+		"slow TLS handshake":       {1000, func(c *testClient) { c.Idle.Begin() }, time.Minute, false},
+		"flood of guarded uploads": {2000, func(c *testClient) { c.Reading.Begin() }, urgentPatience, true},
+		"idle keep-alive connection": {1000, func(c *testClient) {
+			c.KeepAlive.Store(true)
+			c.Idle.Begin()
+		}, minIdle, true},
+		"slow download": {8000, func(c *testClient) {
+			c.Confine(0)
+			c.Writing.Begin()
+		}, unguardedPatience - time.Second, false},
+		"download that never reads": {1000, func(c *testClient) {
+			c.Confine(0)
+			c.Writing.Begin()
+		}, unguardedPatience, true},
+		"media player with a full buffer": {8000, func(c *testClient) {
+			c.Confine(0)
+			c.Writing.Begin()
+			c.Writing.End(4 << 20)
+			c.Writing.Begin()
+		}, 4 * time.Minute, false},
+		"silent bidirectional stream": {8000, func(c *testClient) {
+			c.Confine(0)
+			c.Reading.Excuse()
+			c.Reading.Begin()
+		}, time.Hour, false},
+		"flood of unguarded requests that hold buffered bodies": {2000, func(c *testClient) {
+			c.Confine(0)
+			c.body.Grow(1)
+			c.Writing.Begin()
+		}, urgentPatience, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := newLimits(0, 1<<20)
+				l.maxClientBytes = size
+				waiting := newClient(l, c.bytes)
+				c.prepare(waiting)
+				running := newClient(l, 0)
+				running.Grow(size-c.bytes, ShareGuarded)
+				time.Sleep(c.wait)
+				granted := running.Grow(1, ShareGuarded)
+				if synctest.Wait(); granted != c.disconnected || waiting.disconnected != c.disconnected {
+					t.Errorf("granted is %v and disconnected is %v, want %v", granted, waiting.disconnected, c.disconnected)
+				}
+			})
+		})
+	}
+}
+
+func TestClientsAndBodiesShareMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const mib = 1 << 20
+		l := newLimits(0, 32*mib)
+		l.maxClientBytes, l.sharedBytes = 32*mib, 16*mib
+		sockets, upload, small := newClient(l, 0), newClient(l, 0), l.Reserve()
+		if !sockets.Confine(20*mib) || upload.body.Grow(29*mib) || !upload.body.Grow(28*mib) {
+			t.Fatal("want clients that have borrowed 4 MiB to leave 28 MiB for bodies")
+		}
+		if sockets.Grow(mib, ShareUnguarded) || !sockets.Grow(mib, ShareGuarded) || !small.Grow(firstStep) {
+			t.Error("want only unguarded requests and large bodies to be limited by the shared memory")
+		}
+		upload.Reading.Begin()
+		time.Sleep(patience)
+		if !sockets.Grow(mib, ShareUnguarded) {
+			t.Error("an unguarded request did not get the memory of a stalled body")
+		}
+		if synctest.Wait(); !upload.disconnected {
+			t.Error("the stalled upload was not disconnected")
+		}
+	})
+}
+
+func TestWarningsNameTheMemoryThatIsEnough(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	l := New(Config{}, 0, metrics.New("test"), zap.New(core))
+	l.maxClientBytes, l.sharedBytes = 40<<20, 0
+	c := newClient(l, 0)
+	for c.Confine(1 << 20) {
+		if warned, want := logs.Len() > 0, l.clientBytes > 25<<20; warned != want {
+			t.Fatalf("at %d of 30 MiB: warned is %v, want %v", l.clientBytes>>20, warned, want)
+		}
+	}
+	c.Confine(1 << 20)
+	all := logs.All()
+	if len(all) != 2 || all[0].Message != "client memory is nearly exhausted" || all[1].Message != "client memory exhausted" {
+		t.Fatalf("got %v, want one warning before the first rejection, and one for the rejections", all)
+	}
+	if hint := all[1].ContextMap()["hint"].(string); !strings.Contains(hint, "a container of 256 MiB") {
+		t.Errorf("got the hint %q, want it to suggest 256 MiB", hint)
+	}
 }

@@ -26,6 +26,7 @@ type Limits struct {
 	metrics        *metrics.Metrics
 	log            *zap.Logger // sampled to one line a minute for each message
 	maxClientBytes int64       // limit on clientBytes
+	sharedBytes    int64       // part of maxClientBytes that clients borrow from the memory for bodies
 
 	replaying atomic.Int64 // bytes of the replays that are waiting for a reservation
 
@@ -51,8 +52,8 @@ type waiter struct {
 
 // New returns Limits configured by c. The store may use up to storeMemory bytes of this process.
 func New(c Config, storeMemory int64, m *metrics.Metrics, log *zap.Logger) *Limits {
-	others := min(storeMemory, 1<<60) + min(int64(c.MaxBufferedBytes.OrMemoryShare()), 1<<60)
-	l := &Limits{metrics: m, maxClientBytes: budget.Current().Clients(others)}
+	l := &Limits{metrics: m}
+	l.maxClientBytes, l.sharedBytes = budget.Current().Clients(storeMemory, int64(c.MaxBufferedBytes.OrMemoryShare()))
 	l.log = zap.New(zapcore.NewSamplerWithOptions(log.Core(), time.Minute, 1, 0))
 	l.byBytes.size = func(a *Account) int64 { return a.bytes }
 	l.byBuffers.size = func(a *Account) int64 { return a.buffered.Load() }
@@ -133,9 +134,17 @@ func (r *Reservation) growWithin(divisor, n int64) bool {
 func (r *Reservation) excess(divisor, n int64) int64 {
 	limit := int64(r.limits.config.MaxBufferedBytes) / divisor
 	if r.staysSmall(n) {
-		limit += limit / 8
+		return r.limits.reserved + n - limit - limit/8
 	}
-	return r.limits.reserved + n - limit
+	return r.limits.reserved + n - min(limit, r.limits.bodyLimit(0))
+}
+
+// bodyLimit returns what is left of MaxBufferedBytes after clients have borrowed from it, assuming that they
+// grow by n bytes. l.mu must be held.
+func (l *Limits) bodyLimit(n int64) int64 {
+	limit := int64(l.config.MaxBufferedBytes)
+	borrowed := l.clientBytes + n - (l.maxClientBytes - l.sharedBytes)
+	return limit - max(0, min(borrowed, l.sharedBytes, limit/4*3))
 }
 
 // acquire is like growWithin, but if disconnecting stalled clients frees enough memory, it does so
@@ -223,6 +232,7 @@ func (l *Limits) await(ctx context.Context, elem *list.Element) {
 	for {
 		l.mu.Lock()
 		if l.queue.Front() == elem {
+			l.grant() // clients may have returned borrowed memory
 			l.reclaimForQueue()
 		}
 		l.mu.Unlock()
@@ -248,7 +258,7 @@ func (l *Limits) reclaimForQueue() {
 	if l.queue.Len() > longQueue {
 		minStall = patience / 4
 	}
-	excess, next := l.reserved-int64(l.config.MaxBufferedBytes), l.queue.Front()
+	excess, next := l.reserved-l.bodyLimit(0), l.queue.Front()
 	for i := 0; next != nil && i < longQueue; i, next = i+1, next.Next() {
 		if excess += next.Value.(*waiter).n; !l.reclaim(&l.byBuffers, excess, minStall) {
 			return
@@ -294,7 +304,7 @@ func (l *Limits) grant() {
 	for elem := l.queue.Front(); elem != nil; elem = l.queue.Front() {
 		w := elem.Value.(*waiter)
 		possible := w.reserved+w.n <= int64(l.config.MaxBufferedBytes)
-		if possible && l.reserved+w.n > int64(l.config.MaxBufferedBytes) {
+		if possible && l.reserved+w.n > l.bodyLimit(0) {
 			return
 		}
 		if w.granted = possible; possible {

@@ -28,7 +28,7 @@ type ranking struct {
 	size    func(*Account) int64
 	scanned time.Duration // according to clock
 	stalled []candidate
-	waiting int64 // memory of the stalled accounts
+	suspect int64 // memory of the suspect candidates
 	freeing int64 // memory of the accounts that are being disconnected
 }
 
@@ -37,10 +37,13 @@ type candidate struct {
 	size  int64
 	stall time.Duration
 	cost  float64 // bytes times seconds
+	// suspect means that the client may only be slow or far away. The other candidates are idle keep-alive
+	// connections, and unguarded requests that have exceeded unguardedPatience.
+	suspect bool
 }
 
 func (r *ranking) scan(accounts []*Account, now time.Duration) {
-	r.scanned, r.waiting, r.freeing, r.stalled = now, 0, 0, nil
+	r.scanned, r.suspect, r.freeing, r.stalled = now, 0, 0, nil
 	for _, a := range accounts {
 		switch size, stall := r.size(a), a.stall(now); {
 		case a.reclaimed != 0:
@@ -52,8 +55,11 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 			if a.Idle.duration(now) >= patience {
 				cost *= 1e9 // closing an idle connection does the least harm
 			}
-			r.waiting += size
-			r.stalled = append(r.stalled, candidate{a, size, stall, cost})
+			suspect := !a.KeepAlive.Load() && !a.isPatient()
+			if suspect {
+				r.suspect += size
+			}
+			r.stalled = append(r.stalled, candidate{a, size, stall, cost, suspect})
 		}
 	}
 	slices.SortFunc(r.stalled, func(a, b candidate) int { return cmp.Compare(b.cost, a.cost) })
@@ -61,23 +67,22 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 
 // reclaim disconnects clients that have stalled for minStall until their sizes add up to need, and
 // reports whether that much memory is about to be freed. If there are not enough of them, it
-// disconnects none. l.mu must be held.
+// disconnects none. Suspect clients lose their client memory only in a flood, which is when they hold
+// two units of it. l.mu must be held.
 func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 	now := clock()
 	if now-r.scanned >= scanInterval {
 		r.scan(l.accounts, now)
 		time.AfterFunc(scanInterval, func() { l.expire(r, now) })
 	}
-	if r == &l.byBytes && r.waiting+r.freeing < 2*l.unit() {
-		minStall = patience // this is no flood, only some clients that are a round trip away
-	}
+	flood := r == &l.byBuffers || r.suspect+r.freeing >= 2*l.unit()
 	var victims []candidate
 	need -= r.freeing
 	for i := 0; need > 0; i++ {
 		if i == len(r.stalled) {
 			return false
 		}
-		if c := r.stalled[i]; c.stall >= minStall && c.reclaimed == 0 && c.client != nil && c.Account.stall(now) >= minStall {
+		if c := r.stalled[i]; (flood || !c.suspect) && c.stall >= minStall && c.isStalled(now, minStall) {
 			victims, need = append(victims, c), need-c.size
 		}
 	}
@@ -100,13 +105,21 @@ func (l *Limits) expire(r *ranking, scanned time.Duration) {
 	}
 }
 
+// isPatient reports whether the account holds no memory that guarded requests need. Limits.mu must be held.
+func (a *Account) isPatient() bool { return a.confined && a.buffered.Load() == 0 }
+
+// isStalled reports whether the account is still connected and has stalled for minStall. Limits.mu must be held.
+func (a *Account) isStalled(now, minStall time.Duration) bool {
+	return a.reclaimed == 0 && a.client != nil && a.stall(now) >= minStall
+}
+
 // stall returns how long the proxy has been waiting for the account's client, or 0 if that is normal.
 // Limits.mu must be held.
 func (a *Account) stall(now time.Duration) time.Duration {
 	if idle := a.Idle.duration(now); idle >= minIdle {
 		return idle
 	}
-	if !a.confined || a.buffered.Load() > 0 {
+	if !a.isPatient() {
 		return max(a.Reading.duration(now), a.Writing.duration(now))
 	}
 	if stall := max(a.Reading.overdue(now), a.Writing.overdue(now)); stall >= unguardedPatience {

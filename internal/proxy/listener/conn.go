@@ -136,6 +136,7 @@ func (c *clientConn) addRequests(n int32, headers int64) int64 {
 	c.setReceived(0)
 	c.memory.Idle.Reset()
 	if c.pacer.running.Add(n) == 0 {
+		c.memory.KeepAlive.Store(true)
 		c.memory.Idle.Begin()
 	}
 	c.headers += headers

@@ -41,7 +41,14 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	c, err := h.connect(req.Context())
+	// Connect on another goroutine. Dialing would double the stack of this one, which may then wait for hours.
+	var (
+		c          *conn
+		err        error
+		connecting sync.WaitGroup
+	)
+	connecting.Go(func() { c, err = h.connect(req.Context()) })
+	connecting.Wait()
 	if err != nil {
 		closeBody(req)
 		return nil, notSent(err)
