@@ -40,7 +40,7 @@ func (l Limit) CopyBuffers() int64 { return int64(l) / 32 }
 
 // LargeOperations returns how many store operations with a large entry may run concurrently. No other
 // limit counts the copies that they make.
-func (l Limit) LargeOperations() int { return int(min(max(l/(24*mib), 2), 1024)) }
+func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
 
 // Clients returns the limit on the memory for client connections and requests, given the limits of the
 // store and of buffered bodies.
@@ -56,7 +56,7 @@ func (l Limit) Clients(store, bodies int64) (clients, shared int64) {
 		return max(machine/4, 16*mib), 0
 	}
 	clients = min(max(left, limit/9*5-runtimeMemory, 16*mib), most)
-	return clients, max(0, min(clients-left, bodies/4*3, clients/8*5))
+	return clients, max(0, min(clients-left, bodies, clients/4*3))
 }
 
 // ContainerFor returns a container size, in multiples of 64 MiB, for which Limit.Clients is at least n.

@@ -13,10 +13,10 @@ func TestClients(t *testing.T) {
 		limit                          Limit
 		store, bodies, clients, shared int64 // in MiB
 	}{
-		{"32 MiB with the memory store", 24 * mib, 8, 8, 16, 6},
-		{"128 MiB with the memory store", 96 * mib, 32, 32, 43, 24},
+		{"32 MiB with the memory store", 24 * mib, 8, 8, 16, 8},
+		{"128 MiB with the memory store", 96 * mib, 32, 32, 43, 32},
 		{"128 MiB with Redis", 96 * mib, 0, 32, 43, 11},
-		{"1 GiB with the memory store", 768 * mib, 256, 256, 416, 192},
+		{"1 GiB with the memory store", 768 * mib, 256, 256, 416, 256},
 		{"1 GiB with Redis", 768 * mib, 0, 256, 416, 0},
 		{"2 GiB with Redis", 1536 * mib, 0, 256, 1088, 0},
 		{"no container", math.MaxInt64, 256, 256, int64(memory.TotalMemory()) / 4 / mib, 0},

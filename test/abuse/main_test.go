@@ -115,8 +115,11 @@ func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	if limit := memory / 128 * 115; r.peak > limit {
 		t.Errorf("the cgroup's peak is %.1f MiB, want at most %d", float64(r.peak)/harness.MiB, limit/harness.MiB)
 	}
+	if r.failed > 0 {
+		t.Logf("the first payment that failed got %v", r.firstFailure)
+	}
 	if r.success() < 99 && !s.MayReject {
-		t.Errorf("%d of %d payments failed at the first attempt, want at most 1%%; the first got %v", r.failed, r.attempts, r.firstFailure)
+		t.Errorf("%d of %d payments failed at the first attempt, want at most 1%%", r.failed, r.attempts)
 	}
 	if *write && r.peak == 0 {
 		t.Error("-write requires a cgroup")

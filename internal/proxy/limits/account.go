@@ -179,8 +179,8 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	limit := l.limit(share)
 	excess := l.clientBytes + n - limit
 	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
-	// Any client takes shared memory back from stalled bodies, but only an unguarded one depends on that.
-	if !fits || !l.borrow(n) && share == ShareUnguarded {
+	// Any client takes shared memory back from stalled clients, but only an unguarded one depends on that.
+	if !fits || !l.borrow(n, share) && share == ShareUnguarded {
 		l.warn("client memory exhausted", "new requests get 503")
 		return false
 	}
@@ -192,9 +192,9 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 
 // borrow reports whether the bodies leave room for n more bytes of client memory, if necessary after
 // disconnecting stalled clients. l.mu must be held.
-func (l *Limits) borrow(n int64) bool {
+func (l *Limits) borrow(n int64, share Share) bool {
 	excess := min(l.reserved, int64(l.config.MaxBufferedBytes)) - l.bodyLimit(n)
-	return excess <= 0 || l.reclaim(&l.byBuffers, excess, patience)
+	return excess <= 0 || l.reclaim(&l.byBuffers, excess, patience) || l.reclaim(&l.byBytes, excess, share.patience())
 }
 
 // warn logs the use of the client memory, with the size of a container in which the current clients
