@@ -109,7 +109,7 @@ func TestNetHTTPReadsOneFrameAtATime(t *testing.T) {
 				return loggedTLSConn{tls.Server(c, &tls.Config{Certificates: certified.TLS.Certificates, NextProtos: []string{"h2"}}), &log}
 			})
 			if protocol == "h2" {
-				c = tls.Client(c, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}) //nolint:gosec // the test's own server
+				c = tls.Client(c, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
 			}
 			sent := bytes.NewBufferString(http2.ClientPreface)
 			framer := http2.NewFramer(sent, c)
