@@ -29,8 +29,7 @@ type Ledger struct {
 	waiters   waiters
 	quotas    quotaWriter
 	rollbacks rollbacks
-	// largeWrites is a semaphore for writes of large records, with a slot per 24 MiB of the Go
-	// memory limit.
+	// largeWrites is a semaphore for writes of large records; see budget.Limit.LargeOperations.
 	largeWrites chan struct{}
 	// ending holds the tokens of claims whose result or rollback has not reached the store yet.
 	// This instance reports their keys as in progress.
@@ -59,8 +58,8 @@ type Decision struct {
 	Unresolved *Unresolved
 
 	// Operation is the operation that the decision applies to. If the request follows a recorded
-	// redirect, Operation has the ID of that hop instead of the key's ID. It is read-only, and nil if the
-	// decision did not come from a Ledger. It is a pointer because decisions are copied through many calls.
+	// redirect, Operation has the ID of that hop instead of the key's ID. It is read-only, and may be nil
+	// unless Claim returned the decision. It is a pointer because decisions are copied through many calls.
 	Operation *Operation
 
 	Reader      *PartReader   // reads the body of Replay if it is stored in parts

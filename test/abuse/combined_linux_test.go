@@ -43,9 +43,9 @@ func TestAllBudgetsAtOnce(t *testing.T) {
 					stallBodies()
 				}
 				clients := newCrowd(t)
-				t.Logf("%d WebSockets", clients.fill(p, clients.webSocket, 9000)) // more would exceed ulimit -n 20000
+				t.Logf("%d WebSockets", clients.fill(p, clients.webSocket, 8800)) // more would exceed ulimit -n 20000
 				stallBodies()
-				for range 1000 {
+				for range 1500 {
 					dialAttacker(t, p, "POST /pay HTTP/1.1\r\nHost: service.example\r\nCookie: "+strings.Repeat("c", 60_000))
 				}
 				awaitPlateau(t, p)

@@ -97,7 +97,7 @@ func TestHealthyDownloads(t *testing.T) {
 	const downloads = 150
 	clients, file := newCrowd(t), make([]byte, downloadSize)
 	scenario{
-		Description: "150 downloads run at 100 kB/s, and then 1,000 clients arrive", Memory: smallContainer,
+		Description: "150 downloads run at 100 kB/s, and then 1,000 clients arrive, and WebSockets until one is rejected", Memory: smallContainer,
 		Upstream: func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/download" {
 				clients.ServeHTTP(w, r)
@@ -113,6 +113,9 @@ func TestHealthyDownloads(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second) // long enough for a download to be mistaken for a stalled client
 		clients.browse(p, 1000, 1)
+		if clients.fill(p, clients.webSocket, 3000); !clients.full.Load() {
+			t.Error("the memory never ran out")
+		}
 	})
 }
 

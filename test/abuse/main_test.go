@@ -96,7 +96,7 @@ func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	}
 	c := harness.StartInContainer(t, memory, config)
 	peak := c.Peak
-	if config.Store.Kind == "file" {
+	if config.Store.Kind == "file" || c.CountsTCPBuffers() {
 		peak = samplePeakWithoutCache(t, c)
 	}
 

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"idemproxy/internal/proxy/upstream"
 )
 
 // The sizes of copy buffers, in bytes.
@@ -39,7 +41,7 @@ func get[T any](pool *sync.Pool) *T {
 // together, they are copied more slowly instead of exceeding their share of the memory.
 type unguardedBuffers struct {
 	small     sync.Pool
-	large     *largeBuffers
+	large     largeBuffers
 	available atomic.Int64 // large buffers that may still be handed out
 }
 
@@ -106,12 +108,7 @@ func (c upgradedConn) WriteTo(w io.Writer) (int64, error) { return c.relay(w, c.
 func (c upgradedConn) ReadFrom(r io.Reader) (int64, error) { return c.relay(c.Conn, r) }
 
 // CloseWrite half-closes the connection. ReverseProxy detects this method by type assertion.
-func (c upgradedConn) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
-	}
-	return errors.ErrUnsupported
-}
+func (c upgradedConn) CloseWrite() error { return upstream.CloseWrite(c.Conn) }
 
 // relay copies r to w. It uses a large buffer only while more data is likely to be waiting, which is
 // after a read that filled its buffer.

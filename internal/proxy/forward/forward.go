@@ -28,9 +28,8 @@ type Forwarder struct {
 
 // New returns a Forwarder for up. If preserveHost is true, the upstream receives the client's Host header.
 func New(up *upstream.Upstream, preserveHost bool, trusted TrustedProxies) *Forwarder {
-	large := new(largeBuffers)
-	f := &Forwarder{Upstream: up, Buffers: large, preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
-	f.unguarded.large = large
+	f := &Forwarder{Upstream: up, preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
+	f.Buffers = &f.unguarded.large
 	f.unguarded.available.Store(budget.Current().CopyBuffers() / largeBuffer)
 	return f
 }

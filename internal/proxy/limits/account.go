@@ -35,7 +35,7 @@ func (s Share) patience() time.Duration {
 	if s <= ShareExecution {
 		return urgentPatience
 	}
-	return patience
+	return longPatience
 }
 
 // A Client is the connection or request that an Account belongs to.
@@ -57,14 +57,14 @@ type Account struct {
 	// KeepAlive means that the account is a connection that has served a request.
 	KeepAlive atomic.Bool
 
-	limits   *Limits
-	buffered atomic.Int64 // bytes in the account's reservations
+	limits    *Limits
+	buffered  atomic.Int64 // bytes in the account's reservations
+	unguarded atomic.Bool  // see GrowUnguarded
 
 	// The remaining fields are guarded by limits.mu.
 	client    Client // nil once closed
 	index     int    // position in limits.accounts
 	bytes     int64
-	confined  bool          // see Confine
 	reclaimed time.Duration // when Disconnect was called, according to clock; 0 if it was not
 }
 
@@ -96,31 +96,31 @@ func (a *Account) Grow(n int64, share Share) bool {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	if !a.limits.ensureCapacity(n, share) {
+		a.limits.warn(exhausted)
 		return false
 	}
 	a.add(n)
 	return true
 }
 
-// Confine is like Grow with ShareUnguarded, for a request that will be forwarded unguarded. Such a request
+// GrowUnguarded is like Grow with ShareUnguarded, for a request that will be forwarded unguarded. Such a request
 // cannot take the memory that guarded requests need, so its client is then allowed to be slow; see Account.stall.
-func (a *Account) Confine(n int64) bool {
-	l := a.limits
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if a.confined = l.ensureCapacity(n, ShareUnguarded); a.confined {
-		a.add(n)
-	}
-	return a.confined
+func (a *Account) GrowUnguarded(n int64) bool {
+	ok := a.Grow(n, ShareUnguarded)
+	a.unguarded.Store(ok)
+	return ok
 }
 
-// AddConfined is like Add, but does nothing unless Confine has succeeded and the bytes fit within
+// AddIfUnguarded is like Add, but does nothing unless GrowUnguarded has succeeded and the bytes fit within
 // ShareUnguarded. Thousands of long polls that are answered together thus cannot lock out guarded requests.
-func (a *Account) AddConfined(n int64) {
+func (a *Account) AddIfUnguarded(n int64) {
+	if !a.unguarded.Load() {
+		return
+	}
 	l := a.limits
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if a.confined && l.clientBytes+n <= l.limit(ShareUnguarded) {
+	if l.clientBytes+n <= l.limit(ShareUnguarded) {
 		a.add(n)
 	}
 }
@@ -142,6 +142,7 @@ func (a *Account) Admit(n int64) bool {
 		return false
 	}
 	if !l.ensureCapacity(n, ShareExecution) && int64(l.requests) >= l.maxClientBytes/bytesPerGuaranteedRequest {
+		l.warn(exhausted)
 		return false
 	}
 	l.requests++
@@ -181,11 +182,11 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
 	// Any client takes shared memory back from stalled clients, but only an unguarded one depends on that.
 	if !fits || !l.borrow(n, share) && share == ShareUnguarded {
-		l.warn("client memory exhausted", "new requests get 503")
 		return false
 	}
-	if l.clientBytes > l.limit(ShareUnguarded)/5*4 {
-		l.warn("client memory is nearly exhausted", "new requests get 503 once it is exhausted")
+	bodies := l.bodyLimit(0)
+	if l.clientBytes > l.limit(ShareUnguarded)/5*4 || bodies < int64(l.config.MaxBufferedBytes) && l.reserved > bodies/5*4 {
+		l.warn(nearlyExhausted)
 	}
 	return true
 }
@@ -194,17 +195,22 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 // disconnecting stalled clients. l.mu must be held.
 func (l *Limits) borrow(n int64, share Share) bool {
 	excess := min(l.reserved, int64(l.config.MaxBufferedBytes)) - l.bodyLimit(n)
-	return excess <= 0 || l.reclaim(&l.byBuffers, excess, patience) || l.reclaim(&l.byBytes, excess, share.patience())
+	return excess <= 0 || l.reclaim(&l.byBuffers, excess, longPatience) || l.reclaim(&l.byBytes, excess, share.patience())
 }
 
-// warn logs the use of the client memory, with the size of a container in which the current clients
-// would use half of their share. l.mu must be held.
-func (l *Limits) warn(event, effect string) {
-	entry := l.log.Check(zap.WarnLevel, event)
-	if entry == nil {
-		return
+// The log messages about client memory. New requests get 503 once it is exhausted.
+const (
+	nearlyExhausted = "client memory is nearly exhausted"
+	exhausted       = "client memory exhausted"
+)
+
+// warn logs the use of memory, and suggests the size of a container in which the current clients and bodies
+// would use half of the share of unguarded requests, which is at least three quarters. l.mu must be held.
+func (l *Limits) warn(message string) {
+	if entry := l.log.Check(zap.WarnLevel, message); entry != nil {
+		enough := budget.ContainerFor(2 * (l.clientBytes + l.reserved) / 3 * 4)
+		entry.Write(zap.Int64("client_memory_bytes", l.clientBytes), zap.Int64("buffered_bytes", l.reserved),
+			zap.String("hint", fmt.Sprintf("requests get 503 while memory is exhausted; a container of %d MiB (GOMEMLIMIT=%.0fMiB) has room for twice the current load, or add instances",
+				enough>>20, float64(enough>>20)*budget.ContainerRatio)))
 	}
-	enough := budget.ContainerFor(2 * l.clientBytes / 3 * 4) // ShareUnguarded is at least three quarters
-	entry.Write(zap.Int64("used", l.clientBytes), zap.Int64("max", l.limit(ShareUnguarded)),
-		zap.String("hint", fmt.Sprintf("%s; a container of %d MiB is enough for twice as many clients, or add instances", effect, enough>>20)))
 }

@@ -115,26 +115,26 @@ func TestNormalClientsAreNotDisconnected(t *testing.T) {
 			c.Idle.Begin()
 		}, minIdle, true},
 		"slow download": {8000, func(c *testClient) {
-			c.Confine(0)
+			c.GrowUnguarded(0)
 			c.Writing.Begin()
-		}, unguardedPatience - time.Second, false},
+		}, longPatience - time.Second, false},
 		"download that never reads": {1000, func(c *testClient) {
-			c.Confine(0)
+			c.GrowUnguarded(0)
 			c.Writing.Begin()
-		}, unguardedPatience, true},
+		}, longPatience, true},
 		"media player with a full buffer": {8000, func(c *testClient) {
-			c.Confine(0)
+			c.GrowUnguarded(0)
 			c.Writing.Begin()
 			c.Writing.End(4 << 20)
 			c.Writing.Begin()
 		}, 4 * time.Minute, false},
 		"silent bidirectional stream": {8000, func(c *testClient) {
-			c.Confine(0)
-			c.Reading.Excuse()
+			c.GrowUnguarded(0)
+			c.Reading.Exempt()
 			c.Reading.Begin()
 		}, time.Hour, false},
 		"flood of unguarded requests that hold buffered bodies": {2000, func(c *testClient) {
-			c.Confine(0)
+			c.GrowUnguarded(0)
 			c.body.Grow(1)
 			c.Writing.Begin()
 		}, urgentPatience, true},
@@ -163,15 +163,17 @@ func TestClientsAndBodiesShareMemory(t *testing.T) {
 		l := newLimits(0, 32*mib)
 		l.maxClientBytes, l.sharedBytes = 32*mib, 16*mib
 		sockets, upload, small := newClient(l, 0), newClient(l, 0), l.Reserve()
-		if !sockets.Confine(20*mib) || upload.body.Grow(29*mib) || !upload.body.Grow(28*mib) {
+		if !sockets.GrowUnguarded(20*mib) || upload.body.Grow(29*mib) || !upload.body.Grow(28*mib) {
 			t.Fatal("want clients that have borrowed 4 MiB to leave 28 MiB for bodies")
 		}
 		if sockets.Grow(mib, ShareUnguarded) || !sockets.Grow(mib, ShareGuarded) || !small.Grow(firstStep) {
 			t.Error("want only unguarded requests and large bodies to be limited by the shared memory")
 		}
 		upload.Reading.Begin()
-		time.Sleep(patience)
-		if !sockets.Grow(mib, ShareUnguarded) {
+		if time.Sleep(longPatience / 2); sockets.Grow(mib, ShareUnguarded) {
+			t.Error("an unguarded request got the memory of a slow upload")
+		}
+		if time.Sleep(longPatience / 2); !sockets.Grow(mib, ShareUnguarded) {
 			t.Error("an unguarded request did not get the memory of a stalled body")
 		}
 		if synctest.Wait(); !upload.disconnected {
@@ -185,12 +187,12 @@ func TestWarningsNameTheMemoryThatIsEnough(t *testing.T) {
 	l := New(Config{}, 0, metrics.New("test"), zap.New(core))
 	l.maxClientBytes, l.sharedBytes = 40<<20, 0
 	c := newClient(l, 0)
-	for c.Confine(1 << 20) {
+	for c.GrowUnguarded(1 << 20) {
 		if warned, want := logs.Len() > 0, l.clientBytes > 25<<20; warned != want {
 			t.Fatalf("at %d of 30 MiB: warned is %v, want %v", l.clientBytes>>20, warned, want)
 		}
 	}
-	c.Confine(1 << 20)
+	c.GrowUnguarded(1 << 20)
 	all := logs.All()
 	if len(all) != 2 || all[0].Message != "client memory is nearly exhausted" || all[1].Message != "client memory exhausted" {
 		t.Fatalf("got %v, want one warning before the first rejection, and one for the rejections", all)

@@ -12,8 +12,9 @@ const (
 	// urgentPatience applies when an ordinary guarded request or a new connection needs memory during a
 	// flood of stalled requests, which can fill the memory in a fraction of a second.
 	urgentPatience = 20 * time.Millisecond
-	// unguardedPatience applies to unguarded requests, which cannot take the memory of guarded ones.
-	unguardedPatience = 10 * time.Second
+	// longPatience applies to unguarded requests, which cannot take the memory of guarded ones, and to any
+	// request whose memory an unguarded one needs.
+	longPatience = 10 * time.Second
 	// minIdle protects the connection of a busy client between two requests.
 	minIdle = 100 * time.Millisecond
 )
@@ -38,7 +39,7 @@ type candidate struct {
 	stall time.Duration
 	cost  float64 // bytes times seconds
 	// suspect means that the client may only be slow or far away. The other candidates are idle keep-alive
-	// connections, and unguarded requests that have exceeded unguardedPatience.
+	// connections, and unguarded requests that have exceeded longPatience.
 	suspect bool
 }
 
@@ -55,7 +56,7 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 			if a.Idle.duration(now) >= patience {
 				cost *= 1e9 // closing an idle connection does the least harm
 			}
-			suspect := !a.KeepAlive.Load() && !a.isPatient()
+			suspect := !a.KeepAlive.Load() && !a.isUnguardedOnly()
 			if suspect {
 				r.suspect += size
 			}
@@ -82,7 +83,11 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 		if i == len(r.stalled) {
 			return false
 		}
-		if c := r.stalled[i]; (flood || !c.suspect) && c.stall >= minStall && c.isStalled(now, minStall) {
+		c, required := r.stalled[i], minStall
+		if !c.suspect {
+			required = min(minStall, patience)
+		}
+		if (flood || !c.suspect) && c.stall >= required && c.isStalled(now, required) {
 			victims, need = append(victims, c), need-c.size
 		}
 	}
@@ -105,8 +110,8 @@ func (l *Limits) expire(r *ranking, scanned time.Duration) {
 	}
 }
 
-// isPatient reports whether the account holds no memory that guarded requests need. Limits.mu must be held.
-func (a *Account) isPatient() bool { return a.confined && a.buffered.Load() == 0 }
+// isUnguardedOnly reports whether the account holds no memory that guarded requests need.
+func (a *Account) isUnguardedOnly() bool { return a.unguarded.Load() && a.buffered.Load() == 0 }
 
 // isStalled reports whether the account is still connected and has stalled for minStall. Limits.mu must be held.
 func (a *Account) isStalled(now, minStall time.Duration) bool {
@@ -114,15 +119,14 @@ func (a *Account) isStalled(now, minStall time.Duration) bool {
 }
 
 // stall returns how long the proxy has been waiting for the account's client, or 0 if that is normal.
-// Limits.mu must be held.
 func (a *Account) stall(now time.Duration) time.Duration {
 	if idle := a.Idle.duration(now); idle >= minIdle {
 		return idle
 	}
-	if !a.isPatient() {
+	if !a.isUnguardedOnly() {
 		return max(a.Reading.duration(now), a.Writing.duration(now))
 	}
-	if stall := max(a.Reading.overdue(now), a.Writing.overdue(now)); stall >= unguardedPatience {
+	if stall := max(a.Reading.overdue(now), a.Writing.overdue(now)); stall >= longPatience {
 		return stall
 	}
 	return 0

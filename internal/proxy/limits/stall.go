@@ -18,7 +18,7 @@ const stallProgress = 16 << 10
 type Stall struct {
 	since    atomic.Int64 // start of the current wait, minus the earlier waits; 0 if not waiting
 	progress atomic.Int64 // all bytes transferred, in units of stallProgress
-	excused  atomic.Bool
+	exempt   atomic.Bool
 	waited   time.Duration
 	moved    int
 }
@@ -41,9 +41,9 @@ func (s *Stall) Reset() {
 	s.waited, s.moved = 0, 0
 }
 
-// Excuse means that an unguarded request may wait indefinitely from now on, as is normal for the request body
+// Exempt means that an unguarded request may wait indefinitely from now on, as is normal for the request body
 // of a bidirectional stream. It is safe to call concurrently with the other methods.
-func (s *Stall) Excuse() { s.excused.Store(true) }
+func (s *Stall) Exempt() { s.exempt.Store(true) }
 
 func (s *Stall) duration(now time.Duration) time.Duration {
 	if since := s.since.Load(); since != 0 {
@@ -55,7 +55,7 @@ func (s *Stall) duration(now time.Duration) time.Duration {
 // overdue is like duration, less a second for every stallProgress bytes that have been transferred.
 // Browsers, media players, and proxies read megabytes quickly and then stop for a while.
 func (s *Stall) overdue(now time.Duration) time.Duration {
-	if s.excused.Load() {
+	if s.exempt.Load() {
 		return 0
 	}
 	return s.duration(now) - time.Duration(s.progress.Load())*time.Second

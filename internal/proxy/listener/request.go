@@ -16,12 +16,13 @@ import (
 // Estimates of the memory that a client makes the proxy hold, in bytes. They include goroutine
 // stacks, and are checked by make abuse.
 const (
-	connCost     = 20 << 10 // includes the stack of an HTTP/1 request's handler
-	tlsCost      = 32 << 10 // in addition to connCost
-	http2Cost    = 20 << 10 // in addition to connCost, and to each request's requestCost
-	requestCost  = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
-	responseCost = 12 << 10 // of an unguarded response, whose handler needs a larger stack
-	fieldCost    = 128      // for each header field, in addition to two copies of its text
+	connCost      = 20 << 10 // includes the stack of an HTTP/1 request's handler
+	tlsCost       = 32 << 10 // in addition to connCost
+	http2ConnCost = 20 << 10 // in addition to connCost
+	streamCost    = 20 << 10 // of an HTTP/2 request, in addition to requestCost
+	requestCost   = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
+	responseCost  = 12 << 10 // of an unguarded response, whose handler needs a larger stack
+	fieldCost     = 128      // for each header field, in addition to two copies of its text
 	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be forwarded.
 	ExecutionCost = 48 << 10
 	// CopyCost is the memory for streaming a body in one direction.
@@ -71,7 +72,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	}
 	share, cost, connHeaders := limits.ShareGuarded, requestCost+q.header+q.body.window, int64(0)
 	if r.ProtoMajor == 2 {
-		cost += http2Cost
+		cost += streamCost
 	}
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(connAddr); ok {
 		q.conn = addr.conn
@@ -80,7 +81,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 		defer q.conn.pacer.started()
 		connHeaders = q.conn.addRequests(1, q.header)
 		if r.ProtoMajor == 2 {
-			q.conn.keep(http2Cost)
+			q.conn.keep(http2ConnCost)
 		}
 	}
 	l.Open(&q.Account, q)
@@ -114,7 +115,7 @@ func (q *Request) reject() {
 	_ = r.Body.Close() // discards what has been received
 	q.conn.pacer.rejected.Add(1)
 	q.expiry = time.AfterFunc(rejectionTimeout, q.Disconnect)
-	if q.server.rejecting.Add(1) > q.server.options.Limits.ClientMemory()/4/(requestCost+http2Cost) {
+	if q.server.rejecting.Add(1) > q.server.options.Limits.ClientMemory()/4/(requestCost+streamCost) {
 		q.Disconnect()
 	}
 }
@@ -142,9 +143,9 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 		extra += CopyCost + CopyCost/2 // a copy buffer and a write buffer
 	}
 	if upstream.IsGRPC(q.request) {
-		q.Reading.Excuse() // either side of a gRPC stream may be silent, even before the response header
+		q.Reading.Exempt() // either side of a gRPC stream may be silent, even before the response header
 	}
-	if !q.Rejected && !q.Confine(extra) {
+	if !q.Rejected && !q.GrowUnguarded(extra) {
 		q.reject()
 	}
 	return !q.Rejected
@@ -152,8 +153,8 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 
 // Responding reports that the response has begun. From then on, a client that sends nothing is not stalled.
 func (q *Request) Responding() {
-	q.Reading.Excuse()
-	q.AddConfined(responseCost)
+	q.Reading.Exempt()
+	q.AddIfUnguarded(responseCost)
 }
 
 // End ends the accounting. net/http keeps an HTTP/2 request in memory until its last frame has been

@@ -88,7 +88,7 @@ func (c *conn) Write(p []byte) (int, error) {
 }
 
 // CloseWrite shuts down the writing side of the connection.
-func (c *conn) CloseWrite() error { return closeWrite(c.Conn) }
+func (c *conn) CloseWrite() error { return CloseWrite(c.Conn) }
 
 var errTruncated = errors.New("upstream closed the connection without a TLS close_notify")
 

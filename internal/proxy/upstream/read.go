@@ -157,9 +157,10 @@ func (u upgraded) Write(p []byte) (int, error) { return u.stream.Write(p) }
 func (u upgraded) Close() error { return u.stream.Close() }
 
 // CloseWrite forwards the client's half-close to the upstream.
-func (u upgraded) CloseWrite() error { return closeWrite(u.stream) }
+func (u upgraded) CloseWrite() error { return CloseWrite(u.stream) }
 
-func closeWrite(c net.Conn) error {
+// CloseWrite half-closes c, if its type supports that.
+func CloseWrite(c net.Conn) error {
 	if half, ok := c.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}

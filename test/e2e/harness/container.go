@@ -53,8 +53,8 @@ func (c *Container) Peak(t *testing.T) int {
 	return c.cgroup.read(t, c.cgroup.peak, "")
 }
 
-// UsageWithoutCache returns the memory in bytes that the cgroup uses now, apart from the page cache,
-// or 0 without a cgroup. It is safe for concurrent use.
+// UsageWithoutCache returns the memory in bytes that the cgroup uses now, apart from the page cache
+// and TCP buffers, or 0 without a cgroup. It is safe for concurrent use.
 func (c *Container) UsageWithoutCache(t *testing.T) int {
 	if c.cgroup == nil {
 		return 0
@@ -62,8 +62,14 @@ func (c *Container) UsageWithoutCache(t *testing.T) int {
 	// The cache can grow or shrink between two reads, so subtract the larger of its sizes.
 	before := c.cgroup.read(t, "memory.stat", c.cgroup.cacheField)
 	usage := c.cgroup.read(t, c.cgroup.usage, "")
+	if c.CountsTCPBuffers() {
+		usage -= c.cgroup.read(t, "memory.stat", "sock")
+	}
 	return usage - max(before, c.cgroup.read(t, "memory.stat", c.cgroup.cacheField))
 }
+
+// CountsTCPBuffers reports whether Peak includes TCP buffers, as it does with cgroup v2.
+func (c *Container) CountsTCPBuffers() bool { return c.cgroup != nil && c.cgroup.peak == cgroupV2.peak }
 
 // A cgroup is a directory of the memory controller, with the names that its version uses.
 type cgroup struct {
