@@ -96,7 +96,9 @@ func (a *Admission) AdmitRecovery() bool { return a.hasSlot && a.AcquireUpstream
 // AdmitUnguarded returns nil if the request may be forwarded unguarded. It waits for any pause to end.
 func (a *Admission) AdmitUnguarded() *policy.Rejection {
 	if !a.client.AdmitUnguarded(a.controller.Upstream.ExtraMemory(a.request)) {
-		return Overloaded()
+		rejection := Overloaded()
+		rejection.Detail = "The proxy has no memory for more clients. The request was not forwarded. Retry later."
+		return rejection
 	}
 	if rejection := a.readSmallBody(); rejection != nil {
 		return rejection

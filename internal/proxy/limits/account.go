@@ -210,7 +210,7 @@ func (l *Limits) warn(message string) {
 	if entry := l.log.Check(zap.WarnLevel, message); entry != nil {
 		enough := budget.ContainerFor(2 * (l.clientBytes + l.reserved) / 3 * 4)
 		entry.Write(zap.Int64("client_memory_bytes", l.clientBytes), zap.Int64("buffered_bytes", l.reserved),
-			zap.String("hint", fmt.Sprintf("requests get 503 while memory is exhausted; a container of %d MiB (GOMEMLIMIT=%.0fMiB) has room for twice the current load, or add instances",
+			zap.String("hint", fmt.Sprintf("once it is exhausted, unguarded requests get 503 first; a container of %d MiB (GOMEMLIMIT=%.0fMiB) has room for twice the current load, or add instances",
 				enough>>20, float64(enough>>20)*budget.ContainerRatio)))
 	}
 }
