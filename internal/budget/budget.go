@@ -35,9 +35,6 @@ func (l Limit) FileIndex() int64 { return int64(l) / 3 }
 // ReceiveWindows returns the limit on the total growth of HTTP/2 receive windows for the upstream's responses.
 func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 
-// CopyBuffers returns the limit on the large buffers through which unguarded bodies are copied.
-func (l Limit) CopyBuffers() int64 { return int64(l) / 32 }
-
 // LargeOperations returns how many store operations with a large entry may run concurrently. No other
 // limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }

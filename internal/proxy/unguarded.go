@@ -45,7 +45,7 @@ func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 	}
 	w.enableFullDuplex(r)
 	rp := *p.unmatched.proxy
-	rp.BufferPool = p.forwarder.UnguardedBuffers(w)
+	rp.BufferPool = w.buffers()
 	rp.ServeHTTP(w, r)
 }
 
@@ -119,7 +119,7 @@ func (x *exchange) forwardUnguarded(rp *httputil.ReverseProxy) (failure verdict)
 		x.outcome.reason = rejection.Reason
 		x.route.problems.Write(x.w, x.r, rejection)
 	}
-	rp.BufferPool = x.proxy.forwarder.UnguardedBuffers(x.w)
+	rp.BufferPool = x.w.buffers()
 	x.w.enableFullDuplex(x.r)
 	x.outcome.result = passedThrough
 	x.outcome.aborted = forward.Serve(rp, x.w, x.r)

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -198,5 +199,24 @@ func TestHealthyRequestsBesideWaitingClients(t *testing.T) {
 			t.Errorf("%d waiting clients were admitted, want %d", n, 2*each)
 		}
 		clients.browse(p, 200, 1)
+	})
+}
+
+// TestHealthyUploadBesideIdleConnections checks that idle connections return the memory that they borrow.
+func TestHealthyUploadBesideIdleConnections(t *testing.T) {
+	clients := newCrowd(t)
+	scenario{
+		Description: "A guarded upload of 14 MiB arrives beside 1,600 idle connections", Memory: smallContainer,
+		Config: harness.Config{Routes: "  - {name: upload, path: /upload, max_request_body: 16MiB}"},
+		Upstream: func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			clients.ServeHTTP(w, r)
+		},
+	}.runHealthy(t, func(p *harness.Proxy) {
+		clients.fill(p, clients.idleConnection, 1600)
+		time.Sleep(1200 * time.Millisecond) // a connection is closed only after it has been idle for a second
+		if res := p.Send(t, harness.Request{Target: "/upload", Key: harness.NewKey(), Body: strings.Repeat("x", 14<<20)}); res.Status != http.StatusOK {
+			t.Errorf("got status %d, want 200", res.Status)
+		}
 	})
 }

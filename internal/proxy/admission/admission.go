@@ -146,6 +146,12 @@ func (a *Admission) Bodies() *limits.Reservation { return &a.bodies }
 // Streaming adds the given number of copy buffers to the request's client memory.
 func (a *Admission) Streaming(buffers int64) { a.client.Add(buffers * listener.CopyCost) }
 
+// TryGrow implements forward.Memory for an unguarded request. It is safe for concurrent use.
+func (a *Admission) TryGrow(n int64) bool { return a.client.TryGrow(n) }
+
+// Shrink implements forward.Memory. It is safe for concurrent use.
+func (a *Admission) Shrink(n int64) { a.client.Add(-n) }
+
 // Responding reports that the response has begun.
 func (a *Admission) Responding() { a.client.Responding() }
 

@@ -6,10 +6,8 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httputil"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"idemproxy/internal/proxy/upstream"
 )
@@ -20,7 +18,7 @@ const (
 	largeBuffer = 32 << 10
 )
 
-// largeBuffers is the pool for guarded requests, whose buffers count toward the client memory.
+// largeBuffers is a pool of large buffers.
 type largeBuffers struct{ pool sync.Pool }
 
 // Get implements httputil.BufferPool.
@@ -36,69 +34,67 @@ func get[T any](pool *sync.Pool) *T {
 	return new(T)
 }
 
-// unguardedBuffers is the pool for unguarded requests, which are admitted with memory for a small buffer.
-// Only a limited number of them get a large one, so when thousands of waiting requests are answered
-// together, they are copied more slowly instead of exceeding their share of the memory.
-type unguardedBuffers struct {
-	small     sync.Pool
-	large     largeBuffers
-	available atomic.Int64 // large buffers that may still be handed out
+// Memory is the client memory of one request. Its methods are safe for concurrent use.
+type Memory interface {
+	// TryGrow adds n bytes if they are available, and reports whether it did.
+	TryGrow(n int64) bool
+	// Shrink frees n bytes.
+	Shrink(n int64)
 }
 
-func (b *unguardedBuffers) get(preferLarge bool) []byte {
-	if preferLarge {
-		if b.available.Add(-1) >= 0 {
-			return b.large.Get()
-		}
-		b.available.Add(1)
-	}
-	return get[[smallBuffer]byte](&b.small)[:]
-}
-
-// Put implements httputil.BufferPool.
-func (b *unguardedBuffers) Put(buf []byte) {
-	if len(buf) == smallBuffer {
-		b.small.Put((*[smallBuffer]byte)(buf))
-		return
-	}
-	b.large.Put(buf)
-	b.available.Add(1)
-}
-
-// UnguardedBuffers returns the pool from which ReverseProxy takes the buffer for the unguarded response in w.
-func (f *Forwarder) UnguardedBuffers(w http.ResponseWriter) httputil.BufferPool {
-	return responseBuffers{&f.unguarded, w}
-}
-
-type responseBuffers struct {
-	*unguardedBuffers
-	response http.ResponseWriter
+// UnguardedBuffers is the httputil.BufferPool of one unguarded request, which was admitted with memory for
+// a small buffer. It gets a large one only if there is memory for that. When thousands of waiting requests
+// are answered together, they are therefore copied more slowly instead of exceeding their share.
+type UnguardedBuffers struct {
+	Forwarder *Forwarder
+	Memory    Memory
+	Response  http.ResponseWriter
 }
 
 // Get implements httputil.BufferPool. Server-Sent Events get a small buffer, because they are mostly idle.
-func (b responseBuffers) Get() []byte {
-	return b.get(!strings.HasPrefix(b.response.Header().Get("Content-Type"), "text/event-stream"))
+func (b *UnguardedBuffers) Get() []byte {
+	return b.get(!strings.HasPrefix(b.Response.Header().Get("Content-Type"), "text/event-stream"))
 }
 
-// Hijack takes over the connection of w for ReverseProxy, which then holds only a small buffer for each
-// direction while the connection is idle.
-func (f *Forwarder) Hijack(w http.ResponseWriter) (net.Conn, *bufio.ReadWriter, error) {
-	conn, buffered, err := http.NewResponseController(w).Hijack()
+func (b *UnguardedBuffers) get(preferLarge bool) []byte {
+	if preferLarge && b.Memory.TryGrow(largeBuffer) {
+		return b.Forwarder.Buffers.Get()
+	}
+	return get[[smallBuffer]byte](&b.Forwarder.small)[:]
+}
+
+// Put implements httputil.BufferPool.
+func (b *UnguardedBuffers) Put(buf []byte) {
+	if len(buf) == smallBuffer {
+		b.Forwarder.small.Put((*[smallBuffer]byte)(buf))
+		return
+	}
+	b.Forwarder.Buffers.Put(buf)
+	b.Memory.Shrink(largeBuffer)
+}
+
+// Hijack takes over the client's connection for ReverseProxy, which then holds only a small buffer for
+// each direction while the connection is idle. hasBody must be true if the request has a body.
+func (b *UnguardedBuffers) Hijack(hasBody bool) (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(b.Response).Hijack()
 	if err != nil {
 		return nil, nil, err
+	}
+	if hasBody { // the transport may still be reading the body through the server's buffer
+		return upgradedConn{conn, conn, b}, buffered, nil
 	}
 	// The server's buffers now belong to us, but the server refers to them until the handler returns.
 	// Replace them with tiny ones, because ReverseProxy uses them only for the response header.
 	early, _ := buffered.Peek(buffered.Reader.Buffered())
 	reader := io.MultiReader(strings.NewReader(string(early)), conn)
 	*buffered.Reader, *buffered.Writer = *bufio.NewReaderSize(reader, 16), *bufio.NewWriterSize(conn, 512)
-	return upgradedConn{conn, reader, &f.unguarded}, buffered, nil
+	return upgradedConn{conn, reader, b}, buffered, nil
 }
 
 type upgradedConn struct {
 	net.Conn
 	reader  io.Reader // begins with the bytes that the client sent before the upgrade was accepted
-	buffers *unguardedBuffers
+	buffers *UnguardedBuffers
 }
 
 // WriteTo implements io.WriterTo.

@@ -7,50 +7,59 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 )
 
-// newForwarder returns a Forwarder that has the given number of large buffers for unguarded requests.
-func newForwarder(large int64) *Forwarder {
-	f := New(nil, false, nil)
-	f.unguarded.available.Store(large)
-	return f
+// freeMemory is a Memory that counts the bytes that are still available.
+type freeMemory struct{ atomic.Int64 }
+
+func (m *freeMemory) Shrink(n int64) { m.Add(n) }
+
+func (m *freeMemory) TryGrow(n int64) bool { return m.Load() >= n && m.Add(-n) >= 0 }
+
+// newBuffers returns a pool with the memory for one large buffer.
+func newBuffers(w http.ResponseWriter) (*UnguardedBuffers, *freeMemory) {
+	memory := new(freeMemory)
+	memory.Store(largeBuffer)
+	return &UnguardedBuffers{New(nil, false, nil), memory, w}, memory
 }
 
-func TestLargeBuffersAreLimited(t *testing.T) {
-	f, events := newForwarder(1), httptest.NewRecorder()
-	events.Header().Set("Content-Type", "text/event-stream")
-	if got := len(f.UnguardedBuffers(events).Get()); got != smallBuffer {
-		t.Errorf("Server-Sent Events got %d bytes, want a small buffer", got)
-	}
-	pool := f.UnguardedBuffers(httptest.NewRecorder())
+func TestLargeBuffersNeedMemory(t *testing.T) {
+	pool, _ := newBuffers(httptest.NewRecorder())
 	first, second := pool.Get(), pool.Get()
 	pool.Put(second)
 	third := pool.Get()
 	pool.Put(first)
-	if fourth := pool.Get(); len(first) != largeBuffer || len(second) != smallBuffer || len(third) != smallBuffer || len(fourth) != largeBuffer {
+	fourth := pool.Get()
+	if len(first) != largeBuffer || len(second) != smallBuffer || len(third) != smallBuffer || len(fourth) != largeBuffer {
 		t.Errorf("got %d, %d, %d, and %d bytes, want a large buffer only while the other is not in use", len(first), len(second), len(third), len(fourth))
+	}
+	pool.Put(fourth)
+	pool.Response.Header().Set("Content-Type", "text/event-stream")
+	if got := len(pool.Get()); got != smallBuffer {
+		t.Errorf("Server-Sent Events got %d bytes, want a small buffer", got)
 	}
 }
 
 func TestIdleUpgradedConnectionHoldsNoLargeBuffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newForwarder(1)
+		buffers, memory := newBuffers(nil)
 		proxySide, client := net.Pipe()
 		source, upstream := io.Pipe()
 		defer upstream.Close()
-		go io.Copy(upgradedConn{proxySide, proxySide, &f.unguarded}, source)
+		go io.Copy(upgradedConn{proxySide, proxySide, buffers}, source)
 
 		message := bytes.Repeat([]byte("0123456789"), 10_000)
 		go upstream.Write(message)
 		got := make([]byte, len(message))
 		_, _ = io.ReadFull(client, got[:smallBuffer])
-		if synctest.Wait(); f.unguarded.available.Load() != 0 {
+		if synctest.Wait(); memory.Load() != 0 {
 			t.Error("a large message is copied without a large buffer")
 		}
 		_, _ = io.ReadFull(client, got[smallBuffer:])
-		if synctest.Wait(); f.unguarded.available.Load() != 1 || !bytes.Equal(got, message) {
+		if synctest.Wait(); memory.Load() != largeBuffer || !bytes.Equal(got, message) {
 			t.Error("want the whole message, and the large buffer to be returned")
 		}
 	})
@@ -60,7 +69,8 @@ func TestHijackKeepsEarlyBytes(t *testing.T) {
 	got := make(chan string, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		var text strings.Builder
-		if conn, _, err := newForwarder(0).Hijack(w); err == nil {
+		buffers, _ := newBuffers(w)
+		if conn, _, err := buffers.Hijack(false); err == nil {
 			defer conn.Close()
 			_, _ = io.Copy(&text, conn)
 		}

@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"strings"
+	"sync"
 
-	"idemproxy/internal/budget"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/upstream"
@@ -18,9 +18,9 @@ import (
 // A Forwarder has the state that all requests to the upstream share. It is safe for concurrent use.
 type Forwarder struct {
 	Upstream *upstream.Upstream
-	Buffers  httputil.BufferPool // for guarded requests
+	Buffers  httputil.BufferPool // of large buffers
 
-	unguarded    unguardedBuffers
+	small        sync.Pool // of small buffers
 	preserveHost bool
 	trusted      TrustedProxies
 	silent       *log.Logger // discards ReverseProxy's messages; the proxy reports errors itself
@@ -28,10 +28,7 @@ type Forwarder struct {
 
 // New returns a Forwarder for up. If preserveHost is true, the upstream receives the client's Host header.
 func New(up *upstream.Upstream, preserveHost bool, trusted TrustedProxies) *Forwarder {
-	f := &Forwarder{Upstream: up, preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
-	f.Buffers = &f.unguarded.large
-	f.unguarded.available.Store(budget.Current().CopyBuffers() / largeBuffer)
-	return f
+	return &Forwarder{Upstream: up, Buffers: new(largeBuffers), preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
 }
 
 // ReverseProxy returns a ReverseProxy with the settings that all requests share.

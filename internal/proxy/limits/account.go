@@ -111,18 +111,19 @@ func (a *Account) GrowUnguarded(n int64) bool {
 	return ok
 }
 
-// AddIfUnguarded is like Add, but does nothing unless GrowUnguarded has succeeded and the bytes fit within
-// ShareUnguarded. Thousands of long polls that are answered together thus cannot lock out guarded requests.
-func (a *Account) AddIfUnguarded(n int64) {
+// TryGrow is like GrowUnguarded, for memory that the request can do without. It always fails for a request
+// that is not unguarded.
+func (a *Account) TryGrow(n int64) bool {
 	if !a.unguarded.Load() {
-		return
+		return false
 	}
-	l := a.limits
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.clientBytes+n <= l.limit(ShareUnguarded) {
+	a.limits.mu.Lock()
+	defer a.limits.mu.Unlock()
+	ok := a.limits.ensureCapacity(n, ShareUnguarded)
+	if ok {
 		a.add(n)
 	}
+	return ok
 }
 
 // HasCapacity reports whether the current total is within share, if necessary after disconnecting stalled clients.

@@ -171,7 +171,17 @@ func (r *Reservation) reclaim(divisor, n int64) bool {
 			need += first.Value.(*waiter).n
 		}
 	}
-	return l.reclaim(&l.byBuffers, need, minStall)
+	return l.reclaimForBodies(need, minStall)
+}
+
+// reclaimForBodies is like Limits.reclaim. If stalled bodies do not free enough, it takes back the memory
+// that idle connections have borrowed. l.mu must be held.
+func (l *Limits) reclaimForBodies(need int64, minStall time.Duration) bool {
+	if l.reclaim(&l.byBuffers, need, minStall) {
+		return true
+	}
+	keep := int64(l.config.MaxBufferedBytes) - l.bodyLimit(0) - need // what clients may still borrow afterward
+	return keep >= 0 && l.reclaim(&l.byBytes, l.clientBytes-(l.maxClientBytes-l.sharedBytes)-keep, longPatience)
 }
 
 // GrowForReplay is like Grow, but reserves memory for replaying a recorded response of n bytes. It
@@ -260,7 +270,7 @@ func (l *Limits) reclaimForQueue() {
 	}
 	excess, next := l.reserved-l.bodyLimit(0), l.queue.Front()
 	for i := 0; next != nil && i < longQueue; i, next = i+1, next.Next() {
-		if excess += next.Value.(*waiter).n; !l.reclaim(&l.byBuffers, excess, minStall) {
+		if excess += next.Value.(*waiter).n; !l.reclaimForBodies(excess, minStall) {
 			return
 		}
 	}

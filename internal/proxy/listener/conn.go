@@ -133,6 +133,9 @@ type clientConn struct {
 func (c *clientConn) addRequests(n int32, headers int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.tls && n > 0 && !c.memory.KeepAlive.Load() {
+		c.received = 0 // stay charged, because crypto/tls keeps the buffers of a large handshake
+	}
 	c.setReceived(0)
 	c.memory.Idle.Reset()
 	if c.pacer.running.Add(n) == 0 {

@@ -34,7 +34,7 @@ const (
 // streamWindow returns the HTTP/2 receive window of a stream, which is how much of an upload net/http
 // buffers until the handler reads it. It is small, so that a stalled upload cannot block the other streams
 // on its connection.
-func streamWindow(l *limits.Limits) int64 { return min(max(l.ClientMemory()/1024, 64<<10), 256<<10) }
+func streamWindow(l *limits.Limits) int64 { return min(max(l.ClientMemory()/2048, 64<<10), 256<<10) }
 
 // A Request accounts for the memory of one request, and tracks whether the proxy is waiting for its
 // client. The caller reports its writes to the client through the Writing field.
@@ -154,7 +154,7 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 // Responding reports that the response has begun. From then on, a client that sends nothing is not stalled.
 func (q *Request) Responding() {
 	q.Reading.Exempt()
-	q.AddIfUnguarded(responseCost)
+	q.TryGrow(responseCost) // thousands of long polls that are answered together must not lock out guarded requests
 }
 
 // End ends the accounting. net/http keeps an HTTP/2 request in memory until its last frame has been
