@@ -181,7 +181,14 @@ func (c *clientConn) setReceived(n int64) {
 		c.memory.Add(2 * more)
 	}
 	c.received = n
-	c.largeHeader.Store(n > included)
+	// A flood of large handshakes or first headers can fill the memory before its connections count as idle.
+	switch large := n > included; {
+	case large == c.largeHeader.Swap(large):
+	case large && !c.memory.KeepAlive.Load():
+		c.memory.Reading.Begin()
+	default:
+		c.memory.Reading.Reset()
+	}
 }
 
 // Close implements net.Conn.
