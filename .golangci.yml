@@ -104,7 +104,7 @@ linters:
     presets: [std-error-handling]
     rules:
       # Tests and the benchmark program may start processes and use the network freely.
-      - path: (_test\.go$|^bench/|^test/|/storetest/)
+      - path: (_test\.go$|^bench/|^test/)
         linters: [bodyclose, errcheck, forbidigo, gosec, noctx, unparam, usestdlibvars]
       # The complexity limit applies only to the program. In a test, every assertion is a branch.
       - path: (_test\.go$|^bench/|^test/)

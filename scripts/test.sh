@@ -105,7 +105,7 @@ cover)
 	build -cover -coverpkg "$covered"
 	summarize cover_suite
 	go tool covdata textfmt -i .cache/cover/e2e -o .cache/cover/all.out
-	grep -Ev '^mode:|/storetest/' .cache/cover/unit.out >>.cache/cover/all.out
+	grep -v '^mode:' .cache/cover/unit.out >>.cache/cover/all.out
 	go tool cover -html .cache/cover/all.out -o .cache/cover/index.html
 	go tool cover -func .cache/cover/all.out | awk 'END { print $NF " of statements covered; see .cache/cover/index.html" }'
 	;;

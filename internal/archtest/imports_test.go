@@ -34,7 +34,7 @@ const (
 func rows() map[string]row {
 	const cmd = "cmd/idemproxy/internal/"
 	const core = "dedup dedup/policy store/driver metrics "
-	storeRow := row{imports: "store/batch store/driver", tests: "store/storetest", forbids: noHTTP}
+	storeRow := row{imports: "store/batch store/driver", tests: "test/storetest", forbids: noHTTP}
 	return map[string]row{
 		"cmd/idemproxy":              {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/policy metrics proxy proxy/keysettings proxy/router store store/driver store/pgstore"},
 		cmd + "cli":                  {imports: "config proxy/control"},
@@ -67,7 +67,7 @@ func rows() map[string]row {
 		"internal/proxy/limits":      {imports: "metrics", forbids: noHTTP},
 		"internal/proxy/livefile":    {forbids: noHTTP},
 		"internal/proxy/upstream":    {imports: "proxy/livefile dedup/policy", forbids: commandLine},
-		"internal/store":             {imports: "store/driver store/filestore store/memstore store/pgstore store/redisstore metrics", tests: "store/storetest dedup", forbids: noHTTP},
+		"internal/store":             {imports: "store/driver store/filestore store/memstore store/pgstore store/redisstore metrics", tests: "test/storetest dedup", forbids: noHTTP},
 		"internal/store/batch":       {forbids: noHTTP},
 		"internal/store/driver":      {forbids: noHTTP},
 		"internal/store/filestore":   storeRow,
@@ -75,7 +75,6 @@ func rows() map[string]row {
 		"internal/store/memstore":    storeRow,
 		"internal/store/pgstore":     storeRow,
 		"internal/store/redisstore":  storeRow,
-		"internal/store/storetest":   {imports: "store/driver", forbids: noHTTP},
 		// In addition to the packages in forbids, isForbidden bans all third-party packages except
 		// httpguts from dedup.
 		"internal/dedup":          {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"},
@@ -84,6 +83,7 @@ func rows() map[string]row {
 		"internal/dedup/policy":   {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":        {forbids: commandLine},
 		"internal/archtest":       {},
+		"test/storetest":          {imports: "store/driver", forbids: noHTTP},
 	}
 }
 
@@ -166,7 +166,7 @@ func TestIsForbidden(t *testing.T) {
 		{from: "cmd/idemproxy", imports: "idemproxy/internal/config"},
 		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/pgstore", want: true},
 		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/memstore", test: true, want: true},
-		{from: "internal/store/redisstore", imports: "idemproxy/internal/store/storetest", test: true},
+		{from: "internal/store/redisstore", imports: "idemproxy/test/storetest", test: true},
 		{from: "internal/proxy", imports: "idemproxy/internal/store", want: true},
 		{from: "internal/proxy", imports: "idemproxy/internal/proxy/control", want: true},
 		{from: "internal/proxy/upstream", imports: "idemproxy/internal/proxy/limits", want: true},

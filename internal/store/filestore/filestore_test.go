@@ -10,7 +10,7 @@ import (
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/filestore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/storetest"
 )
 
 func newPath(t testing.TB) string { return filepath.Join(t.TempDir(), "dir", "idemproxy.db") }

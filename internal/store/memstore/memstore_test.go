@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/storetest"
 )
 
 func open(t *testing.T, c memstore.Config) *memstore.Store {

@@ -11,7 +11,7 @@ import (
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/pgstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/storetest"
 	"idemproxy/test/testenv"
 )
 

@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/config/setting"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/internal/store/storetest"
+	"idemproxy/test/storetest"
 	"idemproxy/test/testenv"
 )
 
