@@ -76,11 +76,12 @@ Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
 
   # Run it in front of your own service
   idemproxy serve --upstream http://127.0.0.1:3000`,
+		Version:       versionLine(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
 	root.AddCommand(daemon.NewServeCommand(version), newDemo(), newValidate(), newExplain(), newHealthcheck(), newDrain(), newPause(), keys.NewCommand(), newSchema(), newVersion())
-	addVersionFlag(root)
+	root.SetVersionTemplate("{{.Version}}")
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	registerCompletions(root)
 	return root

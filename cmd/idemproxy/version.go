@@ -2,11 +2,9 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"runtime"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 )
 
 // release is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
@@ -20,23 +18,14 @@ func newVersion() *cobra.Command {
 		Use:   "version",
 		Short: "Print version information",
 		Args:  cobra.NoArgs,
-		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := fmt.Fprint(cmd.OutOrStdout(), versionLine())
+			return err
+		},
 	}
 }
 
-// addVersionFlag adds a --version (-v) flag that prints the same output as the version command.
-// Cobra's built-in flag would use a different format.
-func addVersionFlag(root *cobra.Command) {
-	requested := root.Flags().BoolP("version", "v", false, "print version information")
-	root.RunE = func(cmd *cobra.Command, _ []string) error {
-		if !*requested {
-			return pflag.ErrHelp
-		}
-		return printVersion(cmd.OutOrStdout())
-	}
-}
-
-func printVersion(out io.Writer) error {
-	_, err := fmt.Fprintf(out, "idemproxy %s (%s, %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
-	return err
+// versionLine returns the output of the version command and of --version.
+func versionLine() string {
+	return fmt.Sprintf("idemproxy %s (%s, %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
