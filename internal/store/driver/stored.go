@@ -35,7 +35,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	}
 	updated := Stored{State: next.State, Token: cmp.Or(next.Token, expected.Token), LeaseEnd: s.LeaseEnd, Expiry: s.Expiry, Data: s.Data}
 	switch {
-	case next.isDelete():
+	case next.IsDelete():
 		updated = Stored{}
 	case next.State == Free:
 		updated.State = expected.State
@@ -45,7 +45,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 		return Stored{}, Repeated
 	case !s.matches(now, expected):
 		return Stored{}, Conflict
-	case next.isDelete():
+	case next.IsDelete():
 		return Stored{}, Removed
 	}
 	if next.Lease != 0 {
@@ -63,8 +63,8 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	return updated, Put
 }
 
-// isDelete reports whether passing e to Swap deletes the entry.
-func (e Entry) isDelete() bool {
+// IsDelete reports whether passing e to Swap deletes the entry.
+func (e Entry) IsDelete() bool {
 	return e.State == Free && e.Token == "" && e.Lease == 0 && e.TTL == 0 && e.Data == nil
 }
 

@@ -22,11 +22,6 @@ func encodeVersion(v driver.Version) string {
 	return "id2" + stateLetters[v.State:v.State+1] + string(v.Token)
 }
 
-// isRemoval reports whether next is the zero Entry, which makes Swap delete the entry.
-func isRemoval(next driver.Entry) bool {
-	return next.State == driver.Free && next.Token == "" && next.Lease == 0 && next.TTL == 0 && next.Data == nil
-}
-
 // writtenVersion returns the version of an entry after a successful Swap that is not a removal.
 func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 	return driver.Version{Token: cmp.Or(next.Token, expected.Token), State: cmp.Or(next.State, expected.State)}
@@ -34,7 +29,7 @@ func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 
 // swapArgs returns the arguments for luaSwap.
 func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
-	if isRemoval(next) {
+	if next.IsDelete() {
 		return []any{encodeVersion(expected), ""}, nil
 	}
 	version := writtenVersion(expected, next)

@@ -59,7 +59,7 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 		return s.confirmClaim(ctx, id, expected, written)
 	case s.waitReplicas == 0 || !driver.IsListed(id):
 		return nil
-	case isRemoval(next):
+	case next.IsDelete():
 		return s.confirmRemoval(ctx, id, expected)
 	case written.State == driver.Recorded:
 		return s.confirmVersion(ctx, id, written)
@@ -71,7 +71,7 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 // have claimed the key after an earlier, unconfirmed attempt to release it. If a failover lost both
 // changes after the holder had given up, the released claim would be back for good.
 func (s *Store) confirmConflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
-	if expected.State != driver.Claimed || !isRemoval(next) {
+	if expected.State != driver.Claimed || !next.IsDelete() {
 		return nil
 	}
 	return s.confirm(ctx, id, expected, next)
@@ -105,7 +105,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		// Format rollbackErr with %v instead of %w. If the returned error wrapped ErrNotApplied,
 		// callers would wrongly conclude that the claim was never written.
 		return fmt.Errorf("%w; rolling back the claim failed: %v", err, rollbackErr)
-	case s.waitReplicas > 0 && isRemoval(rollback):
+	case s.waitReplicas > 0 && rollback.IsDelete():
 		// A replica may have the claim but not the rollback, so the caller must repeat the rollback.
 		return fmt.Errorf("%w; the claim was rolled back on the master", err)
 	}
