@@ -25,7 +25,7 @@ admin:
   listen: ":9090"            # /metrics, /healthz, /readyz; "" = disabled
   # ready_requires_store: startup # /readyz waits for the store once | true: 503 during every store outage | false: never
 
-control:                     # operator API: keys, status, drain, reload, log level (docs/reference/control-api.md)
+control:                     # operator API: keys, status, drain, reload (docs/reference/control-api.md)
   listen: ""                 # such as 127.0.0.1:9091; non-loopback addresses require token_file; "" = disabled
   token_file: ""             # file with the token that every request must present; without it the API is read-only
   pprof: false               # serve Go profiles under /debug/pprof/

@@ -27,7 +27,7 @@ type Config struct {
 	Server proxy.ServerConfig `yaml:"server"`
 	// Admin configures the read-only listener for health probes and metrics.
 	Admin health.Config `yaml:"admin"`
-	// Control configures the operator API for keys, status, draining, reloading, and the log level.
+	// Control configures the operator API for keys, status, draining, and reloading.
 	// It is disabled unless control.listen is set.
 	Control control.Config `yaml:"control"`
 	// Upstream is the service behind the proxy.

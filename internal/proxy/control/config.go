@@ -7,7 +7,7 @@ import (
 )
 
 // Config configures the control listener, which lets operators inspect keys and status, drain the
-// instance, reload the configuration, and change the log level.
+// instance, and reload the configuration.
 type Config struct {
 	// Listen is the address of the control listener. It must be a loopback address unless
 	// token_file is set. Empty disables the listener.

@@ -164,8 +164,6 @@ func newServer(o Options) (*Server, error) {
 	s.mux.HandleFunc("POST /pause", s.pause)
 	s.handle("POST /resume", s.resume, "ready")
 	s.handle("POST /reload", s.reload)
-	s.handle("GET /loglevel", s.logLevel)
-	s.handle("PUT /loglevel", s.setLogLevel)
 	s.mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { s.writeProblem(w, nil, problemCode("no_such_call")) })
 	if o.PProf {
 		s.mux.HandleFunc("GET /debug/pprof/", pprof.Index)

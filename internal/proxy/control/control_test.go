@@ -118,7 +118,7 @@ func TestWithoutToken(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys?state=unknown&route=payments&older_than=90m&limit=1000", "GET /api/keys/" + testHash, "GET /loglevel"} {
+	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys?state=unknown&route=payments&older_than=90m&limit=1000", "GET /api/keys/" + testHash} {
 		c.wantResponse(t, 200, "", call, "")
 		c.wantResponse(t, 200, "", call, "", "Sec-Fetch-Site: none")
 		c.wantResponse(t, 200, "", call, "", "Sec-Fetch-Site: same-origin", "Origin: http://127.0.0.1:9091")
@@ -133,13 +133,13 @@ func TestWithoutToken(t *testing.T) {
 		}
 	}
 	for _, call := range []string{
-		"POST /drain", "POST /reload", "PUT /loglevel", "DELETE /api/keys", "DELETE /api/keys/" + testHash,
+		"POST /drain", "POST /reload", "DELETE /api/keys", "DELETE /api/keys/" + testHash,
 		"POST /api/keys/resolve", "GET /api/keys/" + testHash + "?body=1", "POST /nothing", "OPTIONS /drain",
 	} {
-		c.wantResponse(t, 403, "read_only", call, `{"level": "debug"}`)
-		c.wantResponse(t, 403, "read_only", call, `{"level": "debug"}`, "Authorization: Bearer "+testToken)
+		c.wantResponse(t, 403, "read_only", call, "")
+		c.wantResponse(t, 403, "read_only", call, "", "Authorization: Bearer "+testToken)
 	}
-	if c.Program.(*fakeProgram).draining || c.LogLevel.Level() != zap.InfoLevel {
+	if c.Program.(*fakeProgram).draining {
 		t.Error("a read-only server changed state")
 	}
 	for _, call := range []string{"GET /drain", "GET /reload", "GET /page/page.js", "GET /api/keys/" + testHash + "/x"} {
@@ -158,7 +158,7 @@ func TestWithToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	token := "Authorization: Bearer " + testToken
-	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys/" + testHash + "?body=1", "GET /loglevel", "DELETE /api/keys", "POST /drain"} {
+	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys/" + testHash + "?body=1", "DELETE /api/keys", "POST /drain"} {
 		for _, wrong := range []string{"X-Nothing: x", "Authorization: Bearer ", "Authorization: Bearer " + testToken + "x", "Authorization: Basic " + testToken, "Authorization: " + testToken, "Cookie: token=" + testToken} {
 			c.wantResponse(t, 401, "unauthorized", call, "", wrong)
 		}
@@ -175,12 +175,9 @@ func TestWithToken(t *testing.T) {
 	c.wantResponse(t, 200, "", "DELETE /api/keys?state=unknown", "", token)
 	c.wantResponse(t, 400, "bad_request", "DELETE /api/keys?state=in-progress", "", token)
 	c.wantResponse(t, 422, "config_refused", "POST /reload", "", token)
-	c.wantResponse(t, 200, "", "PUT /loglevel", `{"level": "debug"}`, token)
-	for _, body := range []string{"", "debug", `{"level": "loud"}`, `{"level": "fatal"}`, `{}`, `{"level": "warn", "x": 1}`, strings.Repeat(" ", maxBody+1)} {
-		c.wantResponse(t, 400, "bad_request", "PUT /loglevel", body, token)
-	}
-	if got := c.LogLevel.Level(); got != zap.DebugLevel {
-		t.Errorf("got log level %v, want debug", got)
+	resolve := `{"keys": [{"key_hash": "` + testHash + `"}], "not_executed": true`
+	for _, body := range []string{"", "text", resolve + `, "x": 1}`, strings.Repeat(" ", maxBody) + resolve + "}"} {
+		c.wantResponse(t, 400, "bad_request", "POST /api/keys/resolve", body, token)
 	}
 	c.wantResponse(t, 404, "no_such_call", "GET /debug/pprof/", "", token)
 	c.wantResponse(t, 200, "", "POST /drain", "", token)

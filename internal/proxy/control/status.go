@@ -6,9 +6,6 @@ import (
 	"runtime"
 	"time"
 
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
-
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/health"
 )
@@ -84,29 +81,4 @@ func (s *Server) reload(r *http.Request) (any, error) {
 		return map[string]any{"result": result, "errors": errs}, problemCode("config_refused")
 	}
 	return map[string]string{"result": result}, nil
-}
-
-type levelBody struct {
-	Level *zapcore.Level `json:"level"`
-}
-
-func (s *Server) logLevel(*http.Request) (any, error) {
-	level := s.LogLevel.Level()
-	return levelBody{&level}, nil
-}
-
-// setLogLevel sets the log level. The level stays in effect until the process restarts or a reload
-// changes log.level.
-func (s *Server) setLogLevel(r *http.Request) (any, error) {
-	var body levelBody
-	const usage = badRequest(`The body must be {"level": "LEVEL"}, where LEVEL is debug, info, warn, or error.`)
-	if err := readBody(r, &body, usage); err != nil {
-		return nil, err
-	}
-	if body.Level == nil || *body.Level > zapcore.ErrorLevel {
-		return nil, usage
-	}
-	s.LogLevel.SetLevel(*body.Level)
-	s.Log.Warn("log level changed", zap.Stringer("to", *body.Level), zap.String("by", s.actor(r)))
-	return body, nil
 }

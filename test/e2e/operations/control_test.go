@@ -173,7 +173,7 @@ func TestControlDrain(t *testing.T) {
 	if p.Probe("/readyz") != 503 || p.Probe("/healthz") != 200 {
 		t.Error("after draining, want 503 from /readyz and 200 from /healthz")
 	}
-	for _, path := range []string{"/api/keys", "/loglevel", "/debug/pprof/"} {
+	for _, path := range []string{"/api/keys", "/api/status", "/debug/pprof/"} {
 		if p.Probe(path) != 404 {
 			t.Errorf("%s is served on the admin port, want 404", path)
 		}
@@ -243,25 +243,4 @@ func TestControlReload(t *testing.T) {
 	}
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 	p.AwaitLog(t, "configuration rejected", `"trigger":"control@`)
-}
-
-func TestControlSetsLogLevel(t *testing.T) {
-	t.Parallel()
-	up := harness.NewUpstream(t, harness.Created)
-	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Log: "level: warn"})
-	level := func() any {
-		return harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/loglevel", ""), 200, "")["level"]
-	}
-	lines := func() int { return strings.Count(p.Log.String(), `"msg":"request"`) }
-	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
-	if level() != "warn" || lines() != 0 {
-		t.Errorf("got level %v and %d request lines, want warn and 0", level(), lines())
-	}
-	harness.DecodeControl[harness.Object](t, p.Call(t, "PUT", "/loglevel", `{"level": "info"}`), 200, "")
-	p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
-	harness.Eventually(t, "logged", func() bool { return lines() == 1 })
-	harness.DecodeControl[harness.Object](t, p.Call(t, "PUT", "/loglevel", `{"level": "loud"}`), 400, "bad_request")
-	if level() != "info" {
-		t.Errorf("got level %v, want info", level())
-	}
 }

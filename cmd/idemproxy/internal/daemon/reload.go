@@ -124,9 +124,7 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 			return "", err
 		}
 	}
-	if slices.Contains(changed, "log.level") { // unrelated reloads must not undo a level set through the control API
-		r.level.SetLevel(logLevel(next.Log))
-	}
+	r.level.SetLevel(logLevel(next.Log))
 	r.current = next
 	select {
 	case <-r.reloaded: // superseded
