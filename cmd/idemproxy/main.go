@@ -82,8 +82,6 @@ Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
 	}
 	root.AddCommand(daemon.NewServeCommand(version), newDemo(), newValidate(), newExplain(), newHealthcheck(), newDrain(), newPause(), keys.NewCommand(), newSchema(), newVersion())
 	root.SetVersionTemplate("{{.Version}}")
-	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
-	registerCompletions(root)
 	return root
 }
 

@@ -296,7 +296,6 @@ func (f *filterFlags) addState(cmd *cobra.Command, states ...dedup.KeyState) {
 	}
 	cmd.Flags().StringVar(&f.state, "state", "", "filter by `state`: "+strings.Join(names, ", "))
 	cmd.Flags().IntVar(&f.status, "status", 0, "filter recorded responses by HTTP status `code`, such as 404")
-	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(names, cobra.ShellCompDirectiveNoFileComp))
 }
 
 // add registers the filter flags that also apply to unknown outcomes.
