@@ -230,12 +230,13 @@ func isWildcardHost(host string) bool {
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// reaches reports whether a local connection to host:port is certain to reach the listen address.
+// reaches reports whether a local connection to host:port reaches the listen address.
 func reaches(host, port, listen string) bool {
 	listenHost, listenPort, err := net.SplitHostPort(listen)
 	if err != nil || listenPort != port || port == "0" {
 		return false
 	}
 	loopback := func(h string) bool { ip := net.ParseIP(h); return h == "localhost" || ip != nil && ip.IsLoopback() }
-	return strings.EqualFold(host, listenHost) || loopback(host) && (isWildcardHost(listenHost) || listenHost == "localhost")
+	sameHost := strings.EqualFold(host, listenHost) || host == "localhost" && listenHost == "127.0.0.1"
+	return sameHost || loopback(host) && (isWildcardHost(listenHost) || listenHost == "localhost")
 }

@@ -190,6 +190,7 @@ func TestUpstreamIsNotTheProxyItself(t *testing.T) {
 		{":8080", "http://localhost:8080", true},
 		{"0.0.0.0:8080", "h2c://[::1]:8080", true},
 		{"app:8080", "http://APP:8080", true},
+		{"127.0.0.1:8080", "http://localhost:8080", true},
 		{":80", "http://localhost", true},
 		{":443", "https://localhost", true},
 		{":8080", "http://127.0.0.1:8081", false},

@@ -22,8 +22,8 @@ type activity struct {
 	abort   context.CancelFunc
 }
 
-// Listen binds the main and admin addresses. It returns listener.ErrLoop if the proxy is its own upstream.
-func (p *Proxy) Listen() error { return p.server.Listen(p.forwarder.Upstream) }
+// Listen binds the main and admin addresses.
+func (p *Proxy) Listen() error { return p.server.Listen() }
 
 // Addr returns the address of the main listener. It is valid after Listen has succeeded.
 func (p *Proxy) Addr() net.Addr { return p.server.Addr() }

@@ -96,18 +96,10 @@ func New(o Options) (*Server, error) {
 	return &Server{Main: main, admin: admin, clients: clients, options: o, tls: config}, nil
 }
 
-// ErrLoop is returned when the upstream address points to the proxy itself.
-var ErrLoop = errors.New("upstream.url points to this proxy's own server.listen; set it to the address of the upstream")
-
-// Listen binds the main and admin addresses. It returns ErrLoop if the upstream's address points to
-// the main listener.
-func (s *Server) Listen(up *upstream.Upstream) (err error) {
+// Listen binds the main and admin addresses.
+func (s *Server) Listen() (err error) {
 	if s.listener, err = net.Listen("tcp", s.options.Addr); err != nil {
 		return fmt.Errorf("listen for requests (server.listen): %w", err)
-	}
-	if up.PointsTo(s.listener.(*net.TCPListener)) {
-		s.listener.Close()
-		return ErrLoop
 	}
 	if s.options.AdminAddr == "" {
 		return nil

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strconv"
 	"time"
 )
 
@@ -97,42 +96,6 @@ func abort(socket net.Conn) {
 		_ = tcp.SetLinger(0)
 	}
 	_ = socket.Close()
-}
-
-// PointsTo reports whether connections to the upstream arrive at the listener l, which would be a
-// forwarding loop. It opens a test connection instead of only comparing addresses, because a local
-// address may be forwarded to another host. Call it before serving on l.
-func (u *Upstream) PointsTo(l *net.TCPListener) bool {
-	own := l.Addr().(*net.TCPAddr)
-	if _, port, _ := net.SplitHostPort(u.address); u.network != "tcp" || port != strconv.Itoa(own.Port) {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	c, err := (&net.Dialer{}).DialContext(ctx, u.network, u.address)
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	from, to := c.LocalAddr().(*net.TCPAddr), c.RemoteAddr().(*net.TCPAddr)
-	// A local connection can have different addresses at its two ends: one to 127.0.1.1 originates
-	// from 127.0.0.1.
-	isLocal := from.IP.Equal(to.IP) || from.IP.IsLoopback()
-	if !isLocal || !own.IP.IsUnspecified() && !own.IP.Equal(to.IP) {
-		return false
-	}
-	_ = l.SetDeadline(time.Now().Add(time.Second))
-	defer func() { _ = l.SetDeadline(time.Time{}) }()
-	for {
-		arrived, err := l.Accept()
-		if err != nil {
-			return false
-		}
-		_ = arrived.Close()
-		if arrived.RemoteAddr().String() == from.String() {
-			return true
-		}
-	}
 }
 
 const (

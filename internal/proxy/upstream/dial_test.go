@@ -1,7 +1,6 @@
 package upstream
 
 import (
-	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -27,26 +26,6 @@ func TestWaitReady(t *testing.T) {
 		defer s.Close()
 		if err := connect(t, s.URL).WaitReady(t.Context(), path); err != nil || conns.Load() != want {
 			t.Errorf("WaitReady(%q) = %v after %d connections, want nil after %d", path, err, conns.Load(), want)
-		}
-	}
-}
-
-// An upstream on another local address may use the same port as the proxy.
-func TestPointsTo(t *testing.T) {
-	service, err := net.Listen("tcp", "127.0.0.2:0")
-	if err != nil {
-		t.Skip(err) // only Linux has more than one loopback address
-	}
-	defer service.Close()
-	port := service.Addr().(*net.TCPAddr).Port
-	own, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-	if err != nil {
-		t.Skip(err) // the port is in use
-	}
-	defer own.Close()
-	for host, want := range map[string]bool{"127.0.0.1": true, "localhost": true, "127.0.0.2": false} {
-		if got := connect(t, fmt.Sprintf("http://%s:%d", host, port)).PointsTo(own.(*net.TCPListener)); got != want {
-			t.Errorf("%s: got %v, want %v", host, got, want)
 		}
 	}
 }

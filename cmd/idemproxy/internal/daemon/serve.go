@@ -5,7 +5,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"os"
 	"os/signal"
 	"syscall"
@@ -18,7 +17,6 @@ import (
 	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/control"
-	"idemproxy/internal/proxy/listener"
 )
 
 // NewServeCommand returns the serve command.
@@ -88,9 +86,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	}
 	defer inst.close(log)
 	r.Proxy, r.capacity = inst.proxy, inst.check.capacity
-	if err := inst.proxy.Listen(); errors.Is(err, listener.ErrLoop) {
-		return cli.Usagef("%w", err)
-	} else if err != nil {
+	if err := inst.proxy.Listen(); err != nil {
 		return err
 	}
 	controlServer, err := control.Start(control.Options{
