@@ -22,6 +22,7 @@ import (
 type otherProxy struct {
 	name, program string
 	args, config  string // command-line arguments, and the contents of the file DIR/config
+	suffix        string // appended to that file's name
 	noHints       bool   // the proxy loses the final response after a 103
 	noWebSockets  bool
 }
@@ -48,13 +49,15 @@ listen all
   server next TO MORE
 `
 
+var nghttpxProxy = otherProxy{name: "nghttpx HTTP2", program: "nghttpx", args: "--conf=DIR/config --workers=1 -fFROM;no-tls -bTO;;proto=h2", noWebSockets: true}
+
 var otherProxies = []otherProxy{
 	{name: "nginx HTTP1.0", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noWebSockets: true, config: strings.ReplaceAll(nginxConfig, "MORE", "")},
 	{name: "nginx HTTP1.1", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noHints: true, config: strings.ReplaceAll(nginxConfig, "MORE",
 		"proxy_http_version 1.1; proxy_request_buffering off; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;")},
 	{name: "HAProxy HTTP1.1", program: "haproxy", args: "-db -f DIR/config", config: strings.ReplaceAll(haproxyConfig, "MORE", "")},
 	{name: "HAProxy HTTP2", program: "haproxy", args: "-db -f DIR/config", noHints: true, config: strings.ReplaceAll(haproxyConfig, "MORE", "proto h2 ws h1")},
-	{name: "nghttpx HTTP2", program: "nghttpx", args: "--conf=DIR/config --workers=1 -fFROM;no-tls -bTO;;proto=h2", noWebSockets: true},
+	nghttpxProxy,
 }
 
 // start starts the proxy and returns a function that stops it.
@@ -62,28 +65,50 @@ func (o otherProxy) start(t *testing.T, from, to string) (stop func()) {
 	t.Helper()
 	dir := t.TempDir()
 	fill := strings.NewReplacer("DIR", dir, "FROM", from, "TO", to).Replace
-	harness.WriteFile(t, filepath.Join(dir, "config"), fill(o.config))
-	// Replace the colon in addresses, because nghttpx separates the host and port with a comma.
-	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(strings.ReplaceAll(fill(o.args), "127.0.0.1:", "127.0.0.1,"))...)
+	harness.WriteFile(t, filepath.Join(dir, "config"+o.suffix), fill(o.config))
+	args := fill(o.args)
+	if o.program == "nghttpx" { // separates the host and port with a comma
+		args = strings.ReplaceAll(args, "127.0.0.1:", "127.0.0.1,")
+	}
+	cmd := exec.Command(testenv.RequireProgram(t, o.program), strings.Fields(args)...)
 	p := testenv.StartProcess(t, cmd, testenv.Listens(from))
 	stop = func() { p.Stop(syscall.SIGTERM, testenv.Timeout) }
 	t.Cleanup(stop) // SIGKILL would leave the worker processes running
 	return stop
 }
 
-// TestDocumentedNginxLocation runs the location block of the reverse proxy guide in front of idemproxy.
-func TestDocumentedNginxLocation(t *testing.T) {
-	t.Parallel()
-	guide, err := os.ReadFile("../../docs/guides/reverse-proxies.md")
+// readFile returns a file of the repository.
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../" + path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := regexp.MustCompile("(?s)```nginx[^\n]*\nlocation / {(.*?)}\n```").FindStringSubmatch(string(guide))
+	return string(text)
+}
+
+// guideSnippet returns the first group of pattern in the reverse proxy guide, with TO as idemproxy's address.
+func guideSnippet(t *testing.T, pattern string) string {
+	t.Helper()
+	m := regexp.MustCompile(pattern).FindStringSubmatch(readFile(t, "docs/guides/reverse-proxies.md"))
 	if m == nil {
-		t.Fatal("docs/guides/reverse-proxies.md has no nginx location")
+		t.Fatalf("docs/guides/reverse-proxies.md has no match for %q", pattern)
 	}
-	o := otherProxy{name: "nginx", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noHints: true}
-	o.config = strings.NewReplacer("proxy_pass http://next;", strings.Replace(m[1], "127.0.0.1:8080", "TO", 1), "MORE", "").Replace(nginxConfig)
+	return strings.Replace(m[1], "127.0.0.1:8080", "TO", 1)
+}
+
+// documentedNginx returns nginx with the location block of the reverse proxy guide.
+func documentedNginx(t *testing.T) otherProxy {
+	t.Helper()
+	location := guideSnippet(t, "(?s)```nginx[^\n]*\nlocation / {(.*?)}\n```")
+	config := strings.NewReplacer("proxy_pass http://next;", location, "MORE", "").Replace(nginxConfig)
+	return otherProxy{name: "nginx", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noHints: true, config: config}
+}
+
+// TestDocumentedNginxLocation runs the location block of the reverse proxy guide in front of idemproxy.
+func TestDocumentedNginxLocation(t *testing.T) {
+	t.Parallel()
+	o := documentedNginx(t)
 	up, from := harness.NewUpstream(t, harness.Created), testenv.FreeAddr()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
 	o.start(t, from, p.Addr)
