@@ -159,3 +159,34 @@ func TestUnknownOutcomesAreHeld(t *testing.T) {
 		p.up.WantExecutions(t, 3)
 	})
 }
+
+// A record that 0.2.0 writes or reads needs all of the original cookies. In no combination does a
+// CSRF token alone obtain the session.
+func TestCookiesStayBound(t *testing.T) {
+	const routes = `  - {name: signup, path: /signup, preset: form, key_from: [{fingerprint: 1h}], identity: {from: [{form: token}]}}`
+	const original = "_ga=1; session=0123456789abcdef"
+	forEachDirection(t, routes, "", func(t *testing.T, p pair) {
+		p.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+			w.Header().Set("Set-Cookie", "session=fedcba9876543210; HttpOnly")
+			harness.Created(w, r)
+		})
+		submit := func(proxy *harness.Proxy, token, cookies string) *harness.Response {
+			req := harness.FormRequest("/signup", "token="+token)
+			req.Header = append(req.Header, "Cookie: "+cookies)
+			return proxy.Send(t, req)
+		}
+		ann, bob := harness.Unique("ann"), harness.Unique("bob")
+		first := submit(p.writer, ann, original).WantFresh(t, 201)
+		submit(p.reader, ann, original).WantReplayOf(t, first)
+		for _, cookies := range []string{"", "_ga=1", "_ga=1; session=0123456789abcdee", "_ga=2; session=0123456789abcdef"} {
+			if res := submit(p.reader, ann, cookies); res.Status != 201 || res.Get("Set-Cookie")+res.Get("Idempotency-Cookie-Digest") != "" {
+				t.Errorf("cookies %q: got %s, want a replay without Set-Cookie", cookies, res)
+			}
+		}
+		submit(p.writer, bob, "").WantFresh(t, 201)
+		if got, want := submit(p.reader, bob, "").Get("Set-Cookie") != "", p.writer.Binary == oldBinary(); got != want {
+			t.Errorf("no cookies: Set-Cookie replayed = %v, want %v", got, want)
+		}
+		p.up.WantExecutions(t, 2)
+	})
+}

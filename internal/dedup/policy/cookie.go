@@ -60,6 +60,35 @@ func CookieDigest(id driver.ID, header Header) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
+// SessionDigest is like CookieDigest, but covers only the cookies that the Set-Cookie lines name.
+func SessionDigest(id driver.ID, header Header, setCookies []string) string {
+	b := appendPart(appendPart(nil, "idemproxy session 1"), string(id))
+	for _, line := range setCookies {
+		name, _ := SplitSetCookie(line)
+		b = appendPart(b, cookieSet(header, name))
+	}
+	sum := sha256.Sum256(b)
+	return base64.RawURLEncoding.EncodeToString(sum[:])
+}
+
+// SplitSetCookie returns the name and value in a Set-Cookie line, even if net/http would reject them.
+func SplitSetCookie(line string) (name, value string) {
+	pair, _, _ := strings.Cut(line, ";")
+	name, value, _ = strings.Cut(pair, "=")
+	return strings.TrimSpace(name), strings.TrimSpace(value)
+}
+
+// ReplacesSession reports whether a Set-Cookie line replaces a session cookie of the request.
+// Scripts can't write an HttpOnly cookie, which rules out their analytics cookies. The other
+// conditions rule out guessable ones, such as a locale, a server name, or a deleted return path.
+func ReplacesSession(header Header, line string) bool {
+	const minLength = 16
+	name, value := SplitSetCookie(line)
+	httpOnly := slices.ContainsFunc(strings.Split(line, ";")[1:], func(a string) bool { return strings.EqualFold(strings.TrimSpace(a), "HttpOnly") })
+	return httpOnly && len(value) >= minLength && ChangesCookie(header, name, value) &&
+		slices.ContainsFunc(cookies(header, name), func(sent string) bool { return len(sent) >= minLength })
+}
+
 // ChangesCookie reports whether the request has the named cookie, and its value is not the given one.
 func ChangesCookie(header Header, name, value string) bool {
 	sent := cookies(header, name)

@@ -12,7 +12,7 @@ type Identity struct {
 	Headers []string `yaml:"headers"`
 	// From lists values that can identify the client, such as a session cookie or a CSRF token. The
 	// first one present is used. It must be secret and unique to the client. If it is neither a
-	// header nor a cookie, Set-Cookie is replayed only to a request with the original's cookies.
+	// header nor a cookie, Set-Cookie is replayed only to a request with the same session cookie.
 	From []Selector `yaml:"from" json:",omitzero"`
 	// OnMissing selects how to handle a request that lacks one of the headers, the token, or all
 	// of the values in identity.from.

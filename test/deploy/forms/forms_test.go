@@ -20,6 +20,7 @@ type form struct {
 
 	upload    bool // the page has a variant with a file input
 	script    bool // a script can send the CSRF token in a header
+	token     bool // the identity is the CSRF token
 	perRender bool // the identity changes each time the form is rendered
 	ownCheck  bool // the application answers a duplicate with an error page
 	unguarded bool // the visitor has no identity
@@ -32,14 +33,14 @@ var frameworks = []struct {
 	forms   []form
 }{
 	{"rails", startRails, changingCookie, []form{
-		{name: "guest", page: "/orders/new", done: `/orders/\d+$`, upload: true, script: true, perRender: true},
+		{name: "guest", page: "/orders/new", done: `/orders/\d+$`, upload: true, script: true, token: true, perRender: true},
 		{name: "user", page: "/comments/new", login: "/login", done: `/orders/\d+$`},
 	}},
 	{"django", startDjango, nil, []form{
 		{name: "guest", page: "/orders/new/", done: `/orders/\d+$`, upload: true},
 	}},
 	{"laravel", startLaravel, flashedErrors, []form{
-		{name: "guest", page: "/orders/create", done: `/orders/\d+$`, upload: true, script: true},
+		{name: "guest", page: "/orders/create", done: `/orders/\d+$`, upload: true, script: true, token: true},
 	}},
 	{"wordpress", startWordPress, nil, []form{
 		{name: "user", page: "/", login: "/?login", done: `order=\d+$`, upload: true},
@@ -61,6 +62,7 @@ var scenarios = []scenario{
 	{name: "double click", direct: 2, guarded: 1, run: func(visit func() *visitor, text string) string {
 		return visit().doubleClick(text)
 	}},
+	{name: "analytics cookie changes", direct: 2, guarded: 1, applies: func(f form) bool { return f.token }, run: doubleClickWithAnalytics},
 	{name: "back and resubmit", direct: 2, guarded: 1, run: func(visit func() *visitor, text string) string {
 		v := visit()
 		v.submit(text)
@@ -82,6 +84,18 @@ var scenarios = []scenario{
 	{name: "same file and then another", direct: 3, guarded: 2, applies: func(f form) bool { return f.upload }, run: uploadThreeTimes},
 	{name: "script sends twice", direct: 2, guarded: 1, applies: func(f form) bool { return f.script }, run: fetchTwice},
 	{name: "invalid token and then a valid one", direct: 1, guarded: 1, applies: func(f form) bool { return !f.ownCheck }, run: retryAfterInvalidToken},
+}
+
+// doubleClickWithAnalytics checks that the browser gets its new session although each click changes
+// an analytics cookie.
+func doubleClickWithAnalytics(visit func() *visitor, text string) string {
+	v := visit()
+	eval[bool](v, `addEventListener("submit", () => { document.cookie = "_ga=" + Math.random() + "; path=/" }); true`)
+	last := v.doubleClick(text)
+	if v.site.log != nil && !v.site.restored.Load() {
+		v.t.Error("the replay had no Set-Cookie")
+	}
+	return last
 }
 
 // reloadAndResubmit renders the form again, as Back does if the page was not cached.

@@ -26,6 +26,7 @@ type site struct {
 	log      fmt.Stringer // the proxy's log; nil without a proxy
 	sent     atomic.Int32 // POST requests that the browser has sent
 	executed atomic.Int32 // POST requests that the application has answered
+	restored atomic.Bool  // a replay has set a cookie
 	hold     sync.RWMutex // while locked, responses to POST requests are held
 }
 
@@ -50,6 +51,12 @@ func newSite(t *testing.T, a *app, config string) *site {
 		next = addr
 	}
 	front := relay(next)
+	front.ModifyResponse = func(res *http.Response) error {
+		if res.Header.Get("X-Idempotent-Replay") != "" && res.Header.Get("Set-Cookie") != "" {
+			s.restored.Store(true)
+		}
+		return nil
+	}
 	s.url = "http://" + listen(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			s.sent.Add(1)

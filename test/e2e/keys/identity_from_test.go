@@ -88,28 +88,67 @@ func setsSession(w http.ResponseWriter, r *harness.UpstreamRequest) {
 
 func TestTokenDoesNotObtainSession(t *testing.T) {
 	t.Parallel()
-	large := func(w http.ResponseWriter, r *harness.UpstreamRequest) { // recorded in parts
-		setsSession(w, r)
-		fmt.Fprint(w, strings.Repeat(" ", 2<<20))
+	const (
+		session, guess = "session=0123456789abcdef", "session=0123456789abcdee"
+		renewed        = "session=fedcba9876543210; path=/; httponly"
+		login          = "login=a1b2c3d4e5f6a7b8; HttpOnly"
+		ga, laterGA    = "_ga=GS1.1.1700000000.1", "_ga=GS1.1.1700000000.2"
+	)
+	tests := []struct {
+		name, first        string   // first is the Cookie header of the executed request
+		sets               []string // the response's Set-Cookie headers
+		replayed, withheld []string // the Cookie headers of duplicates
+	}{
+		{
+			"sign-up", ga + "; " + session,
+			[]string{login, renewed},
+			[]string{session + "; " + ga, laterGA + "; " + session, session, session + "; _fbp=1"},
+			[]string{"", ga, ga + "; " + guess, ga + "; session=", guess + "; " + session},
+		},
+		{
+			"known cookie is also replaced", "visit=0000000000000001; " + session,
+			[]string{"visit=0000000000000002; HttpOnly", renewed},
+			[]string{"visit=0000000000000001; " + session + "; " + ga},
+			[]string{"visit=0000000000000001", "visit=0000000000000001; " + guess},
+		},
+		{"no cookies", "", []string{renewed}, nil, []string{"", ga, guess}},
+		{"only analytics", ga, []string{renewed, laterGA}, nil, []string{"", ga}},
+		{"session is not replaced", ga + "; " + session, []string{login, laterGA}, nil, []string{"", ga, ga + "; " + guess}},
+		{"short cookie", "user=guest; " + session, []string{"user=a1b2c3d4e5f6a7b8; HttpOnly"}, nil, []string{"user=guest"}},
+		{"unchanged cookie", "server=web-1.example.com; " + session, []string{login, "server=web-1.example.com; HttpOnly"}, nil, []string{"server=web-1.example.com"}},
+		{"deleted cookie", "next=/account/settings; " + session, []string{login, "next=deleted; Max-Age=0; HttpOnly"}, nil, []string{"next=/account/settings"}},
 	}
-	for _, respond := range []harness.Handler{setsSession, large} {
-		up := harness.NewUpstream(t, respond)
-		p := harness.Start(t, harness.Config{
-			Store: harness.MemoryStore(), UpstreamURL: up.URL, Defaults: "max_response_body: 4MiB",
-			Routes: formRoute("/login", "[{form: token}, {query: token}]"),
-		})
-		for _, login := range [][2]string{{"/login", "token=t"}, {"/login?token=t", ""}} {
-			first := p.Send(t, submit(login[0], login[1], "a=1; session=s0")).WantFresh(t, 201)
-			p.Send(t, submit(login[0], login[1], "session=s0; a=1")).WantReplayOf(t, first)
-			for _, cookies := range []string{"", "a=1", "a=1; session=other"} {
-				res := p.Send(t, submit(login[0], login[1], cookies))
-				if res.Get("X-Idempotent-Replay") != "true" || res.Get("Set-Cookie")+res.Get("Idempotency-Cookie-Digest") != "" {
-					t.Errorf("cookies %q: got %s, want a replay without Set-Cookie", cookies, res)
+	up := harness.NewUpstream(t, nil)
+	p := harness.Start(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Defaults: "max_response_body: 4MiB",
+		Routes: formRoute("/login", "[{form: token}, {query: token}]"),
+	})
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			token := "token=" + harness.Unique("t")
+			for _, form := range []struct {
+				target, body string
+				padding      int // a large response is recorded in parts
+			}{{"/login", token, 0}, {"/login?" + token, "", 2 << 20}} {
+				up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+					w.Header()["Set-Cookie"] = tt.sets
+					harness.Created(w, r)
+					fmt.Fprint(w, strings.Repeat(" ", form.padding))
+				})
+				first := p.Send(t, submit(form.target, form.body, tt.first)).WantFresh(t, 201)
+				for _, cookies := range tt.replayed {
+					p.Send(t, submit(form.target, form.body, cookies)).WantReplayOf(t, first)
+				}
+				for _, cookies := range tt.withheld {
+					res := p.Send(t, submit(form.target, form.body, cookies))
+					if res.Get(harness.ReplayHeader) != "true" || res.Get("Set-Cookie")+res.Get("Idempotency-Cookie-Digest") != "" {
+						t.Errorf("cookies %q: got %.500s, want a replay without Set-Cookie", cookies, res)
+					}
 				}
 			}
-		}
-		up.WantExecutions(t, 2)
+		})
 	}
+	up.WantExecutions(t, 2*len(tests))
 }
 
 func TestChangingCookieWarning(t *testing.T) {
