@@ -85,6 +85,8 @@ func (d *decoder) reportUnknown(p pair, path string, names []string) {
 	switch removal, suggestion := removalMessage(envName(path)), setting.Nearest(p.key, known); {
 	case removal != "":
 		d.errorf(p.origin, path, "%s", removal)
+	case p.key == "equals" && slices.Contains(names, "cookie"): // a selector
+		d.errorf(p.origin, path, "is allowed only inside an \"all\" source of key_from, as in {all: [{json: /operationName, equals: placeOrder}, {json: /variables/orderId}]}")
 	case suggestion != "":
 		d.failed[join(parent(path), suggestion)] = true
 		d.errorf(p.origin, path, "unknown setting; did you mean %s?", suggestion)

@@ -121,7 +121,7 @@ func costlyRules(t testing.TB) ([]policy.Rule, *router.Router) {
 	r.Name, r.Path, r.Methods, r.CORS.Origins = "pay", "/pay/{rest...}", []string{"POST", "PUT"}, []string{"https://a.example"}
 	r.Fingerprint.Body, r.Fingerprint.Ignore, r.Fingerprint.Cookies = policy.BodyJSON, []string{"/a/time", "/a/1/time", "*time"}, []string{"s"}
 	r.Reference, r.Identity.JWT.Claim, r.Identity.JWT.SecretFile = policy.Selector{JSON: "/a/ref"}, "sub", secret
-	r.KeyFrom = []policy.KeySource{{All: []policy.Selector{{Form: "id"}, {Query: "id"}, {Cookie: "id"}, {Path: "rest"}}}}
+	r.KeyFrom = []policy.KeySource{{All: []policy.KeyPart{{Form: "id"}, {Query: "id"}, {Cookie: "id"}, {Path: "rest"}}}}
 	rules := []policy.Rule{r, r}
 	rules[1].Host, rules[1].Path = "a.example", "/pay/index.php"
 	for i := range 50 {

@@ -11,6 +11,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/forward"
+	"idemproxy/internal/proxy/router"
 )
 
 // unmatched holds the state for serving requests that match no route.
@@ -82,12 +83,7 @@ func (x *exchange) passThrough(body []byte) {
 	if x.admission.BodyRead() {
 		x.r, _ = forward.WithBody(x.r.Context(), x.r, body)
 	}
-	span, up := x.span.Upstream(), x.proxy.forwarder.Upstream
-	rp := x.proxy.forwarder.ReverseProxy(up.Unguarded)
-	if x.outcome.id != "" {
-		// The transport must never retry a request that has a key, so use the guarded one.
-		rp.Transport, rp.FlushInterval = up.Guarded, -1
-	}
+	span, rp := x.span.Upstream(), x.unguardedProxy()
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		x.rewrite(pr)
 		span.Inject(pr.Out.Header)
@@ -98,6 +94,17 @@ func (x *exchange) passThrough(body []byte) {
 	}
 	x.forwardUnguarded(rp)
 	span.EndUpstream(x.w.status, x.w.status == 0)
+}
+
+// unguardedProxy returns the reverse proxy that forwards the request unguarded. The transport must never retry
+// a request that has a key, so such a request uses the guarded one.
+func (x *exchange) unguardedProxy() *httputil.ReverseProxy {
+	up := x.proxy.forwarder.Upstream
+	rp := x.proxy.forwarder.ReverseProxy(up.Unguarded)
+	if x.outcome.id != "" || x.r.Method == http.MethodGet && x.route.rule.HasKey(policy.Request{Target: router.Target(x.r), Header: policy.Header(x.r.Header)}) {
+		rp.Transport, rp.FlushInterval = up.Guarded, -1
+	}
+	return rp
 }
 
 // admitUnguarded reports whether the request may be forwarded unguarded, and otherwise answers it. During

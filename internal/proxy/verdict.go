@@ -141,6 +141,9 @@ func redirectLocation(r *http.Request, res *http.Response) *url.URL {
 // scheme or host. Servers redirect there to enforce HTTPS or a canonical name. Recording
 // such a redirect would replay it in a loop, because keys do not depend on the origin.
 func changesOnlyOrigin(r *http.Request, res *http.Response, location *url.URL) bool {
+	if r.Method == http.MethodGet && res.StatusCode == http.StatusMovedPermanently { // for a GET, the same as a 308
+		location, _ = url.Parse(res.Header.Get("Location"))
+	}
 	if location == nil || location.Host == "" || !dedup.SameTarget(router.Target(r), location.RequestURI()) {
 		return false
 	}

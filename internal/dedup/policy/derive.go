@@ -1,6 +1,8 @@
 package policy
 
 import (
+	"bytes"
+	"encoding/json/jsontext"
 	"slices"
 	"strings"
 	"time"
@@ -45,6 +47,12 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
 }
 
+// HasKey reports whether req has a key in its URL or headers.
+func (r *Rule) HasKey(req Request) bool {
+	key, _ := r.Key(req.Header)
+	return key != "" || slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return !s.find(r.Path, req).absent() })
+}
+
 // checkReadable rejects a request that would pass unguarded although its body may hide a key.
 func (r *Rule) checkReadable(req Request) *Rejection {
 	if r.KeyInBody() && hasOpaqueBody(req) {
@@ -58,9 +66,10 @@ func (r *Rule) checkReadable(req Request) *Rejection {
 // rejected. req.Body must be empty.
 func (r *Rule) UnguardedReason(scope Scope, req Request) string {
 	needsBody := func(s Selector) bool { return s.needsBody(req.Header) }
-	absent := func(s Selector) bool { return !needsBody(s) && !s.find(r.Path, req).present }
+	inBody := func(p KeyPart) bool { return needsBody(p.Selector) }
+	absent := func(p KeyPart) bool { return !inBody(p) && p.find(r.Path, req).absent() }
 	for _, source := range r.KeyFrom {
-		if needsBody(source.Selector) || slices.ContainsFunc(source.All, needsBody) && !slices.ContainsFunc(source.All, absent) {
+		if needsBody(source.Selector) || slices.ContainsFunc(source.All, inBody) && !slices.ContainsFunc(source.All, absent) {
 			return ""
 		}
 	}
@@ -132,6 +141,9 @@ func (s *KeySource) find(pattern string, req Request) keyMatch {
 	var value []byte
 	for _, place := range s.All {
 		f := place.find(pattern, req)
+		if place.Equals != "" && f.absent() { // another operation, whose remaining values don't matter
+			return f
+		}
 		places = append(places, f.location)
 		value = appendPart(appendPart(appendPart(value, f.kind), f.name), f.value)
 		all.ambiguous = all.ambiguous || f.ambiguous
@@ -139,4 +151,21 @@ func (s *KeySource) find(pattern string, req Request) keyMatch {
 	}
 	all.location, all.value = strings.Join(places, " and "), string(value)
 	return all
+}
+
+// find looks up the part in req. A value other than p.Equals counts as absent, unless it is ambiguous.
+func (p KeyPart) find(pattern string, req Request) keyMatch {
+	f := p.Selector.find(pattern, req)
+	if p.Equals == "" {
+		return f
+	}
+	if p.JSON == "" {
+		f.present = f.value == string(p.Equals)
+	} else {
+		// A batch, as in GraphQL or JSON-RPC, has no single key but may contain the operation.
+		batch := !f.present && jsontext.Value(trimBOM(req.Body)).Kind() == '[' && bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`))
+		f.present, f.ambiguous = ReleaseCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.ambiguous || batch
+	}
+	f.value, f.location = string(p.Equals), f.location+" with the value "+string(p.Equals)
+	return f
 }

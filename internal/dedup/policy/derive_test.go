@@ -28,7 +28,7 @@ var (
 	byJSON   = policy.KeySource{JSON: "/event/id"}
 	byQuery  = policy.KeySource{Query: "id"}
 	byForm   = policy.KeySource{Form: "id"}
-	byBoth   = policy.KeySource{All: []policy.Selector{{JSON: "/event/id"}, {JSON: "/code"}}}
+	byBoth   = policy.KeySource{All: []policy.KeyPart{{JSON: "/event/id"}, {JSON: "/code"}}}
 	byWindow = policy.KeySource{Fingerprint: 10 * time.Second}
 )
 

@@ -68,7 +68,7 @@ func mayBeNormalized(kind, value string, isNumber bool) bool {
 // for one that it may have overridden. The claim must show an override, because a retry need not repeat it.
 func (r *Rule) describeMethod(req Request) string {
 	method := strings.ToUpper(req.Method)
-	known := method == "GET" || slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method)
+	known := slices.Contains(knownMethods, method) || slices.Contains(r.Methods, method)
 	if !known || r.recovers() && req.OverridesMethod() {
 		return "OTHER"
 	}
@@ -120,7 +120,8 @@ func (s Selector) Label() string { return strings.Replace(s.source(), ":", " ", 
 
 // hasKeySelector reports whether any selector in key_from satisfies match.
 func (r *Rule) hasKeySelector(match func(Selector) bool) bool {
-	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return match(s.Selector) || slices.ContainsFunc(s.All, match) })
+	inPart := func(p KeyPart) bool { return match(p.Selector) }
+	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return match(s.Selector) || slices.ContainsFunc(s.All, inPart) })
 }
 
 // secretInPath reports whether the path is redacted, or contains an identity or a key that is not also the reference.

@@ -38,7 +38,7 @@ func TestDescribeIdentifiesRequest(t *testing.T) {
 		},
 		"redact_path":                   {func(r *policy.Rule) { r.RedactPath = true }, traced, noPath},
 		"key in the path":               {keyFrom(policy.KeySource{Path: "id"}), traced, noPath},
-		"part of the key in the path":   {keyFrom(policy.KeySource{All: []policy.Selector{{Path: "id"}, {JSON: "/a"}}}), traced, noPath},
+		"part of the key in the path":   {keyFrom(policy.KeySource{All: []policy.KeyPart{{Path: "id"}, {JSON: "/a"}}}), traced, noPath},
 		"request ID is the key":         {func(r *policy.Rule) { r.HeaderName = []string{"x-request-id"} }, traced, noID},
 		"request ID is the derived key": {keyFrom(policy.KeySource{Header: "X-Request-ID"}), traced, noID},
 		"request ID is the identity":    {func(r *policy.Rule) { r.IdentityHeader = "X-Request-Id" }, traced, noID},
@@ -122,6 +122,6 @@ func referenceChecks() []ruleCheck {
 		{keyFrom(policy.KeySource{Cookie: "a b"}), "key_from[0].cookie", "cookie name"},
 		{keyFrom(policy.KeySource{Path: "id"}), "key_from[0].path", "route's wildcards"},
 		{keyFrom(policy.KeySource{Cookie: "a", Query: "a"}), "key_from[0]", "exactly one of"},
-		{keyFrom(policy.KeySource{All: []policy.Selector{{JSON: "/a"}, {Path: "id"}}}), "key_from[0].all[1].path", "route's wildcards"},
+		{keyFrom(policy.KeySource{All: []policy.KeyPart{{JSON: "/a"}, {Path: "id"}}}), "key_from[0].all[1].path", "route's wildcards"},
 	}
 }

@@ -17,7 +17,8 @@ import (
 type Rule struct {
 	// Name identifies the route in metrics, logs, and `explain` output.
 	Name string `yaml:"name"`
-	// Methods lists the request methods that the route matches.
+	// Methods lists the request methods that the route matches. GET requires a selector in key_from, and
+	// either record_response: status or an identity from a header or cookie.
 	Methods []string `yaml:"methods"`
 	// Host restricts the route to one host name. If empty, the route matches every host.
 	Host string `yaml:"host"`

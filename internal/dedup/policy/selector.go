@@ -52,6 +52,8 @@ type keyMatch struct {
 	repeated   []string // all values, if there are several
 }
 
+func (f keyMatch) absent() bool { return !f.present && !f.ambiguous }
+
 // find looks up the selector in req. Missing and empty values do not count as keys, nor do JSON
 // values other than strings and numbers.
 func (s Selector) find(pattern string, req Request) keyMatch {

@@ -45,13 +45,20 @@ type JWT struct {
 type KeySource struct {
 	Selector `yaml:",inline"`
 	// All combines several values into one key. The source matches only if all of them are present.
-	All []Selector `yaml:"all"`
+	All []KeyPart `yaml:"all"`
 	// Fingerprint uses the request's fingerprint as the key. The value is the time window in which
 	// identical requests are treated as duplicates.
 	Fingerprint time.Duration `yaml:"fingerprint"`
 	// Pass forwards the request unguarded if no earlier source matched. It can be written as the
 	// plain string "pass".
 	Pass bool `yaml:"pass"`
+}
+
+// A KeyPart is one of the values that a key source combines.
+type KeyPart struct {
+	Selector `yaml:",inline"`
+	// Equals restricts the source to requests in which the selector has this value, compared as text.
+	Equals Literal `json:",omitzero" yaml:"equals"`
 }
 
 // ReplayAuth configures an authorization service that is called with the client's headers before a

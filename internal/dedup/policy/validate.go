@@ -47,10 +47,13 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 			errs.Add(at, "wildcards are not supported; omit the methods setting to match POST, PUT, PATCH, and DELETE")
 			continue
 		}
-		errs.Require(!slices.Contains([]string{"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}, strings.ToUpper(m)), at,
+		errs.Require(!slices.Contains([]string{"HEAD", "OPTIONS", "TRACE", "CONNECT"}, strings.ToUpper(m)), at,
 			"%s cannot be guarded; list only methods that change state, such as POST (RFC 9110, section 9.2.1)", strings.ToUpper(m))
 		errs.Require(httpguts.ValidHeaderFieldName(m) && strings.ToUpper(m) == m, at, "must be an uppercase method name, such as POST")
 		errs.Require(slices.Index(r.Methods, m) == i, at, "%s is listed twice", m)
+		if m == "GET" {
+			r.checkGET(errs, at)
+		}
 	}
 	r.checkPath(errs)
 	r.checkHost(errs)
@@ -72,6 +75,19 @@ func (r *Rule) checkMatch(errs *setting.Errors) {
 		conditional := strings.HasPrefix(strings.ToLower(name), "if-")
 		errs.Require(conditional || !strings.Contains(r.Headers[name], "*"), "headers."+name, noWildcard)
 	}
+}
+
+// checkGET validates a rule that guards GET. URLs leak through logs, browser history, and Referer headers,
+// so a URL alone must not be enough to obtain a recorded response.
+func (r *Rule) checkGET(errs *setting.Errors, at string) {
+	inURLOrBody := func(s Selector) bool { return !s.InHeader() }
+	inHeader := len(r.IdentityHeaders()) > 0 || r.Identity.JWT.Claim != "" || len(r.Identity.From) > 0 && !slices.ContainsFunc(r.Identity.From, inURLOrBody)
+	if r.keyedByFingerprint() || !r.hasKeySelector(func(s Selector) bool { return s != Selector{} }) {
+		errs.Add(at, "GET can be guarded only with keys from selectors; set key_from to a source such as [{query: transaction_id}], without a fingerprint source")
+		return
+	}
+	errs.Require(r.RecordResponse == RecordStatus || inHeader && r.Identity.OnMissing == IdentityReject, at,
+		"GET would replay the response to anyone who has the URL; set record_response to \"status\", or require an identity from a header or cookie")
 }
 
 // checkPath rejects paths that use another router's pattern syntax, because net/http would match
@@ -263,14 +279,20 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 		errs.Require(r.checkKeySelector(errs, at, s.Selector)+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, query, form, cookie, path, all, fingerprint, pass")
 		for j, place := range s.All {
 			in := fmt.Sprintf("%s.all[%d]", at, j)
-			errs.Require(r.checkKeySelector(errs, in, place) == 1, in, "set exactly one of these keys: header, json, query, form, cookie, path")
+			errs.Require(r.checkKeySelector(errs, in, place.Selector) == 1, in, "set exactly one of these keys: header, json, query, form, cookie, path")
 		}
+		errs.Require(s.varies(), at+".all", "gives every matching request the same key; add a selector without equals, such as {json: /variables/orderId}")
 		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "\"pass\" must be the last source, because later sources are never tried")
 		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms; a typical value is 10s")
 		errs.Require(s.Fingerprint == 0 || r.Fingerprint.Enabled, at+".fingerprint", "requires fingerprint.enabled to be true")
 		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; identify the client, for example with identity: {from: [{cookie: PHPSESSID}]}")
 		errs.Require(s.Fingerprint == 0 || i == len(r.KeyFrom)-1, at+".fingerprint", "must be the last source, because it matches every request")
 	}
+}
+
+// varies reports whether s can yield more than one key.
+func (s *KeySource) varies() bool {
+	return len(s.All) == 0 || slices.ContainsFunc(s.All, func(p KeyPart) bool { return p.Equals == "" })
 }
 
 // checkIdentityFrom validates the selectors that identify a client.
@@ -407,9 +429,9 @@ func (r *Rule) Warnings() setting.Errors {
 	return errs
 }
 
-// knownMethods lists the state-changing methods of HTTP, WebDAV, and CalDAV.
+// knownMethods lists GET and the state-changing methods of HTTP, WebDAV, and CalDAV.
 var knownMethods = []string{
-	"POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE", "MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
+	"GET", "POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE", "MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
 }
 
 // IneffectiveSettings returns the non-default settings that have no effect because they depend on a

@@ -64,7 +64,7 @@ func matchChecks() []ruleCheck {
 		{func(r *policy.Rule) { r.Mode = "" }, "mode", "must be enforce or observe or off"},
 		{func(r *policy.Rule) { r.Mode = "Enforce" }, "mode", "must be enforce or observe or off"},
 	}
-	for _, m := range []string{"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"} {
+	for _, m := range []string{"HEAD", "OPTIONS", "TRACE", "CONNECT"} {
 		checks = append(checks, ruleCheck{methods("POST", m), "methods[1]", m + " cannot be guarded"})
 	}
 	return checks

@@ -35,8 +35,8 @@ type pageData struct {
 // newPageData returns the data for the page that answers a request with the given method.
 func newPageData(tmpl template, method string, rejection *policy.Rejection) pageData {
 	text := tmpl.page
-	// pageUnknown warns that changes may have been saved, which does not apply to a GET.
-	if text == pageUnknown && method == http.MethodGet {
+	// pageUnknown warns that changes may have been saved, which does not apply to a GET without a key.
+	if text == pageUnknown && method == http.MethodGet && rejection.KeyHash == "" {
 		text = pageLater
 	}
 	data := pageData{Situation: situation(rejection.Reason, text), Code: string(rejection.Reason), Status: tmpl.status, KeyHash: string(rejection.KeyHash)}

@@ -121,7 +121,7 @@ func (v *Validator) checkHeader(r *http.Request, guarded bool) *policy.Rejection
 		detail = "A header name uses underscores in place of hyphens, or vice versa. Some servers treat both spellings as the same header, so send only the standard spelling."
 	case guarded && r.Header.Get("Upgrade") != "":
 		detail = "Connection upgrades are not supported for idempotent requests on this route. Remove the Upgrade header."
-	case guarded && !r.ProtoAtLeast(1, 1) && r.Header.Get("Content-Length") == "":
+	case guarded && !r.ProtoAtLeast(1, 1) && r.Method != http.MethodGet && r.Header.Get("Content-Length") == "":
 		detail = "An HTTP/1.0 request to this route requires a Content-Length header."
 	default:
 		return nil

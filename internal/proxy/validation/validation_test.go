@@ -13,7 +13,7 @@ func TestSpoofedHeaders(t *testing.T) {
 	rule.HeaderName = policy.Names{"Idempotency-Key", "X_Request_Id"}
 	rule.TenantHeader = "X-Tenant"
 	rule.Identity.Headers = []string{"X-Account-Id", "X-User"}
-	rule.KeyFrom = []policy.KeySource{{All: []policy.Selector{{JSON: "/id"}, {Header: "X-Event"}}}}
+	rule.KeyFrom = []policy.KeySource{{All: []policy.KeyPart{{JSON: "/id"}, {Header: "X-Event"}}}}
 	for _, tc := range []struct {
 		headers []string
 		want    bool
