@@ -3,6 +3,7 @@
 # and change their paths to yours. docs/guides/webhooks.md explains each key.
 #
 #   UPSTREAM_URL  your service, which must still verify the signatures
+#   WEBHOOK_HOST  the host name in your webhook URLs; requests for other hosts are not guarded
 #   REDIS_URL     the store that remembers which events were handled
 
 upstream:
@@ -16,11 +17,13 @@ store:
 
 routes:
   - name: stripe
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/stripe
     preset: webhook
     key_from: [{json: /id}]
 
   - name: github
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/github
     preset: webhook
     key_from:
@@ -30,22 +33,26 @@ routes:
     max_request_body: 25MiB
 
   - name: shopify
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/shopify
     preset: webhook
     # Not X-Shopify-Event-Id, which all deliveries for one merchant action share.
     key_from: [{header: X-Shopify-Webhook-Id}]
 
   - name: slack
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/slack
     preset: webhook
     key_from: [{all: [{json: /api_app_id}, {json: /event_id}]}]
 
   - name: standard-webhooks
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/standard
     preset: webhook
     key_from: [{header: webhook-id}]
 
   - name: sns
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/sns
     preset: webhook
     key_from:
@@ -53,6 +60,7 @@ routes:
       - header: x-amz-sns-message-id  # raw message delivery
 
   - name: pubsub
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/pubsub
     preset: webhook
     key_from:
@@ -62,6 +70,7 @@ routes:
     max_request_body: 16MiB  # 10 MB of data, in base64
 
   - name: cloudevents
+    host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/cloudevents
     preset: webhook
     key_from:

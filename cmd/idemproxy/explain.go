@@ -241,7 +241,7 @@ func (e *explanation) setStoreKey(cfg *config.Config, rule *policy.Rule, op poli
 
 func (e *explanation) setFingerprint(rule *policy.Rule, request policy.Request) {
 	e.Fingerprint, e.Covers = "none", "nothing (fingerprinting is disabled)"
-	if rule.Fingerprint.Enabled {
+	if rule.UsesFingerprint() {
 		sum := rule.FingerprintOf(request)
 		e.Fingerprint, e.Covers = hex.EncodeToString(sum[:]), fingerprintParts(rule.Fingerprint, request)
 	}

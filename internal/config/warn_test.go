@@ -56,6 +56,7 @@ func TestWarnings(t *testing.T) {
 		"forms in a subtree":         {"routes: [{name: a, path: /, preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:26: warning: routes[0].path: applies fingerprint keys to a whole subtree"}},
 		"one form in a subtree":      {"routes: [{name: a, path: /, query: {do: order}, preset: form, identity: {from: [{cookie: s}]}}]", nil},
 		"forms that update":          {"routes: [{name: a, path: /a, methods: [PUT], preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:39: warning: routes[0].methods: applies fingerprint keys to PUT"}},
+		"webhook without an ID":      {"routes: [{name: a, path: /a, preset: webhook, key_from: [{fingerprint: 1h}]}]", nil},
 		"webhook":                    {"routes: [{name: a, path: /, preset: webhook, key_from: [{json: /id}]}]", nil},
 		"Redis without prefix":       {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this redis"}},
 		"Redis with prefix":          {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},

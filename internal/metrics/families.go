@@ -14,7 +14,7 @@ type families struct {
 	unknownOutcomes                                   *prometheus.CounterVec
 	lostLeases                                        *prometheus.CounterVec
 	clientsGone                                       *prometheus.CounterVec
-	stuckKeys                                         *prometheus.CounterVec
+	stuckKeys, bypasses                               *prometheus.CounterVec
 	would                                             *prometheus.CounterVec
 	replayAuths                                       *prometheus.CounterVec
 	reconciliations, lookupChecks, unusableReferences *prometheus.CounterVec
@@ -101,6 +101,8 @@ func newFamilies(registry *prometheus.Registry) families {
 		"Clients that disconnected before the response to their guarded request was delivered.", "route")
 	f.stuckKeys = auto.counter("stuck_keys_total",
 		"Claims that the store may have accepted without replying, and that could not be rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
+	f.bypasses = auto.counter("bypasses_total",
+		"Requests on a webhook route that were forwarded unguarded because they matched it only leniently or their body could not be parsed.", "route", "reason")
 	f.would = auto.counter("would_total",
 		"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "route", "outcome")
 	f.replayAuths = auto.counter("replay_auths_total",

@@ -29,6 +29,7 @@ func entries() [][2]string {
 		{"rejects_total", "When clients report 4xx or 503. After enabling a route, watch `missing_key` and `missing_identity`. During an incident, watch `store_unavailable`, `overloaded`, `record_unreadable` and `identity_unavailable`."},
 		{"would_total", "Before switching a route from `observe` to `enforce`, to preview the effect on its clients."},
 		{"unmatched_keys_total", "**Always.** Clients assume that these requests are safe to retry. `idemproxy explain METHOD PATH` shows the closest routes."},
+		{"bypasses_total", "After adding a webhook route. If these requests come from your sender, its events are [not deduplicated](../guides/webhooks.md#how-deliveries-are-handled)."},
 		{"in_flight", "Under load, and while draining. At 0, the instance can be stopped."},
 		{"clients_gone_total", "An increase suggests that client timeouts are shorter than the upstream's latency."},
 		{"# Unknown outcomes"},

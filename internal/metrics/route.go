@@ -31,9 +31,9 @@ type Route struct {
 
 	resends, missingOperationIDs prometheus.Counter
 
-	conflicts, rejects, causes, auths, waits          labelSet[prometheus.Counter]
-	would                                             func() labelSet[prometheus.Counter]
-	reconciliations, lookupChecks, unusableReferences labelSet[prometheus.Counter]
+	conflicts, rejects, causes, auths, waits, bypasses labelSet[prometheus.Counter]
+	would                                              func() labelSet[prometheus.Counter]
+	reconciliations, lookupChecks, unusableReferences  labelSet[prometheus.Counter]
 }
 
 // outcome holds the metrics of one outcome of a guarded request.
@@ -68,6 +68,7 @@ func newRoute(name string, f families) *Route {
 		causes:    counters(f.unknownOutcomes, route, Causes()),
 		auths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
 		waits:     counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
+		bypasses:  counters(f.bypasses, route, []string{BypassInexact, BypassUnreadable}),
 		would:     sync.OnceValue(func() labelSet[prometheus.Counter] { return counters(f.would, route, observedOutcomes()) }),
 
 		reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive}),
@@ -97,6 +98,15 @@ func (r *Route) Replayed(overhead time.Duration) {
 
 // PassedThrough counts a request that was forwarded unguarded.
 func (r *Route) PassedThrough() { r.passedThrough.Inc() }
+
+// Reasons why a request bypassed its route.
+const (
+	BypassInexact    = "inexact_match"
+	BypassUnreadable = "unreadable_body"
+)
+
+// Bypassed counts a request that was forwarded unguarded for the reason BypassInexact or BypassUnreadable.
+func (r *Route) Bypassed(reason string) { r.bypasses.get(reason).Inc() }
 
 // Rejected counts a request that the proxy rejected without forwarding it. The reason is the error
 // code of the response; see Reasons.

@@ -19,14 +19,18 @@ type derivedKey struct {
 }
 
 // derive tries the key_from sources in order and returns the first key it finds. If it returns a
-// zero derivedKey and no rejection, the request passes through unguarded.
+// zero derivedKey and no rejection, the request has no key. fingerprint is zero if the rule does not
+// compare fingerprints.
 func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass {
-			return derivedKey{}, r.checkReadable(req)
+			return derivedKey{}, nil
 		}
 		if source.Fingerprint != 0 {
+			if !r.Fingerprint.Enabled {
+				fingerprint = r.FingerprintOf(req)
+			}
 			return derivedKey{kind: "fingerprint", value: string(fingerprint[:]), TTL: source.Fingerprint}, nil
 		}
 		found := source.find(r.Path, req)
@@ -39,7 +43,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Reject
 		tried = append(tried, found.location)
 	}
 	if r.MissingHeader == MissingPassThrough {
-		return derivedKey{}, r.checkReadable(req)
+		return derivedKey{}, nil
 	}
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
@@ -53,12 +57,17 @@ func (r *Rule) HasKey(req Request) bool {
 	return key != "" || slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return !s.find(r.Path, req).absent() })
 }
 
-// checkReadable rejects a request that would pass unguarded although its body may hide a key.
-func (r *Rule) checkReadable(req Request) *Rejection {
-	if r.KeyInBody() && hasOpaqueBody(req) {
-		return Reject(ReasonInvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON without a Content-Encoding.")
+// withoutKey lets a request without a key pass unguarded. If its body may hide a key, the request is
+// rejected instead, unless the rule prefers a duplicate to a lost request.
+func (r *Rule) withoutKey(req Request) (Operation, *Rejection) {
+	switch {
+	case !r.KeyInBody() || !hasOpaqueBody(req):
+		return Operation{Unguarded: "no key_from source matched"}, nil
+	case r.OnUnknownOutcome == UnknownRelease && r.MissingHeader == MissingPassThrough:
+		return Operation{Unguarded: UnguardedUnreadable}, nil
+	default:
+		return Operation{}, Reject(ReasonInvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON, uncompressed or in gzip, within the size limit.")
 	}
-	return nil
 }
 
 // UnguardedReason explains why a request without a key header passes through whatever its body
@@ -92,14 +101,23 @@ func hasOpaqueBody(req Request) bool {
 }
 
 // knowsClient reports whether a request has anything that distinguishes its client from others: an
-// identity, or a header or cookie that the fingerprint covers.
+// identity, or a header or cookie that the fingerprint covers. A rule that names none of these treats
+// all requests as one client's, which validation allows only if no response body is replayed.
 func (r *Rule) knowsClient(scope Scope, header Header) bool {
+	if r.isAnonymous() {
+		return r.RecordResponse == RecordStatus
+	}
 	given := func(values []string) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return v != "" })
 	}
 	return slices.ContainsFunc(scope.Principals, func(p *string) bool { return p != nil }) ||
 		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(header.Values(name)) }) ||
 		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool { return given(cookies(header, name)) })
+}
+
+// isAnonymous reports whether the rule has no way to tell apart identical requests from different clients.
+func (r *Rule) isAnonymous() bool {
+	return !r.hasIdentity() && len(r.clientHeaders())+len(r.Fingerprint.Cookies) == 0
 }
 
 // actionHeaders are set by frameworks to select an action, so they are the same for every client.

@@ -29,6 +29,7 @@ type Operation struct {
 	UndeliveredTTL time.Duration
 
 	FromFingerprint bool        // the key is derived from the fingerprint, so a deliberate repeat has the same ID
+	ReplayOnly      bool        // the request may get a replay, but must not claim the key; see Rule.RequiresExactMatch
 	QuotaID         driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
 	KeyLocation     string      // describes where a derived key was found; empty for a client-supplied key
 	Request         RequestInfo // identifies the request to operators; set by the caller
@@ -37,6 +38,12 @@ type Operation struct {
 	// IdentityFrom is the selector in identity.from that identified the client, if any.
 	IdentityFrom *Selector
 }
+
+// These values of Operation.Unguarded describe requests that may be real events, so operators are told about them.
+const (
+	UnguardedInexact    = "its method, host, or path is not exactly the route's"
+	UnguardedUnreadable = "its body cannot be parsed"
+)
 
 // minFingerprintRetention is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
 const minFingerprintRetention = 10 * time.Minute
@@ -73,12 +80,39 @@ func (r *Rule) KeyLifetime() time.Duration {
 // The request passes through unguarded in two cases: when no source has a value and the rule allows
 // that, and when a "fingerprint" source is reached but the client cannot be identified. The returned
 // operation then has no ID.
+//
+// A gzip body is decompressed, up to max_request_body, unless the request already has a key that 0.2.0
+// would have used.
 func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
+	op, rejection := r.operation(scope, key, req)
+	if hasKey := op.ID != "" && (!op.FromFingerprint || r.Fingerprint.Enabled); hasKey || !r.MayDecompress(req.Header) {
+		return op, rejection
+	}
+	if req.Body = gunzip(req.Body, int64(r.MaxRequestBody)); req.Body == nil {
+		return op, rejection
+	}
+	req.Header = maps.Clone(req.Header)
+	req.Header.Del("Content-Encoding")
+	return r.operation(scope, key, req)
+}
+
+// MayDecompress reports whether Operation may decompress the body of a request with the given header.
+func (r *Rule) MayDecompress(header Header) bool {
+	encoding := strings.ToLower(strings.Join(header["Content-Encoding"], ","))
+	return (encoding == "gzip" || encoding == "x-gzip") && r.KeyInBody()
+}
+
+// operation is like Operation, but never decompresses the body.
+func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
 	scope, rejection := r.completeScope(scope, req)
 	if rejection != nil {
 		return Operation{}, rejection
 	}
-	op := Operation{Fingerprint: r.FingerprintOf(req), TTL: r.TTL, UnknownTTL: r.EffectiveUnknownTTL(), UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
+	op := Operation{TTL: r.TTL, UnknownTTL: r.EffectiveUnknownTTL(), UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
+	if r.Fingerprint.Enabled {
+		op.Fingerprint = r.FingerprintOf(req)
+	}
+	op.ReplayOnly = r.RequiresExactMatch() && req.OverridesMethod()
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -87,7 +121,7 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 		case rejection != nil:
 			return Operation{}, rejection
 		case derived.kind == "":
-			return Operation{Unguarded: "no key_from source matched"}, nil
+			return r.withoutKey(req)
 		case derived.kind == "fingerprint" && !r.knowsClient(scope, req.Header):
 			return Operation{Unguarded: "the client cannot be identified (no " + strings.Join(r.clientParts(), ", no ") + ")"}, nil
 		}
@@ -114,7 +148,9 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 // and header conditions, because they may be the only difference between two rules with the same
 // path.
 func (r *Rule) FingerprintOf(req Request) Fingerprint {
-	f := r.Fingerprint.Of(req)
+	parts := r.Fingerprint
+	parts.Enabled = r.UsesFingerprint()
+	f := parts.Of(req)
 	if len(r.Query)+len(r.Headers) == 0 || f == (Fingerprint{}) {
 		return f
 	}

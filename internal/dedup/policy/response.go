@@ -80,7 +80,7 @@ func unambiguousJSON(encodings []string, body []byte) []byte {
 	switch strings.ToLower(strings.Join(encodings, ",")) {
 	case "", "identity":
 	case "gzip", "x-gzip":
-		body = gunzip(body)
+		body = gunzip(body, maxDecompressed)
 	default:
 		return nil
 	}
@@ -93,17 +93,17 @@ func unambiguousJSON(encodings []string, body []byte) []byte {
 // maxDecompressed limits the size to which a response is decompressed for release_if.
 const maxDecompressed = 1 << 20
 
-// gunzip returns the contents of a single gzip member, or nil if they are too large, corrupt, or
+// gunzip returns the contents of a single gzip member, or nil if they are larger than limit, corrupt, or
 // followed by more data. Clients disagree about whether to read a second member.
-func gunzip(compressed []byte) []byte {
+func gunzip(compressed []byte, limit int64) []byte {
 	input := bytes.NewReader(compressed)
 	z, err := gzip.NewReader(input)
 	if err != nil {
 		return nil
 	}
 	z.Multistream(false)
-	plain, err := io.ReadAll(io.LimitReader(z, maxDecompressed+1))
-	if err != nil || len(plain) > maxDecompressed || input.Len() > 0 {
+	plain, err := io.ReadAll(io.LimitReader(z, limit+1))
+	if err != nil || int64(len(plain)) > limit || input.Len() > 0 {
 		return nil
 	}
 	return plain

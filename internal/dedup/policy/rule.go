@@ -285,6 +285,16 @@ func (r *Rule) keyedByFingerprint() bool {
 	return slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
 }
 
+// UsesFingerprint reports whether the rule compares fingerprints or derives keys from them.
+func (r *Rule) UsesFingerprint() bool { return r.Fingerprint.Enabled || r.keyedByFingerprint() }
+
+// RequiresExactMatch reports whether a request may claim a key only if it is certain to reach the route's
+// handler. Such a rule accepts any response as the key's result, so a 200 from another handler, such as a
+// framework's answer to OPTIONS, would let a stranger suppress a webhook event or fill the store.
+func (r *Rule) RequiresExactMatch() bool {
+	return r.OnUnknownOutcome == UnknownRelease && !r.Fingerprint.Enabled
+}
+
 // Releases reports whether a response with this status means that the request was not processed.
 func (r *Rule) Releases(status int) bool { return hasStatus(r.ReleaseStatuses, status) }
 

@@ -95,7 +95,7 @@ type CORS struct {
 // FingerprintRule configures which parts of a request its fingerprint covers.
 type FingerprintRule struct {
 	// Enabled turns on fingerprint comparison. If false, all requests with the same key count as
-	// the same request.
+	// the same request, and the other settings apply only to a fingerprint in key_from.
 	Enabled bool `yaml:"enabled"`
 	// Parts lists the request parts to compare: method, path, query, and body. Headers that change
 	// the meaning of a request, such as Content-Range and X-HTTP-Method-Override, are always

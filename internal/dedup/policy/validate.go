@@ -212,7 +212,7 @@ func (r *Rule) checkFingerprint(errs *setting.Errors) {
 			errs.Require(f.Body == BodyJSON || !isPointer(ignored), at, "is a JSON pointer, which has no effect unless fingerprint.body is \"json\"")
 		}
 	}
-	errs.Require(f.Enabled || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so the headers, cookies, and ignore settings have no effect; remove them")
+	errs.Require(r.UsesFingerprint() || len(f.Ignore)+len(f.Headers)+len(f.Cookies) == 0, "fingerprint.enabled", "is false, so the headers, cookies, and ignore settings have no effect; remove them")
 	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
 }
 
@@ -273,7 +273,8 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 	errs.Require(r.MissingHeader != MissingReject || len(r.KeyFrom) == 0, "key_from", "has no effect unless missing_header is \"derive\" or \"pass-through\"")
 	errs.Require(r.MissingHeader != MissingPassThrough || len(r.KeyFrom)+len(r.HeaderName) > 0, "key_from", "is required, because the route has no key header; select the value that identifies an operation or event, such as [{json: /id}]")
 	errs.Require(!derives || len(r.KeyFrom) > 0, "key_from", "is required when missing_header is \"derive\"; list the key sources, such as [{header: X-GitHub-Delivery}]")
-	anonymous := !r.hasIdentity() && len(r.clientHeaders())+len(r.Fingerprint.Cookies) == 0
+	hashesBody := r.Fingerprint.Enabled || slices.Contains(r.Fingerprint.Parts, PartBody)
+	mixesClients := r.isAnonymous() && r.RecordResponse != RecordStatus
 	for i, s := range r.KeyFrom {
 		at := fmt.Sprintf("key_from[%d]", i)
 		errs.Require(r.checkKeySelector(errs, at, s.Selector)+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, query, form, cookie, path, all, fingerprint, pass")
@@ -284,8 +285,8 @@ func (r *Rule) checkKeyFrom(errs *setting.Errors) {
 		errs.Require(s.varies(), at+".all", "gives every matching request the same key; add a selector without equals, such as {json: /variables/orderId}")
 		errs.Require(!s.Pass || i == len(r.KeyFrom)-1, at, "\"pass\" must be the last source, because later sources are never tried")
 		errs.Require(s.Fingerprint == 0 || s.Fingerprint >= time.Millisecond, at+".fingerprint", "must be at least 1ms; a typical value is 10s")
-		errs.Require(s.Fingerprint == 0 || r.Fingerprint.Enabled, at+".fingerprint", "requires fingerprint.enabled to be true")
-		errs.Require(s.Fingerprint == 0 || !r.Fingerprint.Enabled || !anonymous, at+".fingerprint", "would treat identical requests from different clients as duplicates; identify the client, for example with identity: {from: [{cookie: PHPSESSID}]}")
+		errs.Require(s.Fingerprint == 0 || hashesBody, at+".fingerprint", "would treat different events as duplicates; add body to the route's fingerprint.parts")
+		errs.Require(s.Fingerprint == 0 || !mixesClients, at+".fingerprint", "would treat identical requests from different clients as duplicates; identify the client, for example with identity: {from: [{cookie: PHPSESSID}]}, or, for a webhook, set record_response to status")
 		errs.Require(s.Fingerprint == 0 || i == len(r.KeyFrom)-1, at+".fingerprint", "must be the last source, because it matches every request")
 	}
 }
@@ -413,7 +414,7 @@ func (r *Rule) Warnings() setting.Errors {
 	}
 	errs.Require(r.IdentifiesClients() || len(r.ReplayScopeHeaders) > 0 || r.RecordResponse == RecordStatus, "replay_scope_headers",
 		"is empty and clients are not identified, so anyone who sends the same key and request gets the recorded response; set identity_header, or list the header that carries the client's credentials here")
-	byFingerprint := r.keyedByFingerprint()
+	byFingerprint := r.keyedByFingerprint() && !r.RequiresExactMatch() // webhook events do not restore a state
 	const reverts = "so a request that restores an earlier state (draft, publish, draft) gets the first response and is not executed; %s; see docs/guides/forms.md#guard-only-forms-that-create-something"
 	errs.Require(!byFingerprint || !r.isSubtree() || len(r.Query)+len(r.Headers) > 0, "path", "applies fingerprint keys to a whole subtree, "+reverts, "add a route for each form that creates something")
 	updates := func(method string) bool { return method == "PUT" || method == "PATCH" || method == "DELETE" }
@@ -451,9 +452,9 @@ func (r *Rule) IneffectiveSettings() setting.Errors {
 	r.ineffectiveResponseSettings(&errs)
 
 	f := r.Fingerprint
-	compares := f.Enabled && slices.Contains(f.Parts, PartBody)
+	compares := r.UsesFingerprint() && slices.Contains(f.Parts, PartBody)
 	errs.Require(f.Body == defaults.Fingerprint.Body || compares, "fingerprint.body", "has no effect because the fingerprint does not cover the body")
-	errs.Require(f.Enabled || slices.Equal(f.Parts, defaults.Fingerprint.Parts), "fingerprint.parts", "has no effect while fingerprint.enabled is false")
+	errs.Require(r.UsesFingerprint() || slices.Equal(f.Parts, defaults.Fingerprint.Parts), "fingerprint.parts", "has no effect while fingerprint.enabled is false")
 	errs.Require(f.Enabled || r.MismatchStatus == defaults.MismatchStatus, "mismatch_status", "has no effect while fingerprint.enabled is false, because key reuse is not detected")
 	return errs
 }

@@ -251,6 +251,10 @@ func TestValidateNestedSettings(t *testing.T) {
 		{clicks(func(r *policy.Rule) { r.Fingerprint.Headers = []string{"X-A"} }), ""},
 		{clicks(func(r *policy.Rule) { r.Fingerprint.Cookies = []string{"session"} }), ""},
 		{clicks(func(r *policy.Rule) { r.Fingerprint.Enabled = false }), "key_from[1].fingerprint"},
+		{clicks(func(r *policy.Rule) { r.Fingerprint.Enabled, r.RecordResponse = false, policy.RecordStatus }), ""},
+		{clicks(func(r *policy.Rule) {
+			r.Fingerprint.Enabled, r.Fingerprint.Parts, r.RecordResponse = false, []policy.Part{"path"}, policy.RecordStatus
+		}), "key_from[1].fingerprint"},
 		{derive(), "key_from"},
 		{func(r *policy.Rule) { r.KeyFrom = []policy.KeySource{header} }, "key_from"},
 		{derive(policy.KeySource{Header: "Host"}), "key_from[0].header"},

@@ -23,6 +23,8 @@ groups:
     expr: "sum by (route, reason) (rate(idemproxy_rejects_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_12_1
     expr: "sum(rate(idemproxy_unmatched_keys_total{job=~\".*\"}[5m]))"
+  - record: panel_12_2
+    expr: "sum by (route, reason) (rate(idemproxy_bypasses_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_13_0
     expr: "sum by (route, outcome) (rate(idemproxy_would_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_14_0

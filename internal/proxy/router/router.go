@@ -161,6 +161,9 @@ func (rs *Router) MatchesExactly(rt *Route, r *http.Request, form Fields) bool {
 	if isAmbiguous(path) || strings.Contains(strings.ToLower(r.URL.RawPath), "%2f") || !strings.HasPrefix(path, literalPrefix(rt.Rule.Path)) {
 		return false
 	}
+	if host := (&url.URL{Host: r.Host}).Hostname(); rt.Rule.Host != "" && host != cleanHost(host) {
+		return false
+	}
 	return rt.patterns.find(&http.Request{Method: r.Method, Host: cleanHost(r.Host), URL: r.URL}) == rt &&
 		(len(rt.conditions) == 0 || slices.Contains(rs.candidates(&request{Request: r, form: form}), candidate{rt, true}))
 }

@@ -66,7 +66,9 @@ func (v *Validator) Validate(r *http.Request, readBody func() ([]byte, *policy.R
 	if rejection := v.checkTrailer(r); rejection != nil {
 		return result, rejection
 	}
-	if rule.ReadsBody() {
+	if rule.MayDecompress(request.Header) {
+		defer v.parsers.Acquire(int(rule.MaxRequestBody))()
+	} else if rule.ReadsBody() {
 		defer v.parsers.Acquire(len(result.Body))()
 	}
 	request.Body = result.Body

@@ -47,7 +47,7 @@ func startWith(t *testing.T, s sender, config string) *endpoint {
 	e := &endpoint{Proxy: harness.NewProxy(t), sender: s, upstream: harness.NewUpstream(t, nil)}
 	e.respond(accept)
 	e.Env = []string{
-		"UPSTREAM_URL=" + e.upstream.URL, "REDIS_URL=" + harness.SharedRedis(t).URL,
+		"WEBHOOK_HOST=service.example", "UPSTREAM_URL=" + e.upstream.URL, "REDIS_URL=" + harness.SharedRedis(t).URL,
 		"IDEMPROXY_SERVER_LISTEN=" + e.Addr, "IDEMPROXY_ADMIN_LISTEN=" + e.AdminAddr,
 		"IDEMPROXY_STORE_KEY_PREFIX=" + harness.Unique("webhooks") + ":", "IDEMPROXY_STORE_TIMEOUT=5s", "IDEMPROXY_LOG_LEVEL=debug",
 	}

@@ -1,0 +1,129 @@
+package webhooks
+
+import (
+	"bytes"
+	"compress/gzip"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// The service answers every request with 200, as frameworks do for OPTIONS and catch-all pages.
+func TestInexactMatchStoresNothing(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: id, host: service.example, path: /id, preset: webhook, key_from: [{json: /id}]}
+  - {name: hash, path: /hash, preset: webhook, key_from: [{fingerprint: 1h}]}`)
+	override := []string{"X-HTTP-Method-Override: POST"}
+	forgeries := []harness.Request{
+		{Method: "OPTIONS", Target: "/id", Header: override},
+		{Target: "/id", Header: []string{"X-HTTP-Method-Override: OPTIONS"}},
+		{Target: "/id?_method=OPTIONS"},
+		{Target: "/ID"},
+		{Target: "/id/"},
+		{Target: "/x/../id"},
+		{Raw: "POST /id HTTP/1.1\r\nHost: service.example.\r\nContent-Length: 8\r\n\r\n" + `{"id":6}`},
+	}
+	for i, forged := range forgeries {
+		forged.Body = fmt.Sprintf(`{"id":%d}`, i)
+		genuine := harness.Request{Target: "/id", Body: forged.Body}
+		p.Send(t, forged).WantFresh(t, 200)
+		p.Send(t, genuine).WantFresh(t, 200)
+		wantDuplicate(t, p.Send(t, genuine))
+		wantDuplicate(t, p.Send(t, forged))
+	}
+	for range 2 {
+		p.Send(t, harness.Request{Method: "OPTIONS", Target: "/hash", Header: override, Body: "x"}).WantFresh(t, 200)
+	}
+	up.WantExecutions(t, 2*len(forgeries)+2)
+	p.AwaitMetrics(t, map[string]float64{
+		`bypasses_total{reason="inexact_match",route="id"}`:   float64(len(forgeries)),
+		`bypasses_total{reason="inexact_match",route="hash"}`: 2,
+	})
+	p.AwaitLog(t, "request bypassed its route")
+}
+
+func gzipped(target, body string) harness.Request {
+	var b bytes.Buffer
+	z := gzip.NewWriter(&b)
+	_, _ = z.Write([]byte(body))
+	_ = z.Close()
+	return harness.Request{Target: target, Header: []string{jsonType, "Content-Encoding: gzip"}, Body: b.String()}
+}
+
+func TestGzipBody(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: id, path: /id, preset: webhook, key_from: [{json: /id}], max_request_body: 1KiB}
+  - {name: header, path: /header, preset: webhook, key_from: [{json: /id}, {header: X-Id}]}
+  - {name: hash, path: /hash, preset: webhook, key_from: [{json: /id}, {fingerprint: 1h}]}`)
+	largest := fmt.Sprintf("%-1024s", `{"id":1}`)
+	for _, target := range []string{"/id", "/hash"} {
+		p.Send(t, gzipped(target, largest)).WantFresh(t, 200)
+		wantDuplicate(t, p.Send(t, gzipped(target, `{"id":1,"attempt":2}`)))
+		wantDuplicate(t, p.Send(t, harness.Request{Target: target, Body: `{"id":1}`}))
+	}
+	up.WantBodyExecutions(t, gzipped("", largest).Body, 2)
+
+	p.Send(t, gzipped("/id", largest+" ")).WantFresh(t, 200) // too large to read
+
+	// 0.2.0 took the key of a compressed request from a later source, and that key must not change.
+	req := gzipped("/header", `{"id":1}`)
+	req.Header = append(req.Header, "X-Id: a")
+	p.Send(t, req).WantFresh(t, 200)
+	wantDuplicate(t, p.Send(t, harness.Request{Target: "/header", Header: []string{"X-Id: a"}}))
+	up.WantExecutions(t, 4)
+}
+
+func TestUnparsableBody(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}]}
+  - {name: hold, path: /hold, preset: webhook, key_from: [{json: /id}], on_unknown_outcome: hold}
+  - {name: derive, path: /derive, preset: webhook, key_from: [{json: /id}, pass], missing_header: derive}`)
+	for _, req := range []harness.Request{
+		{Header: []string{jsonType}, Body: `{"id":1,"value":NaN}`},
+		{Header: []string{"Content-Encoding: br"}, Body: "\x0b\x03"},
+		{Header: []string{"Content-Encoding: gzip"}, Body: "\x1f\x8b"},
+		gzipped("", `{"id":1,"value":NaN}`),
+	} {
+		for _, req.Target = range []string{"/hold", "/derive"} {
+			p.Send(t, req).WantRejected(t, 400, "invalid_key")
+		}
+		req.Target = "/hook"
+		p.Send(t, req).WantFresh(t, 200)
+		up.WantBodyExecutions(t, req.Body, 1)
+	}
+	p.AwaitMetrics(t, map[string]float64{`bypasses_total{reason="unreadable_body",route="hook"}`: 4})
+}
+
+func TestFingerprintKey(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: hash, path: /hash, preset: webhook, key_from: [{fingerprint: 1h}]}
+  - {name: fallback, path: /fallback, preset: webhook, key_from: [{json: /id}, {fingerprint: 1h}]}`)
+	for _, target := range []string{"/hash", "/fallback"} {
+		for _, body := range []string{`[{"id":1}]`, `[{"id":1},{"id":2}]`, `<event id="1"/>`, `{"id":1}`} {
+			p.Send(t, harness.Request{Target: target, Header: []string{jsonType, "Signature: a"}, Body: body}).WantFresh(t, 200)
+			wantDuplicate(t, p.Send(t, harness.Request{Target: target, Header: []string{jsonType, "Signature: b"}, Body: body}))
+		}
+	}
+	wantDuplicate(t, p.Send(t, harness.Request{Target: "/fallback", Body: `{"id":1,"attempt":2}`}))
+	up.WantExecutions(t, 8)
+}
+
+func TestDaprRetry(t *testing.T) {
+	t.Parallel()
+	echo := func(w http.ResponseWriter, r *harness.UpstreamRequest) { _, _ = w.Write(r.Body) }
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), echo,
+		`  - {name: dapr, path: /hook, preset: webhook, key_from: [{json: /id}], release_if: [{json: /status, equals: RETRY}]}`)
+	req := harness.Request{Target: "/hook", Body: `{"id":1,"status":"RETRY"}`}
+	p.Send(t, req).WantFresh(t, 200)
+	req.Body = strings.Replace(req.Body, "RETRY", "SUCCESS", 1)
+	p.Send(t, req).WantFresh(t, 200)
+	wantDuplicate(t, p.Send(t, req))
+	up.WantExecutions(t, 2)
+}
