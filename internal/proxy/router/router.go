@@ -157,8 +157,12 @@ func (rs *Router) Match(r *http.Request, form Fields) *Route {
 // MatchesExactly reports whether r matches rt without any normalization, so that all servers agree. A request
 // that matches only leniently may reach another handler at the upstream, or none.
 func (rs *Router) MatchesExactly(rt *Route, r *http.Request, form Fields) bool {
-	path := r.URL.Path
-	if isAmbiguous(path) || strings.Contains(strings.ToLower(r.URL.RawPath), "%2f") || !strings.HasPrefix(path, literalPrefix(rt.Rule.Path)) {
+	prefix, raw := literalPrefix(rt.Rule.Path), r.URL.RawPath
+	rest, ok := strings.CutPrefix(r.URL.Path, prefix) // the route's own prefix may be unusual, like /.well-known
+	if !ok || isAmbiguous(rest) || rest == "" && rt.Rule.Path != prefix {
+		return false
+	}
+	if raw != "" && (!strings.HasPrefix(raw, prefix) || strings.Contains(strings.ToLower(raw), "%2f")) {
 		return false
 	}
 	if host := (&url.URL{Host: r.Host}).Hostname(); rt.Rule.Host != "" && host != cleanHost(host) {

@@ -16,7 +16,8 @@ func TestInexactMatchStoresNothing(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
   - {name: id, host: service.example, path: /id, preset: webhook, key_from: [{json: /id}]}
-  - {name: hash, path: /hash, preset: webhook, key_from: [{fingerprint: 1h}]}`)
+  - {name: hash, path: /hash, preset: webhook, key_from: [{fingerprint: 1h}]}
+  - {name: dot, path: /.netlify/hooks/, preset: webhook, key_from: [{json: /id}]}`)
 	override := []string{"X-HTTP-Method-Override: POST"}
 	forgeries := []harness.Request{
 		{Method: "OPTIONS", Target: "/id", Header: override},
@@ -24,8 +25,9 @@ func TestInexactMatchStoresNothing(t *testing.T) {
 		{Target: "/id?_method=OPTIONS"},
 		{Target: "/ID"},
 		{Target: "/id/"},
+		{Target: "/i%64"},
 		{Target: "/x/../id"},
-		{Raw: "POST /id HTTP/1.1\r\nHost: service.example.\r\nContent-Length: 8\r\n\r\n" + `{"id":6}`},
+		{Raw: "POST /id HTTP/1.1\r\nHost: service.example.\r\nContent-Length: 8\r\n\r\n" + `{"id":7}`},
 	}
 	for i, forged := range forgeries {
 		forged.Body = fmt.Sprintf(`{"id":%d}`, i)
@@ -38,7 +40,11 @@ func TestInexactMatchStoresNothing(t *testing.T) {
 	for range 2 {
 		p.Send(t, harness.Request{Method: "OPTIONS", Target: "/hash", Header: override, Body: "x"}).WantFresh(t, 200)
 	}
-	up.WantExecutions(t, 2*len(forgeries)+2)
+	p.Send(t, harness.Request{Target: "/.netlify/hooks", Body: `{"id":1}`}).WantFresh(t, 200)
+	genuine := harness.Request{Target: "/.netlify/hooks/", Body: `{"id":1}`}
+	p.Send(t, genuine).WantFresh(t, 200)
+	wantDuplicate(t, p.Send(t, genuine))
+	up.WantExecutions(t, 2*len(forgeries)+4)
 	p.AwaitMetrics(t, map[string]float64{
 		`bypasses_total{reason="inexact_match",route="id"}`:   float64(len(forgeries)),
 		`bypasses_total{reason="inexact_match",route="hash"}`: 2,
