@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"idemproxy/internal/config"
@@ -15,22 +16,46 @@ import (
 // checkStoreTimeout is how long validate --check-store tries to reach the store.
 const checkStoreTimeout = 8 * time.Second
 
-// checkStore compares the routes' key settings with those in the store. It returns a *config.Error
-// if they changed, and a warning if it could not compare them.
+// A storeReport is the result of validate --check-store.
+type storeReport struct {
+	summary  string   // see store.Durability
+	risks    []string // see store.Durability
+	warnings []config.Diagnostic
+}
+
+// checkStore returns the warnings and the error of inspectStore.
 func checkStore(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
-	warn := func(format string, args ...any) ([]config.Diagnostic, error) {
-		return []config.Diagnostic{cfg.Diagnostic("store", fmt.Sprintf(format, args...))}, nil
-	}
-	if !cfg.Store.IsShared() {
-		return warn("nothing to compare: the %s store does not keep key settings", cfg.Store.Type)
-	}
-	s, err := store.Open(cfg.Store.WithoutMaintenance())
-	if err != nil { // for example, a Secret that only the upgrade will create
-		return warn("key settings were not checked: %s", oneLine(err))
+	report, err := inspectStore(ctx, cfg)
+	return report.warnings, err
+}
+
+// inspectStore queries the store's durability, and compares the routes' key settings with those in
+// the store. It returns a *config.Error if they changed, and a warning if it could not compare them.
+func inspectStore(ctx context.Context, cfg *config.Config) (r storeReport, err error) {
+	r.summary, r.risks = cfg.Store.Durability()
+	s, err := store.OpenForReading(cfg.Store)
+	if err != nil { // for example, a Secret that only the upgrade will create, or a file that is in use
+		r.warnings = []config.Diagnostic{cfg.Diagnostic("store", "key settings were not checked: "+oneLine(err))}
+		return r, nil
 	}
 	defer func() { go s.Close() }() // in the background, because Close waits for a server that does not respond
 	ctx, cancel := context.WithTimeout(ctx, checkStoreTimeout)
 	defer cancel()
+	var inspecting sync.WaitGroup // concurrently, because either step can take until the deadline
+	inspecting.Go(func() { r.summary, r.risks = store.Durability(ctx, s) })
+	r.warnings, err = compareKeySettings(ctx, cfg, s)
+	inspecting.Wait()
+	return r, err
+}
+
+// compareKeySettings retries the comparison until the store responds or ctx is done.
+func compareKeySettings(ctx context.Context, cfg *config.Config, s driver.Store) ([]config.Diagnostic, error) {
+	warn := func(format string, args ...any) ([]config.Diagnostic, error) {
+		return []config.Diagnostic{cfg.Diagnostic("store", fmt.Sprintf(format, args...))}, nil
+	}
+	if cfg.Store.Type == "memory" {
+		return warn("nothing to compare: the memory store does not keep key settings")
+	}
 	checker := keysettings.NewChecker(s, cfg.Routes)
 	var failure error
 	for ok := true; ok; ok = driver.Sleep(ctx, 500*time.Millisecond) {

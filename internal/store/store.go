@@ -64,7 +64,15 @@ func DefaultConfig() Config {
 //
 // Open does not wait for a server. If the server is down, individual calls fail until it is
 // reachable again.
-func Open(c Config) (driver.Store, error) {
+func Open(c Config) (driver.Store, error) { return openWith(c, filestore.Open) }
+
+// OpenForReading is like Open, but for a short-lived caller that only reads. It neither creates nor
+// maintains a table or a file.
+func OpenForReading(c Config) (driver.Store, error) {
+	return openWith(c.WithoutMaintenance(), filestore.OpenReadOnly)
+}
+
+func openWith(c Config, openFile func(filestore.Config, time.Duration) (*filestore.Store, error)) (driver.Store, error) {
 	if err := c.Validate().Err(); err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
@@ -77,7 +85,7 @@ func Open(c Config) (driver.Store, error) {
 	case "memory":
 		s = memstore.Open(c.Memory)
 	case "file":
-		s, err = filestore.Open(c.File, c.Timeout)
+		s, err = openFile(c.File, c.Timeout)
 	case "redis":
 		s, err = redisstore.Open(c.Redis, c.KeyPrefix, c.Timeout)
 	case "postgres":

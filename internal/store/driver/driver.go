@@ -73,6 +73,13 @@ type Checker interface {
 	Check(ctx context.Context) (warnings []string, err error)
 }
 
+// An Inspector is a Checker that can describe its server's durability.
+type Inspector interface {
+	// Inspect returns the persistence, eviction, and replication settings of each server. Its
+	// warnings are those of Check, plus the risks that many deployments accept. It writes nothing.
+	Inspect(ctx context.Context) (settings, warnings []string, err error)
+}
+
 // A Meter is a Store that knows how close it is to being full.
 type Meter interface {
 	// Usage returns the usage of each of the store's limits. It makes no network calls.

@@ -65,18 +65,23 @@ func openFile(path string, prev *file, now int64) (f *file, err error) {
 		}
 		return f.deleteSkipped(now)
 	})
-	switch {
-	case err == nil:
-		return f, nil
-	case errors.Is(err, boltErrors.ErrTimeout):
-		err = fmt.Errorf("%s is in use by another process; only one process can open it at a time", path)
-	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
-		err = fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside (the requests recorded in it may then be executed again): %w", path, err)
-	default:
-		err = fmt.Errorf("open %s: %w", path, err)
+	if err != nil {
+		_ = f.close()
+		return nil, openError(path, err)
 	}
-	_ = f.close()
-	return nil, err
+	return f, nil
+}
+
+// openError explains why the file at path could not be opened.
+func openError(path string, err error) error {
+	switch {
+	case errors.Is(err, boltErrors.ErrTimeout):
+		return fmt.Errorf("%s is in use by another process; only one process can open it at a time", path)
+	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
+		return fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside (the requests recorded in it may then be executed again): %w", path, err)
+	default:
+		return fmt.Errorf("open %s: %w", path, err)
+	}
 }
 
 // loadIndex indexes the unexpired entries of the file, which it opens read-only. In read-write mode,

@@ -73,6 +73,25 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 	return s, nil
 }
 
+// OpenReadOnly opens an existing file without changing it, so every write fails. It fails if an
+// instance has the file open, and no instance can open the file until the store is closed.
+func OpenReadOnly(c Config, timeout time.Duration) (*Store, error) {
+	s := &Store{config: c, timeout: timeout, start: time.Now(), stop: make(chan struct{})}
+	f := &file{committing: make(chan struct{}, 1)}
+	err := recoverPanics(func() (err error) {
+		if f.db, err = bbolt.Open(c.Path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait}); err != nil {
+			return err
+		}
+		return f.loadIndex(c.Path, s.now())
+	})
+	if err != nil {
+		_ = f.close()
+		return nil, openError(c.Path, err)
+	}
+	s.current.Store(&fileState{file: f})
+	return s, nil
+}
+
 // makeDir creates the directory if it is missing. It deliberately does not create missing parents,
 // so that a mistyped path or an unmounted volume causes an error instead of an empty store.
 func makeDir(path string) error {

@@ -61,6 +61,24 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)), nil
 }
 
+// Inspect implements driver.Inspector. It cannot see replication at the storage level, which some
+// managed services use.
+func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err error) {
+	fsync, standbys, synchronous := "", 0, false
+	if err := s.queryRow(ctx, s.sql.inspect, nil, &fsync, &standbys, &synchronous); err != nil {
+		return nil, nil, err
+	}
+	warnings = slices.Clone(*s.checkServer(ctx))
+	replication := "unknown (no standby is connected)"
+	if synchronous {
+		replication = "synchronous"
+	} else if standbys > 0 {
+		replication = "asynchronous"
+		warnings = append(warnings, "forgets recent keys in a failover: synchronous_standby_names is empty")
+	}
+	return []string{fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)}, warnings, nil
+}
+
 // checkServer returns warnings about server settings that can cause lost or duplicate claims.
 func (s *Store) checkServer(ctx context.Context) *[]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)

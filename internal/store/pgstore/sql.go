@@ -106,13 +106,18 @@ SELECT count(*), coalesce(max(expires_at), $2) FROM gone`
 	sqlCheck = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
   OR EXISTS (SELECT FROM pg_publication_tables WHERE format('"%s"."%s"', schemaname, tablename) = '{table}')
   AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database()))`
+
+	// sqlInspect returns the fsync setting, the number of standbys other than logical subscribers,
+	// and whether commits wait for a standby. It needs no privileges.
+	sqlInspect = `SELECT current_setting('fsync'), count(*), current_setting('synchronous_standby_names') <> ''
+FROM pg_stat_replication r WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical')`
 )
 
 // statements holds the SQL for one table.
 type statements struct {
-	migrate                           string
-	list, purge, check, settings, get *statement
-	write                             map[writeKind]*statement
+	migrate                                    string
+	list, purge, check, inspect, settings, get *statement
+	write                                      map[writeKind]*statement
 }
 
 func newStatements(table string, lockTimeout time.Duration) statements {
@@ -123,6 +128,7 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID),
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
+		inspect:  newStatement("inspect", sqlInspect),
 		settings: newStatement("settings", sqlSettings+fmt.Sprintf(", pg_catalog.set_config('lock_timeout', '%d', true)", driver.Millis(lockTimeout))),
 		get:      newStatement("get", r.Replace(sqlGet), text, pgtype.Int8OID),
 		write: map[writeKind]*statement{

@@ -1,6 +1,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ const (
 )
 
 // WarningNoAOF is the warning that Check returns if a master has no append-only file.
-const WarningNoAOF = "Redis has AOF persistence turned off, so a restart loses all keys since the last snapshot, if any, and their retries are executed again; set appendonly to yes and keep the data on a persistent volume. On a managed service without AOF, use replication with automatic failover instead"
+const WarningNoAOF = "Redis forgets keys in a restart: it has AOF persistence turned off. The retries of all requests since the last snapshot, if any, are then executed again; set appendonly to yes and keep the data on a persistent volume. On a managed service without AOF, use replication with automatic failover instead"
 
 // masterInfo is the most recently observed state of a master.
 type masterInfo struct {
@@ -106,11 +107,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		return nil, nil
 	}
 	defer func() { s.safety.of(address).verdict.Store(&verdict{opened, err}) }()
-	info := map[string]string{}
-	for line := range strings.SplitSeq(text, "\r\n") {
-		name, value, _ := strings.Cut(line, ":")
-		info[name] = value
-	}
+	info := parseInfo(text)
 	if strings.HasPrefix(info["role"], "active") { // KeyDB's active replication has several masters
 		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])
 	}
@@ -128,6 +125,49 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		warnings = append(warnings, evicts)
 	}
 	return warnings, err
+}
+
+// parseInfo returns the fields of a reply to INFO.
+func parseInfo(text string) map[string]string {
+	info := map[string]string{}
+	for line := range strings.SplitSeq(text, "\r\n") {
+		name, value, _ := strings.Cut(line, ":")
+		info[name] = value
+	}
+	return info
+}
+
+// Inspect implements driver.Inspector. A setting is "unknown" if the server hides INFO or CONFIG.
+func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err error) {
+	masters, err := s.masters(ctx)
+	if err != nil {
+		return nil, nil, fmt.Errorf("find masters: %w", err)
+	}
+	for address, client := range masters {
+		text, err := client.Info(ctx).Result()
+		if err != nil && serverReply(err) == "" {
+			return nil, nil, err
+		}
+		found, err := s.checkMaster(ctx, address, client)
+		if warnings = append(warnings, found...); err != nil {
+			warnings = append(warnings, err.Error())
+		}
+		info := parseInfo(text)
+		persistence := "appendonly no"
+		if info["aof_enabled"] != "0" {
+			fsync := client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
+			persistence = "appendfsync " + cmp.Or(fsync, "unknown")
+			if fsync != "" && fsync != "always" {
+				warnings = append(warnings, "forgets recent keys in a crash: appendfsync is "+fsync)
+			}
+		}
+		if replicas, _ := strconv.Atoi(info["connected_slaves"]); replicas > s.waitReplicas {
+			warnings = append(warnings, fmt.Sprintf("forgets recent keys in a failover: wait_replicas is %d of %d", s.waitReplicas, replicas))
+		}
+		settings = append(settings, fmt.Sprintf("%s, maxmemory-policy %s, replicas %s",
+			persistence, cmp.Or(info["maxmemory_policy"], "unknown"), cmp.Or(info["connected_slaves"], "unknown")))
+	}
+	return settings, warnings, nil
 }
 
 // observe records a master's INFO output and counts new evictions.

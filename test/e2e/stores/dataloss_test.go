@@ -182,9 +182,7 @@ func TestKeySettingsMismatchEndsWithTheOldKeys(t *testing.T) {
 }
 
 func TestCheckStoreOnlyWarnsIfItCannotCompare(t *testing.T) {
-	for _, s := range []harness.Store{harness.MemoryStore(), harness.FileStore()} {
-		wantCheck(t, harness.Config{Store: s, UpstreamURL: "http://app", Routes: harness.PaymentsRoute}, 0, "nothing to compare")
-	}
+	wantCheck(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://app", Routes: harness.PaymentsRoute}, 0, "nothing to compare")
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		cfg := harness.Config{Store: s, UpstreamURL: "http://app", Routes: harness.PaymentsRoute}
 		wantCheck(t, cfg, 0, "warning: store: ")

@@ -24,7 +24,7 @@ func watchDataLoss(ctx context.Context, s driver.Store, m *metrics.Metrics, log 
 	})
 }
 
-// watchKeySettings keeps the active routes' key settings in a shared store, and reports the routes
+// watchKeySettings keeps the active routes' key settings in the store, and reports the routes
 // that build keys differently from earlier configurations, until ctx is canceled. The reloaded
 // channel delivers the new routes after each configuration reload.
 func watchKeySettings(ctx context.Context, s driver.Store, routes []policy.Rule, reloaded <-chan []policy.Rule, m *metrics.Metrics, log *zap.Logger) {

@@ -104,6 +104,8 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	go countUnresolved(ctx, inst.store, cfg.Store.IsShared(), r)
 	if cfg.Store.IsShared() {
 		go watchDataLoss(ctx, inst.store, r.metrics, log)
+	}
+	if cfg.Store.Type != "memory" {
 		go watchKeySettings(ctx, inst.store, cfg.Routes, r.reloaded, r.metrics, log)
 	}
 	notified := make(chan struct{})

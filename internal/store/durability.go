@@ -1,0 +1,49 @@
+package store
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/filestore"
+)
+
+// Durability describes how well the store keeps its keys, as far as the configuration shows. Each
+// risk is a way in which the store can forget keys.
+func (c Config) Durability() (summary string, risks []string) {
+	switch c.Type {
+	case "memory":
+		return "not durable", []string{"forgets every key in a restart: store.type is memory"}
+	case "file":
+		return "durable: every write is synced to disk", nil
+	default:
+		return "durability not checked; use validate --check-store", nil
+	}
+}
+
+// afterFirstClause matches the explanation and the remedy that follow the problem in a warning.
+var afterFirstClause = regexp.MustCompile(`[.;] .*`)
+
+// Durability is like Config.Durability, but queries the store's server for its persistence,
+// eviction, and replication until ctx is done. It writes nothing.
+func Durability(ctx context.Context, s driver.Store) (summary string, risks []string) {
+	switch s := unwrap(s).(type) {
+	case driver.Inspector:
+		settings, warnings, err := s.Inspect(ctx)
+		if err != nil {
+			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), nil
+		}
+		for _, w := range warnings {
+			risks = append(risks, afterFirstClause.ReplaceAllString(w, ""))
+		}
+		slices.Sort(settings)
+		slices.Sort(risks)
+		return strings.Join(slices.Compact(settings), "; "), slices.Compact(risks)
+	case *filestore.Store:
+		return Config{Type: "file"}.Durability()
+	default:
+		return Config{Type: "memory"}.Durability()
+	}
+}

@@ -1,0 +1,44 @@
+package stores
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestChangedKeySettingsInFileStore(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data")
+	path := filepath.Join(dir, "keys.db")
+	up := harness.NewUpstream(t, harness.Created)
+	before := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay}"}
+	after := before
+	after.Routes = "  - {name: payments, path: /pay, identity_header: X-Account}"
+	wantCheck(t, after, 0, "not checked", "no such file")
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("validate created the store's directory")
+	}
+
+	p := harness.Start(t, before)
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="shared"}`, 1)
+	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
+	p.Send(t, req).WantFresh(t, 201)
+	wantCheck(t, after, 0, "not checked", "in use by another process")
+	p.Stop()
+
+	content, _ := os.ReadFile(path)
+	wantCheck(t, after, 2, "routes[0].identity_header")
+	wantCheck(t, before, 0)
+	if now, err := os.ReadFile(path); err != nil || !bytes.Equal(now, content) {
+		t.Errorf("validate changed the file (error %v)", err)
+	}
+
+	p = harness.Start(t, after)
+	p.AwaitLog(t, "key settings changed", "payments", "identity_header")
+	p.AwaitMetrics(t, map[string]float64{mismatches: 1})
+	p.Send(t, req).WantFresh(t, 201)
+	up.WantExecutions(t, 2)
+}
