@@ -27,8 +27,8 @@ tests:
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
       - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0x60'}
-      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '1x60'}
-      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '120x60'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '0x60'}
+      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '0x60'}
       - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x60'}
       - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="found"}', values: '0+1x60'}
       - {series: 'idemproxy_lookup_checks_total{job="p",instance="a",route="pay",result="failing"}', values: '0x60'}
@@ -36,25 +36,16 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
 
-  - name: a client keeps retrying a request with an unknown outcome
+  - name: an unknown outcome is reported once, and for as long as its client retries
     interval: 1m
     input_series:
       - {series: 'idemproxy_requests_total{job="p",route="pay",outcome="executed"}', values: '0+600x60'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",route="pay",cause="timeout"}', values: '0x10 1x50'}
-      - {series: 'idemproxy_conflicts_total{job="p",route="pay",reason="outcome_unknown"}', values: '0x10 1+1x49'}
-    alert_rule_test:
-      - alertname: IdemproxyUnknownOutcome
-        eval_time: 13m
-        exp_alerts:
-          - exp_labels: {severity: warning, job: p, route: pay, cause: timeout}
-            exp_annotations:
-              summary: 'Requests on route pay may have been executed but have no recorded response (timeout).'
-              description: 'Clients that retry get 409 outcome_unknown until the key is resolved. First list the keys with `idemproxy keys list --state unknown --route pay` and check whether the upstream executed them. Then resolve each with `idemproxy keys resolve --hash KEY_HASH` and either `--not-executed` or `--as 201 --body-file FILE`.'
-              runbook: docs/operations/troubleshooting.md#an-outcome-is-unknown
-      - {alertname: IdemproxyUnknownOutcome, eval_time: 45m, exp_alerts: []}
-      - {alertname: IdemproxyManyUnknownOutcomes, eval_time: 20m, exp_alerts: []}
+      - {series: 'idemproxy_conflicts_total{job="p",route="pay",reason="outcome_unknown"}', values: '0x15 1+1x14 15x30'}
     promql_expr_test:
-      - {expr: 'sum by (alertname, alertstate) (ALERTS{alertname="IdemproxyHeldKeyRetries"})', eval_time: 40m, exp_samples: [{labels: '{alertname="IdemproxyHeldKeyRetries", alertstate="firing"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 13m, exp_samples: [{labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: [{labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
 
   - name: simultaneous failures each fire their alert
     interval: 1m
@@ -87,30 +78,59 @@ tests:
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
     promql_expr_test:
-      - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
+      - expr: 'group by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 50m
         exp_samples:
           - {labels: '{alertname="IdemproxyNoInstances"}', value: 1}
           - {labels: '{alertname="IdemproxyInstanceDown"}', value: 1}
-          - {labels: '{alertname="IdemproxyNotReady"}', value: 1}
-          - {labels: '{alertname="IdemproxyUnrecorded"}', value: 1}
-          - {labels: '{alertname="IdemproxyStuckKeys"}', value: 1}
           - {labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}
           - {labels: '{alertname="IdemproxyManyUnknownOutcomes"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreDown"}', value: 1}
-          - {labels: '{alertname="IdemproxyStoreFailures"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreEvictions"}', value: 1}
-          - {labels: '{alertname="IdemproxyStoreSlow"}', value: 1}
           - {labels: '{alertname="IdemproxyManyConflicts"}', value: 1}
-          - {labels: '{alertname="IdemproxyLeaseLost"}', value: 1}
-          - {labels: '{alertname="IdemproxyBuffersFilling"}', value: 1}
           - {labels: '{alertname="IdemproxyOverloaded"}', value: 1}
-          - {labels: '{alertname="IdemproxyWaitQueueFull"}', value: 1}
           - {labels: '{alertname="IdemproxyReloadRejected"}', value: 1}
-          - {labels: '{alertname="IdemproxyReplayAuthUnavailable"}', value: 1}
-          - {labels: '{alertname="IdemproxyJWKSFetchFailing"}', value: 1}
-          - {labels: '{alertname="IdemproxyIdentityUnavailable"}', value: 1}
           - {labels: '{alertname="IdemproxyRecordsUnreadable"}', value: 1}
+          - {labels: '{alertname="IdemproxyStoreDegraded"}', value: 1}
+          - {labels: '{alertname="IdemproxyAuthUnavailable"}', value: 1}
+
+  - name: each condition of an alert is enough to fire it
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_not_ready{job="unready",instance="a"}', values: '1x60'}
+      - {series: 'idemproxy_build_info{job="unready",instance="a"}', values: '1x60'}
+      - {series: 'idemproxy_stuck_keys_total{job="stuck",instance="a"}', values: '0+1x60'}
+      - {series: 'idemproxy_lost_leases_total{job="lease",instance="a"}', values: '0+1x60'}
+      - {series: 'idemproxy_unrecorded{job="unrecorded",instance="a"}', values: '1x60'}
+      - {series: 'idemproxy_store_failures_total{job="failures",instance="a",op="renew"}', values: '0+2x60'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="failures",instance="a",op="renew"}', values: '0+60x60'}
+      - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="0.25"}', values: '0+1x60'}
+      - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="0.5"}', values: '0+60x60'}
+      - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="+Inf"}', values: '0+60x60'}
+      - {series: 'idemproxy_waits_total{job="queue",instance="a",result="queue_full"}', values: '0+1x60'}
+      - {series: 'idemproxy_buffered_bytes{job="buffers",instance="a"}', values: '81x60'}
+      - {series: 'idemproxy_max_buffered_bytes{job="buffers",instance="a"}', values: '100x60'}
+      - {series: 'idemproxy_rejects_total{job="shed",instance="a",reason="overloaded"}', values: '0+1x60'}
+      - {series: 'idemproxy_rejects_total{job="identity",instance="a",reason="identity_unavailable"}', values: '0+1x60'}
+      - {series: 'idemproxy_replay_auths_total{job="replay",instance="a",result="unavailable"}', values: '0+1x60'}
+      - {series: 'idemproxy_jwks_fetches_total{job="jwks",instance="a",result="failure"}', values: '0+1x60'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyInstanceDown", job="unready"}', value: 1}
+          - {labels: '{alertname="IdemproxyNoInstances", job="unready"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", job="stuck"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", job="lease"}', value: 1}
+          - {labels: '{alertname="IdemproxyStoreDown", job="unrecorded"}', value: 1}
+          - {labels: '{alertname="IdemproxyStoreDegraded", job="failures"}', value: 1}
+          - {labels: '{alertname="IdemproxyStoreDegraded", job="slow"}', value: 1}
+          - {labels: '{alertname="IdemproxyManyConflicts", job="queue"}', value: 1}
+          - {labels: '{alertname="IdemproxyOverloaded", job="buffers"}', value: 1}
+          - {labels: '{alertname="IdemproxyOverloaded", job="shed"}', value: 1}
+          - {labels: '{alertname="IdemproxyAuthUnavailable", job="identity"}', value: 1}
+          - {labels: '{alertname="IdemproxyAuthUnavailable", job="replay"}', value: 1}
+          - {labels: '{alertname="IdemproxyAuthUnavailable", job="jwks"}', value: 1}
 
   - name: a store that two instances find nearly full is reported once
     interval: 1m
@@ -149,24 +169,18 @@ tests:
     promql_expr_test:
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="IdemproxyStoreDown"}', value: 1}]}
 
-  - name: keys of a crashed instance are reported once by two instances, until they are resolved
-    interval: 1m
+  # The crash is at 0s. The leases expire at 30s, the next scan and poll end by 60s, and the scrape at 90s sees the keys.
+  - name: keys of a crashed instance are reported once within three minutes, until they are resolved
+    interval: 30s
     input_series:
-      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '59x30 0x10'}
-      - {series: 'idemproxy_unresolved_keys{job="p",instance="b",route="pay"}', values: '59x30 0x10'}
-      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '0+60x30 0x10'}
-      - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="b",route="pay"}', values: '0+60x30 0x10'}
-    alert_rule_test:
-      - {alertname: IdemproxyUnresolvedKeys, eval_time: 14m, exp_alerts: []}
-      - alertname: IdemproxyUnresolvedKeys
-        eval_time: 20m
-        exp_alerts:
-          - exp_labels: {severity: warning, job: p, route: pay}
-            exp_annotations:
-              summary: 'Route pay has 59 unresolved keys, the oldest for more than 15 minutes.'
-              description: 'Clients that retry get 409 outcome_unknown, and once a key expires, its retry is executed. First list the keys with `idemproxy keys list --state unknown` and check whether the upstream executed them.'
-              runbook: docs/operations/troubleshooting.md#keys-remain-unresolved
-      - {alertname: IdemproxyUnresolvedKeys, eval_time: 32m, exp_alerts: []}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '0 0 0 59x56 0x10'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="b",route="pay"}', values: '0 0 0 59x56 0x10'}
+      - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="lease"}', values: '0x70'}
+    promql_expr_test:
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: []}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [{labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 29m, exp_samples: [{labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 32m, exp_samples: []}
 
   - name: a scan that stopped or never finished is stale, but a new instance without a result is not
     interval: 1m
@@ -176,7 +190,7 @@ tests:
       - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x90'}
       - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="new"}', values: '0x90'}
     promql_expr_test:
-      - expr: 'sum by (job) (ALERTS{alertname="IdemproxyUnresolvedScanStale",alertstate="firing"})'
+      - expr: 'sum by (job) (ALERTS{alertname="IdemproxyStoreDegraded",alertstate="firing"})'
         eval_time: 80m
         exp_samples: [{labels: '{job="stopped"}', value: 1}, {labels: '{job="never"}', value: 1}]
 

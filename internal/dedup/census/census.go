@@ -8,11 +8,15 @@
 // result. The scanner renews the lease while it works, and once more when it publishes the result,
 // which delays the next scan. When the lease expires, any instance may take over, so the same rule
 // starts the next scan and replaces a scanner that has crashed.
+//
+// A scan of millions of keys takes minutes, so each renewal also raises the published counts to
+// those found so far.
 package census
 
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"time"
 
 	"idemproxy/internal/store/driver"
@@ -33,7 +37,8 @@ const (
 	scanInterval = 9 * time.Second
 )
 
-// A Summary is the result of one complete scan. Its times are converted to the local clock.
+// A Summary is the result of one complete scan, raised by any higher counts that the next scan has
+// found so far. Its times are converted to the local clock.
 type Summary struct {
 	Finished time.Time
 	// Routes is keyed by the route name in each claim, which is empty if the claim is unreadable.
@@ -88,8 +93,9 @@ func (c Census) poll(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	if summary, ok := decode(e); ok {
-		c.Report(summary)
+	previous, ok := decode(e)
+	if ok {
+		c.Report(previous)
 	}
 	if e.State == driver.Claimed {
 		return
@@ -101,7 +107,7 @@ func (c Census) poll(ctx context.Context) {
 	if _, won, err := c.Coordination.Swap(ctx, entryID, e.Version(), claim); err != nil || !won {
 		return
 	}
-	routes, ok := c.scan(ctx, claim.Version())
+	routes, ok := c.scan(ctx, claim.Version(), previous)
 	if !ok {
 		return
 	}
@@ -110,6 +116,17 @@ func (c Census) poll(ctx context.Context) {
 	if _, published, err := c.Coordination.Swap(ctx, entryID, claim.Version(), result); err == nil && published {
 		c.Report(summary)
 	}
+}
+
+// raisedTo returns a copy of s in which no route has fewer keys than in found.
+func (s Summary) raisedTo(found map[string]Count) Summary {
+	s.Routes = maps.Clone(s.Routes)
+	for route, count := range found {
+		if count.Keys > s.Routes[route].Keys {
+			s.Routes[route] = count
+		}
+	}
+	return s
 }
 
 func (s Summary) encode() []byte {

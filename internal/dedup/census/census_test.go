@@ -151,3 +151,44 @@ func TestFailingScansLeaveAStaleSummary(t *testing.T) {
 		}
 	})
 }
+
+// A crashed instance reports nothing, so its keys must be counted soon after their leases expire,
+// even if a scan takes much longer than that.
+func TestCrashIsCountedDuringLongScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &longScanStore{Store: newStore(t, 1).Store}
+		all := []*instance{start(t, s), start(t, s)}
+		rule := policy.DefaultRule()
+		time.Sleep(longScan + time.Minute) // the second scan has begun
+		claim := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: rule.Lease, TTL: retention, Data: (&dedup.Record{Route: "crashed"}).Encode()}
+		if _, _, err := s.Swap(t.Context(), driver.ID(fmt.Sprintf("%043d", pageSize)), driver.Version{}, claim); err != nil {
+			t.Fatal(err)
+		}
+		finished := all[0].latest.Load().Finished
+		time.Sleep(rule.Lease + time.Minute)
+		for _, inst := range all {
+			got := inst.latest.Load()
+			if got.Routes["crashed"].Keys != 1 || got.Routes["pay"].Keys != 1 || got.Finished.Sub(finished).Abs() > time.Second {
+				t.Errorf("got summary %+v, want one key on each route and the previous scan's time %v", got, finished)
+			}
+		}
+	})
+}
+
+const longScan = 8 * time.Minute
+
+// A longScanStore takes longScan to scan. Every minute, a page has all of its unknown outcomes.
+type longScanStore struct{ driver.Store }
+
+func (s *longScanStore) List(ctx context.Context, filter driver.State, cursor string, _ int) (page []driver.Entry, next string, err error) {
+	const perPage = 5 * time.Second // including the pause
+	time.Sleep(perPage / (pauseFactor + 1))
+	elapsed := time.Duration(len(cursor)+1) * perPage
+	if elapsed%time.Minute == 0 {
+		page, _, err = s.Store.List(ctx, filter, "", 2*pageSize)
+	}
+	if elapsed < longScan {
+		next = cursor + "."
+	}
+	return page, next, err
+}

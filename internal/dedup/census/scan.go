@@ -20,9 +20,9 @@ const (
 	maxAttempts = 3
 )
 
-// scan counts the unresolved keys by route, renewing the given lease as it goes. It returns false
-// if the scan is incomplete.
-func (c Census) scan(ctx context.Context, lease driver.Version) (map[string]Count, bool) {
+// scan counts the unresolved keys by route, renewing the given lease as it goes. Each renewal
+// updates the previous result, if there is one. scan returns false if the scan is incomplete.
+func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary) (map[string]Count, bool) {
 	t := tally{routes: map[string]Count{}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
 	cursor, renewed := "", time.Now()
 	for failures := 0; failures < maxAttempts; {
@@ -41,9 +41,15 @@ func (c Census) scan(ctx context.Context, lease driver.Version) (map[string]Coun
 			break
 		}
 		if time.Since(renewed) >= pollInterval {
+			renewal := driver.Entry{Lease: scanLease}
+			if previous.Routes != nil {
+				interim := previous.raisedTo(t.routes)
+				renewal.Data = interim.encode()
+				c.Report(interim)
+			}
 			// A failed renewal is harmless unless another instance takes over, which the next
 			// renewal detects.
-			if _, held, err := c.Coordination.Swap(ctx, entryID, lease, driver.Entry{Lease: scanLease}); err == nil && !held {
+			if _, held, err := c.Coordination.Swap(ctx, entryID, lease, renewal); err == nil && !held {
 				break
 			}
 			renewed = time.Now()
