@@ -90,7 +90,7 @@ func (p *Proxy) drain() {
 	p.tracer.Shutdown(ctx)
 	if n := p.ledger.AwaitRollbacks(ctx); n > 0 {
 		p.options.Log.Warn("claims not rolled back before shutdown", zap.Int64("claims", n),
-			zap.String("hint", "these requests were never forwarded, but their keys may turn into unknown outcomes; see `idemproxy keys list --cause none`"))
+			zap.String("hint", "these requests were never forwarded, but their keys may turn into unknown outcomes; see `idemproxy keys list --cause crash`"))
 	}
 	if err != nil || !ended {
 		p.options.Log.Warn("shutdown grace period expired",

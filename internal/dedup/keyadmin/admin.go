@@ -59,19 +59,19 @@ type Filter struct {
 	State     dedup.KeyState
 	Route     string
 	Reference string        // only keys that are in progress or unknown have a reference
-	Cause     string        // cause of an unknown outcome, or NoCause
+	Cause     string        // cause of an unknown outcome
 	Status    int           // status code of the recorded response
 	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock
 	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
 }
 
-// NoCause is the Filter.Cause value that matches unknown outcomes with no recorded cause. Such
-// outcomes occur when a lease expires, typically after an instance crashes.
-const NoCause = "none"
+// CauseCrash is the cause of an unknown outcome whose lease expired, typically because its instance
+// crashed. It is not stored. Version 0.2.0 showed it as empty, and filtered it as "none".
+const CauseCrash = "crash"
 
 func (f Filter) matches(k *KeyDetails) bool {
 	return zeroOr(f.State, k.State) && zeroOr(f.Route, k.Route) && zeroOr(f.Reference, k.Reference) && zeroOr(f.Status, k.Status) &&
-		(zeroOr(f.Cause, k.Cause) || f.Cause == NoCause && k.State == dedup.KeyUnknown && k.Cause == "") &&
+		(zeroOr(f.Cause, k.Cause) || f.Cause == "none" && k.Cause == CauseCrash) &&
 		(f.OlderThan == 0 || !k.Since.IsZero() && time.Since(k.Since) > f.OlderThan) &&
 		(f.Since == 0 || time.Since(k.Since) <= f.Since)
 }

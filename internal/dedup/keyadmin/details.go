@@ -64,6 +64,9 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 		return k
 	}
 	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, r.Cause
+	if e.State == driver.Unknown && k.Cause == "" {
+		k.Cause = CauseCrash
+	}
 	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
 	k.Reference, k.ReferenceInexact = r.Request.Reference, r.Request.ReferenceInexact
 	k.Status, k.NotStored = r.KnownStatus(), r.NotStored

@@ -21,7 +21,7 @@ import (
 // Executed, and Response must be set.
 type Resolution struct {
 	Keys        []KeyRef        `json:"keys"`
-	NotExecuted bool            `json:"not_executed,omitempty"` // free the keys, so that a retry is executed
+	NotExecuted bool            `json:"not_executed,omitempty"` // release the keys, so that a retry is executed
 	Executed    bool            `json:"executed,omitempty"`     // complete the keys; a key without its own response rejects retries
 	Response    *ManualResponse `json:"response,omitempty"`     // record this response for the single key in Keys
 	Force       bool            `json:"force,omitempty"`        // also resolve keys that are in progress
@@ -43,7 +43,8 @@ type KeyRef struct {
 
 // changed reports whether the key has changed since the operator inspected it.
 func (k KeyRef) changed(now KeyDetails) bool {
-	return !k.Since.IsZero() && !k.Since.Equal(now.Since) || k.Cause != nil && *k.Cause != now.Cause
+	sameCause := k.Cause == nil || *k.Cause == now.Cause || *k.Cause == "" && now.Cause == CauseCrash
+	return !sameCause || !k.Since.IsZero() && !k.Since.Equal(now.Since)
 }
 
 // Ref returns a reference to this version of the key.

@@ -239,7 +239,7 @@ func TestLookUpDerivedKey(t *testing.T) {
 
 	b.click("#keys input")
 	b.until(`document.querySelector('#keys li').key.cause = "", true`) // as if it was listed before the cause was recorded
-	b.click("#free")
+	b.click("#release")
 	b.click("#confirm-yes")
 	b.waitText("#confirm-error", "the key has changed")
 }

@@ -92,13 +92,13 @@ func TestKeyboardAndNames(t *testing.T) {
 	for range 4 {
 		b.press("Tab")
 	}
-	b.until("document.activeElement.textContent === 'Not executed: free the key…'")
+	b.until("document.activeElement.textContent === 'Not executed: release the key…'")
 	b.screenshot("focus")
 	b.press("Enter")
 	b.until("document.activeElement.id === 'confirm-no'") // Cancel has the initial focus
 	b.press("Tab")
 	b.press("Enter")
-	b.waitText("#found .done", "Freed 1 key")
+	b.waitText("#found .done", "Released 1 key")
 
 	b.checkNames(t)
 	b.setDarkMode(true)

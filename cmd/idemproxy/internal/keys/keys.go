@@ -300,7 +300,7 @@ func (f *filterFlags) addState(cmd *cobra.Command, states ...dedup.KeyState) {
 
 // add registers the filter flags that also apply to unknown outcomes.
 func (f *filterFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\", or \"none\" (no cause was recorded, as after a crash)")
+	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\", or \"crash\"")
 	cmd.Flags().DurationVar(&f.olderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
 	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed less than this `duration` ago, such as 10m")
 }

@@ -156,8 +156,8 @@ type keyCounts map[string]int
 func (c keyCounts) add(keys []keyadmin.KeyDetails) {
 	for _, k := range keys {
 		kind := string(k.State)
-		if k.State == dedup.KeyUnknown {
-			kind += " (" + cmp.Or(cli.Sanitize(k.Cause), keyadmin.NoCause) + ")"
+		if k.State == dedup.KeyUnknown && k.Cause != "" {
+			kind += " (" + cli.Sanitize(k.Cause) + ")"
 		}
 		c[kind+" on "+cmp.Or(cli.Sanitize(k.Route), "an unknown route")]++
 	}

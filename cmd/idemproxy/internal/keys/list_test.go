@@ -44,9 +44,10 @@ func TestOldestKeys(t *testing.T) {
 		limit, want int
 		totals      string
 	}{
-		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (gateway) on payments, 2500 unknown (none) on orders"},
-		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (gateway) on payments, 2500 unknown (none) on orders"},
-		{keyadmin.Filter{Cause: keyadmin.NoCause}, 20, 20, "2500 keys: 2500 unknown (none) on orders"},
+		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (crash) on orders, 2500 unknown (gateway) on payments"},
+		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (crash) on orders, 2500 unknown (gateway) on payments"},
+		{keyadmin.Filter{Cause: keyadmin.CauseCrash}, 20, 20, "2500 keys: 2500 unknown (crash) on orders"},
+		{keyadmin.Filter{Cause: "none"}, 20, 20, "2500 keys: 2500 unknown (crash) on orders"},
 		{keyadmin.Filter{Cause: "reset"}, 20, 0, "0 keys: "},
 	} {
 		keys, counts, err := oldestKeys(t.Context(), remoteAPI{client}, tc.filter, tc.limit)
@@ -54,7 +55,7 @@ func TestOldestKeys(t *testing.T) {
 			t.Errorf("%+v: got %d keys, totals %q, error %v; want %d keys, totals %q", tc.filter, len(keys), counts, err, tc.want, tc.totals)
 		}
 		want := claimed
-		if tc.filter.Cause == keyadmin.NoCause {
+		if tc.filter.Cause != "" {
 			want = slices.DeleteFunc(slices.Clone(claimed), func(id driver.ID) bool { return slices.Index(claimed[:100], id)%2 == 0 })
 		}
 		for i, k := range keys {

@@ -3,7 +3,7 @@
 
 import { byId, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
 import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, setSearch, staleFor, total } from "./scan.js";
-import { confirmExecuted, confirmFree, initResolve } from "./resolve.js";
+import { confirmExecuted, confirmRelease, initResolve } from "./resolve.js";
 import { find, initLookup } from "./lookup.js";
 
 export { setRouteOptions } from "./lookup.js";
@@ -20,7 +20,7 @@ function unknownRow(k) {
   const box = element("input");
   box.type = "checkbox";
   box.tabIndex = -1;
-  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "no cause"), requestDetails(k), element("code", k.key_hash, "hash"));
+  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "unreadable"), requestDetails(k), element("code", k.key_hash, "hash"));
   li.append(label);
   return li;
 }
@@ -69,12 +69,12 @@ function showSelection() {
   const all = boxes();
   const n = selected().length;
   byId("selection").hidden = all.length === 0;
-  byId("free").hidden = byId("executed").hidden = proxy.readOnly();
+  byId("release").hidden = byId("executed").hidden = proxy.readOnly();
   byId("all").checked = n > 0 && n === all.length;
   byId("all").indeterminate = n > 0 && n < all.length;
   setText(byId("all-text"), "All " + count(all.length) + " shown");
-  byId("free").disabled = byId("executed").disabled = n === 0;
-  setText(byId("free"), n === 0 ? "Free…" : "Free " + count(n) + (n === 1 ? " key…" : " keys…"));
+  byId("release").disabled = byId("executed").disabled = n === 0;
+  setText(byId("release"), n === 0 ? "Release…" : "Release " + count(n) + (n === 1 ? " key…" : " keys…"));
   byId("details").hidden = n !== 1;
   if (!all.some((box) => box.tabIndex === 0) && all.length > 0) all[0].tabIndex = 0; // the whole list is a single tab stop
 }
@@ -200,7 +200,7 @@ export function initKeys(p) {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;
   });
   byId("details").addEventListener("click", () => find(selected()[0].key_hash));
-  byId("free").addEventListener("click", () => confirmFree(selected(), showResolved));
+  byId("release").addEventListener("click", () => confirmRelease(selected(), showResolved));
   byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved));
   byId("export").addEventListener("click", exportKeys);
 }

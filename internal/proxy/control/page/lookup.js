@@ -1,7 +1,7 @@
 // Looking up and resolving a single key.
 
 import { byId, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
-import { confirmExecuted, confirmFree, record } from "./resolve.js";
+import { confirmExecuted, confirmRelease, record } from "./resolve.js";
 
 const labels = { free: "no entry", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
 const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
@@ -89,10 +89,10 @@ function showFound(k, note) {
   const held = k.state === "unknown" || k.state === "in-progress";
   if (held && proxy.readOnly()) parts.push(element("p", "Set control.token_file to resolve this key here.", "note"));
   if (held && !proxy.readOnly()) {
-    const free = element("button", k.state === "unknown" ? "Not executed: free the key…" : "Free the key…", "danger");
-    free.type = "button";
-    free.addEventListener("click", () => confirmFree([k], (done) => showResolved(k, done)));
-    parts.push(free);
+    const release = element("button", k.state === "unknown" ? "Not executed: release the key…" : "Release the key…", "danger");
+    release.type = "button";
+    release.addEventListener("click", () => confirmRelease([k], (done) => showResolved(k, done)));
+    parts.push(release);
   }
   if (k.state === "unknown" && !proxy.readOnly()) {
     const executed = element("button", "Executed, response lost…");

@@ -27,20 +27,20 @@ function ask(keys, onDone, { title, text, button, resolution, summarize }) {
   byId("confirm").showModal();
 }
 
-// confirmFree asks for confirmation, frees the keys and calls onDone with a summary.
-export function confirmFree(keys, onDone) {
+// confirmRelease asks for confirmation, releases the keys and calls onDone with a summary.
+export function confirmRelease(keys, onDone) {
   const one = keys.length === 1;
   const what = one ? "this key" : count(keys.length) + " keys";
   const inFlight = keys[0].state === "in-progress";
   ask(keys, onDone, {
-    title: "Free " + what + "?",
+    title: "Release " + what + "?",
     text: inFlight
-      ? "A request with this key is in flight. If you free the key, a retry can run concurrently, and the operation would be executed twice. Free it only if you know that the first request has no effect."
+      ? "A request with this key is in flight. If you release the key, a retry can run concurrently, and the operation would be executed twice. Release it only if you know that the first request has no effect."
       : (one ? "The next request with this key will be executed. Check the upstream first: the original request" : "The next request with each key will be executed. Check the upstream first: each original request")
         + " may have been executed even after a 502, or may still be running even after a 504.",
-    button: "Free " + (one ? "it" : what),
+    button: "Release " + (one ? "it" : what),
     resolution: inFlight ? { not_executed: true, force: true } : { not_executed: true },
-    summarize: (n) => (n === 1 ? "Freed 1 key. Its next request will be executed." : "Freed " + count(n) + " keys. Their next requests will be executed."),
+    summarize: (n) => (n === 1 ? "Released 1 key. Its next request will be executed." : "Released " + count(n) + " keys. Their next requests will be executed."),
   });
 }
 

@@ -21,7 +21,7 @@ const older = (a, b) => timestamp(a) - timestamp(b);
 // and newest keys and those that match the search, and counts the rest.
 function add(groups, k) {
   const name = JSON.stringify([k.state, k.route, k.cause]);
-  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "none", keys: new Map(), dropped: 0 });
+  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "unreadable", keys: new Map(), dropped: 0 });
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
   if (group.keys.size <= 4 * maxKeys) return;
