@@ -88,13 +88,16 @@ func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	if hasKey := op.ID != "" && (!op.FromFingerprint || r.Fingerprint.Enabled); hasKey || !r.MayDecompress(req.Header) {
 		return op, rejection
 	}
-	if req.Body = gunzip(req.Body, int64(r.MaxRequestBody)); req.Body == nil {
+	if req.Body = gunzip(req.Body, min(int64(r.MaxRequestBody), maxExpansion*int64(len(req.Body)))); req.Body == nil {
 		return op, rejection
 	}
 	req.Header = maps.Clone(req.Header)
 	req.Header.Del("Content-Encoding")
 	return r.operation(scope, key, req)
 }
+
+// maxExpansion limits the work that a small gzip body can cause. Real JSON expands about tenfold.
+const maxExpansion = 100
 
 // MayDecompress reports whether Operation may decompress the body of a request with the given header.
 func (r *Rule) MayDecompress(header Header) bool {

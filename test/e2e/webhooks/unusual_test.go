@@ -82,6 +82,10 @@ func TestGzipBody(t *testing.T) {
 	p.Send(t, req).WantFresh(t, 200)
 	wantDuplicate(t, p.Send(t, harness.Request{Target: "/header", Header: []string{"X-Id: a"}}))
 	up.WantExecutions(t, 4)
+
+	bomb := gzipped("/header", fmt.Sprintf("%-1000000s", `{"id":2}`)) // expands too much to read
+	p.Send(t, bomb).WantFresh(t, 200)
+	p.Send(t, bomb).WantFresh(t, 200)
 }
 
 func TestUnparsableBody(t *testing.T) {
