@@ -142,15 +142,16 @@ tests:
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [{labels: '{alertname="IdemproxyStoreFilling"}', value: 1}]}
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 14m, exp_samples: []}
 
-  - name: a data loss that two instances detect is reported once, for an hour
+  - name: a data loss is reported once for all instances, until it is acknowledged
     interval: 1m
     input_series:
-      - {series: 'idemproxy_store_data_loss_total{job="p",instance="a"}', values: '0x5 1x80'}
-      - {series: 'idemproxy_store_data_loss_total{job="p",instance="b"}', values: '0x5 1x80'}
+      - {series: 'idemproxy_store_data_loss_unacknowledged{job="p",instance="a"}', values: '0x5 1x80 0x10'}
+      - {series: 'idemproxy_store_data_loss_unacknowledged{job="p",instance="b"}', values: '0x5 1x80 0x10'}
     promql_expr_test:
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: []}
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 7m, exp_samples: [{labels: '{alertname="IdemproxyStoreDataLoss"}', value: 1}]}
-      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 70m, exp_samples: []}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 80m, exp_samples: [{labels: '{alertname="IdemproxyStoreDataLoss"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 90m, exp_samples: []}
 
   - name: changed key settings are reported until the rollback, even if only one instance has them
     interval: 1m

@@ -52,7 +52,7 @@ func rows() map[string]row {
 		"internal/proxy/validation":  {imports: "proxy/router dedup dedup/policy", forbids: commandLine},
 		"internal/proxy/resend":      {imports: core + "proxy/health proxy/task", tests: "store/memstore", forbids: noHTTP},
 		"internal/proxy/bearer":      {imports: "proxy/livefile proxy/upstream dedup/policy metrics", forbids: commandLine},
-		"internal/proxy/control":     {imports: core + "proxy/health proxy/livefile dedup/keyadmin", tests: "store/memstore", forbids: commandLine},
+		"internal/proxy/control":     {imports: core + "proxy/health proxy/livefile dedup/keyadmin store/marker", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/health":      {imports: "proxy/pause proxy/task store/driver metrics", tests: "dedup store/memstore", forbids: commandLine},
 		"internal/proxy/keysettings": {imports: "proxy/router dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/proxy/listener":    {imports: "proxy/limits proxy/livefile proxy/upstream", forbids: commandLine},
@@ -79,7 +79,7 @@ func rows() map[string]row {
 		// httpguts from dedup.
 		"internal/dedup":          {imports: "dedup/policy store/driver", tests: "dedup/keyadmin store/memstore", forbids: "flag net/http"},
 		"internal/dedup/census":   {imports: "dedup store/driver", tests: "dedup/policy store/memstore", forbids: noHTTP},
-		"internal/dedup/keyadmin": {imports: "dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
+		"internal/dedup/keyadmin": {imports: "dedup dedup/policy store/driver store/marker", tests: "store/memstore", forbids: noHTTP},
 		"internal/dedup/policy":   {imports: "store/driver", tests: "dedup", forbids: noHTTP},
 		"internal/metrics":        {forbids: commandLine},
 		"internal/archtest":       {},

@@ -185,6 +185,9 @@ func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op *Oper
 	if err != nil {
 		return StoreFailure(err)
 	}
+	if record.Cause == causeRestored {
+		return Decision{Rejection: record.notStoredRejection()}
+	}
 	// The record may come from an operator, another route, or an earlier configuration.
 	switch record = record.reduceFor(rule); {
 	case !PreservesRequest(record.Status):

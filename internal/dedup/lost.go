@@ -1,6 +1,11 @@
 package dedup
 
-import "time"
+import (
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
+)
 
 // causeLost is the Cause of the records that LostResponse returns. It is part of the stored format.
 const causeLost = "resolved by an operator; the actual status is unknown"
@@ -12,9 +17,23 @@ func LostResponse(now time.Time) *Record {
 	return &Record{Time: now, Status: 200, NotStored: true, Cause: causeLost}
 }
 
+// causeRestored is the Cause of the entries that RestoredEntry returns. It is part of the stored format.
+const causeRestored = "restored"
+
+// RestoredEntry returns an entry, without ID and TTL, for a completed or unknown key that the store has
+// forgotten. r holds what the log says about the request, and op its retention. The entry has no fingerprint or
+// replay scope to compare a retry with, so it rejects every request and is never replayed or reconciled.
+func RestoredEntry(r Record, state KeyState, op policy.Operation) driver.Entry {
+	r.Cause, r.hold, r.ttl = causeRestored, op.UnknownTTL, op.UndeliveredTTL
+	if state == KeyCompleted {
+		r.Status, r.NotStored, r.metadata = 200, true, metadata{} // see LostResponse
+	}
+	return driver.Entry{State: state.EntryState(), Token: driver.NewToken(), Data: r.Encode()}
+}
+
 // KnownStatus returns the status code of the response, or 0 if it is not known.
 func (r *Record) KnownStatus() int {
-	if r.NotStored && r.Cause == causeLost {
+	if r.NotStored && (r.Cause == causeLost || r.Cause == causeRestored) {
 		return 0
 	}
 	return r.Status

@@ -16,6 +16,10 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	if err != nil {
 		return driver.Entry{}, err
 	}
+	if claim.Cause == causeRestored { // nothing shows who may receive the response
+		response = response.notStored(causeRestored)
+		response.Status = 200 // see LostResponse
+	}
 	return resolvedEntry(unknown, claim, response), nil
 }
 

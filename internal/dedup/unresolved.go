@@ -33,7 +33,7 @@ func (r *Record) UnknownFor(e driver.Entry) time.Duration {
 // runs with op's credentials, so op must repeat the original request on the same route with the same credentials.
 func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 	claim, err := DecodeRecord(e.Data)
-	if err != nil || claim.Route != rule.Name || claim.Fingerprint != op.Fingerprint || claim.ReplayScope != op.ReplayScope {
+	if err != nil || claim.Cause == causeRestored || claim.Route != rule.Name || claim.Fingerprint != op.Fingerprint || claim.ReplayScope != op.ReplayScope {
 		return nil
 	}
 	u := &Unresolved{Reference: claim.Request.Reference, Evidence: claim.evidence, Age: claim.UnknownFor(e), entry: e, claim: claim}

@@ -34,6 +34,7 @@ type families struct {
 	storeDown                                         prometheus.Gauge
 	evictedKeys                                       prometheus.Counter
 	dataLoss                                          prometheus.Counter
+	unacknowledgedLoss                                prometheus.Gauge
 	keySettings                                       prometheus.Gauge
 	fileFailures                                      prometheus.Counter
 	logDropped                                        prometheus.Counter
@@ -75,6 +76,8 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0).").WithLabelValues(),
 		dataLoss: auto.counter("store_data_loss_total",
 			"Times that this instance found a shared store empty or older than it had been. Every running instance counts the same loss, so aggregate with max.").WithLabelValues(),
+		unacknowledgedLoss: auto.gauge("store_data_loss_unacknowledged",
+			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0).").WithLabelValues(),
 		keySettings: auto.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive.").WithLabelValues(),
 		fileFailures: auto.counter("file_reload_failures_total",

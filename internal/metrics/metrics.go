@@ -41,7 +41,7 @@ func New(version string) *Metrics {
 	m.operations = newLabelSet(func(op string) operation {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
-	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge"})
+	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge", "restore"})
 	m.reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
 	for _, result := range []string{"success", "failure"} {
 		m.families.jwksFetches.WithLabelValues(result)
@@ -128,6 +128,9 @@ func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)
 // DataLoss counts a loss of acknowledged writes by the store.
 func (m *Metrics) DataLoss() { m.families.dataLoss.Inc() }
 
+// UnacknowledgedDataLoss sets whether a loss awaits an operator's acknowledgment.
+func (m *Metrics) UnacknowledgedDataLoss(open bool) { setFlag(m.families.unacknowledgedLoss, open) }
+
 // KeySettingsMismatches sets the number of routes whose key settings differ from the stored ones.
 func (m *Metrics) KeySettingsMismatches(routes int) { m.families.keySettings.Set(float64(routes)) }
 
@@ -155,7 +158,7 @@ func (m *Metrics) JWKSFetch(ok bool) {
 	m.families.jwksFetches.WithLabelValues(result).Inc()
 }
 
-// OperatorAction counts keys that an operator resolved or purged, whether through this instance,
+// OperatorAction counts keys that an operator resolved, purged, or restored, whether through this instance,
 // another instance, or the command line.
 func (m *Metrics) OperatorAction(action string, keys int) {
 	m.actions.get(action).Add(float64(max(keys, 0)))

@@ -144,9 +144,11 @@ idemproxy demo --api 127.0.0.1:3001
 idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 `,
-	"docs/operations/troubleshooting.md": redisProxySetup + `echo '{"amount": 1}' >payment.json`,
-	"docs/operations/upgrades.md":        redisProxySetup,
-	"docs/operations/backups.md":         redisProxySetup,
+	"docs/operations/troubleshooting.md": redisProxySetup + `echo '{"amount": 1}' >payment.json
+mkdir -p logs
+printf '{"time":"%s","route":"payments","outcome":"executed","key_hash":"%043d"}\n' "$(date -u +%FT%TZ)" 0 >logs/a.log`,
+	"docs/operations/upgrades.md": redisProxySetup,
+	"docs/operations/backups.md":  redisProxySetup,
 	"docs/operations/running.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-k1
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-k2

@@ -14,14 +14,16 @@ import (
 
 // Values of Action.Action.
 const (
-	ActionResolve = "resolve"
-	ActionPurge   = "purge"
+	ActionResolve     = "resolve"
+	ActionPurge       = "purge"
+	ActionRestore     = "restore"
+	ActionAcknowledge = "acknowledge-loss"
 )
 
 // An Action is an audit log entry that describes a change made by an operator.
 type Action struct {
 	Number int            `json:"number"` // sequence number, starting at 1
-	Action string         `json:"action"` // ActionResolve or ActionPurge
+	Action string         `json:"action"` // one of the Action constants
 	At     time.Time      `json:"at"`     // time of the change, according to the process that made it
 	By     string         `json:"by,omitempty"`
 	Keys   int            `json:"keys"`               // number of keys changed

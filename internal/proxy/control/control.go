@@ -160,6 +160,7 @@ func newServer(o Options) (*Server, error) {
 	s.handle("DELETE /api/keys/{hash}", s.removeKey, "since")
 	s.handle("POST /api/keys/resolve", s.resolveKeys)
 	s.handle("POST "+lookupPath, s.lookup)
+	s.handle("POST /api/acknowledge-loss", s.acknowledgeLoss)
 	s.handle("POST /drain", s.drain)
 	s.mux.HandleFunc("POST /pause", s.pause)
 	s.handle("POST /resume", s.resume, "ready")

@@ -70,6 +70,10 @@ func (s *Server) status(*http.Request) (any, error) {
 	return status, nil
 }
 
+func (s *Server) acknowledgeLoss(r *http.Request) (any, error) {
+	return s.keys(r).AcknowledgeLoss(r.Context())
+}
+
 func (s *Server) drain(r *http.Request) (any, error) {
 	s.Program.Drain(s.actor(r))
 	return map[string]bool{"draining": true}, nil

@@ -3,13 +3,14 @@
 // Each instance owns one entry, the marker, and advances a counter in it with a compare-and-swap.
 // Nothing else writes to that entry, so a conflict means that the store came back empty or older.
 // Unlike a shared marker, it cannot be recreated or advanced by another instance, which would hide
-// the loss.
+// the loss. An instance that finds a loss adds it to the shared Incident.
 package marker
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
-	"strconv"
+	"fmt"
 	"time"
 
 	"idemproxy/internal/store/driver"
@@ -28,16 +29,32 @@ const (
 type Loss struct {
 	Written, Found int       // values of the counter; Found is 0 if the marker was missing
 	LastWrite      time.Time // when the store acknowledged Written
+	From, Detected time.Time // when Found was written, if ever, and when it was read
 }
 
-// Watch maintains a marker in store until ctx is canceled, and calls report once for each loss. It
-// does not report store errors, which the health monitor already logs.
-func Watch(ctx context.Context, store driver.Store, report func(Loss)) {
+// Watch maintains a marker in store until ctx is canceled, and calls report once for each loss that
+// the marker reveals. It regularly passes the shared incident to show. It does not report store
+// errors, which the health monitor already logs.
+func Watch(ctx context.Context, store driver.Store, report func(Loss), show func(Incident)) {
 	m := newMarker(store)
+	var incident Incident
+	var unshared []Loss // kept until the store accepts them
 	for ok := true; ok; ok = driver.Sleep(ctx, interval) {
 		if loss, lost := m.advance(ctx); lost {
 			report(loss)
+			unshared = append(unshared, loss)
 		}
+		err := driver.Update(ctx, store, incidentID, incidentTTL, func(e driver.Entry) ([]byte, error) {
+			stored := decodeIncident(e)
+			if incident = stored.with(unshared); incident == stored || !incident.Open() {
+				return nil, nil
+			}
+			return json.Marshal(incident)
+		})
+		if err == nil {
+			unshared = nil
+		}
+		show(incident.with(unshared))
 	}
 }
 
@@ -61,15 +78,18 @@ func newMarker(store driver.Store) *marker {
 
 // advance increments the counter, and reports whether the store has lost the previous value.
 func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
-	found, swapped, err := m.write(ctx, m.version, m.nextToken, m.counter+1)
+	found, swapped, err := m.write(ctx, m.version, m.nextToken, m.counter+1, time.Now())
 	if err != nil || swapped {
 		return Loss{}, false
 	}
-	loss = Loss{Written: m.counter, LastWrite: m.lastWrite}
-	loss.Found, _ = strconv.Atoi(string(found.Data)) // 0 if the marker is missing
+	loss = Loss{Written: m.counter, LastWrite: m.lastWrite, Detected: time.Now().Round(0)}
+	var written int64
+	if _, err := fmt.Sscan(string(found.Data), &loss.Found, &written); err == nil && loss.Found > 0 {
+		loss.From = time.UnixMilli(written)
+	}
 	// Confirm the loss with a write, which a lagging read-only replica rejects. The write keeps the
 	// old counter under a new token, so if its reply is lost, the next call finds the same loss.
-	_, swapped, err = m.write(ctx, found.Version(), driver.NewToken(), loss.Found)
+	_, swapped, err = m.write(ctx, found.Version(), driver.NewToken(), loss.Found, loss.From)
 	if errors.Is(err, driver.ErrFull) {
 		m.version, m.counter = found.Version(), loss.Found
 	} else if !swapped {
@@ -78,8 +98,8 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	return loss, found.State != driver.Free || time.Since(loss.LastWrite) < maxOutage
 }
 
-func (m *marker) write(ctx context.Context, expected driver.Version, token driver.Token, counter int) (driver.Entry, bool, error) {
-	next := driver.Entry{State: driver.Recorded, Token: token, TTL: retention, Data: []byte(strconv.Itoa(counter))}
+func (m *marker) write(ctx context.Context, expected driver.Version, token driver.Token, counter int, at time.Time) (driver.Entry, bool, error) {
+	next := driver.Entry{State: driver.Recorded, Token: token, TTL: retention, Data: fmt.Append(nil, counter, at.UnixMilli())}
 	found, swapped, err := m.store.Swap(ctx, m.id, expected, next)
 	if err != nil {
 		return driver.Entry{}, false, err

@@ -89,7 +89,58 @@ func TestAdvance(t *testing.T) {
 				if len(losses) != tc.losses || tc.losses > 0 && (losses[0].Written != 3 || losses[0].Found != tc.revertTo) {
 					t.Errorf("got losses %+v, want %d from 3 to %d", losses, tc.losses, tc.revertTo)
 				}
+				if tc.losses > 0 && losses[0].From.IsZero() != (tc.revertTo == empty) {
+					t.Errorf("got a loss from %v", losses[0].From)
+				}
 			})
 		})
 	}
+}
+
+func TestIncidentWith(t *testing.T) {
+	at := func(s int64) time.Time { return time.Unix(s, 0) }
+	open, closed := Incident{From: at(10), To: at(20)}, Incident{From: at(10), To: at(20), Acknowledged: true}
+	same, later := Loss{From: at(11), LastWrite: at(19), Detected: at(50)}, Loss{From: at(30), LastWrite: at(40), Detected: at(50)}
+	for name, tc := range map[string]struct {
+		before, want Incident
+		loss         Loss
+	}{
+		"first loss":                     {Incident{}, Incident{From: at(30), To: at(50)}, later},
+		"late report":                    {open, open, same},
+		"late report, acknowledged":      {closed, closed, same},
+		"later loss":                     {open, Incident{From: at(10), To: at(50)}, later},
+		"later loss, after acknowledged": {closed, Incident{From: at(30), To: at(50)}, later},
+	} {
+		if got := tc.before.with([]Loss{tc.loss}); got != tc.want {
+			t.Errorf("%s: got %#v, want %#v", name, got, tc.want)
+		}
+	}
+}
+
+func TestWatchSharesALossOnceTheStoreHasCapacity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		old, empty := memstore.Open(memstore.DefaultConfig()), memstore.Open(memstore.DefaultConfig())
+		defer old.Close()
+		defer empty.Close()
+		s, shown := &faultyStore{Store: old}, make(chan Incident)
+		rounds := 0
+		go Watch(ctx, s, func(Loss) {}, func(i Incident) {
+			if rounds++; rounds == 1 {
+				s.Store, s.faults = empty, []fault{none, none, full}
+			}
+			shown <- i
+		})
+		if before, after := <-shown, <-shown; before.Open() || !after.Open() {
+			t.Fatalf("got %#v before the loss and %#v after it", before, after)
+		}
+		if _, err := Acknowledge(ctx, empty); !errors.Is(err, ErrNoIncident) {
+			t.Fatalf("the full store has an incident: %v", err)
+		}
+		<-shown
+		if _, err := Acknowledge(ctx, empty); err != nil || (<-shown).Open() {
+			t.Errorf("the incident is still open: %v", err)
+		}
+	})
 }

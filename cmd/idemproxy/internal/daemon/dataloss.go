@@ -9,18 +9,26 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/keysettings"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/marker"
 )
 
-// watchDataLoss logs and counts each time that a shared store comes back empty or older, until ctx
-// is canceled.
-func watchDataLoss(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) {
+// watchDataLoss logs and counts each time that a shared store comes back empty or older, and keeps
+// the health condition up to date, until ctx is canceled.
+func watchDataLoss(ctx context.Context, s driver.Store, r *reloader) {
 	marker.Watch(ctx, s, func(loss marker.Loss) {
-		log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
-			zap.String("hint", "the store came back empty or older, so retries of the lost requests will execute again; check its persistence and replication, and look for duplicates at the upstream"))
-		m.DataLoss()
+		r.log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
+			zap.String("hint", "the store came back empty or older, so retries of the lost requests will execute again; recreate their keys with idemproxy keys restore"))
+		r.metrics.DataLoss()
+	}, func(i marker.Incident) {
+		var condition *health.Condition
+		if i.Open() {
+			condition = &health.Condition{Code: "data_loss", Since: i.To, Detail: i.String() + "; run `idemproxy keys restore`, then acknowledge the loss"}
+		}
+		r.dataLoss.Store(condition)
+		r.metrics.UnacknowledgedDataLoss(i.Open())
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -30,6 +31,7 @@ type reloader struct {
 	log      *zap.Logger
 	metrics  *metrics.Metrics
 	capacity *capacityWatch
+	dataLoss atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
 	*proxy.Proxy
 
 	hangups chan os.Signal
@@ -147,6 +149,9 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 func (r *reloader) Conditions() (ready bool, all []health.Condition) {
 	ready, found := r.Proxy.Conditions()
 	all = append([]health.Condition{}, found...) // non-nil, so that it encodes as [] in JSON
+	if loss := r.dataLoss.Load(); loss != nil {
+		all = append(all, *loss)
+	}
 	all = append(all, r.capacity.current()...)
 	r.mu.Lock()
 	defer r.mu.Unlock()

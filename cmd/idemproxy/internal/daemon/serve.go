@@ -103,7 +103,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	go followAudit(ctx, keyadmin.Admin{Store: inst.store}, inst.proxy, r.metrics, log)
 	go countUnresolved(ctx, inst.store, cfg.Store.IsShared(), r)
 	if cfg.Store.IsShared() {
-		go watchDataLoss(ctx, inst.store, r.metrics, log)
+		go watchDataLoss(ctx, inst.store, r)
 	}
 	if cfg.Store.Type != "memory" {
 		go watchKeySettings(ctx, inst.store, cfg.Routes, r.reloaded, r.metrics, log)

@@ -52,7 +52,7 @@ change and counts it in its metrics.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newShowCommand(), newListCommand(), newResolveCommand(), newPurgeCommand())
+	cmd.AddCommand(newShowCommand(), newListCommand(), newResolveCommand(), newPurgeCommand(), newRestoreCommand(), newAcknowledgeCommand())
 	return cmd
 }
 
@@ -191,6 +191,14 @@ func (k *keyFlags) withAPI(fn func(keysAPI) error) error {
 	}
 	if inProcess {
 		return k.withLocalAPI(fn)
+	}
+	return k.withStore(func(admin keyadmin.Admin) error { return fn(admin) })
+}
+
+// withStore connects to the shared store and calls fn.
+func (k *keyFlags) withStore(fn func(keyadmin.Admin) error) error {
+	if !k.cfg.Store.IsShared() {
+		return cli.Usagef("this command requires a Redis or PostgreSQL store; pass its configuration file with --config")
 	}
 	// Allow at least 10 seconds. The configured timeout is tuned for proxied requests and may be
 	// too short for these commands.

@@ -4,6 +4,7 @@
 import { byId, count, element, setText, rate, formatDuration } from "./format.js";
 import { pollInterval, meanLatency } from "./plot.js";
 import { gap, redraw, showRoutes } from "./routes.js";
+import { confirmLoss } from "./resolve.js";
 import { listKeys, setRouteOptions, initKeys } from "./keys.js";
 
 let token = "";
@@ -12,6 +13,8 @@ let lostSince; // when the proxy stopped responding
 let timer;
 let polls = 0;
 let unknown;
+
+const lostData = () => status.conditions.some((t) => t.code === "data_loss");
 
 // call sends a request to the control API. It returns the decoded JSON, or a Blob for a CSV export.
 async function call(method, path, body) {
@@ -107,7 +110,8 @@ function showUnknown() {
   const some = unknown && unknown.unknown > 0;
   const known = unknown && (some || !unknown.more);
   const value = known ? count(unknown.unknown) + (unknown.more ? "+" : "") : "–";
-  const box = showStat("unknown", "Unknown outcomes", value, some ? "" : known ? "nothing to resolve" : unknown ? "scanning" : "unavailable", some ? "bad" : "");
+  const none = lostData() ? "some may be lost" : "nothing to resolve";
+  const box = showStat("unknown", "Unknown outcomes", value, some ? "" : known ? none : unknown ? "scanning" : "unavailable", some || lostData() ? "bad" : "");
   const link = box.querySelector("a");
   if (!some) link?.remove();
   if (some && !link) {
@@ -148,6 +152,7 @@ const conditions = {
   overloaded: ["warn", "overloaded", "Requests have been rejected"],
   reconcile: ["warn", "lookup not working", "A reconciliation lookup has been failing its check"],
   resend: ["warn", "not resending", "Unknown outcomes have been held instead of resent"],
+  data_loss: ["bad", "data lost", "Retries may have been executing again"],
   capacity: ["warn", "store nearly full", "The store has been nearly full"],
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
@@ -162,6 +167,7 @@ function showHealth() {
   health(all[0]?.tone || "good", all[0]?.word || "serving");
   if (status.read_only) all.push({ tone: "neutral", text: "This page is read-only. Set control.token_file to resolve keys here." });
   notices(all);
+  byId("acknowledge").hidden = status.read_only || !lostData();
 }
 
 function showUnreachable() {
@@ -218,6 +224,7 @@ byId("token-form").addEventListener("submit", async (event) => {
   byId("lock").focus();
 });
 byId("lock").addEventListener("click", () => location.reload()); // also discards all displayed data
+byId("acknowledge").addEventListener("click", confirmLoss);
 initKeys({
   call,
   now,

@@ -4,7 +4,7 @@ import { byId, count, requestDetails, setText } from "./format.js";
 import { forget } from "./scan.js";
 
 let proxy; // {call, refresh}
-let pending; // {keys, onDone, resolution, summarize} of the open dialog
+let pending; // {keys, onDone, resolution, summarize, submit} of the open dialog
 
 const keyRef = (k) => ({ key_hash: k.key_hash, since: k.since, cause: k.cause || "" });
 
@@ -16,8 +16,8 @@ export async function record(k, response) {
 
 // ask opens the confirmation dialog. If the operator confirms, resolution is applied to the keys, and
 // onDone receives summarize's text for the number of resolved keys.
-function ask(keys, onDone, { title, text, button, resolution, summarize }) {
-  pending = { keys, onDone, resolution, summarize };
+function ask(keys, onDone, { title, text, button, resolution, summarize, submit = submitResolution }) {
+  pending = { keys, onDone, resolution, summarize, submit };
   setText(byId("confirm-title"), title);
   setText(byId("confirm-text"), text);
   byId("confirm-request").replaceChildren(keys.length === 1 ? requestDetails(keys[0]) : "");
@@ -56,17 +56,30 @@ export function confirmExecuted(keys, onDone) {
   });
 }
 
+// confirmLoss asks for confirmation and acknowledges the data loss.
+export function confirmLoss() {
+  ask([], undefined, {
+    title: "Acknowledge the data loss?",
+    text: "This clears the condition and its alert on all instances, but repairs nothing. Run idemproxy keys restore first.",
+    button: "Acknowledge",
+    submit: () => proxy.call("POST", "/api/acknowledge-loss").then(() => byId("confirm").close()),
+  });
+}
+
+async function submitResolution({ keys, onDone, resolution, summarize }) {
+  const done = await proxy.call("POST", "/api/keys/resolve", { keys: keys.map(keyRef), ...resolution });
+  byId("confirm").close();
+  forget(keys);
+  const skipped = done.kept.length;
+  await onDone(summarize(done.resolved)
+    + (skipped ? " " + count(skipped) + (skipped === 1 ? " had changed and was skipped." : " had changed and were skipped.") : ""));
+}
+
 async function resolve() {
-  const { keys, onDone, resolution, summarize } = pending;
   const yes = byId("confirm-yes");
   yes.disabled = true;
   try {
-    const done = await proxy.call("POST", "/api/keys/resolve", { keys: keys.map(keyRef), ...resolution });
-    byId("confirm").close();
-    forget(keys);
-    const skipped = done.kept.length;
-    await onDone(summarize(done.resolved)
-      + (skipped ? " " + count(skipped) + (skipped === 1 ? " had changed and was skipped." : " had changed and were skipped.") : ""));
+    await pending.submit(pending);
   } catch (error) {
     setText(byId("confirm-error"), error.message);
   }

@@ -1,0 +1,155 @@
+package keyadmin
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
+)
+
+// A History holds the log lines about each key.
+type History map[driver.ID][]*logLine
+
+// A logLine is the log entry of a request or of an operator's action.
+type logLine struct {
+	Time, At                   time.Time
+	ID                         driver.ID `json:"key_hash"`
+	Route, Outcome, Code       string
+	Unknown, Reconcile, Action string
+	State                      dedup.KeyState
+	Status                     int
+	Window                     Seconds
+	ClientGone                 bool `json:"client_gone"`
+	Method, Path, Reference    string
+	RequestID                  string `json:"request_id"`
+	Log                        string // the actual line, in the files of Docker's json-file driver
+
+	rule *policy.Rule
+}
+
+// ReadLog reads the proxy's JSON log. It ignores prefixes, and lines that name no key. If some lines
+// are unusable, it returns the history of the others together with an error.
+func ReadLog(r io.Reader, routes []policy.Rule) (History, error) {
+	history, unusable := History{}, 0
+	var first error
+	lines := bufio.NewScanner(r)
+	lines.Buffer(nil, 1<<30) // other programs' lines can be long
+	for n := 1; lines.Scan(); n++ {
+		if !strings.Contains(lines.Text(), "key_hash") {
+			continue
+		}
+		if err := history.add(lines.Text(), routes); err != nil {
+			unusable, first = unusable+1, cmp.Or(first, fmt.Errorf("line %d: %w", n, err))
+		}
+	}
+	if first != nil {
+		first = fmt.Errorf("unusable lines: %d, whose keys may be missing; the first is %w", unusable, first)
+	}
+	return history, errors.Join(lines.Err(), first)
+}
+
+func (h History) add(text string, routes []policy.Rule) error {
+	var l logLine
+	if err := json.Unmarshal([]byte(text[max(0, strings.IndexByte(text, '{')):]), &l); err != nil {
+		return fmt.Errorf("invalid JSON: %w", err)
+	}
+	if l.Log != "" {
+		return h.add(l.Log, routes)
+	}
+	if _, err := ParseKeyHash(string(l.ID)); err != nil || l.Time.IsZero() {
+		return errors.New("no valid time and key_hash; log.format must be json")
+	}
+	i := slices.IndexFunc(routes, func(r policy.Rule) bool { return r.Name == l.Route })
+	if i >= 0 {
+		l.rule, l.Time = &routes[i], cmp.Or(l.At, l.Time) // an action is logged seconds after it happened
+		h[l.ID] = append(h[l.ID], &l)
+	} else if l.Route != "" {
+		return fmt.Errorf("route %q is not in the configuration", l.Route)
+	}
+	return nil
+}
+
+// Entries returns the entries of the keys that should still be completed or held.
+func (h History) Entries() (entries []driver.Entry) {
+	for id, lines := range h {
+		l := decisiveLine(lines)
+		if l == nil {
+			continue
+		}
+		if left := l.lifetime() - max(0, time.Since(l.Time)); left > 0 {
+			record := dedup.Record{Route: l.Route, Time: l.Time}
+			record.Request = policy.RequestInfo{Method: l.Method, Path: l.Path, RequestID: l.RequestID, Reference: l.Reference}
+			e := dedup.RestoredEntry(record, l.State, l.rule.Retention(time.Duration(l.Window)))
+			e.ID, e.TTL = id, left
+			entries = append(entries, e)
+		}
+	}
+	return entries
+}
+
+// decisiveLine returns the line that gave a key its last state, with State set, or nil if the key is free.
+//
+// A request that released the key changes nothing. If the key had an earlier result, the request
+// could claim it only because the store had already forgotten it.
+func decisiveLine(lines []*logLine) (last *logLine) {
+	slices.SortStableFunc(lines, func(a, b *logLine) int { return a.Time.Compare(b.Time) })
+	for _, l := range lines {
+		switch state, caused := l.finding(); {
+		case state == "":
+		case state == dedup.KeyFree:
+			// Compare the states, in case the operator's clock is ahead and last is the retry that followed.
+			if last != nil && last.State == l.State {
+				last = nil
+			}
+		case last == nil || l.Time.Sub(last.Time) > last.lifetime():
+			last, l.State = l, state
+		case caused:
+			last, l.State, l.Window = l, state, cmp.Or(l.Window, last.Window) // an action has no window
+		}
+	}
+	return last
+}
+
+// finding returns the state in which l shows the key, if any, and whether l caused that state. A retry
+// only finds a state, but it is the only trace of a request whose instance crashed.
+func (l *logLine) finding() (state dedup.KeyState, caused bool) {
+	switch {
+	case l.rule.OnUnknownOutcome == policy.UnknownResend, l.rule.OnUnknownOutcome == policy.UnknownRelease:
+		return "", false
+	case l.Action == ActionPurge, l.Outcome == string(NotExecuted):
+		return dedup.KeyFree, true
+	case l.Outcome == "failed" && l.Unknown != "":
+		return dedup.KeyUnknown, true
+	case l.Outcome == "executed", l.Reconcile == "found":
+		return dedup.KeyCompleted, true
+	case l.Code == string(policy.ReasonOutcomeUnknown):
+		return dedup.KeyUnknown, false
+	case l.Outcome == "replayed", l.Code == string(policy.ReasonResponseNotStored):
+		return dedup.KeyCompleted, false
+	}
+	return "", false
+}
+
+// lifetime returns how long the key stays in l.State.
+func (l *logLine) lifetime() time.Duration {
+	switch op := l.rule.Retention(time.Duration(l.Window)); {
+	case l.State == dedup.KeyUnknown:
+		return op.UnknownTTL
+	case dedup.PreservesRequest(l.Status):
+		// The log does not link a redirect to its hops, so the redirect must outlive any hop.
+		return op.UnknownTTL + op.UndeliveredTTL
+	case l.ClientGone:
+		return op.UndeliveredTTL
+	default:
+		return op.TTL
+	}
+}
