@@ -87,6 +87,8 @@ groups:
     expr: "max(idemproxy_key_settings_mismatches{job=~\".*\"})"
   - record: panel_25_5
     expr: "max by (limit) (idemproxy_store_usage_ratio{job=~\".*\"})"
+  - record: panel_25_6
+    expr: "max(idemproxy_store_data_loss_unacknowledged{job=~\".*\"})"
   - record: panel_26_0
     expr: "sum by (le) (rate(idemproxy_records_bytes_bucket{job=~\".*\"}[5m]))"
   - record: panel_27_0

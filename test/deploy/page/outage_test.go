@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"idemproxy/test/testenv"
 )
@@ -52,6 +53,26 @@ func TestStoreOutage(t *testing.T) {
 	b.waitText("#health", "serving")
 	b.until("document.querySelector('#notices').children.length === 0")
 	p.mustSend(t, 201, "/api/payments", "pay-2", "{}")
+}
+
+func TestDataLoss(t *testing.T) {
+	t.Parallel()
+	u, redis := newUpstream(t), testenv.StartRedis(t)
+	p := start(t, setup{upstream: u.URL, routes: routes, store: `{type: redis, redis: {url: "` + redis.URL() + `/0"}}`})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitText("#summary-unknown", "nothing to resolve")
+	if !testenv.Poll(time.Minute, func() bool { return strings.Contains(fmt.Sprint(redis.Do("KEYS", "*")), ".marker.") }) {
+		t.Fatal("the proxy wrote no marker")
+	}
+	redis.Do("FLUSHALL")
+	b.waitText("#health", "data lost")
+	b.waitText("#notices > [data-tone=bad]", "every key written before")
+	b.waitText("#summary-unknown", "some may be lost")
+	b.click("#acknowledge")
+	b.click("#confirm-yes")
+	b.waitText("#health", "serving")
+	b.until("document.querySelector('#acknowledge').hidden && !document.querySelector('#confirm').open")
 }
 
 // The page shows a warning when the proxy is paused or has rejected a configuration, and an error

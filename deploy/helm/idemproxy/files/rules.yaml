@@ -119,14 +119,14 @@ groups:
           runbook: docs/operations/troubleshooting.md#redis-evicts-keys
 
       - alert: IdemproxyStoreDataLoss
-        expr: max by (job) (increase(idemproxy_store_data_loss_total[1h])) > 0
+        expr: max by (job) (idemproxy_store_data_loss_unacknowledged) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: 'The store came back empty or older in the last hour.'
+          summary: 'The store came back empty or older.'
           description: >-
-            If clients retry a request whose key was lost, it is EXECUTED AGAIN. First check the store for a restart, failover or restore,
-            then look for duplicates at the upstream.
+            If clients retry a request whose key was lost, it is EXECUTED AGAIN. First run idemproxy keys restore with the access log,
+            then acknowledge the loss.
           runbook: docs/operations/troubleshooting.md#the-store-lost-data
 
       - alert: IdemproxyKeySettingsChanged
