@@ -153,6 +153,7 @@ routes:
       headers: []            # headers that together identify the client
       # from: [{cookie: PHPSESSID}, {form: _token}] # the first value present identifies the client
       on_missing: reject     # reject: 400 | anonymous: unidentified clients share one scope
+      permanent: false       # true: the identity never rotates, like an API key
       jwt:                   # identify the client by a verified bearer token
         claim: ""            # such as sub; "" = disabled. Requires one of the next three settings
         jwks_url: ""         # https://id.example.com/.well-known/jwks.json

@@ -25,20 +25,21 @@ import (
 
 // An explanation holds the output of the explain command. The --json flag prints it as JSON.
 type explanation struct {
-	Request     string            `json:"request"`
-	Route       string            `json:"route,omitempty"`
-	DefinedAt   string            `json:"defined_at,omitempty"`
-	Others      []router.Mismatch `json:"others"`
-	Settings    []config.Setting  `json:"settings,omitempty"`
-	Key         string            `json:"key,omitempty"`
-	Scope       []string          `json:"scope,omitempty"`
-	Fingerprint string            `json:"fingerprint,omitempty"`
-	Covers      string            `json:"fingerprint_covers,omitempty"`
-	StoreKey    string            `json:"store_key,omitempty"`
-	KeyHash     string            `json:"key_hash,omitempty"`
-	Reference   string            `json:"reference,omitempty"`
-	Lookup      string            `json:"lookup,omitempty"`
-	Result      string            `json:"result,omitempty"`
+	Request     string             `json:"request"`
+	Route       string             `json:"route,omitempty"`
+	DefinedAt   string             `json:"defined_at,omitempty"`
+	Others      []router.Mismatch  `json:"others"`
+	Guarantees  []config.Guarantee `json:"guarantees,omitempty"` // of the route and the store
+	Settings    []config.Setting   `json:"settings,omitempty"`
+	Key         string             `json:"key,omitempty"`
+	Scope       []string           `json:"scope,omitempty"`
+	Fingerprint string             `json:"fingerprint,omitempty"`
+	Covers      string             `json:"fingerprint_covers,omitempty"`
+	StoreKey    string             `json:"store_key,omitempty"`
+	KeyHash     string             `json:"key_hash,omitempty"`
+	Reference   string             `json:"reference,omitempty"`
+	Lookup      string             `json:"lookup,omitempty"`
+	Result      string             `json:"result,omitempty"`
 }
 
 var errNoRequest = errors.New("expected a method and a path or URL, such as POST /api/payments?x=1")
@@ -129,6 +130,7 @@ func explain(cfg *config.Config, r *http.Request, body []byte) explanation {
 	}
 	rule := &cfg.Routes[found.Route]
 	e.Route, e.DefinedAt = rule.Name, cfg.Origin(fmt.Sprintf("routes[%d]", found.Route))
+	e.Guarantees = []config.Guarantee{cfg.RouteGuarantee(found.Route), cfg.StoreGuarantee(cfg.Store.Durability())}
 	e.Settings = cfg.RouteSettings(found.Route)
 	e.setOperation(cfg, rule, r, body, found)
 	return e
@@ -171,7 +173,8 @@ func (e explanation) print(w io.Writer, all bool) error {
 	row("reference", e.Reference)
 	row("lookup", e.Lookup)
 	row("result", e.Result)
-	return out.Flush()
+	fmt.Fprintln(out, "\nGuarantee")
+	return errors.Join(out.Flush(), config.PrintGuarantees(w, e.Guarantees...))
 }
 
 func (e explanation) printSettings(w io.Writer, all bool) {

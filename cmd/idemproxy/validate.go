@@ -20,12 +20,14 @@ type validationResult struct {
 	Routes   int                 `json:"routes"`
 	Errors   []config.Diagnostic `json:"errors"`
 	Warnings []config.Diagnostic `json:"warnings"`
+	// Guarantees has an entry for each route, followed by one for the store.
+	Guarantees []config.Guarantee `json:"guarantees,omitempty"`
 }
 
 // validateOptions holds the flags of the validate command.
 type validateOptions struct {
 	cli.ConfigFlags
-	asJSON, effective, checkStore bool
+	asJSON, effective, checkStore, strict bool
 }
 
 func newValidate() *cobra.Command {
@@ -36,15 +38,16 @@ func newValidate() *cobra.Command {
 		Long: `Validate a configuration file, including overrides from environment variables, and
 report each error with its line and column.
 
-Settings that are valid but probably unintended produce warnings, which do not affect
-the exit code. The command does not connect to the upstream.
+For a valid file, it prints the guarantee of each route and each setting that weakens it.
+Settings that are probably unintended also produce warnings, which affect the exit code
+only with --strict. The command does not connect to the upstream.
 
 With --check-store, it also reads the key settings that running instances keep in a
 Redis or PostgreSQL store. It fails if a route builds its keys differently and has no
 new version, because retries would execute again. Run it before you restart with a new
 configuration. It writes nothing, and an unreachable store is only a warning.
 
-Exit codes: 0 valid, 2 invalid.`,
+Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  # Validate a file
   idemproxy validate configs/payments.yaml
 
@@ -57,6 +60,7 @@ Exit codes: 0 valid, 2 invalid.`,
 	cmd.Flags().BoolVar(&o.asJSON, "json", false, "print output as JSON")
 	cmd.Flags().BoolVar(&o.effective, "print", false, "print the effective configuration, with secrets redacted")
 	cmd.Flags().BoolVar(&o.checkStore, "check-store", false, "fail if the routes build keys differently from the keys in the store")
+	cmd.Flags().BoolVar(&o.strict, "strict", false, "exit with 2 if there is any warning")
 	cmd.MarkFlagsMutuallyExclusive("json", "print")
 	return cmd
 }
@@ -80,19 +84,34 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 	if err == nil {
 		warnings = append(cfg.Warnings(os.Environ()), warnings...)
 	}
-	switch {
-	case o.asJSON:
-		return validateJSON(cmd.OutOrStdout(), file, cfg, warnings, err)
-	case err != nil:
-		return err
+	if o.asJSON {
+		err = validateJSON(cmd.OutOrStdout(), file, cfg, warnings, err)
+	} else if err == nil {
+		err = o.print(cmd, file, cfg, warnings)
 	}
+	if err == nil && o.strict && len(warnings) > 0 {
+		return reportedError{errors.New("the configuration has warnings")}
+	}
+	return err
+}
+
+// print writes the result for a valid configuration.
+func (o *validateOptions) print(cmd *cobra.Command, file string, cfg *config.Config, warnings []config.Diagnostic) error {
 	for _, warning := range warnings {
 		fmt.Fprintln(cmd.ErrOrStderr(), warning.Warning())
 	}
 	if o.effective {
 		return cfg.Print(cmd.OutOrStdout())
 	}
-	return printOK(cmd.OutOrStdout(), file, len(cfg.Routes))
+	verdict, noun := "ok", "routes"
+	if o.strict && len(warnings) > 0 {
+		verdict = "fails --strict"
+	}
+	if len(cfg.Routes) == 1 {
+		noun = "route"
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: %s (%d %s)\n", file, verdict, len(cfg.Routes), noun)
+	return config.PrintGuarantees(cmd.OutOrStdout(), cfg.Guarantees()...)
 }
 
 // check examines the files and the store that cfg refers to. With --check-store, an unusable error page
@@ -109,15 +128,6 @@ func (o *validateOptions) check(ctx context.Context, cfg *config.Config) ([]conf
 	return warnings, err
 }
 
-func printOK(stdout io.Writer, file string, routes int) error {
-	noun := "routes"
-	if routes == 1 {
-		noun = "route"
-	}
-	_, err := fmt.Fprintf(stdout, "%s: ok (%d %s)\n", file, routes, noun)
-	return err
-}
-
 // validateJSON prints a validationResult. It returns a reportedError if err is a configuration
 // error.
 func validateJSON(stdout io.Writer, file string, cfg *config.Config, warnings []config.Diagnostic, err error) error {
@@ -131,6 +141,7 @@ func validateJSON(stdout io.Writer, file string, cfg *config.Config, warnings []
 		return err
 	default:
 		v.Valid, v.Routes, v.Warnings = true, len(cfg.Routes), append(v.Warnings, warnings...)
+		v.Guarantees = cfg.Guarantees()
 	}
 	return errors.Join(cli.PrintJSON(stdout, v), err)
 }

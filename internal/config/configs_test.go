@@ -13,19 +13,58 @@ import (
 
 const reference = "../../configs/idemproxy.yaml"
 
-// TestSampleConfigsAreValid checks that every file in configs loads without errors or warnings.
-func TestSampleConfigsAreValid(t *testing.T) {
-	files, err := filepath.Glob("../../configs/*.yaml")
-	if err != nil || len(files) < 2 {
-		t.Fatalf("Glob = %v, %v; want at least two files", files, err)
-	}
-	for _, file := range files {
-		if cfg, err := Load(Sources{File: file}); err != nil {
-			t.Error(err)
-		} else if warnings := cfg.Warnings(nil); len(warnings) > 0 {
-			t.Errorf("%s: got warnings %v, want none", file, warnings)
+// TestShippedConfigsAreStrict checks that every shipped file and every complete configuration in the
+// documentation is free of warnings, unless its file says that it "fails `validate --strict`" and why.
+func TestShippedConfigsAreStrict(t *testing.T) {
+	for pattern, embedded := range map[string]*regexp.Regexp{
+		"configs/*.yaml":                 wholeFile,
+		"deploy/*/idemproxy.yaml":        wholeFile,
+		"deploy/*/*/idemproxy.yaml":      wholeFile,
+		"deploy/*/*/*/idemproxy.yaml":    wholeFile,
+		"deploy/kubernetes/sidecar.yaml": regexp.MustCompile(`idemproxy.yaml: \|\n((?:    .*\n|\n)+)`),
+		"README.md":                      yamlBlock,
+		"docs/*.md":                      yamlBlock,
+		"docs/*/*.md":                    yamlBlock,
+	} {
+		files, _ := filepath.Glob("../../" + pattern)
+		if len(files) == 0 {
+			t.Errorf("no file matches %s", pattern)
+		}
+		for _, file := range files {
+			text, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var warnings []Diagnostic
+			for _, m := range embedded.FindAllSubmatch(text, -1) {
+				warnings = append(warnings, warningsOf(t, file, m[1])...)
+			}
+			if excused := strings.Contains(string(text), "fails `validate --strict`"); excused != (len(warnings) > 0) {
+				t.Errorf("%s: says that it fails validate --strict: %t; got warnings %v", file, excused, warnings)
+			}
 		}
 	}
+}
+
+var (
+	wholeFile = regexp.MustCompile(`(?s)(.+)`)
+	yamlBlock = regexp.MustCompile("(?s)```yaml\n(.*?)```")
+)
+
+// warningsOf returns the warnings about a configuration that was found in the named file.
+func warningsOf(t *testing.T, name string, text []byte) []Diagnostic {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+	text = []byte(strings.ReplaceAll(string(text), "${IDEMPROXY_UPSTREAM_URL:-}", "http://app:3000"))
+	if err := os.WriteFile(file, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := Load(Sources{File: file})
+	if err != nil {
+		t.Errorf("%s: %v", name, err)
+		return nil
+	}
+	return cfg.Warnings(nil)
 }
 
 // TestReferenceEqualsDefaults checks that the values in the annotated reference file are the real

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+
+	"idemproxy/internal/config/setting"
 )
 
 // Print writes the effective configuration to w as YAML, with secrets redacted. The output can be
@@ -32,7 +34,7 @@ func printable(v reflect.Value, path string) any {
 	}
 	switch {
 	case t == reflect.TypeFor[time.Duration]():
-		return formatDuration(time.Duration(v.Int()))
+		return setting.FormatDuration(time.Duration(v.Int()))
 	case t.Kind() == reflect.Pointer:
 		return printable(v.Elem(), path)
 	case t.Kind() == reflect.Slice:
@@ -70,16 +72,4 @@ func printableSection(v reflect.Value, path string) yaml.MapSlice {
 		section = append(section, yaml.MapItem{Key: name, Value: printable(nthField(v, i), join(path, name))})
 	}
 	return section
-}
-
-// formatDuration formats d without trailing zero units: 24h instead of 24h0m0s.
-func formatDuration(d time.Duration) string {
-	s := d.String()
-	if strings.HasSuffix(s, "m0s") {
-		s = strings.TrimSuffix(s, "0s")
-	}
-	if strings.HasSuffix(s, "h0m") {
-		s = strings.TrimSuffix(s, "0m")
-	}
-	return s
 }

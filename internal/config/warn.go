@@ -18,14 +18,18 @@ func (c *Config) Warnings(environment []string) []Diagnostic {
 		found.Nest(fmt.Sprintf("routes[%d]", i), c.Routes[i].Warnings())
 	}
 	anonymous := c.routesWithoutIdentity()
-	found.Require(len(anonymous) == 0, "routes", "no client identity is configured for these routes: %s. If two clients send the same key and request without an Authorization header, both get the first client's response, including its cookies; set identity_header, identity.jwt, or tenant_header, or list the credential headers in replay_scope_headers", strings.Join(anonymous, ", "))
+	found.Require(len(anonymous) == 0, "routes", "no client identity is configured for these routes: %s. If two clients send the same key and request without an Authorization header, both get the first client's response, including its cookies; set identity.jwt, or set identity_header to a stable account ID. If clients have only tokens that rotate, list their header in replay_scope_headers instead; see docs/reference/rules.md#identifying-clients", strings.Join(anonymous, ", "))
 	byDefault := func(path string) bool { return c.Origin(path) == "default" }
 	shared := c.Store.Type == "redis" || c.Store.Type == "postgres" && byDefault("store.postgres.table")
 	found.Require(!shared || !byDefault("store.key_prefix"), "store.key_prefix", "is not set, so keys will collide if two services share this %s store; set a prefix unique to this service, such as \"payments:\" (or \"idem:\" to keep using the keys already stored)", c.Store.Type)
 	found = append(found, c.ineffectiveSettings()...)
 	enforces := func(r policy.Rule) bool { return r.Mode == policy.ModeEnforce }
-	if inKubernetes(environment) && slices.ContainsFunc(c.Routes, enforces) {
+	switch {
+	case !slices.ContainsFunc(c.Routes, enforces):
+	case inKubernetes(environment):
 		found.Nest("store", c.Store.MultiInstanceWarnings())
+	case byDefault("store.type"):
+		found.Add("store.type", "is not set, so keys are kept only in memory; choose file, redis, or postgres, or set it to memory to accept that")
 	}
 	var warnings []Diagnostic
 	for _, f := range found {

@@ -6,9 +6,11 @@ import (
 	"testing"
 )
 
-// otherWarnings returns all warnings except the one covered by TestMissingIdentityWarning.
+// otherWarnings returns all warnings except those covered by TestMissingIdentityWarning and TestDefaultStoreWarning.
 func otherWarnings(c *Config, environment ...string) []Diagnostic {
-	return slices.DeleteFunc(c.Warnings(environment), func(f Diagnostic) bool { return strings.Contains(f.Message, "no client identity is configured for ") })
+	return slices.DeleteFunc(c.Warnings(environment), func(f Diagnostic) bool {
+		return strings.Contains(f.Message, "no client identity is configured for ") || strings.Contains(f.Message, "kept only in memory")
+	})
 }
 
 func TestMissingIdentityWarning(t *testing.T) {
@@ -21,11 +23,53 @@ func TestMissingIdentityWarning(t *testing.T) {
 		"routes: [{name: a, path: /a, missing_header: derive, key_from: [{json: /id}]}]":                       "",
 	} {
 		got := ""
-		for _, w := range load(t, text).Warnings(nil) {
+		for _, w := range load(t, text+"\nstore: {type: memory}").Warnings(nil) {
 			got += w.Warning()
 		}
 		if want == "" && got != "" || !strings.HasPrefix(got, want) {
 			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestDefaultStoreWarning(t *testing.T) {
+	for text, want := range map[string]int{
+		"routes: [{name: a, path: /a, identity_header: X-A}]":                        1,
+		"routes: [{name: a, path: /a, mode: observe}]":                               0,
+		"routes: [{name: a, path: /a, identity_header: X-A}]\nstore: {type: memory}": 0,
+	} {
+		if got := load(t, text).Warnings(nil); len(got) != want {
+			t.Errorf("%q: got warnings %v, want %d", text, got, want)
+		}
+	}
+}
+
+func TestRotatingIdentityWarning(t *testing.T) {
+	for settings, want := range map[string]string{
+		"identity_header: authorization":                        "identity_header",
+		"tenant_header: X-Tenant-Token":                         "tenant_header",
+		"identity: {headers: [X-Account, Proxy-Authorization]}": "identity.headers[1]",
+		"identity: {headers: [Cookie]}":                         "identity.headers[0]",
+		"identity: {from: [{cookie: connect.sid}]}":             "identity.from[0]",
+		"identity: {from: [{form: csrfmiddlewaretoken}]}":       "identity.from[0]",
+		"identity: {jwt: {claim: jti, jwks_file: f}}":           "identity.jwt.claim",
+		"identity_header: Authorization, methods: [POST], missing_header: derive, key_from: [{fingerprint: 9s}]": "identity_header",
+		"identity_header: Authorization, identity: {permanent: true}":                                            "",
+		"identity_header: Authorization, preset: form":                                                           "",
+		"identity_header: Authorization, mode: observe":                                                          "",
+		"identity: {headers: [X-API-Key, X-Auth-User]}":                                                          "",
+	} {
+		// A route with its own identity must not inherit the declaration about another one.
+		text := "routes: [{name: a, path: /a, " + settings + "}]"
+		if strings.HasPrefix(settings, "identity") {
+			text += "\ndefaults: {identity: {permanent: true}}"
+		}
+		got := ""
+		for _, w := range otherWarnings(load(t, text)) {
+			got += strings.TrimPrefix(w.Path, "routes[0].")
+		}
+		if got != want {
+			t.Errorf("%s: got a warning about %q, want %q", settings, got, want)
 		}
 	}
 }

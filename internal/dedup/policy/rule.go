@@ -208,9 +208,11 @@ func (r *Rule) Excludes(setting string) []string { //nolint:gocyclo // a flat ta
 	case setting == "on_unknown_outcome" && r.OnUnknownOutcome != UnknownReconcile:
 		return []string{"reconcile.url", "reconcile.items", "reconcile.match", "reconcile.done_if.json", "reconcile.done_if.equals", "reconcile.wrap"}
 	case setting == "identity_header":
-		return append(keys, jwt+"claim", jwt+"issuer", jwt+"audience", "identity.headers", "identity.from")
+		return append(keys, jwt+"claim", jwt+"issuer", jwt+"audience", "identity.headers", "identity.from", "identity.permanent")
 	case setting == "identity.headers", setting == jwt+"claim" && r.Identity.JWT.Claim != "":
-		return []string{"identity_header"}
+		return []string{"identity_header", "identity.permanent"}
+	case setting == "identity.from":
+		return []string{"identity.permanent"}
 	case setting == jwt+"claim":
 		return append(keys, jwt+"issuer", jwt+"audience")
 	case slices.Contains(keys, setting):

@@ -17,6 +17,9 @@ type Identity struct {
 	// OnMissing selects how to handle a request that lacks one of the headers, the token, or all
 	// of the values in identity.from.
 	OnMissing MissingIdentity `yaml:"on_missing"`
+	// Permanent declares that the identity and tenant never change between attempts, as with an API key. It
+	// only silences the warning about credentials that usually rotate, and does not affect keys.
+	Permanent bool `yaml:"permanent" json:"-"`
 	// JWT identifies the client by a verified bearer token.
 	JWT JWT `yaml:"jwt"`
 }

@@ -412,21 +412,21 @@ func (r *Rule) Warnings() setting.Errors {
 	if r.Mode != ModeEnforce {
 		return nil
 	}
-	errs.Require(r.IdentifiesClients() || len(r.ReplayScopeHeaders) > 0 || r.RecordResponse == RecordStatus, "replay_scope_headers",
-		"is empty and clients are not identified, so anyone who sends the same key and request gets the recorded response; set identity_header, or list the header that carries the client's credentials here")
+	errs.Require(r.IdentifiesClients() || len(r.ReplayScopeHeaders) > 0 || r.ReplayAuth.URL != "" || r.RecordResponse == RecordStatus, "replay_scope_headers",
+		"is empty and clients are not identified, so anyone who sends the same key and request gets the recorded response; list the header that carries the client's credentials here, or see docs/reference/rules.md#identifying-clients")
 	byFingerprint := r.keyedByFingerprint() && !r.RequiresExactMatch() // webhook events do not restore a state
 	const reverts = "so a request that restores an earlier state (draft, publish, draft) gets the first response and is not executed; %s; see docs/guides/forms.md#guard-only-forms-that-create-something"
 	errs.Require(!byFingerprint || !r.isSubtree() || len(r.Query)+len(r.Headers) > 0, "path", "applies fingerprint keys to a whole subtree, "+reverts, "add a route for each form that creates something")
 	updates := func(method string) bool { return method == "PUT" || method == "PATCH" || method == "DELETE" }
 	errs.Require(!byFingerprint || !slices.ContainsFunc(r.Methods, updates), "methods", "applies fingerprint keys to PUT, PATCH, or DELETE, "+reverts, "set methods to [POST]")
-	errs.Require(!byFingerprint || !hasName(r.Fingerprint.Headers, "Cookie"), "fingerprint.headers",
-		"includes Cookie, so a duplicate request is executed again if any cookie has changed; list only the session cookie in identity.from")
 	errs.Require(len(r.HeaderName) < 2 || !hasName(r.HeaderName, "X-Request-Id"), "header_name",
 		"includes X-Request-Id, which gateways such as Envoy and ingress-nginx add to every request, so a request that also has a key gets invalid_key; remove it")
 	for i, m := range r.Methods {
 		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
 	}
-	errs.Require(r.TTL >= time.Hour, "ttl", "is only %v, so any retry after that time executes the operation again; set it well above your clients' longest retry period (24h is typical)", r.TTL)
+	for _, e := range r.Exceptions() {
+		errs.Require(e.Remedy == "", e.Setting, "%s", e.Remedy)
+	}
 	return errs
 }
 

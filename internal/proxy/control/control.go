@@ -42,11 +42,12 @@ type Program interface {
 	Reload(requester string) (result string, errs []string)
 }
 
-// A Route is a rule with its effective settings. Settings is encoded as JSON and must not contain
-// secrets.
+// A Route is a rule with its effective settings. Settings and Guarantee are encoded as JSON and must
+// not contain secrets.
 type Route struct {
-	Rule     *policy.Rule
-	Settings any
+	Rule      *policy.Rule
+	Settings  any
+	Guarantee any
 }
 
 // Options configures a Server. Version and Instance may be empty.
@@ -61,6 +62,8 @@ type Options struct {
 	LogLevel  zap.AtomicLevel
 	Version   string
 	Instance  string
+
+	StoreGuarantee any // encoded as JSON
 }
 
 const (

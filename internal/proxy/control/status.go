@@ -29,6 +29,7 @@ type processStatus struct {
 type storeStatus struct {
 	Type       string                    `json:"type"`
 	Operations map[string]metrics.Timing `json:"operations"`
+	Guarantee  any                       `json:"guarantee"`
 }
 
 // routeStatus describes an active route. Its counters are totals since the process started.
@@ -40,7 +41,8 @@ type routeStatus struct {
 	Path    string   `json:"path"`
 	keyHeaders
 	metrics.Counts
-	Settings any `json:"settings"`
+	Settings  any `json:"settings"`
+	Guarantee any `json:"guarantee"`
 }
 
 func (s *Server) status(*http.Request) (any, error) {
@@ -57,14 +59,14 @@ func (s *Server) status(*http.Request) (any, error) {
 		Version: s.Version, Go: runtime.Version(), Replica: s.Instance,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
 		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil,
-		Store:  storeStatus{s.StoreType, totals.Store},
+		Store:  storeStatus{s.StoreType, totals.Store, s.StoreGuarantee},
 		Passed: totals.Routes[""].Requests["passed_through"], Unguarded: totals.UnmatchedKeys, Routes: []routeStatus{},
 	}
 	for _, rt := range s.Program.Routes() {
 		rule := rt.Rule
 		status.Routes = append(status.Routes, routeStatus{
 			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path,
-			keyHeaders: keyHeadersOf(rule), Counts: totals.Routes[rule.Name], Settings: rt.Settings,
+			keyHeaders: keyHeadersOf(rule), Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}
 	return status, nil

@@ -139,6 +139,7 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 	}
 	r.log.Info("configuration reloaded", zap.String("trigger", trigger), zap.String("result", result), zap.Strings("changed", changed), zap.Int("routes", len(next.Routes)))
 	logConfigWarnings(r.log, next)
+	logGuarantees(r.log, next.Guarantees()[:len(next.Routes)]) // a reload does not change the store
 	if restart := slices.DeleteFunc(r.initial.Changes(next), config.Reloadable); len(restart) > 0 {
 		r.log.Warn("changed settings require a restart", zap.Strings("settings", restart))
 	}
@@ -167,7 +168,7 @@ func (r *reloader) Routes() []control.Route {
 	defer r.mu.Unlock()
 	var routes []control.Route
 	for i := range r.current.Routes {
-		routes = append(routes, control.Route{Rule: &r.current.Routes[i], Settings: r.current.RouteSettings(i)})
+		routes = append(routes, control.Route{Rule: &r.current.Routes[i], Settings: r.current.RouteSettings(i), Guarantee: r.current.RouteGuarantee(i)})
 	}
 	return routes
 }

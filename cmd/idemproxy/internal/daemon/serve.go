@@ -80,6 +80,7 @@ records their responses, and exits with status 0. A second signal terminates it 
 func serve(ctx context.Context, cfg *config.Config, version string, r *reloader) error {
 	log := r.log
 	logConfigWarnings(log, cfg)
+	logGuarantees(log, cfg.Guarantees())
 	inst, err := newInstance(ctx, cfg, version, log, r.metrics)
 	if err != nil {
 		return err
@@ -91,7 +92,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	}
 	controlServer, err := control.Start(control.Options{
 		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Store: inst.store, StoreType: cfg.Store.Type, Metrics: r.metrics,
-		Log: log, LogLevel: r.level, Version: version, Instance: instanceName(),
+		Log: log, LogLevel: r.level, Version: version, Instance: instanceName(), StoreGuarantee: cfg.StoreGuarantee(cfg.Store.Durability()),
 	})
 	if err != nil {
 		return err
@@ -121,6 +122,12 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	<-notified
 	log.Info("stopped")
 	return nil
+}
+
+func logGuarantees(log *zap.Logger, guarantees []config.Guarantee) {
+	for _, g := range guarantees {
+		log.Info("guarantee", zap.String("name", g.Name), zap.String("guarantee", g.Level), zap.String("terms", g.Terms), zap.Stringers("exceptions", g.Exceptions))
+	}
 }
 
 func logConfigWarnings(log *zap.Logger, cfg *config.Config) {

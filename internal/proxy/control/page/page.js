@@ -3,7 +3,7 @@
 
 import { byId, count, element, setText, rate, formatDuration } from "./format.js";
 import { pollInterval, meanLatency } from "./plot.js";
-import { gap, redraw, showRoutes } from "./routes.js";
+import { formatGuarantee, gap, redraw, showRoutes } from "./routes.js";
 import { confirmLoss } from "./resolve.js";
 import { listKeys, setRouteOptions, initKeys } from "./keys.js";
 
@@ -195,6 +195,7 @@ async function poll() {
   byId("signin").hidden = true;
   byId("open").hidden = false;
   byId("lock").hidden = status.read_only;
+  setText(byId("durability"), "Store " + formatGuarantee(status.store.guarantee));
   setRouteOptions(status.routes);
   const all = showRoutes(byId("routes"), status.routes, performance.now());
   show(all);

@@ -41,6 +41,7 @@ function newCard() {
   card.title = element("h3");
   card.mode = element("span", "", "pill");
   card.match = element("p", "", "match");
+  card.guarantee = element("p", "", "guarantee");
   card.svg = newPlot();
   const caption = element("figcaption", "requests per second, by outcome");
   const figure = element("figure");
@@ -75,7 +76,7 @@ function newCard() {
   line.append(card.title, card.mode);
   const data = element("div", "", "data");
   data.append(figure, legend);
-  card.box.append(line, card.match, data, card.more, details);
+  card.box.append(line, card.match, card.guarantee, data, card.more, details);
   return card;
 }
 
@@ -115,11 +116,18 @@ function showRule(card, settings) {
 const formatCounts = (counts) => Object.entries(counts || {}).filter(([, n]) => n > 0)
   .map(([reason, n]) => count(n) + " " + reason.replaceAll("_", " ")).join(", ");
 
+// formatGuarantee returns a guarantee and its exceptions, one per line, as validate prints them.
+export function formatGuarantee({ level, terms, exceptions }) {
+  const position = (e) => [e.source, e.line, e.column].filter(Boolean).join(":");
+  return [level + ": " + terms, ...exceptions.map((e) => `${e.message} (${position(e)}: ${e.setting})`)].join("\n");
+}
+
 function showCard(card, route, now) {
   setText(card.title, route.name);
   setText(card.mode, route.mode);
   card.mode.dataset.tone = route.mode === "enforce" ? "good" : "neutral";
   setText(card.match, route.methods.join(" ") + " " + (route.host || "") + route.path);
+  setText(card.guarantee, formatGuarantee(route.guarantee));
   add(card, route.requests || {}, now);
   plot(card.svg, card.series, route.name);
   const mean = latest(card.series) || zero();
