@@ -211,7 +211,7 @@ func (r *Rule) Excludes(setting string) []string { //nolint:gocyclo // a flat ta
 		return append(keys, jwt+"claim", jwt+"issuer", jwt+"audience", "identity.headers", "identity.from", "identity.permanent")
 	case setting == "identity.headers", setting == jwt+"claim" && r.Identity.JWT.Claim != "":
 		return []string{"identity_header", "identity.permanent"}
-	case setting == "identity.from":
+	case strings.HasPrefix(setting, "identity.from["):
 		return []string{"identity.permanent"}
 	case setting == jwt+"claim":
 		return append(keys, jwt+"issuer", jwt+"audience")
