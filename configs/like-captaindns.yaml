@@ -23,6 +23,7 @@ routes:
     ttl: 24h
     identity:
       headers: [Authorization] # each API key has its own scope, which is stored hashed
+      permanent: true        # API keys don't rotate
       on_missing: anonymous  # the API returns 401 itself
     replay_scope_headers: [] # the API key is already part of the scope
     fingerprint:
@@ -30,5 +31,6 @@ routes:
     mismatch_status: 409
     errors:
       codes: {key_reuse: IDEMPOTENCY_CONFLICT}
+    # Like the original, this releases the key after a 502 or 504, so the file fails `validate --strict`.
     release_statuses: ["3xx", "4xx", "5xx"] # record only successful responses
     replay_header: X-Idempotent-Replay

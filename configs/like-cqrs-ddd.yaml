@@ -23,6 +23,7 @@ defaults:
     headers: [X-User-Id]     # principal: set by a gateway after it authenticates the client
     on_missing: reject       # MissingIdempotencyPartitionError
   replay_scope_headers: [X-Ability-Digest] # replayScopeFactory: no replay if the permissions differ
+  # Like the original, this releases the key after a 502 or 504, so the file fails `validate --strict`.
   release_statuses: ["4xx", "5xx"] # releaseOnError: a failed command can be retried
 
 routes:

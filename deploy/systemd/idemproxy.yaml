@@ -4,6 +4,7 @@ upstream:
   url: http://127.0.0.1:3000 # your service
 store:
   type: file # stored in /var/lib/idemproxy, so keys survive restarts
+# This file fails `validate --strict` until you choose how to identify your clients.
 routes:
   # Guard every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.
   - name: default

@@ -12,6 +12,7 @@ store:
   key_prefix: "payments:"  # unique per upstream: upstreams with the same prefix share their keys
 
 # Scope keys by client, so that two accounts can use the same key. Your gateway must set the header.
+# Without this section and the store's variables, this file fails `validate --strict`.
 # defaults:
 #   identity_header: X-Account
 #   replay_scope_headers: []  # if the gateway authenticates clients: replay even after a token refresh

@@ -8,6 +8,7 @@ store:
     url: redis://idemproxy-redis:6379/0
     password_file: /etc/idemproxy/secrets/redis-password
     require_noeviction: true
+# This example fails `validate --strict` until you choose how to identify your clients.
 routes:
   - name: payments
     methods: [POST]
