@@ -16,36 +16,24 @@ import (
 // checkStoreTimeout is how long validate --check-store tries to reach the store.
 const checkStoreTimeout = 8 * time.Second
 
-// A storeReport is the result of validate --check-store.
-type storeReport struct {
-	summary  string   // see store.Durability
-	risks    []string // see store.Durability
-	warnings []config.Diagnostic
-}
-
-// checkStore returns the warnings and the error of inspectStore.
-func checkStore(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
-	report, err := inspectStore(ctx, cfg)
-	return report.warnings, err
-}
-
-// inspectStore queries the store's durability, and compares the routes' key settings with those in
-// the store. It returns a *config.Error if they changed, and a warning if it could not compare them.
-func inspectStore(ctx context.Context, cfg *config.Config) (r storeReport, err error) {
-	r.summary, r.risks = cfg.Store.Durability()
+// checkStore replaces g with the store's guarantee according to its server, and compares the routes' key
+// settings with those in the store. It returns a *config.Error if they changed. It warns if it could not
+// compare them, or if the store can forget keys.
+func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([]config.Diagnostic, error) {
 	s, err := store.OpenForReading(cfg.Store)
 	if err != nil { // for example, a Secret that only the upgrade will create, or a file that is in use
-		r.warnings = []config.Diagnostic{cfg.Diagnostic("store", "key settings were not checked: "+oneLine(err))}
-		return r, nil
+		return []config.Diagnostic{cfg.Diagnostic("store", "key settings were not checked: "+oneLine(err))}, nil
 	}
 	defer func() { go s.Close() }() // in the background, because Close waits for a server that does not respond
 	ctx, cancel := context.WithTimeout(ctx, checkStoreTimeout)
 	defer cancel()
 	var inspecting sync.WaitGroup // concurrently, because either step can take until the deadline
-	inspecting.Go(func() { r.summary, r.risks = store.Durability(ctx, s) })
-	r.warnings, err = compareKeySettings(ctx, cfg, s)
-	inspecting.Wait()
-	return r, err
+	inspecting.Go(func() { *g = cfg.StoreGuarantee(store.Durability(ctx, s)) })
+	warnings, err := compareKeySettings(ctx, cfg, s)
+	if inspecting.Wait(); cfg.Store.IsShared() && len(g.Exceptions) > 0 {
+		warnings = append(warnings, cfg.Diagnostic("store", "can forget keys, and their retries then execute again; see docs/operations/stores.md"))
+	}
+	return warnings, err
 }
 
 // compareKeySettings retries the comparison until the store responds or ctx is done.

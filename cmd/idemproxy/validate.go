@@ -42,10 +42,11 @@ For a valid file, it prints the guarantee of each route and each setting that we
 Settings that are probably unintended also produce warnings, which affect the exit code
 only with --strict. The command does not connect to the upstream.
 
-With --check-store, it also reads the key settings that running instances keep in a
-Redis or PostgreSQL store. It fails if a route builds its keys differently and has no
-new version, because retries would execute again. Run it before you restart with a new
-configuration. It writes nothing, and an unreachable store is only a warning.
+With --check-store, it also queries the store for its persistence, eviction, and
+replication, and for the key settings that instances keep there. It fails if a route
+builds its keys differently and has no new version, because retries would execute again.
+Run it before you restart with a new configuration. It writes nothing, and an unreachable
+store is only a warning.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  # Validate a file
@@ -59,7 +60,7 @@ Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 	o.Register(cmd)
 	cmd.Flags().BoolVar(&o.asJSON, "json", false, "print output as JSON")
 	cmd.Flags().BoolVar(&o.effective, "print", false, "print the effective configuration, with secrets redacted")
-	cmd.Flags().BoolVar(&o.checkStore, "check-store", false, "fail if the routes build keys differently from the keys in the store")
+	cmd.Flags().BoolVar(&o.checkStore, "check-store", false, "report the store's durability, and fail if the routes build keys differently from its keys")
 	cmd.Flags().BoolVar(&o.strict, "strict", false, "exit with 2 if there is any warning")
 	cmd.MarkFlagsMutuallyExclusive("json", "print")
 	return cmd
@@ -76,72 +77,67 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 	if file == "" {
 		return cli.Usagef("no configuration file specified; pass it as an argument or with --config")
 	}
-	var warnings []config.Diagnostic
+	result := validationResult{File: file, Errors: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
 	cfg, err := config.Load(config.Sources{File: file})
 	if err == nil {
-		warnings, err = o.check(cmd.Context(), cfg)
-	}
-	if err == nil {
-		warnings = append(cfg.Warnings(os.Environ()), warnings...)
+		err = o.check(cmd.Context(), cfg, &result)
 	}
 	if o.asJSON {
-		err = validateJSON(cmd.OutOrStdout(), file, cfg, warnings, err)
+		err = validateJSON(cmd.OutOrStdout(), result, err)
 	} else if err == nil {
-		err = o.print(cmd, file, cfg, warnings)
+		err = o.print(cmd, cfg, result)
 	}
-	if err == nil && o.strict && len(warnings) > 0 {
+	if err == nil && o.strict && len(result.Warnings) > 0 {
 		return reportedError{errors.New("the configuration has warnings")}
 	}
 	return err
 }
 
 // print writes the result for a valid configuration.
-func (o *validateOptions) print(cmd *cobra.Command, file string, cfg *config.Config, warnings []config.Diagnostic) error {
-	for _, warning := range warnings {
+func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result validationResult) error {
+	for _, warning := range result.Warnings {
 		fmt.Fprintln(cmd.ErrOrStderr(), warning.Warning())
 	}
 	if o.effective {
 		return cfg.Print(cmd.OutOrStdout())
 	}
 	verdict, noun := "ok", "routes"
-	if o.strict && len(warnings) > 0 {
+	if o.strict && len(result.Warnings) > 0 {
 		verdict = "fails --strict"
 	}
 	if len(cfg.Routes) == 1 {
 		noun = "route"
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s: %s (%d %s)\n", file, verdict, len(cfg.Routes), noun)
-	return config.PrintGuarantees(cmd.OutOrStdout(), cfg.Guarantees()...)
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: %s (%d %s)\n", result.File, verdict, len(cfg.Routes), noun)
+	return config.PrintGuarantees(cmd.OutOrStdout(), result.Guarantees...)
 }
 
-// check examines the files and the store that cfg refers to. With --check-store, an unusable error page
-// is only a warning: a pre-upgrade hook runs before the ConfigMap with the page is created or updated.
-func (o *validateOptions) check(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
-	pagesErr := cfg.CheckPages()
-	if !o.checkStore {
-		return nil, pagesErr
+// check examines the files and the store that cfg refers to, and fills in result if they are valid. With
+// --check-store, an unusable error page is only a warning: a pre-upgrade hook runs before the ConfigMap with
+// the page is created or updated.
+func (o *validateOptions) check(ctx context.Context, cfg *config.Config, result *validationResult) error {
+	guarantees, warnings, err := cfg.Guarantees(), cfg.Warnings(os.Environ()), cfg.CheckPages()
+	if o.checkStore {
+		if pages, ok := errors.AsType[*config.Error](err); ok {
+			warnings = append(warnings, pages.Diagnostics...)
+		}
+		var more []config.Diagnostic
+		more, err = checkStore(ctx, cfg, &guarantees[len(guarantees)-1])
+		warnings = append(warnings, more...)
 	}
-	warnings, err := checkStore(ctx, cfg)
-	if pages, ok := errors.AsType[*config.Error](pagesErr); ok {
-		warnings = append(warnings, pages.Diagnostics...)
+	if err == nil {
+		result.Valid, result.Routes, result.Guarantees = true, len(cfg.Routes), guarantees
+		result.Warnings = append(result.Warnings, warnings...)
 	}
-	return warnings, err
+	return err
 }
 
-// validateJSON prints a validationResult. It returns a reportedError if err is a configuration
-// error.
-func validateJSON(stdout io.Writer, file string, cfg *config.Config, warnings []config.Diagnostic, err error) error {
-	v := validationResult{File: file, Errors: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
-	var configErr *config.Error
-	switch {
-	case errors.As(err, &configErr):
-		v.Errors = configErr.Diagnostics
-		err = reportedError{err}
-	case err != nil:
+// validateJSON prints result. It returns a reportedError if err is a configuration error.
+func validateJSON(stdout io.Writer, result validationResult, err error) error {
+	if configErr, ok := errors.AsType[*config.Error](err); ok {
+		result.Errors, err = configErr.Diagnostics, reportedError{err}
+	} else if err != nil {
 		return err
-	default:
-		v.Valid, v.Routes, v.Warnings = true, len(cfg.Routes), append(v.Warnings, warnings...)
-		v.Guarantees = cfg.Guarantees()
 	}
-	return errors.Join(cli.PrintJSON(stdout, v), err)
+	return errors.Join(cli.PrintJSON(stdout, result), err)
 }

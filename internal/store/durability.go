@@ -15,7 +15,7 @@ import (
 func (c Config) Durability() (summary string, risks []string) {
 	switch c.Type {
 	case "memory":
-		return "not durable", []string{"forgets every key in a restart: store.type is memory"}
+		return "for one instance", []string{"forgets every key in a restart"}
 	case "file":
 		return "durable: every write is synced to disk", nil
 	default:

@@ -34,7 +34,7 @@ func awaitDurability(t *testing.T, c store.Config, summary string, risks ...stri
 func TestDurabilityWithoutServer(t *testing.T) {
 	t.Parallel()
 	c := store.DefaultConfig()
-	awaitDurability(t, c, "not durable", "forgets every key in a restart: store.type is memory")
+	awaitDurability(t, c, "for one instance", "forgets every key in a restart")
 	c.Type, c.Redis.URL = "redis", "redis://127.0.0.1:1"
 	awaitDurability(t, c, "durability unknown: ")
 }

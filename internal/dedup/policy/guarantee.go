@@ -124,7 +124,7 @@ func (r *Rule) changedKeys(e *exceptions) {
 		e.add(source.Fingerprint != 0, at, "for a duplicate that differs or misses the "+setting.FormatDuration(source.Fingerprint)+" window", "")
 		unstable(at, source.Selector)
 		for _, s := range source.All {
-			unstable(at, s)
+			unstable(at, s.Selector)
 		}
 	}
 	e.add(r.keyedByFingerprint() && hasName(r.Fingerprint.Headers, "Cookie"), "fingerprint.headers", "when any cookie changes",
