@@ -81,8 +81,6 @@ func (c *Claim) acquire(ctx context.Context) (driver.Entry, error) {
 				return found, nil
 			}
 			seen, c.slot = found.Version(), old.slot
-		case found.State == driver.Claimed:
-			return c.ledger.shortenLease(ctx, c.op.ID, found), nil
 		default:
 			return found, nil
 		}
@@ -157,20 +155,6 @@ func (l *Ledger) stateOf(e driver.Entry) driver.State {
 		}
 	}
 	return e.State
-}
-
-// shortenLease corrects the lease of found, a claim held by another request, and returns the
-// updated entry. If the store's clock is set back, the time left on a lease can exceed the duration
-// that its holder requested, so a crash of the holder would leave the key in progress for too long.
-// If the excess is more than a second, shortenLease resets the lease to the requested duration.
-func (l *Ledger) shortenLease(ctx context.Context, id driver.ID, found driver.Entry) driver.Entry {
-	record, err := DecodeRecord(found.Data)
-	if err == nil && record.Lease > 0 && found.Lease > record.Lease+time.Second {
-		if _, swapped, _ := l.store.Swap(ctx, id, found.Version(), driver.Entry{Lease: record.Lease}); swapped {
-			found.Lease = record.Lease
-		}
-	}
-	return found
 }
 
 // maxRetriedBody is the maximum size of a response body that is kept in memory so that the write

@@ -592,30 +592,6 @@ func TestCanceledWaiterRollsBackClaim(t *testing.T) {
 	})
 }
 
-// If the store's clock jumps back, a lease can become far longer than its holder requested. Such a
-// lease is shortened so that a crashed instance's key does not stay in progress for an hour.
-func TestStoreClockJumpsBack(t *testing.T) {
-	withStore(t, func(t *testing.T, store driver.Store) {
-		ledger, r := dedup.NewLedger(store, "a"), shortRule(t)
-		op := newOperation(t, r, "key", "")
-		c := ledger.Claim(t.Context(), r, op).Claim
-		c.Crash()
-		e, err := store.Get(t.Context(), op.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, swapped, err := store.Swap(t.Context(), op.ID, e.Version(), driver.Entry{Lease: time.Hour, TTL: 24 * time.Hour}); err != nil || !swapped {
-			t.Fatal(swapped, err)
-		}
-		for _, want := range []string{"in_progress", "in_progress", "outcome_unknown"} {
-			if d := ledger.Claim(t.Context(), r, op); outcome(d) != want {
-				t.Errorf("got %s, want %s", outcome(d), want)
-			}
-			time.Sleep(lease/2 + time.Second)
-		}
-	})
-}
-
 // TestStoreClockJumpsForward checks that a forward jump of the store's clock has the effects
 // described in docs/concepts/guarantees.md.
 func TestStoreClockJumpsForward(t *testing.T) {

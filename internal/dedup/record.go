@@ -25,7 +25,7 @@ type Record struct {
 	// Time is when the key was claimed or, in a response record, when the request completed. It
 	// comes from the executing instance's clock and has millisecond precision.
 	Time  time.Time
-	Lease time.Duration // lease duration; set only in claims
+	Lease time.Duration // lease duration; set only in claims, and read only by version 0.2.0
 	Cause string        // why the outcome is unknown or the response was not stored
 	metadata
 
