@@ -11,7 +11,6 @@ tests:
       - {series: 'idemproxy_build_info{job="p",instance="replaced"}', values: '1x10 stale'}
       - {series: 'idemproxy_not_ready{job="p",instance="a"}', values: '0x20 1 0x39'}
       - {series: 'idemproxy_unrecorded{job="p",instance="a",route="pay"}', values: '0x60'}
-      - {series: 'idemproxy_stuck_keys_total{job="p",instance="a",route="pay"}', values: '0x60'}
       - {series: 'idemproxy_requests_total{job="p",instance="a",route="pay",outcome="executed"}', values: '0+600x60'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="timeout"}', values: '0x60'}
       - {series: 'idemproxy_conflicts_total{job="p",instance="a",route="pay",reason="in_progress"}', values: '0+6x60'}
@@ -56,7 +55,6 @@ tests:
       - {series: 'idemproxy_build_info{job="q",instance="c"}', values: '1x10 stale'}
       - {series: 'idemproxy_not_ready{job="p",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_unrecorded{job="p",instance="a",route="pay"}', values: '3x60'}
-      - {series: 'idemproxy_stuck_keys_total{job="p",instance="a",route="pay"}', values: '0+1x60'}
       - {series: 'idemproxy_requests_total{job="p",instance="a",route="pay",outcome="failed"}', values: '0+60x60'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="store"}', values: '0+30x60'}
       - {series: 'idemproxy_conflicts_total{job="p",instance="a",route="pay",reason="key_reuse"}', values: '0+30x60'}
@@ -99,7 +97,6 @@ tests:
     input_series:
       - {series: 'idemproxy_not_ready{job="unready",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_build_info{job="unready",instance="a"}', values: '1x60'}
-      - {series: 'idemproxy_stuck_keys_total{job="stuck",instance="a"}', values: '0+1x60'}
       - {series: 'idemproxy_lost_leases_total{job="lease",instance="a"}', values: '0+1x60'}
       - {series: 'idemproxy_unrecorded{job="unrecorded",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_store_failures_total{job="failures",instance="a",op="renew"}', values: '0+2x60'}
@@ -120,7 +117,6 @@ tests:
         exp_samples:
           - {labels: '{alertname="IdemproxyInstanceDown", job="unready"}', value: 1}
           - {labels: '{alertname="IdemproxyNoInstances", job="unready"}', value: 1}
-          - {labels: '{alertname="IdemproxyUnknownOutcome", job="stuck"}', value: 1}
           - {labels: '{alertname="IdemproxyUnknownOutcome", job="lease"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreDown", job="unrecorded"}', value: 1}
           - {labels: '{alertname="IdemproxyStoreDegraded", job="failures"}', value: 1}

@@ -24,7 +24,6 @@ type Claim struct {
 	takenOver bool
 	replaces  *Unresolved // the unknown outcome that this claim resends; usually nil
 	inDoubt   bool        // the store may have accepted the claim; roll the claim back unless the request is forwarded
-	stuck     bool        // the claim could not be rolled back because the rollback queue was full
 	mayBeFree bool        // a release got no reply, so a retry may already have claimed the key
 	slot      quotaSlot
 	redirect  redirectLink
@@ -110,7 +109,7 @@ func (c *Claim) encode(r *Record) []byte {
 	return r.Encode()
 }
 
-// finish fills in the Operation and Stuck fields of d. Unless d grants this claim, it also rolls
+// finish fills in the Operation field of d. Unless d grants this claim, it also rolls
 // back any write that may have reached the store.
 func (c *Claim) finish(d Decision) Decision {
 	if d.Operation == nil {
@@ -118,7 +117,6 @@ func (c *Claim) finish(d Decision) Decision {
 	}
 	if d.Claim != c {
 		c.rollBackIfInDoubt()
-		d.Stuck = d.Stuck || c.stuck && d.Rejection != nil
 	}
 	return d
 }
@@ -133,8 +131,8 @@ func (c *Claim) RollBack(ctx context.Context) {
 }
 
 func (c *Claim) rollBackIfInDoubt() {
-	if c.inDoubt && !c.ledger.rollBack(c.op.ID, c.token, c.released()) {
-		c.stuck = true
+	if c.inDoubt {
+		c.ledger.rollBack(c.op.ID, c.token, c.released())
 	}
 	c.inDoubt = false
 }

@@ -67,9 +67,6 @@ type Decision struct {
 	SameRequest bool          // the conflicting claim has the same fingerprint
 	TTL         time.Duration // remaining TTL of the replayed record
 	TakenOver   bool          // the new claim replaced an unknown outcome
-	// Stuck reports that the key may stay blocked until its UnknownTTL expires, even though the request
-	// was not forwarded. This happens when the store does not reply and the rollback queue is full.
-	Stuck bool
 
 	cannotFollow bool // the request is not allowed to see the partial response and must wait for the final one
 }

@@ -249,7 +249,7 @@ func (f *faultyStore) Swap(ctx context.Context, id driver.ID, seen driver.Versio
 
 // When a store resumes after a hang, it applies its backlog of claims. Some claims are applied
 // after the first attempt to roll them back. All keys must become free, except those that
-// overflowed the rollback queue and were reported as stuck.
+// overflowed the rollback queue.
 func TestClaimsInDoubtAreRolledBack(t *testing.T) {
 	const keys, capacity = 1100, 1000
 	withStore(t, func(t *testing.T, store driver.Store) {
@@ -259,8 +259,8 @@ func TestClaimsInDoubtAreRolledBack(t *testing.T) {
 		ledger.SetRollbackCapacity(capacity)
 		f.hang(true)
 		for i := range keys {
-			if d := ledger.Claim(t.Context(), r, op(i)); outcome(d) != "store_unavailable" || d.Stuck != (i >= capacity) {
-				t.Fatalf("claim %d: got %s with Stuck = %v, want store_unavailable with Stuck set only above the capacity", i, outcome(d), d.Stuck)
+			if d := ledger.Claim(t.Context(), r, op(i)); outcome(d) != "store_unavailable" {
+				t.Fatalf("claim %d: got %s, want store_unavailable", i, outcome(d))
 			}
 		}
 		time.Sleep(time.Minute)
@@ -472,8 +472,8 @@ func TestClaimConfirmedAfterLeaseIsRejected(t *testing.T) {
 		r := shortRule(t)
 		op := newOperation(t, r, "key", "")
 		d := dedup.NewLedger(&faultyStore{Store: store, slow: lease + time.Second}, "a").Claim(t.Context(), r, op)
-		if outcome(d) != "store_unavailable" || d.Stuck {
-			t.Errorf("got %s, want store_unavailable without Stuck", outcome(d))
+		if outcome(d) != "store_unavailable" {
+			t.Errorf("got %s, want store_unavailable", outcome(d))
 		}
 		defer time.Sleep(time.Hour) // let the repeated rollbacks finish
 		time.Sleep(3 * lease)       // wait for the rollback

@@ -58,20 +58,19 @@ func (l *Ledger) AwaitRollbacks(ctx context.Context) int64 {
 	return l.rollbacks.unconfirmed.Load()
 }
 
-// rollBack releases a claim in the background. It returns false if too many
-// rollbacks are pending.
-func (l *Ledger) rollBack(id driver.ID, token driver.Token, restore driver.Entry) bool {
+// rollBack releases a claim in the background. If too many rollbacks are pending, it does nothing,
+// and a claim that reached the store turns into an unknown outcome.
+func (l *Ledger) rollBack(id driver.ID, token driver.Token, restore driver.Entry) {
 	r := &l.rollbacks
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.count == r.capacity {
-		return false
+		return
 	}
 	r.count++
 	r.unconfirmed.Add(1)
 	l.ending.Store(token, nil)
 	l.enqueue(rollback{id: id, token: token, restore: restore})
-	return true
 }
 
 // enqueue schedules a rollback. The caller must hold rollbacks.mu.

@@ -14,7 +14,7 @@ type families struct {
 	unknownOutcomes                                   *prometheus.CounterVec
 	lostLeases                                        *prometheus.CounterVec
 	clientsGone                                       *prometheus.CounterVec
-	stuckKeys, bypasses                               *prometheus.CounterVec
+	bypasses                                          *prometheus.CounterVec
 	would                                             *prometheus.CounterVec
 	replayAuths                                       *prometheus.CounterVec
 	reconciliations, lookupChecks, unusableReferences *prometheus.CounterVec
@@ -102,8 +102,6 @@ func newFamilies(registry *prometheus.Registry) families {
 		"Forwarded requests whose claim disappeared or was taken over before the response was recorded.", "route")
 	f.clientsGone = auto.counter("clients_gone_total",
 		"Clients that disconnected before the response to their guarded request was delivered.", "route")
-	f.stuckKeys = auto.counter("stuck_keys_total",
-		"Claims that the store may have accepted without replying, and that could not be rolled back because the rollback queue was full. Their keys may stay blocked until they expire.", "route")
 	f.bypasses = auto.counter("bypasses_total",
 		"Requests on a webhook route that were forwarded unguarded because they matched it only leniently or their body could not be parsed.", "route", "reason")
 	f.would = auto.counter("would_total",

@@ -93,13 +93,11 @@ func TestEvents(t *testing.T) {
 			func(_ *metrics.Metrics, r *metrics.Route) {
 				r.LostLease()
 				r.ClientGone()
-				r.StuckKey()
 				r.Unrecorded(1)
 			},
 			map[string]float64{
 				"idemproxy_lost_leases_total{route=payments}":  1,
 				"idemproxy_clients_gone_total{route=payments}": 1,
-				"idemproxy_stuck_keys_total{route=payments}":   1,
 				"idemproxy_unrecorded{route=payments}":         1,
 			},
 		},

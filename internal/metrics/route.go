@@ -23,7 +23,6 @@ type Route struct {
 	replays     prometheus.Counter
 	lostLeases  prometheus.Counter
 	clientsGone prometheus.Counter
-	stuckKeys   prometheus.Counter
 	inFlight    prometheus.Gauge
 	waiting     prometheus.Gauge
 	unrecorded  prometheus.Gauge
@@ -59,8 +58,8 @@ func newRoute(name string, f families) *Route {
 		passedThrough: f.requests.WithLabelValues(name, outcomePassedThrough),
 
 		replays: f.replays.WithLabelValues(name), lostLeases: f.lostLeases.WithLabelValues(name), clientsGone: f.clientsGone.WithLabelValues(name),
-		stuckKeys: f.stuckKeys.WithLabelValues(name), unrecorded: f.unrecorded.WithLabelValues(name),
-		resends: f.resends.WithLabelValues(name), missingOperationIDs: f.missingOperationIDs.WithLabelValues(name),
+		unrecorded: f.unrecorded.WithLabelValues(name),
+		resends:    f.resends.WithLabelValues(name), missingOperationIDs: f.missingOperationIDs.WithLabelValues(name),
 		inFlight: f.inFlight.WithLabelValues(name), waiting: f.waiting.WithLabelValues(name), upstream: f.upstream.WithLabelValues(name),
 
 		conflicts: counters(f.conflicts, route, conflicts),
@@ -136,10 +135,6 @@ func (r *Route) UnknownOutcome(cause string) { r.causes.get(cause).Inc() }
 
 // LostLease counts a request whose claim was lost before it could be renewed or completed.
 func (r *Route) LostLease() { r.lostLeases.Inc() }
-
-// StuckKey counts a key that may stay blocked until it expires, even though its request was never
-// executed.
-func (r *Route) StuckKey() { r.stuckKeys.Inc() }
 
 // Unrecorded adds delta to the number of finished requests whose outcomes are still waiting to be
 // written to the store.

@@ -34,8 +34,6 @@ groups:
   - record: panel_17_0
     expr: "sum by (route) (increase(idemproxy_lost_leases_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_17_1
-    expr: "sum by (route) (increase(idemproxy_stuck_keys_total{job=~\".*\",route=~\".*\"}[5m]))"
-  - record: panel_17_2
     expr: "sum by (route) (idemproxy_unrecorded{job=~\".*\",route=~\".*\"})"
   - record: panel_18_0
     expr: "max by (action) (increase(idemproxy_operator_actions_total{job=~\".*\"}[5m]))"

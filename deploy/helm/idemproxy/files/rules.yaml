@@ -38,7 +38,6 @@ groups:
           max by (job, route) (idemproxy_unresolved_keys) > 0
             or sum by (job, route) (increase(idemproxy_unknown_outcomes_total[15m])) > 0
             or sum by (job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
-            or sum by (job, route) (increase(idemproxy_stuck_keys_total[15m])) > 0
             or sum by (job, route) (increase(idemproxy_lost_leases_total[15m])) > 0
         for: 0m
         labels: {severity: warning}
