@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// families holds the collectors that Metrics and Route update.
+// families holds all collectors, which their help texts describe. Callers update the exported ones directly.
 type families struct {
 	requests                                          *prometheus.CounterVec
 	replays                                           *prometheus.CounterVec
@@ -30,18 +30,18 @@ type families struct {
 	storeDuration                                     *prometheus.HistogramVec
 	upstream                                          *prometheus.HistogramVec
 	overhead                                          *prometheus.HistogramVec
-	records                                           prometheus.Observer
+	RecordSizes                                       prometheus.Observer
 	storeDown                                         prometheus.Gauge
-	evictedKeys                                       prometheus.Counter
-	dataLoss                                          prometheus.Counter
+	EvictedKeys                                       prometheus.Counter
+	DataLosses                                        prometheus.Counter
 	unacknowledgedLoss                                prometheus.Gauge
-	keySettings                                       prometheus.Gauge
-	fileFailures                                      prometheus.Counter
-	logDropped                                        prometheus.Counter
-	unmatchedKeys                                     prometheus.Counter
-	buffered, maxBuffered                             prometheus.Gauge
-	clientMemory, maxClientMemory                     prometheus.Gauge
-	disconnected                                      prometheus.Counter
+	KeySettingsMismatches                             prometheus.Gauge
+	FileReloadFailures                                prometheus.Counter
+	DroppedLogLines                                   prometheus.Counter
+	UnmatchedKeys                                     prometheus.Counter
+	Buffered, MaxBuffered                             prometheus.Gauge
+	ClientMemory, MaxClientMemory                     prometheus.Gauge
+	StalledClients                                    prometheus.Counter
 	notReady                                          prometheus.Gauge
 	build                                             *prometheus.GaugeVec
 }
@@ -61,28 +61,28 @@ func newFamilies(registry *prometheus.Registry) families {
 		overhead: auto.histogram("overhead_seconds",
 			"Latency added by the proxy and its store before the response to a guarded request starts, in seconds. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
 			[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "route", "outcome"),
-		buffered: auto.gauge("buffered_bytes",
+		Buffered: auto.gauge("buffered_bytes",
 			"Bytes of request and response bodies currently buffered for guarded requests.").WithLabelValues(),
-		maxBuffered: auto.gauge("max_buffered_bytes", "Effective limit on idemproxy_buffered_bytes.").WithLabelValues(),
-		clientMemory: auto.gauge("client_memory_bytes",
+		MaxBuffered: auto.gauge("max_buffered_bytes", "Effective limit on idemproxy_buffered_bytes.").WithLabelValues(),
+		ClientMemory: auto.gauge("client_memory_bytes",
 			"Estimated memory of client connections and requests, apart from idemproxy_buffered_bytes.").WithLabelValues(),
-		maxClientMemory: auto.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes.").WithLabelValues(),
-		disconnected: auto.counter("stalled_clients_disconnected_total",
+		MaxClientMemory: auto.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes.").WithLabelValues(),
+		StalledClients: auto.counter("stalled_clients_disconnected_total",
 			"Idle connections and stalled requests that were closed to free memory.").WithLabelValues(),
 		notReady: auto.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0).").WithLabelValues(),
 		build: auto.gauge("build_info",
 			"A constant 1, labeled with the idemproxy version and the Go version used to build it.", "version", "goversion"),
 		storeDown: auto.gauge("store_unavailable",
 			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0).").WithLabelValues(),
-		dataLoss: auto.counter("store_data_loss_total",
+		DataLosses: auto.counter("store_data_loss_total",
 			"Times that this instance found a shared store empty or older than it had been. Every running instance counts the same loss, so aggregate with max.").WithLabelValues(),
 		unacknowledgedLoss: auto.gauge("store_data_loss_unacknowledged",
 			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0).").WithLabelValues(),
-		keySettings: auto.gauge("key_settings_mismatches",
+		KeySettingsMismatches: auto.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive.").WithLabelValues(),
-		fileFailures: auto.counter("file_reload_failures_total",
+		FileReloadFailures: auto.counter("file_reload_failures_total",
 			"Failed reloads of certificate, key, token, and error page files. A file that stays invalid is counted once a minute while it is in use.").WithLabelValues(),
-		records: auto.histogram("records_bytes",
+		RecordSizes: auto.histogram("records_bytes",
 			"Size in bytes of records written to the store.",
 			prometheus.ExponentialBuckets(256, 4, 9)).WithLabelValues(), // 256 B to 16 MiB
 	}
@@ -112,11 +112,11 @@ func newFamilies(registry *prometheus.Registry) families {
 		"Attempts to fetch the JWKS used to verify client tokens. After a failure, the cached keys remain in use.", "result")
 	f.storeFailures = auto.counter("store_failures_total",
 		"Failed store operations.", "op")
-	f.evictedKeys = auto.counter("store_evicted_keys_total",
+	f.EvictedKeys = auto.counter("store_evicted_keys_total",
 		"Keys evicted by the store server, including keys of other applications. A retry whose claim or record was evicted is executed again.").WithLabelValues()
-	f.logDropped = auto.counter("log_dropped_lines_total",
+	f.DroppedLogLines = auto.counter("log_dropped_lines_total",
 		"Log lines dropped because the log output was blocked.").WithLabelValues()
-	f.unmatchedKeys = auto.counter("unmatched_keys_total",
+	f.UnmatchedKeys = auto.counter("unmatched_keys_total",
 		"Requests that had an unsafe method and an idempotency key header but matched no route. They passed through unguarded.").WithLabelValues()
 	f.configReloads = auto.counter("config_reloads_total",
 		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")

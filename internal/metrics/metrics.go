@@ -16,12 +16,14 @@ import (
 // takes tens of nanoseconds.
 type Metrics struct {
 	registry *prometheus.Registry
-	families families
+	families
 
-	operations       labelSet[operation]
-	actions, reloads labelSet[prometheus.Counter]
-	unresolved       atomic.Pointer[scanResult]
-	usage            atomic.Pointer[map[string]float64]
+	Reloads Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
+
+	operations labelSet[operation]
+	actions    Counters
+	unresolved atomic.Pointer[scanResult]
+	usage      atomic.Pointer[map[string]float64]
 
 	mu     sync.Mutex
 	routes map[string]*Route
@@ -42,7 +44,7 @@ func New(version string) *Metrics {
 		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
 	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge", "restore"})
-	m.reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
+	m.Reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
 	for _, result := range []string{"success", "failure"} {
 		m.families.jwksFetches.WithLabelValues(result)
 	}
@@ -89,22 +91,6 @@ func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) 
 	}
 }
 
-// Buffered adds delta to the number of buffered body bytes. Pass a negative delta when a buffer is
-// released.
-func (m *Metrics) Buffered(delta int64) { m.families.buffered.Add(float64(delta)) }
-
-// MaxBuffered sets the gauge for the limit on buffered body bytes.
-func (m *Metrics) MaxBuffered(bytes int64) { m.families.maxBuffered.Set(float64(bytes)) }
-
-// ClientMemory sets the gauge for the memory of client connections and requests.
-func (m *Metrics) ClientMemory(bytes int64) { m.families.clientMemory.Set(float64(bytes)) }
-
-// MaxClientMemory sets the gauge for the limit on that memory.
-func (m *Metrics) MaxClientMemory(bytes int64) { m.families.maxClientMemory.Set(float64(bytes)) }
-
-// ClientDisconnected counts a connection or request that was closed to free memory.
-func (m *Metrics) ClientDisconnected() { m.families.disconnected.Inc() }
-
 // Ready records whether the instance is ready.
 func (m *Metrics) Ready(ready bool) { setFlag(m.families.notReady, !ready) }
 
@@ -119,35 +105,8 @@ func setFlag(gauge prometheus.Gauge, on bool) {
 	}
 }
 
-// RecordSize records the size in bytes of a record written to the store.
-func (m *Metrics) RecordSize(bytes int) { m.families.records.Observe(float64(bytes)) }
-
-// Evicted counts keys evicted by the store server.
-func (m *Metrics) Evicted(keys int64) { m.families.evictedKeys.Add(float64(keys)) }
-
-// DataLoss counts a loss of acknowledged writes by the store.
-func (m *Metrics) DataLoss() { m.families.dataLoss.Inc() }
-
 // UnacknowledgedDataLoss sets whether a loss awaits an operator's acknowledgment.
 func (m *Metrics) UnacknowledgedDataLoss(open bool) { setFlag(m.families.unacknowledgedLoss, open) }
-
-// KeySettingsMismatches sets the number of routes whose key settings differ from the stored ones.
-func (m *Metrics) KeySettingsMismatches(routes int) { m.families.keySettings.Set(float64(routes)) }
-
-// LogDropped counts the given number of dropped log lines.
-func (m *Metrics) LogDropped(lines int) { m.families.logDropped.Add(float64(lines)) }
-
-// UnmatchedKey counts a request that has a key and matches no rule.
-func (m *Metrics) UnmatchedKey() { m.families.unmatchedKeys.Inc() }
-
-// ConfigReload counts a configuration reload. The result must be ReloadOK, ReloadRejected, or
-// ReloadUnchanged.
-func (m *Metrics) ConfigReload(result string) {
-	m.reloads.get(result).Inc()
-}
-
-// FileReloadFailed counts a failed reload of a certificate, key, or token file.
-func (m *Metrics) FileReloadFailed() { m.families.fileFailures.Inc() }
 
 // JWKSFetch counts an attempt to fetch the keys used to verify client tokens.
 func (m *Metrics) JWKSFetch(ok bool) {

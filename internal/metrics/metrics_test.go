@@ -55,7 +55,7 @@ func TestEvents(t *testing.T) {
 			},
 		},
 		"passed through": {
-			func(_ *metrics.Metrics, r *metrics.Route) { r.PassedThrough() },
+			func(_ *metrics.Metrics, r *metrics.Route) { r.PassedThrough.Inc() },
 			map[string]float64{"idemproxy_requests_total{outcome=passed_through,route=payments}": 1},
 		},
 		"released": {
@@ -67,7 +67,7 @@ func TestEvents(t *testing.T) {
 			},
 		},
 		"failed, outcome unknown": {
-			func(_ *metrics.Metrics, r *metrics.Route) { r.Failed(ms); r.UnknownOutcome(metrics.CauseTimeout) },
+			func(_ *metrics.Metrics, r *metrics.Route) { r.Failed(ms); r.UnknownOutcomes.Inc(metrics.CauseTimeout) },
 			map[string]float64{
 				"idemproxy_requests_total{outcome=failed,route=payments}":        1,
 				"idemproxy_overhead_seconds{outcome=failed,route=payments}":      1,
@@ -91,9 +91,9 @@ func TestEvents(t *testing.T) {
 		},
 		"lease lost, client gone": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.LostLease()
-				r.ClientGone()
-				r.Unrecorded(1)
+				r.LostLeases.Inc()
+				r.ClientsGone.Inc()
+				r.Unrecorded.Add(1)
 			},
 			map[string]float64{
 				"idemproxy_lost_leases_total{route=payments}":  1,
@@ -103,7 +103,7 @@ func TestEvents(t *testing.T) {
 		},
 		"replay auth and JWKS fetches": {
 			func(m *metrics.Metrics, r *metrics.Route) {
-				r.ReplayAuth(metrics.ReplayDenied)
+				r.ReplayAuths.Inc(metrics.ReplayDenied)
 				m.JWKSFetch(true)
 				m.JWKSFetch(false)
 			},
@@ -115,18 +115,18 @@ func TestEvents(t *testing.T) {
 		},
 		"in flight": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.RequestStarted()
-				r.RequestStarted()
-				r.RequestFinished()
+				r.InFlight.Inc()
+				r.InFlight.Inc()
+				r.InFlight.Dec()
 			},
 			map[string]float64{"idemproxy_in_flight{route=payments}": 1},
 		},
 		"waiting": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.WaitStarted()
-				r.WaitStarted()
-				r.WaitFinished()
-				r.Waited(metrics.WaitReplayed)
+				r.Waiting.Inc()
+				r.Waiting.Inc()
+				r.Waiting.Dec()
+				r.Waits.Inc(metrics.WaitReplayed)
 			},
 			map[string]float64{
 				"idemproxy_waiting{route=payments}":                     1,
@@ -145,18 +145,18 @@ func TestEvents(t *testing.T) {
 		},
 		"bytes": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
-				m.Buffered(10)
-				m.Buffered(-3)
-				m.MaxBuffered(9)
-				m.RecordSize(300)
+				m.Buffered.Add(10)
+				m.Buffered.Add(-3)
+				m.MaxBuffered.Set(9)
+				m.RecordSizes.Observe(300)
 			},
 			map[string]float64{"idemproxy_buffered_bytes{}": 7, "idemproxy_max_buffered_bytes{}": 9, "idemproxy_records_bytes{}": 1},
 		},
 		"reloads": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
-				m.ConfigReload(metrics.ReloadOK)
-				m.ConfigReload(metrics.ReloadRejected)
-				m.ConfigReload(metrics.ReloadRejected)
+				m.Reloads.Inc(metrics.ReloadOK)
+				m.Reloads.Inc(metrics.ReloadRejected)
+				m.Reloads.Inc(metrics.ReloadRejected)
 			},
 			map[string]float64{
 				"idemproxy_config_reloads_total{result=ok}":       1,
@@ -203,7 +203,7 @@ func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
 	r := m.Route("payments")
 	for _, foreign := range []string{"key-4711", "", "a\xff\n\"}", strings.Repeat("x", 10000)} {
 		r.Rejected(foreign, time.Millisecond)
-		r.UnknownOutcome(foreign)
+		r.UnknownOutcomes.Inc(foreign)
 		m.StoreOperation(foreign, time.Millisecond, true)
 	}
 	got := nonzeroSeries(t, m)
@@ -227,7 +227,7 @@ func TestRouteIsCachedByName(t *testing.T) {
 	for range 16 {
 		group.Go(func() {
 			r := m.Route("payments")
-			r.PassedThrough()
+			r.PassedThrough.Inc()
 			same.Store(r, true)
 		})
 	}
@@ -270,13 +270,13 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	m := metrics.New("test")
 	r := m.Route("payments")
 	allocs := testing.AllocsPerRun(100, func() {
-		r.RequestStarted()
+		r.InFlight.Inc()
 		m.StoreOperation(metrics.OpClaim, time.Millisecond, false)
-		m.Buffered(1)
-		m.RecordSize(300)
+		m.Buffered.Add(1)
+		m.RecordSizes.Observe(300)
 		r.Executed(time.Millisecond, time.Millisecond)
 		r.Rejected("in_progress", time.Millisecond)
-		r.RequestFinished()
+		r.InFlight.Dec()
 	})
 	if allocs != 0 {
 		t.Errorf("got %v allocations per request, want 0", allocs)

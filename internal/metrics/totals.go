@@ -41,7 +41,7 @@ func (t Timing) plus(h *dto.Histogram) Timing {
 func (m *Metrics) Totals() (Totals, error) {
 	f := m.families
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(f.requests, f.conflicts, f.rejects, f.unknownOutcomes, f.would, f.inFlight, f.waiting, f.overhead, f.upstream, f.storeDuration, f.unmatchedKeys)
+	registry.MustRegister(f.requests, f.conflicts, f.rejects, f.unknownOutcomes, f.would, f.inFlight, f.waiting, f.overhead, f.upstream, f.storeDuration, f.UnmatchedKeys)
 	families, err := registry.Gather()
 	if err != nil {
 		return Totals{}, fmt.Errorf("gather counters: %w", err)

@@ -113,7 +113,7 @@ func (p *Proxy) activate(r Reloadable) error {
 		return err
 	}
 	table := &routeTable{router: matcher, tokens: tokens, accessLog: r.AccessLog}
-	pages := problem.NewPages(livefile.LogAndCount(p.options.Log, p.options.Metrics.FileReloadFailed), p.unmatched.log)
+	pages := problem.NewPages(livefile.LogAndCount(p.options.Log, p.options.Metrics.FileReloadFailures.Inc), p.unmatched.log)
 	if table.problems, err = pages.NewWriter(nil, r.PageFile); err != nil {
 		return err
 	}

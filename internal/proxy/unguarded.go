@@ -38,9 +38,9 @@ func (p *Proxy) forward(w *responseWriter, r *http.Request, hasKey bool) {
 		p.rejectUnmatched(w, r, rejection)
 		return
 	}
-	p.unmatched.metrics.PassedThrough()
+	p.unmatched.metrics.PassedThrough.Inc()
 	if hasKey {
-		p.options.Metrics.UnmatchedKey()
+		p.options.Metrics.UnmatchedKeys.Inc()
 		p.unmatched.log.Warn("request with an idempotency key matches no route",
 			zap.String("hint", "such requests are forwarded unguarded and are counted in idemproxy_unmatched_keys_total; run `idemproxy explain METHOD PATH` to see the closest routes"))
 	}

@@ -34,7 +34,7 @@ func (s instrumented) Swap(ctx context.Context, id driver.ID, expected driver.Ve
 	op := swapOperation(id, next)
 	s.report(op, start, err)
 	if swapped && op == metrics.OpComplete && next.State == driver.Recorded {
-		s.metrics.RecordSize(len(next.Data))
+		s.metrics.RecordSizes.Observe(float64(len(next.Data)))
 	}
 	return found, swapped, err
 }

@@ -38,7 +38,7 @@ type Verifiers struct {
 // If previous is not nil, New reuses the keys that previous has already fetched.
 func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.Logger) (*Verifiers, error) {
 	vs := &Verifiers{bySettings: map[policy.JWT]*Verifier{}, remote: map[string]*remoteKeys{}}
-	report := livefile.LogAndCount(log, m.FileReloadFailed)
+	report := livefile.LogAndCount(log, m.FileReloadFailures.Inc)
 	for _, rule := range rules {
 		settings := rule.Identity.JWT
 		if vs.bySettings[settings] != nil || rule.Mode == policy.ModeOff {

@@ -151,7 +151,7 @@ func newServer(o Options) (*Server, error) {
 	s := &Server{Options: o, mux: http.NewServeMux(), started: time.Now()}
 	if o.TokenFile != "" {
 		var err error
-		report := livefile.LogAndCount(o.Log, o.Metrics.FileReloadFailed)
+		report := livefile.LogAndCount(o.Log, o.Metrics.FileReloadFailures.Inc)
 		if s.token, err = livefile.New(report, func() (tokenDigest, error) { return readDigest(o.TokenFile) }, o.TokenFile); err != nil {
 			return nil, fmt.Errorf("control.token_file: %w", err)
 		}

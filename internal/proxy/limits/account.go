@@ -168,7 +168,7 @@ func (a *Account) add(n int64) {
 		if a.reclaimed != 0 && n < 0 {
 			a.limits.byBytes.freeing = max(0, a.limits.byBytes.freeing+n)
 		}
-		a.limits.metrics.ClientMemory(a.limits.clientBytes)
+		a.limits.metrics.ClientMemory.Set(float64(a.limits.clientBytes))
 	}
 }
 

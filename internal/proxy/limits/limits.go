@@ -57,7 +57,7 @@ func New(c Config, storeMemory int64, m *metrics.Metrics, log *zap.Logger) *Limi
 	l.log = zap.New(zapcore.NewSamplerWithOptions(log.Core(), time.Minute, 1, 0))
 	l.byBytes.size = func(a *Account) int64 { return a.bytes }
 	l.byBuffers.size = func(a *Account) int64 { return a.buffered.Load() }
-	m.MaxClientMemory(l.maxClientBytes)
+	m.MaxClientMemory.Set(float64(l.maxClientBytes))
 	l.SetConfig(c)
 	return l
 }
@@ -68,7 +68,7 @@ func (l *Limits) SetConfig(c Config) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.MaxBufferedBytes = c.MaxBufferedBytes.OrMemoryShare()
-	l.metrics.MaxBuffered(int64(c.MaxBufferedBytes))
+	l.metrics.MaxBuffered.Set(float64(c.MaxBufferedBytes))
 	l.config = c
 	l.grant()
 }
@@ -278,7 +278,7 @@ func (l *Limits) reclaimForQueue() {
 
 func (r *Reservation) add(n int64) {
 	r.bytes += n
-	r.limits.metrics.Buffered(n)
+	r.limits.metrics.Buffered.Add(float64(n))
 	if r.account != nil {
 		r.account.buffered.Add(n)
 	}

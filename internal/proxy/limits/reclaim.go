@@ -95,7 +95,7 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 		c.reclaimed = now
 		l.byBytes.freeing += c.bytes
 		l.byBuffers.freeing += c.buffered.Load()
-		l.metrics.ClientDisconnected()
+		l.metrics.StalledClients.Inc()
 		go c.client.Disconnect()
 	}
 	return true

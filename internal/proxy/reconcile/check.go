@@ -42,7 +42,7 @@ func (r *Reconciler) Check(succeeded *http.Request, op dedup.Operation, status i
 		if found.label == metrics.LookupNotDone && status == http.StatusAccepted { // it may stay pending for hours
 			found.label = metrics.LookupFound
 		}
-		r.Metrics.LookupChecked(r.applyCheck(found, reference))
+		r.Metrics.LookupChecks.Inc(r.applyCheck(found, reference))
 	})
 }
 

@@ -161,7 +161,7 @@ func (r *Resender) Confirm() {
 
 // Withdraw records that a request has succeeded without its operation ID in the response.
 func (r *Resender) Withdraw() {
-	r.Metrics.OperationIDMissing()
+	r.Metrics.MissingOperationIDs.Inc()
 	r.mu.Lock()
 	isNew := !r.known.inQuietPeriod()
 	r.known = evidence{Withdrawn: max(time.Now().UnixMilli(), r.known.Withdrawn+1)}

@@ -21,7 +21,7 @@ func watchDataLoss(ctx context.Context, s driver.Store, r *reloader) {
 	marker.Watch(ctx, s, func(loss marker.Loss) {
 		r.log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
 			zap.String("hint", "the store came back empty or older, so retries of the lost requests will execute again; recreate their keys with idemproxy keys restore"))
-		r.metrics.DataLoss()
+		r.metrics.DataLosses.Inc()
 	}, func(i marker.Incident) {
 		var condition *health.Condition
 		if i.Open() {
@@ -41,7 +41,7 @@ func watchKeySettings(ctx context.Context, s driver.Store, routes []policy.Rule,
 	for {
 		if found, err := checker.Sync(ctx); err == nil { // the health monitor logs store errors
 			logMismatches(log, reported, found)
-			m.KeySettingsMismatches(len(found))
+			m.KeySettingsMismatches.Set(float64(len(found)))
 			reported = found
 		}
 		select {

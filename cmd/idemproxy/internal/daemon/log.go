@@ -65,7 +65,7 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	defer q.mu.Unlock()
 	if len(q.lines)+len(line) > maxQueued {
 		q.dropped++
-		q.metrics.LogDropped(1)
+		q.metrics.DroppedLogLines.Inc()
 		return len(line), nil
 	}
 	q.lines = append(q.lines, line...)
@@ -93,7 +93,7 @@ func (q *logQueue) run() {
 		unreported += dropped
 		if n, err := q.out.Write(lines); err != nil {
 			lost := bytes.Count(lines[n:], []byte("\n"))
-			q.metrics.LogDropped(lost)
+			q.metrics.DroppedLogLines.Add(float64(lost))
 			unreported += lost
 		} else if unreported > 0 {
 			q.direct.Warn("log lines dropped", zap.Int("lines", unreported), zap.String("hint", "the process that reads the log output was too slow or unavailable"))

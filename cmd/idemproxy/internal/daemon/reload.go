@@ -99,7 +99,7 @@ func (r *reloader) Reload(trigger string) (result string, errs []string) {
 		}
 		r.rejected = &health.Condition{Code: "config_refused", Since: since, Detail: "the new configuration was rejected; the previous one is still active", Errors: errs}
 	}
-	r.metrics.ConfigReload(result)
+	r.metrics.Reloads.Inc(result)
 	return result, errs
 }
 

@@ -69,7 +69,7 @@ func (c *storeCheck) report(warnings []string) {
 	if n := store.Evicted(c.store) - c.evicted; n > 0 {
 		c.log.Error("Redis evicted keys", zap.Int64("keys", n),
 			zap.String("hint", "retries of the affected requests will execute again; set maxmemory-policy to noeviction"))
-		c.metrics.Evicted(n)
+		c.metrics.EvictedKeys.Add(float64(n))
 		c.evicted += n
 	}
 	active := map[string]time.Time{}
