@@ -280,12 +280,12 @@ func TestResolveSkipsResumedClaim(t *testing.T) {
 			_, err := keys.Resolve(t.Context(), keyadmin.Resolution{Keys: []keyadmin.KeyRef{seen}, NotExecuted: true})
 			return err
 		}
-		for _, seen := range []keyadmin.KeyRef{rows[0].Key, lapsed.Ref()} {
+		for _, seen := range []keyadmin.KeyRef{rows[0].Key, {ID: lapsed.ID, Since: lapsed.Since, Cause: &lapsed.Cause}} {
 			if err := free(seen); !errors.Is(err, keyadmin.ErrKeyChanged) {
 				t.Errorf("Resolve: got %v, want ErrKeyChanged", err)
 			}
 		}
-		must(t, free(current.Ref()))
+		must(t, free(keyadmin.KeyRef{ID: current.ID, Since: current.Since, Cause: &current.Cause}))
 	})
 }
 

@@ -47,9 +47,6 @@ func (k KeyRef) changed(now KeyDetails) bool {
 	return !sameCause || !k.Since.IsZero() && !k.Since.Equal(now.Since)
 }
 
-// Ref returns a reference to this version of the key.
-func (k KeyDetails) Ref() KeyRef { return KeyRef{ID: k.ID, Since: k.Since, Cause: new(k.Cause)} }
-
 // A ManualResponse is a response supplied by an operator.
 type ManualResponse struct {
 	Status int          `json:"status"`

@@ -296,18 +296,14 @@ type filterFlags struct {
 	olderThan, since time.Duration
 }
 
-// addState registers the filter flags of the commands that handle keys in several states.
-func (f *filterFlags) addState(cmd *cobra.Command, states ...dedup.KeyState) {
+// add registers the filter flags. The states argument lists the permitted values of --state.
+func (f *filterFlags) add(cmd *cobra.Command, states ...dedup.KeyState) {
 	var names []string
 	for _, s := range states {
 		names = append(names, string(s))
 	}
 	cmd.Flags().StringVar(&f.state, "state", "", "filter by `state`: "+strings.Join(names, ", "))
 	cmd.Flags().IntVar(&f.status, "status", 0, "filter recorded responses by HTTP status `code`, such as 404")
-}
-
-// add registers the filter flags that also apply to unknown outcomes.
-func (f *filterFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\", or \"crash\"")
 	cmd.Flags().DurationVar(&f.olderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
 	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed less than this `duration` ago, such as 10m")

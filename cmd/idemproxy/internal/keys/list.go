@@ -62,8 +62,7 @@ func newListCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}
 	f.addCommon(cmd, "filter by route `name`")
-	f.addState(cmd, dedup.KeyStates()...)
-	f.add(cmd)
+	f.add(cmd, dedup.KeyStates()...)
 	cmd.Flags().StringVar(&f.reference, "reference", "", "select unresolved keys whose reference is exactly this `value`")
 	cmd.Flags().IntVar(&f.limit, "limit", 1000, "maximum number of keys to list, or 0 for all; --csv lists all unless this is set")
 	cmd.Flags().BoolVar(&f.csv, "csv", false, "print output as CSV")

@@ -59,8 +59,7 @@ func newPurgeCommand() *cobra.Command {
 	}
 	k.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")
 	k.addKey(cmd)
-	f.addState(cmd, states...)
-	f.add(cmd)
+	f.add(cmd, states...)
 	cmd.Flags().BoolVar(&all, "all", false, "remove all recorded responses and unknown outcomes")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	return cmd
@@ -84,17 +83,12 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 	if k.json {
 		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "purged %s keys\n", formatCount(result.Removed, err))
-	return err
-}
-
-// formatCount formats n, the number of keys that an operation changed. If the operation failed (err
-// is not nil), it returns "at least n", because more keys may have changed than were reported.
-func formatCount(n int, err error) string {
-	if err != nil {
-		return fmt.Sprint("at least ", n)
+	count := fmt.Sprint(result.Removed)
+	if err != nil { // the failed call may have removed more keys than it reported
+		count = "at least " + count
 	}
-	return fmt.Sprint(n)
+	fmt.Fprintf(cmd.OutOrStdout(), "purged %s keys\n", count)
+	return err
 }
 
 // describeFilter returns a human-readable description of f for the confirmation prompt.

@@ -1,10 +1,8 @@
 package keys
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -18,7 +16,6 @@ import (
 // resolveFlags holds the flags of the resolve command.
 type resolveFlags struct {
 	keyFlags
-	filterFlags
 	notExecuted, executed, yes bool
 	fromFile                   string
 	dryRun                     bool
@@ -34,12 +31,9 @@ If it was executed, use --as STATUS to record the response the client should hav
 Retries then get that response until the route's TTL expires. If it was executed but you
 do not have the response, use --executed. Retries then get 409 response_not_stored.
 
-Select one key with --key or --hash. To release several unknown outcomes, use --route,
---cause, --older-than, or --since instead. The command lists the matching keys and prompts
-for confirmation; without a terminal, --yes is required. Keys that change after they are
-listed are skipped.
+Select one key with --key or --hash.
 
-To decide each key separately, export the keys with "idemproxy keys list --csv", set each
+To resolve several keys, export them with "idemproxy keys list --csv", set each
 row's outcome to not-executed or executed, and pass the file to --from-file. An executed
 row can have a response_status, response_headers (one per line), and a response_body.
 The command prints one result per row and does not prompt. An invalid file changes nothing.
@@ -67,17 +61,13 @@ func newResolveCommand() *cobra.Command {
   idemproxy keys resolve -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU \
     --as 201 --response-header 'Content-Type: application/json' --body-file payment.json
 
-  # Release all keys left unknown by gateway errors in the last 10 minutes
-  idemproxy keys resolve -c idemproxy.yaml --cause gateway --since 10m --not-executed
-
   # Check a file of decisions without applying it
   idemproxy keys resolve -c idemproxy.yaml --from-file unknown.csv --dry-run`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}
-	f.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")
+	f.addCommon(cmd, "route `name` of the key given with --key")
 	f.addKey(cmd)
-	f.add(cmd)
 	cmd.Flags().BoolVar(&f.notExecuted, "not-executed", false, "release the key because the upstream did not execute the request")
 	cmd.Flags().BoolVar(&f.executed, "executed", false, "mark the request as executed and its response as lost")
 	cmd.Flags().IntVar(&f.as, "as", 0, "record a response with this `status`, such as 201, because the upstream executed the request")
@@ -86,7 +76,7 @@ func newResolveCommand() *cobra.Command {
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.Flags().StringVar(&f.fromFile, "from-file", "", "CSV `file` with an outcome for each key, or - for standard input")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "with --from-file, print the results without changing anything")
-	for _, name := range []string{"key", "hash", "header", "route", "cause", "older-than", "since", "not-executed", "executed", "as", "body-file", "response-header"} {
+	for _, name := range []string{"key", "hash", "header", "route", "not-executed", "executed", "as", "body-file", "response-header"} {
 		cmd.MarkFlagsMutuallyExclusive("from-file", name)
 	}
 	return cmd
@@ -96,12 +86,9 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 	if f.fromFile != "" {
 		return f.resolveFile(cmd)
 	}
-	filter, err := f.validate(cmd)
+	err := f.validate(cmd)
 	if err != nil {
 		return err
-	}
-	if f.key == "" && f.hash == "" {
-		return f.withAPI(func(api keysAPI) error { return f.releaseAll(cmd, api, filter) })
 	}
 	r := keyadmin.Resolution{NotExecuted: f.notExecuted, Executed: f.executed}
 	if cmd.Flags().Changed("as") {
@@ -112,37 +99,18 @@ func (f *resolveFlags) run(cmd *cobra.Command) error {
 	return f.withKey(cmd, changeKey, func(api keysAPI, id driver.ID) error { return f.resolve(cmd, api, id, r) })
 }
 
-// validate checks the combination of flags and returns the filter they describe.
-func (f *resolveFlags) validate(cmd *cobra.Command) (keyadmin.Filter, error) {
-	f.state = string(dedup.KeyUnknown)
-	filter, err := f.filter(cmd, f.route, dedup.KeyUnknown)
+// validate checks the combination of flags.
+func (f *resolveFlags) validate(cmd *cobra.Command) error {
 	as := cmd.Flags().Changed("as")
 	switch {
-	case err != nil:
-		return filter, err
 	case f.dryRun:
-		return filter, cli.Usagef("--dry-run requires --from-file")
+		return cli.Usagef("--dry-run requires --from-file")
 	case f.notExecuted == (f.executed || as), f.executed && as:
-		return filter, cli.Usagef("specify exactly one of --not-executed, --executed, --as STATUS, or --from-file FILE")
+		return cli.Usagef("specify exactly one of --not-executed, --executed, --as STATUS, or --from-file FILE")
 	case !as && (f.body != "" || len(f.responseHeaders) > 0):
-		return filter, cli.Usagef("--body-file and --response-header require --as")
-	}
-	return filter, f.validateSelection(cmd, filter)
-}
-
-// validateSelection checks that the flags select either a single key, or several keys to release.
-func (f *resolveFlags) validateSelection(cmd *cobra.Command, filter keyadmin.Filter) error {
-	single := f.key != "" || f.hash != ""
-	filtered := filter != keyadmin.Filter{State: dedup.KeyUnknown, Route: f.route}
-	switch {
-	case single && filtered:
-		return cli.Usagef("specify either a single key or filters, not both")
-	case !single && (!filtered && f.route == "" || len(f.headers) > 0):
-		return cli.Usagef("no keys selected; pass --key or --hash, or filter with --route, --cause, --older-than, or --since")
-	case !single && !f.notExecuted:
-		return cli.Usagef("--as and --executed apply only to a single key; pass --key or --hash, or use --from-file")
-	case !single && !f.yes && !canPrompt(cmd):
-		return errNoTerminal
+		return cli.Usagef("--body-file and --response-header require --as")
+	case f.key == "" && f.hash == "":
+		return cli.Usagef("no key specified; pass --key or --hash, or resolve several keys with `idemproxy keys list --csv` and --from-file")
 	}
 	return nil
 }
@@ -202,54 +170,4 @@ func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r 
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s\n", summary(key, "was"))
 	return err
-}
-
-// releaseAll releases all unknown outcomes that match filter, after confirmation.
-func (f *resolveFlags) releaseAll(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter) error {
-	found, _, err := oldestKeys(cmd.Context(), api, filter, 0)
-	if err != nil {
-		return err
-	}
-	if len(found) == 0 {
-		return errors.New("no matching unknown outcomes; run `idemproxy keys list --state unknown` to see all of them with their causes")
-	}
-	if !f.yes {
-		_ = printTable(cmd.ErrOrStderr(), found)
-		if !confirm(cmd, `
-Check the upstream first: each of these requests may have been executed (even after a 502)
-or may still be running (even after a 504).
-Release these %d keys and allow their requests to be retried?`, len(found)) {
-			return errCanceled
-		}
-	}
-	result, err := release(cmd.Context(), api, found)
-	count := formatCount(result.Resolved, err)
-	if err == nil && len(result.Kept) > 0 {
-		err = fmt.Errorf("%d of %d keys were skipped", len(result.Kept), len(found))
-	}
-	if f.json {
-		return errors.Join(err, cli.PrintJSON(cmd.OutOrStdout(), result))
-	}
-	for _, skipped := range result.Kept {
-		fmt.Fprintf(cmd.ErrOrStderr(), "skipped %s: %v\n", skipped.ID, skipped.Code)
-	}
-	fmt.Fprintf(cmd.OutOrStdout(), "resolved %s keys\n", count)
-	return err
-}
-
-// release releases keys in batches, skipping any that changed after being listed.
-func release(ctx context.Context, api keysAPI, found []keyadmin.KeyDetails) (keyadmin.ResolveResult, error) {
-	total := keyadmin.ResolveResult{Kept: []keyadmin.SkippedKey{}}
-	for batch := range slices.Chunk(found, pageSize) {
-		r := keyadmin.Resolution{NotExecuted: true}
-		for _, key := range batch {
-			r.Keys = append(r.Keys, key.Ref())
-		}
-		result, err := api.Resolve(ctx, r)
-		total.Resolved, total.Kept = total.Resolved+result.Resolved, append(total.Kept, result.Kept...)
-		if _, skipped := errors.AsType[keyadmin.KeyError](err); err != nil && !skipped {
-			return total, err
-		}
-	}
-	return total, nil
 }
