@@ -35,8 +35,8 @@ func (l Limit) FileIndex() int64 { return int64(l) / 3 }
 // ReceiveWindows returns the limit on the total growth of HTTP/2 receive windows for the upstream's responses.
 func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 
-// LargeOperations returns how many store operations with a large entry may run concurrently. No other
-// limit counts the copies that they make.
+// LargeOperations returns how many store operations with a large entry may run concurrently, and likewise
+// how many large bodies may be parsed. No other limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
 
 // Clients returns the limit on the memory for client connections and requests, given the limits of the

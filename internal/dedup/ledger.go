@@ -83,11 +83,11 @@ func (l *Ledger) Claim(ctx context.Context, rule *policy.Rule, op Operation) Dec
 }
 
 // Peek is like Claim, but never reserves the key. It returns false if Claim would try to reserve
-// the key, or if the store failed.
+// the key, or if the store failed, which Decision.Err then reports.
 func (l *Ledger) Peek(ctx context.Context, rule *policy.Rule, op Operation) (Decision, bool) {
 	found, err := l.store.Get(ctx, op.ID)
 	if err != nil {
-		return Decision{}, false
+		return StoreFailure(err), false
 	}
 	d := l.decideExisting(ctx, rule, &op, found)
 	return d, !d.claimable() && d.Err() == nil

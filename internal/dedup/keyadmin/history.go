@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -57,9 +58,17 @@ func ReadLog(r io.Reader, routes []policy.Rule) (History, error) {
 	return history, errors.Join(lines.Err(), first)
 }
 
+// logPrefix matches what kubectl, docker, a container runtime, or syslog put before a line. Other text may
+// be a service's own message that quotes a client's JSON.
+var logPrefix = regexp.MustCompile(`^(\[[^]]*\] |\S+ +\| |[^{="]* idemproxy(\[\d+\])?: )?(\d{4}-\S+ (std(out|err) F )?)?$`)
+
 func (h History) add(text string, routes []policy.Rule) error {
 	var l logLine
-	if err := json.Unmarshal([]byte(text[max(0, strings.IndexByte(text, '{')):]), &l); err != nil {
+	start := max(0, strings.IndexByte(text, '{'))
+	if !logPrefix.MatchString(text[:start]) {
+		return errors.New("unknown text before the JSON; log.format must be json, and any other prefix must be removed")
+	}
+	if err := json.Unmarshal([]byte(text[start:]), &l); err != nil {
 		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	if l.Log != "" {

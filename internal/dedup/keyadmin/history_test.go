@@ -63,6 +63,8 @@ func TestEntriesFromLog(t *testing.T) {
 			"window":                  {[]string{logged(0, executed+`,"window":5`)}, "completed 5s"},
 			"window, undelivered":     {[]string{logged(0, executed+`,"window":5,"client_gone":true`)}, "completed 10m0s"},
 			"window, unknown":         {[]string{logged(0, unknown+`,"window":5`)}, "unknown 10m0s"},
+			"compose prefix":          {[]string{"proxy-1  | " + logged(1, executed)}, "completed 9h0m0s"},
+			"journal prefix":          {[]string{"Jan 01 00:00:00 host idemproxy[7]: " + logged(1, executed)}, "completed 9h0m0s"},
 			"prefix":                  {[]string{"starting {", "[pod/a/proxy] 2000-01-01T00:00:00Z " + logged(1, executed)}, "completed 9h0m0s"},
 			"Docker's file":           {[]string{`{"log":` + strconv.Quote(logged(1, executed)+"\n") + `}`}, "completed 9h0m0s"},
 		} {
@@ -86,6 +88,7 @@ func TestUnusableLinesAreReported(t *testing.T) {
 	for want, bad := range map[string]string{
 		"invalid JSON":             good[:len(good)-5],
 		"log.format must be json":  `15:04:05.000 INFO request {"route": "hold", "key_hash": "` + string(loggedID) + `"}`,
+		"unknown text before":      "web-1 | POST /orders body=" + logged(2, `"action":"purge"`),
 		"no valid time and key":    strings.Replace(good, string(loggedID), ".audit", 1),
 		"not in the configuration": logged(1, `"route":"renamed"`),
 	} {

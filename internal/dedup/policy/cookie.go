@@ -80,12 +80,12 @@ func SplitSetCookie(line string) (name, value string) {
 
 // ReplacesSession reports whether a Set-Cookie line replaces a session cookie of the request.
 // Scripts can't write an HttpOnly cookie, which rules out their analytics cookies. The other
-// conditions rule out guessable ones, such as a locale, a server name, or a deleted return path.
+// conditions rule out guessable ones, such as a locale or a return path.
 func ReplacesSession(header Header, line string) bool {
 	const minLength = 16
 	name, value := SplitSetCookie(line)
 	httpOnly := slices.ContainsFunc(strings.Split(line, ";")[1:], func(a string) bool { return strings.EqualFold(strings.TrimSpace(a), "HttpOnly") })
-	return httpOnly && len(value) >= minLength && ChangesCookie(header, name, value) &&
+	return httpOnly && strings.Contains(strings.ToLower(name), "sess") && len(value) >= minLength && ChangesCookie(header, name, value) &&
 		slices.ContainsFunc(cookies(header, name), func(sent string) bool { return len(sent) >= minLength })
 }
 

@@ -115,6 +115,7 @@ func (r *Rule) changedKeys(e *exceptions) {
 	unstable := func(path string, s Selector) {
 		e.add(s.Cookie != "" || rotatingName.MatchString(s.Header) || perAttemptName.MatchString(s.Label()), path, "when "+s.Label()+" changes between attempts", "")
 	}
+	e.add(r.RequiresExactMatch(), "on_unknown_outcome", "for requests that spell the method, host, or path differently", "")
 	for _, name := range r.HeaderName {
 		e.add(perAttemptName.MatchString(name), "header_name", "when a gateway sets a new "+name+" for each attempt", "")
 	}
@@ -140,12 +141,13 @@ var (
 
 // changedScopes adds the settings with which a retry can land in another scope.
 func (r *Rule) changedScopes(e *exceptions) {
-	remedy := "usually rotates, and a retry with a new value even bypasses a held key; choose a stable identity, or set identity.permanent: true if it never changes, like an API key; see docs/reference/rules.md#identifying-clients"
+	remedy := "usually rotates, and a retry with a refreshed value executes again; choose a stable identity, or set identity.permanent: true if it never changes, like an API key; see docs/reference/rules.md#identifying-clients"
 	if r.onlyFingerprintKeys() {
 		remedy = "" // a rotation within the short window is rare
 	}
 	rotates := func(path, name string) {
 		e.add(!r.Identity.Permanent && rotatingName.MatchString(name), path, "after "+name+" is refreshed", remedy)
+		e.add(!r.Identity.Permanent && !rotatingName.MatchString(name) && strings.Contains(strings.ToLower(name), "key"), path, "after "+name+" is replaced", "")
 	}
 	rotates("tenant_header", r.TenantHeader)
 	rotates("identity_header", r.IdentityHeader)

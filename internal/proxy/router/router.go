@@ -159,10 +159,10 @@ func (rs *Router) Match(r *http.Request, form Fields) *Route {
 func (rs *Router) MatchesExactly(rt *Route, r *http.Request, form Fields) bool {
 	prefix, raw := literalPrefix(rt.Rule.Path), r.URL.RawPath
 	rest, ok := strings.CutPrefix(r.URL.Path, prefix) // the route's own prefix may be unusual, like /.well-known
-	if !ok || isAmbiguous(rest) || rest == "" && rt.Rule.Path != prefix {
+	if !ok || isAmbiguous(rest) || !hasLiterals(cmp.Or(raw, r.URL.Path), rt.Rule.Path) {
 		return false
 	}
-	if raw != "" && (!strings.HasPrefix(raw, prefix) || strings.Contains(strings.ToLower(raw), "%2f")) {
+	if strings.Contains(strings.ToLower(raw), "%2f") {
 		return false
 	}
 	if host := (&url.URL{Host: r.Host}).Hostname(); rt.Rule.Host != "" && host != cleanHost(host) {
@@ -170,6 +170,17 @@ func (rs *Router) MatchesExactly(rt *Route, r *http.Request, form Fields) bool {
 	}
 	return rt.patterns.find(&http.Request{Method: r.Method, Host: cleanHost(r.Host), URL: r.URL}) == rt &&
 		(len(rt.conditions) == 0 || slices.Contains(rs.candidates(&request{Request: r, form: form}), candidate{rt, true}))
+}
+
+// hasLiterals reports whether path has a segment for each of pattern's, and spells the literal ones in the same way.
+func hasLiterals(path, pattern string) bool {
+	got := strings.Split(path, "/")
+	for i, want := range strings.Split(pattern, "/") {
+		if i >= len(got) || got[i] != want && want != "" && want[0] != '{' {
+			return false
+		}
+	}
+	return true
 }
 
 // HasUnmatchedKey reports whether r has an idempotency key and an unsafe method (RFC 9110, section

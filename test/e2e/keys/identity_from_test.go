@@ -112,11 +112,10 @@ func TestTokenDoesNotObtainSession(t *testing.T) {
 			[]string{"visit=0000000000000001", "visit=0000000000000001; " + guess},
 		},
 		{"no cookies", "", []string{renewed}, nil, []string{"", ga, guess}},
-		{"only analytics", ga, []string{renewed, laterGA}, nil, []string{"", ga}},
-		{"session is not replaced", ga + "; " + session, []string{login, laterGA}, nil, []string{"", ga, ga + "; " + guess}},
-		{"short cookie", "user=guest; " + session, []string{"user=a1b2c3d4e5f6a7b8; HttpOnly"}, nil, []string{"user=guest"}},
-		{"unchanged cookie", "server=web-1.example.com; " + session, []string{login, "server=web-1.example.com; HttpOnly"}, nil, []string{"server=web-1.example.com"}},
-		{"deleted cookie", "next=/account/settings; " + session, []string{login, "next=deleted; Max-Age=0; HttpOnly"}, nil, []string{"next=/account/settings"}},
+		{"session is not replaced", ga + "; " + session, []string{login, laterGA}, []string{ga + "; " + session}, []string{"", ga, ga + "; " + guess}},
+		{"short cookie", "session=guest; id=secret", []string{renewed}, nil, []string{"session=guest"}},
+		{"unchanged cookie", "id=secret; " + session, []string{login, session + "; HttpOnly"}, nil, []string{session}},
+		{"return path", "next=/account/settings; " + session, []string{login, "next=/account/overview; HttpOnly"}, nil, []string{"next=/account/settings"}},
 	}
 	up := harness.NewUpstream(t, nil)
 	p := harness.Start(t, harness.Config{

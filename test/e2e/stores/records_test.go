@@ -67,7 +67,11 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 		if err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error {
 				entries := tx.Bucket([]byte("entries 1"))
-				k, v := entries.Cursor().First()
+				cursor := entries.Cursor()
+				k, v := cursor.First()
+				for k != nil && !bytes.Contains(v, []byte("IDR")) { // skip the key settings
+					k, v = cursor.Next()
+				}
 				offset := bytes.Index(v, []byte("IDR")) // the record follows the entry's header
 				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:offset]), damage(bytes.Clone(v[offset:]))...))
 			})

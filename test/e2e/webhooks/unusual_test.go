@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // The service answers every request with 200, as frameworks do for OPTIONS and catch-all pages.
@@ -50,6 +51,41 @@ func TestInexactMatchStoresNothing(t *testing.T) {
 		`bypasses_total{reason="inexact_match",route="hash"}`: 2,
 	})
 	p.AwaitLog(t, "request bypassed its route")
+}
+
+func TestLiteralsAfterWildcardMustMatchExactly(t *testing.T) {
+	t.Parallel()
+	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: events, path: "/e/{shop}/Events/", preset: webhook, key_from: [{json: /id}]}`)
+	for i, target := range []string{"/e/a/events/", "/e/a/%45vents/", "/e/a/Events"} {
+		genuine := harness.Request{Target: "/e/a/Events/", Body: fmt.Sprintf(`{"id":%d}`, i)}
+		p.Send(t, harness.Request{Target: target, Body: genuine.Body}).WantFresh(t, 200)
+		p.Send(t, genuine).WantFresh(t, 200)
+		wantDuplicate(t, p.Send(t, genuine))
+	}
+}
+
+func TestInexactMatchIsRejectedWithoutStore(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, accept)
+	redis := testenv.StartRedis(t)
+	p := harness.Start(t, harness.Config{
+		Store: harness.RedisStoreAt(redis.Addr(), harness.Timeout/10), UpstreamURL: up.URL,
+		Routes: "  - {name: id, path: /id, preset: webhook, key_from: [{json: /id}]}",
+	})
+	p.Send(t, harness.Request{Target: "/id", Body: `{"id":1}`}).WantFresh(t, 200)
+	redis.Kill()
+	p.Send(t, harness.Request{Target: "/id/", Body: `{"id":1}`}).WantRejected(t, 503, "store_unavailable")
+	up.WantExecutions(t, 1)
+}
+
+func TestMethodOverrideCannotUseUpTheKeyOfAGET(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: reward, path: /reward, methods: [GET], missing_header: derive, key_from: [{query: id}], record_response: status}`)
+	p.Send(t, harness.Request{Method: "OPTIONS", Target: "/reward?id=1", Header: []string{"X-HTTP-Method-Override: GET"}}).WantRejected(t, 400, "bad_request")
+	p.Send(t, harness.Request{Method: "GET", Target: "/reward?id=1"}).WantFresh(t, 200)
+	up.WantExecutions(t, 1)
 }
 
 func gzipped(target, body string) harness.Request {
