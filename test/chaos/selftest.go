@@ -54,7 +54,7 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "never rolls back a claim", store: "redis", want: rejectedWithoutCause,
-			file: "internal/dedup/claim.go", old: "if c.inDoubt && ", new: "if false && ",
+			file: "internal/dedup/claim.go", old: "if c.inDoubt {", new: "if false {",
 		},
 		{
 			name: "renews a claim forever after a timeout", store: "memory", want: stuck,

@@ -14,7 +14,7 @@ import (
 // During a store outage, the first banner is red and names the cause.
 func TestStoreOutage(t *testing.T) {
 	t.Parallel()
-	u, redis := newUpstream(t), testenv.StartRedis(t)
+	u, redis := newUpstream(t), testenv.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always")
 	p := start(t, setup{upstream: u.URL, routes: routes, needsStore: true, store: `{type: redis, redis: {url: "` + redis.URL() + `/0"}}`})
 	const unavailable = `|network: Failed to load resource: the server responded with a status of 503 \(Service Unavailable\)`
 	b := open(t, p.control, "/", unauthorized+unavailable)
