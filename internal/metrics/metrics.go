@@ -41,14 +41,14 @@ func New(version string) *Metrics {
 	registry := prometheus.NewRegistry()
 	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
 	m.operations = newLabelSet(func(op string) operation {
-		return operation{m.families.storeDuration.WithLabelValues(op), m.families.storeFailures.WithLabelValues(op)}
+		return operation{m.storeDuration.WithLabelValues(op), m.storeFailures.WithLabelValues(op)}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
-	m.actions = counters(m.families.operators, nil, []string{"resolve", "purge", "restore"})
-	m.Reloads = counters(m.families.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
+	m.actions = counters(m.operators, nil, []string{"resolve", "purge", "restore"})
+	m.Reloads = counters(m.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
 	for _, result := range []string{"success", "failure"} {
-		m.families.jwksFetches.WithLabelValues(result)
+		m.jwksFetches.WithLabelValues(result)
 	}
-	m.families.build.WithLabelValues(version, runtime.Version()).Set(1)
+	m.build.WithLabelValues(version, runtime.Version()).Set(1)
 	m.registry.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
@@ -92,10 +92,10 @@ func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) 
 }
 
 // Ready records whether the instance is ready.
-func (m *Metrics) Ready(ready bool) { setFlag(m.families.notReady, !ready) }
+func (m *Metrics) Ready(ready bool) { setFlag(m.notReady, !ready) }
 
 // StoreAvailable records the result of the latest store probe.
-func (m *Metrics) StoreAvailable(available bool) { setFlag(m.families.storeDown, !available) }
+func (m *Metrics) StoreAvailable(available bool) { setFlag(m.storeDown, !available) }
 
 func setFlag(gauge prometheus.Gauge, on bool) {
 	if on {
@@ -106,7 +106,7 @@ func setFlag(gauge prometheus.Gauge, on bool) {
 }
 
 // UnacknowledgedDataLoss sets whether a loss awaits an operator's acknowledgment.
-func (m *Metrics) UnacknowledgedDataLoss(open bool) { setFlag(m.families.unacknowledgedLoss, open) }
+func (m *Metrics) UnacknowledgedDataLoss(open bool) { setFlag(m.unacknowledgedLoss, open) }
 
 // JWKSFetch counts an attempt to fetch the keys used to verify client tokens.
 func (m *Metrics) JWKSFetch(ok bool) {
