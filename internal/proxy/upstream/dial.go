@@ -70,7 +70,7 @@ func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error
 		}
 		// If this dial failed only because ctx is done, keep the earlier, more informative error.
 		// Check nextErr too, because ctx.Err may still be nil just after the deadline.
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) {
+		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) && !errors.Is(nextErr, context.DeadlineExceeded) {
 			err = nextErr
 		}
 	}
