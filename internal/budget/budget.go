@@ -42,9 +42,9 @@ func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024))
 // Clients returns the limit on the memory for client connections and requests, given the limits of the
 // store and of buffered bodies.
 //
-// Clients get what those and the garbage collector leave. If that is less than about five ninths, they get
-// that much anyway, and the last shared bytes of it are also part of the limit on bodies. Without a Go
-// memory limit, clients get a quarter of the machine.
+// Clients get the memory that the store, the bodies, and the garbage collector leave, but at least about five
+// ninths of l. Up to shared bytes of that are borrowed from the limit on bodies. Without a Go memory limit,
+// clients get a quarter of the machine.
 func (l Limit) Clients(store, bodies int64) (clients, shared int64) {
 	const most = 1 << 40 // prevents overflows
 	limit := int64(l)

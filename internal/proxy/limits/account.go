@@ -111,8 +111,8 @@ func (a *Account) GrowUnguarded(n int64) bool {
 	return ok
 }
 
-// TryGrow is like GrowUnguarded, for memory that the request can do without. It always fails for a request
-// that is not unguarded.
+// TryGrow is like GrowUnguarded, for memory that the request can do without. It fails unless
+// GrowUnguarded has succeeded.
 func (a *Account) TryGrow(n int64) bool {
 	if !a.unguarded.Load() {
 		return false
@@ -181,7 +181,7 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	limit := l.limit(share)
 	excess := l.clientBytes + n - limit
 	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
-	// Any client takes shared memory back from stalled clients, but only an unguarded one depends on that.
+	// Always try to free the memory that is shared with bodies, but reject only unguarded requests if that fails.
 	if !fits || !l.borrow(n, share) && share == ShareUnguarded {
 		return false
 	}

@@ -38,8 +38,8 @@ type candidate struct {
 	size  int64
 	stall time.Duration
 	cost  float64 // bytes times seconds
-	// suspect means that the client may only be slow or far away. The other candidates are idle keep-alive
-	// connections, and unguarded requests that have exceeded longPatience.
+	// suspect means that the client could be either an attacker or merely slow. It is false for idle
+	// keep-alive connections, and for unguarded requests that have exceeded longPatience.
 	suspect bool
 }
 
@@ -68,8 +68,8 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 
 // reclaim disconnects clients that have stalled for minStall until their sizes add up to need, and
 // reports whether that much memory is about to be freed. If there are not enough of them, it
-// disconnects none. Suspect clients lose their client memory only in a flood, which is when they hold
-// two units of it. l.mu must be held.
+// disconnects none. To free client memory, it disconnects suspect clients only in a flood, that is, when
+// they hold at least two units (see Share). l.mu must be held.
 func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 	now := clock()
 	if now-r.scanned >= scanInterval {

@@ -146,7 +146,8 @@ func (c *clientConn) addRequests(n int32, headers int64) int64 {
 	return c.headers
 }
 
-// keep accounts for the n bytes that net/http keeps of the latest HTTP/1 request, or for HTTP/2.
+// keep accounts for the n bytes that net/http keeps between requests: part of the latest HTTP/1
+// request, or the state of an HTTP/2 connection.
 func (c *clientConn) keep(n int64) {
 	const included = 1 << 10 // in connCost
 	c.mu.Lock()
