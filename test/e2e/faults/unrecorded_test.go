@@ -38,7 +38,7 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 			p.SendUntilFinal(t, req).WantReplayOf(t, originals[i])
 		}
 		for i, req := range reqs {
-			other.Send(t, req).WantReplayOf(t, originals[i])
+			other.SendUntilFinal(t, req).WantReplayOf(t, originals[i]) // each instance reconnects at its own pace
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
 		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 0, `unrecorded{route="release"}`: 0, "buffered_bytes": 0})
