@@ -63,11 +63,15 @@ func (r *Rule) withoutKey(req Request) (Operation, *Rejection) {
 	switch {
 	case !r.KeyInBody() || !hasOpaqueBody(req):
 		return Operation{Unguarded: "no key_from source matched"}, nil
-	case r.OnUnknownOutcome == UnknownRelease && r.MissingHeader == MissingPassThrough:
+	case r.forwardsOpaqueBodies():
 		return Operation{Unguarded: UnguardedUnreadable}, nil
 	default:
 		return Operation{}, Reject(ReasonInvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON, uncompressed or in gzip, within the size limit.")
 	}
+}
+
+func (r *Rule) forwardsOpaqueBodies() bool {
+	return r.KeyInBody() && r.OnUnknownOutcome == UnknownRelease && r.MissingHeader == MissingPassThrough
 }
 
 // UnguardedReason explains why a request without a key header passes through whatever its body

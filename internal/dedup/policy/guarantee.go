@@ -112,6 +112,7 @@ func (r *Rule) freedKeys(e *exceptions) {
 func (r *Rule) changedKeys(e *exceptions) {
 	const keyless = "for requests without a key"
 	e.add(r.MissingHeader == MissingPassThrough && !r.keyedByFingerprint(), "missing_header", keyless, "")
+	e.add(r.forwardsOpaqueBodies() && !r.keyedByFingerprint(), "missing_header", "for requests whose body cannot be parsed", "")
 	unstable := func(path string, s Selector) {
 		e.add(s.Cookie != "" || rotatingName.MatchString(s.Header) || perAttemptName.MatchString(s.Label()), path, "when "+s.Label()+" changes between attempts", "")
 	}

@@ -35,17 +35,17 @@ func validateStrictly(t *testing.T, p *harness.Proxy) (exit int, guarantees []gu
 	return exit, result.Guarantees
 }
 
-// wantException checks that the report names the setting, with a position.
-func wantException(t *testing.T, guarantees []guarantee, setting string) {
+// wantException checks that the report names the setting, with a position and a message that contains text.
+func wantException(t *testing.T, guarantees []guarantee, setting, text string) {
 	t.Helper()
 	for _, g := range guarantees {
 		for _, e := range g.Exceptions {
-			if e.Setting == setting && e.Line > 0 {
+			if e.Setting == setting && e.Line > 0 && strings.Contains(e.Message, text) {
 				return
 			}
 		}
 	}
-	t.Errorf("got guarantees %+v, want an exception for %s", guarantees, setting)
+	t.Errorf("got guarantees %+v, want an exception for %s that says %q", guarantees, setting, text)
 }
 
 func TestEveryDuplicateIsAnnounced(t *testing.T) {
@@ -60,17 +60,23 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 		w.Header().Set("Location", "/login")
 		w.WriteHeader(http.StatusFound)
 	}
+	misspelled := harness.Request{Target: "/pay/", Body: `{"id":1}`}
+	unparsable := harness.Request{Header: []string{"Content-Type: application/json"}, Body: `{"id":1,"value":NaN}`}
+	const webhook = "preset: webhook, key_from: [{json: /id}]"
 	const derive = "missing_header: derive, methods: [POST], key_from: "
 	ann, jwks := "Cookie: s=ann", fmt.Sprintf("jwks_url: %q", iss.URL)
 	for name, tc := range map[string]struct {
 		settings, named string
+		says            string // distinguishes exceptions for the same setting
 		first, retry    harness.Request
 		upstream        harness.Handler // harness.Created if nil
 		late            bool            // retry until the key has expired
 		warns           bool
 	}{
 		"release":           {settings: "on_unknown_outcome: release", named: "on_unknown_outcome", first: keyed(), retry: keyed(), upstream: harness.DropConnection()},
-		"webhook":           {settings: "preset: webhook, key_from: [{header: X-Id}]", named: "preset", first: keyless("X-Id: 1"), retry: keyless("X-Id: 1"), upstream: harness.Text(500, "")},
+		"webhook":           {settings: "preset: webhook, key_from: [{header: X-Id}]", named: "preset", says: "status", first: keyless("X-Id: 1"), retry: keyless("X-Id: 1"), upstream: harness.Text(500, "")},
+		"inexact match":     {settings: webhook, named: "preset", says: "spell", first: misspelled, retry: misspelled},
+		"unparsable body":   {settings: webhook, named: "preset", says: "cannot be parsed", first: unparsable, retry: unparsable},
 		"status":            {settings: "release_statuses: [500]", named: "release_statuses", first: keyed(), retry: keyed(), upstream: harness.Text(500, "")},
 		"gateway status":    {settings: "release_statuses: [5xx]", named: "release_statuses", first: keyed(), retry: keyed(), upstream: harness.Text(504, ""), warns: true},
 		"redirect":          {settings: "release_redirects: [/login]", named: "release_redirects", first: keyed(), retry: keyed(), upstream: redirect},
@@ -84,6 +90,7 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 		"rotating key":      {settings: derive + "[{cookie: s}]", named: "key_from[0]", first: keyless(ann), retry: keyless(ann + "2")},
 		"request ID":        {settings: "header_name: X-Request-Id", named: "header_name", first: keyless("X-Request-Id: 1"), retry: keyless("X-Request-Id: 2")},
 		"refreshed token":   {settings: "identity_header: Authorization", named: "identity_header", first: bearer(), retry: bearer(), warns: true},
+		"replaced API key":  {settings: "identity_header: X-Api-Key", named: "identity_header", says: "after X-Api-Key is replaced", first: keyed("X-Api-Key: 1"), retry: keyed("X-Api-Key: 2")},
 		"held key":          {settings: "identity: {headers: [Authorization]}", named: "identity.headers[0]", first: bearer(), retry: bearer(), upstream: harness.DropConnection(), warns: true},
 		"tenant token":      {settings: "tenant_header: X-Token", named: "tenant_header", first: keyed("X-Token: 1"), retry: keyed("X-Token: 2"), warns: true},
 		"new session":       {settings: "identity: {from: [{cookie: s}]}", named: "identity.from[0]", first: keyed(ann), retry: keyed(ann + "2"), warns: true},
@@ -107,7 +114,7 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 			})
 			up.WantExecutions(t, 2)
 			exit, guarantees := validateStrictly(t, p)
-			wantException(t, guarantees, "routes[0]."+tc.named)
+			wantException(t, guarantees, "routes[0]."+tc.named, tc.says)
 			if (exit == 2) != tc.warns {
 				t.Errorf("validate --strict exited with %d, want a warning: %t", exit, tc.warns)
 			}
@@ -126,7 +133,7 @@ func TestStoreDuplicatesAreAnnounced(t *testing.T) {
 		p.Send(t, r)
 		up.WantExecutions(t, 2)
 		_, guarantees := validateStrictly(t, p)
-		wantException(t, guarantees, "store.type")
+		wantException(t, guarantees, "store.type", "forgets")
 	})
 	t.Run("outage", func(t *testing.T) {
 		t.Parallel()
@@ -136,7 +143,7 @@ func TestStoreDuplicatesAreAnnounced(t *testing.T) {
 		p.Send(t, r)
 		up.WantExecutions(t, 2)
 		_, guarantees := validateStrictly(t, p)
-		wantException(t, guarantees, "routes[0].on_store_failure")
+		wantException(t, guarantees, "routes[0].on_store_failure", "unavailable")
 	})
 }
 
