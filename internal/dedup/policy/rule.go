@@ -293,8 +293,11 @@ func (r *Rule) UsesFingerprint() bool { return r.Fingerprint.Enabled || r.keyedB
 // RequiresExactMatch reports whether a request may claim a key only if it is certain to reach the route's
 // handler. Such a rule accepts any response as the key's result, so a 200 from another handler, such as a
 // framework's answer to OPTIONS, would let a stranger suppress a webhook event or fill the store.
+//
+// Fingerprints don't prevent that if keys are derived, and thus guessable: the real event would get key_reuse.
+// If the rule records client errors, though, an exact match with a bad signature uses up the key too.
 func (r *Rule) RequiresExactMatch() bool {
-	return r.OnUnknownOutcome == UnknownRelease && !r.Fingerprint.Enabled
+	return r.OnUnknownOutcome == UnknownRelease && (!r.Fingerprint.Enabled || len(r.KeyFrom) > 0 && r.Releases(400))
 }
 
 // Releases reports whether a response with this status means that the request was not processed.

@@ -53,6 +53,47 @@ func TestInexactMatchStoresNothing(t *testing.T) {
 	p.AwaitLog(t, "request bypassed its route")
 }
 
+// If the forgery's response were recorded, every delivery of the event would get 422 key_reuse.
+func TestInexactMatchStoresNothingWithFingerprints(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}], fingerprint: {enabled: true}}
+  - {name: api, path: /api, on_unknown_outcome: release, release_statuses: [4xx]}`)
+	for i, forged := range []harness.Request{
+		{Method: "OPTIONS", Target: "/hook", Header: []string{"X-HTTP-Method-Override: POST"}},
+		{Target: "/hook?_method=OPTIONS"},
+		{Target: "/HOOK"},
+	} {
+		forged.Body = fmt.Sprintf(`{"id":%d}`, i)
+		genuine := harness.Request{Target: "/hook", Body: forged.Body}
+		p.Send(t, forged).WantFresh(t, 200)
+		p.Send(t, genuine).WantFresh(t, 200)
+		wantDuplicate(t, p.Send(t, genuine))
+	}
+	p.SendAndReplay(t, harness.Request{Target: "/api/", Key: harness.NewKey()}, 200) // a stranger cannot guess this key
+	up.WantExecutions(t, 7)
+}
+
+func TestInexactMatchIsExplainedAndObserved(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: payments, path: /hook, preset: webhook, key_from: [{header: X-Id}], mode: observe}
+  - {name: live, path: /live, preset: webhook, key_from: [{header: X-Id}]}`)
+	for _, step := range []struct {
+		suffix, would string
+		count         float64
+	}{{"/", "passed_through", 1}, {"?_method=OPTIONS", "passed_through", 2}, {"", "executed", 1}, {"", "replayed", 1}} {
+		p.Send(t, harness.Request{Target: "/hook" + step.suffix, Header: []string{"X-Id: 1"}}).WantFresh(t, 200)
+		p.AwaitObserved(t, step.would, step.count)
+		_, stdout, stderr := harness.Run(t, "explain", "-c", p.ConfigFile, "-H", "X-Id: 1", "POST", "/live"+step.suffix)
+		if got, want := strings.Contains(stdout, "is not exactly the route's"), step.suffix != ""; got != want {
+			t.Errorf("explain /live%s reports an inexact match: %t, want %t\n%s%s", step.suffix, got, want, stdout, stderr)
+		}
+	}
+	up.WantExecutions(t, 4)
+	p.AwaitMetrics(t, map[string]float64{`bypasses_total{reason="inexact_match",route="payments"}`: 2})
+}
+
 func TestLiteralsAfterWildcardMustMatchExactly(t *testing.T) {
 	t.Parallel()
 	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
