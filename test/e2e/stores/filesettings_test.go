@@ -42,3 +42,25 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 	p.Send(t, req).WantFresh(t, 201)
 	up.WantExecutions(t, 2)
 }
+
+func TestRenamedWebhookRouteInFileStore(t *testing.T) {
+	t.Parallel()
+	const settings = ", path: /pay, preset: webhook, key_from: [{json: /id}]}"
+	up := harness.NewUpstream(t, harness.Created)
+	before := harness.Config{Store: harness.FileStoreAt(filepath.Join(t.TempDir(), "keys.db")), UpstreamURL: up.URL, Routes: "  - {name: old" + settings}
+	after := before
+	after.Routes = "  - {name: new" + settings
+	event := harness.Request{Body: `{"id":1}`}
+
+	p := harness.Start(t, before)
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="shared"}`, 1)
+	p.Send(t, event).WantFresh(t, 201)
+	p.Stop()
+	wantCheck(t, after, 2, "routes[0]", `"old"`)
+
+	p = harness.Start(t, after)
+	p.AwaitLog(t, "key settings changed", "new")
+	p.AwaitMetrics(t, map[string]float64{mismatches: 1})
+	p.Send(t, event).WantFresh(t, 201)
+	up.WantExecutions(t, 2)
+}
