@@ -1,6 +1,9 @@
 package abuse
 
 import (
+	"bytes"
+	"compress/gzip"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -9,11 +12,11 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// repeatCostly sends req from 8 clients for 3 seconds. Each request must get a response.
-func repeatCostly(t *testing.T, p *harness.Proxy, req harness.Request) {
+// repeatCostly sends req from several clients for 3 seconds. Each request must get a response.
+func repeatCostly(t *testing.T, p *harness.Proxy, clients int, req harness.Request) {
 	var attackers sync.WaitGroup
 	end := time.Now().Add(3 * time.Second)
-	for range 8 {
+	for range clients {
 		attackers.Go(func() {
 			for time.Now().Before(end) {
 				if res, err := harness.RoundTrip(p.Addr, req); err != nil || res.Status == 431 {
@@ -33,7 +36,27 @@ func TestCostlyRouting(t *testing.T) {
 	}
 	scenario{
 		Description: "8 clients repeat a request with an ambiguous 50 kB path and 480 method overrides",
-	}.run(t, func(p *harness.Proxy) { repeatCostly(t, p, req) })
+	}.run(t, func(p *harness.Proxy) { repeatCostly(t, p, 8, req) })
+}
+
+// TestGzipBombs sends bodies that are large enough to be expanded up to the webhook preset's 10 MiB.
+func TestGzipBombs(t *testing.T) {
+	for _, c := range []struct{ name, what, filler string }{
+		{"oversized", "60 MB", `"` + strings.Repeat("a", 60e6) + `"`},
+		{"array", "a JSON array of 10 MB", "[" + strings.Repeat("0,", 5e6) + "0]"},
+	} {
+		var body bytes.Buffer
+		z := gzip.NewWriter(&body)
+		_, _ = fmt.Fprintf(z, `{"noise":"%x","filler":%s,"id":1}`, harness.RandomBody(1, 100_000), c.filler)
+		_ = z.Close()
+		req := harness.Request{Target: "/hook", Header: []string{"Content-Type: application/json", "Content-Encoding: gzip"}, Body: body.String()}
+		t.Run(c.name, func(t *testing.T) {
+			scenario{
+				Description: "32 clients repeat a gzip webhook that expands to " + c.what,
+				Config:      harness.Config{Routes: "  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}]}"},
+			}.run(t, func(p *harness.Proxy) { repeatCostly(t, p, 32, req) })
+		})
+	}
 }
 
 func TestStalledClientsDuringPause(t *testing.T) {
