@@ -42,7 +42,8 @@ config:
     # -- Store type. Replicas can share `redis` and `postgres`; `memory` and `file` support only one
     # replica
     type: redis
-  # -- Routes to guard, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`
+  # -- Routes to guard, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`.
+  # The default fails `validate --strict`, because it guards nothing
   routes: []
 # -- Existing ConfigMap with an `idemproxy.yaml` to use instead of `config`. The chart still reads
 # the store type, ports and drain time from `config`, so keep them consistent with your file

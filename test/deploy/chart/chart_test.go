@@ -9,11 +9,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	core "k8s.io/api/core/v1"
+
+	"idemproxy/test/testenv"
 )
 
 const root = "../../.."
@@ -133,6 +136,45 @@ func TestShop(t *testing.T) {
 	}
 	if _, err := helm("template", "shop", shop, "-f", file(t, `idemproxy: {mode: standalone, config: {store: {type: redis}}}`)); err == nil || !strings.Contains(err.Error(), "set mode: sidecar") {
 		t.Errorf("sidecar template in standalone mode: got %v, want an error about the mode", err)
+	}
+}
+
+// TestShippedValuesAreStrict checks that the default values and every example are free of warnings, unless
+// their file says that it "fails `validate --strict`" and why.
+func TestShippedValuesAreStrict(t *testing.T) {
+	example := regexp.MustCompile(`(?ms)^(image: \{.*?)^(?:EOF|` + "```)")
+	for name, extract := range map[string]*regexp.Regexp{
+		"deploy/helm/idemproxy/values.yaml":     regexp.MustCompile(`(?s)(.+)`),
+		"deploy/helm/examples/shop/values.yaml": regexp.MustCompile(`(?ms)^idemproxy:\n(.+)`),
+		"deploy/helm/idemproxy/README.md":       example,
+		"docs/guides/kubernetes.md":             example,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			text := string(read(t, root+"/"+name))
+			values := extract.FindStringSubmatch(text)
+			if values == nil {
+				t.Fatal("found no values")
+			}
+			args := []string{"template", "release", chartDir, "-f", file(t, values[1])}
+			if strings.Contains(values[1], `url: ""`) { // these have no default
+				args = append(args, "--set", "config.upstream.url=http://app:3000,existingSecret=store")
+			}
+			manifests, err := helm(args...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			found := objects(t, manifests)
+			i := slices.IndexFunc(found, func(o object) bool { return o.config() != "" })
+			if i < 0 {
+				t.Fatal("found no configuration")
+			}
+			checkConfig(t, found[i].config())
+			out, err := testenv.Command(testenv.RequireBinary(t), "validate", "--strict", file(t, found[i].config())).CombinedOutput()
+			if excused := strings.Contains(values[1], "fails `validate --strict`"); excused != (err != nil) {
+				t.Errorf("the values say that they fail validate --strict: %t; got\n%s", excused, out)
+			}
+		})
 	}
 }
 
