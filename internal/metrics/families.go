@@ -121,7 +121,7 @@ func newFamilies(registry *prometheus.Registry) families {
 	f.configReloads = auto.counter("config_reloads_total",
 		"Configuration reloads by result. After a rejected reload, the previous configuration remains active.", "result")
 	f.operators = auto.counter("operator_actions_total",
-		"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.", "action")
+		"Keys resolved, purged, or restored by operators. Each instance reads these from the shared audit log, so do not sum across instances.", "action")
 	f.waits = auto.counter("waits_total",
 		"Requests that had to wait for an in-progress request with the same key, by result.", "route", "result")
 	f.reconciliations = auto.counter("reconciliations_total",

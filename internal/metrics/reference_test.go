@@ -39,7 +39,7 @@ func entries() [][2]string {
 		{"unknown_outcomes_total", "**Always.** Each one is an operation that may have been executed but has no response."},
 		{"lost_leases_total", "**Always.** An instance was paused, or partitioned from the store, for longer than `lease`."},
 		{"unrecorded", "**Always.** The store is or was unreachable, or Redis has fewer replicas than `wait_replicas`. Stopping an instance while this is above 0 loses those responses, and retries get `outcome_unknown`."},
-		{"operator_actions_total", "To detect unexpected resolve or purge actions."},
+		{"operator_actions_total", "To detect unexpected changes by operators."},
 		{"# Latency"},
 		{"overhead_seconds", "When requests are slow, to see how much time the proxy and its store add."},
 		{"upstream_duration_seconds", "When requests are slow, to see how much time the upstream takes. The slowest response must stay below `upstream.response_timeout`."},
