@@ -11,6 +11,7 @@ import (
 	"idemproxy/internal/proxy/keysettings"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/marker"
 )
 
 // checkStoreTimeout is how long validate --check-store tries to reach the store.
@@ -18,7 +19,7 @@ const checkStoreTimeout = 8 * time.Second
 
 // checkStore replaces g with the store's guarantee according to its server, and compares the routes' key
 // settings with those in the store. It returns a *config.Error if they changed. It warns if it could not
-// compare them, or if the store can forget keys.
+// compare them, if the store can forget keys, or if a data loss is unacknowledged.
 func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([]config.Diagnostic, error) {
 	s, err := store.OpenForReading(cfg.Store)
 	if err != nil { // for example, a Secret that only the upgrade will create, or a file that is in use
@@ -30,6 +31,9 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 	var inspecting sync.WaitGroup // concurrently, because either step can take until the deadline
 	inspecting.Go(func() { *g = cfg.StoreGuarantee(store.Durability(ctx, s)) })
 	warnings, err := compareKeySettings(ctx, cfg, s)
+	if loss, err := marker.ReadIncident(ctx, s); err == nil && loss.Open() { // an unreachable store already has a warning
+		warnings = append(warnings, cfg.Diagnostic("store", loss.String()+"; run `idemproxy keys restore`, then acknowledge the loss"))
+	}
 	if inspecting.Wait(); cfg.Store.IsShared() && len(g.Exceptions) > 0 {
 		warnings = append(warnings, cfg.Diagnostic("store", "can forget keys, and their retries then execute again; see docs/operations/stores.md"))
 	}

@@ -46,7 +46,7 @@ With --check-store, it also queries the store for its persistence, eviction, and
 replication, and for the key settings that instances keep there. It fails if a route
 builds its keys differently and has no new version, because retries would execute again.
 Run it before you restart with a new configuration. It writes nothing, and an unreachable
-store is only a warning.
+store or an unacknowledged data loss is only a warning.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  # Validate a file

@@ -56,6 +56,12 @@ func decodeIncident(e driver.Entry) (i Incident) {
 	return i
 }
 
+// ReadIncident returns the latest incident, which is zero if there is none.
+func ReadIncident(ctx context.Context, store driver.Store) (Incident, error) {
+	e, err := store.Get(ctx, incidentID)
+	return decodeIncident(e), err
+}
+
 // ErrNoIncident reports that there is nothing to acknowledge.
 var ErrNoIncident = errors.New("the store has no unacknowledged data loss")
 

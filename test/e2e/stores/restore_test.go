@@ -110,10 +110,15 @@ func TestDataLossRunbook(t *testing.T) {
 	if exit, _, stderr := harness.Run(t, "keys", "restore", "-c", a.ConfigFile); exit != 2 || !strings.Contains(stderr, "no usable log line") {
 		t.Errorf("restore without input: got exit code %d: %s", exit, stderr)
 	}
+	const warning = "then acknowledge the loss"
+	wantCheck(t, cfg, 0, "warning: store: ", warning)
 	if exit, stdout, stderr := harness.Run(t, "keys", "acknowledge-loss", "-c", a.ConfigFile); exit != 0 || !strings.Contains(stdout, "every key written before") {
 		t.Fatalf("got exit code %d: %s%s", exit, stdout, stderr)
 	}
 	awaitLossCondition(t, 0, a, b)
+	if _, stderr := checkStore(t, cfg); strings.Contains(stderr, warning) {
+		t.Errorf("validate reports an acknowledged loss:\n%s", stderr)
+	}
 	a.AwaitLog(t, "operator changed keys", "acknowledge-loss")
 	harness.DecodeControl[harness.Object](t, a.Call(t, "POST", "/api/acknowledge-loss", ""), 409, "no_data_loss")
 
