@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"sync"
 	"time"
 
 	"idemproxy/internal/config"
 	"idemproxy/internal/proxy/keysettings"
+	"idemproxy/internal/proxy/migrate"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/marker"
@@ -38,6 +40,33 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 		warnings = append(warnings, cfg.Diagnostic("store", "can forget keys, and their retries then execute again; see docs/operations/stores.md"))
 	}
 	return warnings, err
+}
+
+// checkMigration returns a *config.Error if cfg is step 2 of a migration and is not safe to roll out.
+func checkMigration(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
+	var stores []driver.Store
+	for _, file := range cfg.Files() {
+		s, err := store.OpenForReading(file.Store)
+		switch missingFile := errors.Is(err, fs.ErrNotExist) && !file.Store.IsShared(); {
+		case missingFile && file != cfg:
+			return nil, cfg.Errors("migrate.from", file.StoreName()+": "+migrate.ErrNoTrace.Error())
+		case err != nil:
+			return []config.Diagnostic{cfg.Diagnostic("migrate.from", "was not checked: "+file.StoreName()+": "+oneLine(err))}, nil
+		}
+		defer func() { go s.Close() }()
+		stores = append(stores, s)
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkStoreTimeout)
+	defer cancel()
+	for {
+		problems, err := cfg.Migration(stores[0], stores[1]).Verify(ctx)
+		switch {
+		case err == nil:
+			return nil, cfg.Errors("migrate.from", problems...)
+		case errors.Is(err, migrate.ErrNoTrace), !driver.Sleep(ctx, 500*time.Millisecond):
+			return nil, cfg.Errors("migrate.from", oneLine(err))
+		}
+	}
 }
 
 // compareKeySettings retries the comparison until the store responds or ctx is done.

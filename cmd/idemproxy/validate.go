@@ -46,7 +46,8 @@ With --check-store, it also queries the store for its persistence, eviction, and
 replication, and for the key settings that instances keep there. It fails if a route
 builds its keys differently and has no new version, because retries would execute again.
 Run it before you restart with a new configuration. It writes nothing, and an unreachable
-store or an unacknowledged data loss is only a warning.
+store or an unacknowledged data loss is only a warning. With migrate.from, it also fails
+unless the old store is reachable, has been used, and shows that step 1 has run.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  # Validate a file
@@ -124,6 +125,10 @@ func (o *validateOptions) check(ctx context.Context, cfg *config.Config, result 
 		var more []config.Diagnostic
 		more, err = checkStore(ctx, cfg, &guarantees[len(guarantees)-1])
 		warnings = append(warnings, more...)
+		if err == nil && cfg.Migrate.From != "" {
+			more, err = checkMigration(ctx, cfg)
+			warnings = append(warnings, more...)
+		}
 	}
 	if err == nil {
 		result.Valid, result.Routes, result.Guarantees = true, len(cfg.Routes), guarantees

@@ -36,15 +36,15 @@ func rows() map[string]row {
 	const core = "dedup dedup/policy store/driver metrics "
 	storeRow := row{imports: "store/batch store/driver", tests: "test/storetest", forbids: noHTTP}
 	return map[string]row{
-		"cmd/idemproxy":              {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/policy proxy proxy/keysettings proxy/router store store/driver store/marker store/pgstore"},
+		"cmd/idemproxy":              {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/policy proxy proxy/keysettings proxy/migrate proxy/router store store/driver store/marker store/pgstore"},
 		cmd + "cli":                  {imports: "config proxy/control"},
-		cmd + "daemon":               {imports: cmd + "cli config dedup/census dedup/keyadmin dedup/policy metrics proxy proxy/control proxy/health proxy/keysettings store store/driver store/marker store/memstore", tests: "store/redisstore"},
+		cmd + "daemon":               {imports: cmd + "cli config dedup/census dedup/keyadmin dedup/policy metrics proxy proxy/control proxy/health proxy/keysettings proxy/migrate store store/driver store/marker store/memstore", tests: "store/redisstore"},
 		cmd + "keys":                 {imports: cmd + "cli config dedup dedup/keyadmin dedup/policy store store/driver", tests: "proxy/control store/memstore"},
 		cmd + "sampleapi":            {forbids: commandLine},
-		"internal/config":            {imports: "proxy proxy/control proxy/health proxy/limits proxy/problem proxy/router proxy/tracing proxy/upstream store dedup/policy", forbids: "flag github.com/spf13/cobra"},
+		"internal/config":            {imports: "proxy proxy/control proxy/health proxy/limits proxy/migrate proxy/problem proxy/router proxy/tracing proxy/upstream store store/driver dedup/policy", forbids: "flag github.com/spf13/cobra"},
 		"internal/budget":            {forbids: noHTTP},
 		"internal/config/setting":    {forbids: noHTTP},
-		"internal/proxy":             {imports: core + "proxy/admission proxy/bearer proxy/chained proxy/forward proxy/health proxy/limits proxy/listener proxy/livefile proxy/pause proxy/problem proxy/reconcile proxy/recorder proxy/replayauth proxy/resend proxy/router proxy/sse proxy/task proxy/tracing proxy/upstream proxy/validation", tests: "store/memstore", forbids: commandLine},
+		"internal/proxy":             {imports: core + "proxy/admission proxy/bearer proxy/chained proxy/forward proxy/health proxy/limits proxy/listener proxy/livefile proxy/migrate proxy/pause proxy/problem proxy/reconcile proxy/recorder proxy/replayauth proxy/resend proxy/router proxy/sse proxy/task proxy/tracing proxy/upstream proxy/validation", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/admission":   {imports: "proxy/limits proxy/listener proxy/pause proxy/upstream dedup dedup/policy", forbids: commandLine},
 		"internal/proxy/chained":     {imports: "proxy/problem proxy/router dedup dedup/policy store/driver", forbids: commandLine},
 		"internal/proxy/forward":     {imports: "proxy/router proxy/upstream dedup/policy", forbids: commandLine},
@@ -56,6 +56,7 @@ func rows() map[string]row {
 		"internal/proxy/health":      {imports: "proxy/pause proxy/task store/driver metrics", tests: "dedup store/memstore", forbids: commandLine},
 		"internal/proxy/keysettings": {imports: "proxy/router dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/proxy/listener":    {imports: "proxy/limits proxy/livefile proxy/upstream", forbids: commandLine},
+		"internal/proxy/migrate":     {imports: "proxy/health proxy/keysettings dedup dedup/policy store/driver", tests: "store/memstore", forbids: noHTTP},
 		"internal/proxy/pause":       {imports: "proxy/task proxy/upstream", forbids: noHTTP},
 		"internal/proxy/reconcile":   {imports: core + "proxy/health proxy/limits proxy/recorder proxy/task proxy/upstream", tests: "store/memstore", forbids: commandLine},
 		"internal/proxy/problem":     {imports: "proxy/livefile dedup/policy store/driver", tests: "metrics", forbids: commandLine},

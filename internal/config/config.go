@@ -14,6 +14,7 @@ import (
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/migrate"
 	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/tracing"
 	"idemproxy/internal/proxy/upstream"
@@ -50,7 +51,11 @@ type Config struct {
 	// from the "defaults" section. The most specific path wins, and requests that match no route
 	// pass through unguarded.
 	Routes []policy.Rule `yaml:"routes"`
+	// Migrate changes the store or the key settings of a live service without duplicates. Paths are
+	// relative to this file. See docs/operations/migrate.md.
+	Migrate migrate.Config `yaml:"migrate"`
 
+	other   *Config // the file that Migrate names
 	origins map[string]Origin
 }
 
@@ -128,6 +133,7 @@ func (c *Config) Validate() setting.Errors {
 	errs.Nest("upstream", c.Upstream.Validate())
 	errs.Nest("limits", c.Limits.Validate())
 	errs.Nest("store", c.Store.Validate())
+	errs.Nest("migrate", c.Migrate.Validate())
 	errs.Nest("log", c.Log.Validate())
 	errs.Nest("tracing", c.Tracing.Validate())
 	for i := range c.Routes {

@@ -22,6 +22,8 @@ type decoder struct {
 	expanded map[string]bool   // environment variables referenced by the file
 	failed   map[string]bool   // paths that could not be decoded
 	diags    []Diagnostic
+
+	sharedOnly bool // decode only sharedSections, and apply no overrides
 }
 
 // errorf records an error at path and marks the path as failed.

@@ -40,6 +40,9 @@ func (c *Config) RouteGuarantee(i int) Guarantee {
 // StoreGuarantee returns the guarantee of a store with the given durability.
 func (c *Config) StoreGuarantee(summary string, risks []string) Guarantee {
 	g := Guarantee{Name: "store", Level: c.Store.Type, Terms: summary, Exceptions: []Diagnostic{}}
+	if c.other != nil {
+		g.Terms += "; keys in the " + c.other.StoreName() + " also count"
+	}
 	for _, risk := range risks {
 		g.Exceptions = append(g.Exceptions, c.Diagnostic("store.type", risk))
 	}

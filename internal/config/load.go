@@ -45,38 +45,51 @@ func readFile(name string) ([]byte, error) {
 
 // Load reads and validates a configuration. A non-nil error has type *Error.
 func Load(from Sources) (*Config, error) {
-	name, data := "built-in configuration", []byte(from.Text)
-	if from.File != "" {
-		var err error
-		if data, err = readFile(from.File); err != nil {
-			return nil, &Error{Diagnostics: []Diagnostic{{Origin{Source: from.File}, "", "read configuration: " + err.Error()}}}
-		}
-		name = from.File
+	cfg, d := Default(), &decoder{expanded: map[string]bool{}}
+	if !d.load(&cfg, from) {
+		return nil, &Error{Diagnostics: sortDiagnostics(d.diags)}
 	}
-	root, diags := parseDocument(name, data)
-	isEmpty := root == nil || root.kind == null
-	switch {
-	case root == nil && len(diags) > 0:
-		return nil, &Error{Diagnostics: sortDiagnostics(diags)} // parsing failed, so there is nothing to validate
-	case isEmpty && len(diags) == 0 && from.File != "":
-		return nil, &Error{Diagnostics: []Diagnostic{{Origin{name, 1, 1}, "", "file is empty and may have been truncated; to run without routes, write `routes: []`"}}}
-	}
-	cfg := Default()
-	d := &decoder{
-		rule:     &cfg.Defaults,
-		origins:  map[string]Origin{"": {name, 1, 1}},
-		expanded: map[string]bool{},
-		failed:   map[string]bool{},
-		diags:    diags,
-	}
-	cfg.origins = d.origins
-	d.decodeAll(root, &cfg, from.Flags)
-	d.checkEnvironment(cfg, os.Environ())
 	d.validate(&cfg)
+	if cfg.Migrate.File() != "" {
+		d.loadOther(&cfg, from.File)
+	}
+	d.checkEnvironment(cfg, os.Environ())
 	if len(d.diags) > 0 {
 		return nil, &Error{Diagnostics: sortDiagnostics(d.diags), Partial: &cfg}
 	}
 	return &cfg, nil
+}
+
+// load applies the sources to cfg. It returns false if there is no document to validate.
+func (d *decoder) load(cfg *Config, from Sources) bool {
+	name, data := "built-in configuration", []byte(from.Text)
+	if from.File != "" {
+		var err error
+		if data, err = readFile(from.File); err != nil {
+			d.diags = []Diagnostic{{Origin{Source: from.File}, "", "read configuration: " + err.Error()}}
+			return false
+		}
+		name = from.File
+	}
+	var root *node
+	root, d.diags = parseDocument(name, data)
+	isEmpty := root == nil || root.kind == null
+	switch {
+	case root == nil && len(d.diags) > 0:
+		return false
+	case isEmpty && len(d.diags) == 0 && from.File != "":
+		d.diags = []Diagnostic{{Origin{name, 1, 1}, "", "file is empty and may have been truncated; to run without routes, write `routes: []`"}}
+		return false
+	case d.sharedOnly:
+		// Keep unknown keys, so that a misspelled section is an error.
+		root.pairs = slices.DeleteFunc(root.pairs, func(p pair) bool {
+			return !slices.Contains(sharedSections, p.key) && slices.Contains(fieldNames(reflect.TypeFor[Config]()), p.key)
+		})
+	}
+	d.rule, d.origins, d.failed = &cfg.Defaults, map[string]Origin{"": {name, 1, 1}}, map[string]bool{}
+	cfg.origins = d.origins
+	d.decodeAll(root, cfg, from.Flags)
+	return true
 }
 
 // decodeAll applies the file, the environment, and the flags to cfg. It decodes the "defaults"

@@ -170,7 +170,7 @@ func (l *Ledger) decideRunning(ctx context.Context, rule *policy.Rule, op *Opera
 	if following.Replay != nil {
 		return following
 	}
-	d := inProgress(found.Lease)
+	d := InProgress(found.Lease)
 	record, err := DecodeRecord(found.Data)
 	d.cannotFollow = cannotFollow
 	d.Token, d.SameRequest = found.Token, err == nil && record.Matches(op.Fingerprint)
@@ -196,10 +196,10 @@ func (l *Ledger) decideRecorded(ctx context.Context, rule *policy.Rule, op *Oper
 	}
 }
 
-// inProgress returns the decision for a key that is in progress. The lease argument is the time
+// InProgress returns the decision for a key that is in progress. The lease argument is the time
 // left on the claim's lease, or 0 if the lease has expired but the claim's result is still being
 // written.
-func inProgress(lease time.Duration) Decision {
+func InProgress(lease time.Duration) Decision {
 	r := policy.Reject(policy.ReasonInProgress, "A request with this idempotency key is in progress. Retry shortly to get its response.")
 	r.RetryAfter = min(time.Second, cmp.Or(lease, time.Second))
 	return Decision{Rejection: r}

@@ -164,7 +164,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *Opera
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record)
 		case state == driver.Claimed:
-			return inProgress(last.Lease)
+			return InProgress(last.Lease)
 		default:
 			return Decision{Rejection: rejectUnknown(rule, *op, last)}
 		}

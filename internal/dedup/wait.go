@@ -68,7 +68,7 @@ const endQueueSuffix = ".end"
 func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID driver.ID) Decision {
 	select {
 	case <-ctx.Done():
-		return inProgress(c.rule.Lease)
+		return InProgress(c.rule.Lease)
 	case q.turn <- struct{}{}:
 		defer func() { <-q.turn }()
 	case <-q.decided:
@@ -83,7 +83,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		case <-q.ended:
 		case <-time.After(min(delay, c.op.TTL/2)): // poll often enough to see a record before it expires
 		case <-ctx.Done():
-			return inProgress(c.rule.Lease)
+			return InProgress(c.rule.Lease)
 		}
 		switch found, err := c.acquire(context.WithoutCancel(ctx)); {
 		case errors.Is(err, driver.ErrUnreadable), errors.Is(err, errChainChanged):
@@ -93,7 +93,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		case found.State == driver.Free:
 			if ctx.Err() != nil { // the caller has stopped waiting, so roll the claim back
 				c.inDoubt = true
-				return inProgress(c.rule.Lease)
+				return InProgress(c.rule.Lease)
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
 		case found.State != driver.Claimed, queueID == c.op.ID && l.firstPart(ctx, found.Token).State == driver.Recorded:

@@ -35,6 +35,7 @@ type families struct {
 	EvictedKeys                                       prometheus.Counter
 	DataLosses                                        prometheus.Counter
 	unacknowledgedLoss                                prometheus.Gauge
+	MigrationKeys                                     *prometheus.GaugeVec
 	KeySettingsMismatches                             prometheus.Gauge
 	FileReloadFailures                                prometheus.Counter
 	DroppedLogLines                                   prometheus.Counter
@@ -80,6 +81,8 @@ func newFamilies(registry *prometheus.Registry) families {
 			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0).").WithLabelValues(),
 		KeySettingsMismatches: auto.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive.").WithLabelValues(),
+		MigrationKeys: auto.gauge("migration_keys",
+			"Keys in the other store of a migration, as of the latest scan: state=all counts every key, and state=unknown the unknown outcomes among them. Absent until a scan has finished.", "state"),
 		FileReloadFailures: auto.counter("file_reload_failures_total",
 			"Failed reloads of certificate, key, token, and error page files. A file that stays invalid is counted once a minute while it is in use.").WithLabelValues(),
 		RecordSizes: auto.histogram("records_bytes",

@@ -6,6 +6,7 @@ import (
 	"github.com/rs/cors"
 	"go.uber.org/zap"
 
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/bearer"
@@ -18,6 +19,7 @@ import (
 	"idemproxy/internal/proxy/resend"
 	"idemproxy/internal/proxy/router"
 	"idemproxy/internal/proxy/validation"
+	"idemproxy/internal/store/driver"
 )
 
 // Reloadable holds the Options that Reload can change.
@@ -31,6 +33,7 @@ type Reloadable struct {
 // A route is a rule together with the state needed to serve its requests.
 type route struct {
 	rule       *policy.Rule
+	ledger     *dedup.Ledger
 	metrics    *metrics.Route
 	validator  *validation.Validator
 	forwarder  *forward.Route
@@ -45,6 +48,7 @@ type route struct {
 // from one snapshot.
 type routeTable struct {
 	router    *router.Router
+	ledger    *dedup.Ledger
 	routes    []*route // indexed by router.Route.Index
 	tokens    *bearer.Verifiers
 	problems  *problem.Writer // for requests that match no route
@@ -59,16 +63,32 @@ func (t *routeTable) route(matched *router.Route) *route {
 	return t.routes[matched.Index]
 }
 
+// tables returns the active route table, followed during a migration by the other file's.
+func (p *Proxy) tables() []*routeTable {
+	if p.other == nil {
+		return []*routeTable{p.table.Load()}
+	}
+	return []*routeTable{p.table.Load(), p.other}
+}
+
+// allRoutes returns the routes of all tables.
+func (p *Proxy) allRoutes() (all []*route) {
+	for _, t := range p.tables() {
+		all = append(all, t.routes...)
+	}
+	return all
+}
+
 // failClosed reports whether any route rejects requests during a store outage.
-func (t *routeTable) failClosed() bool {
-	return slices.ContainsFunc(t.routes, func(rt *route) bool {
-		return rt.rule.Mode == policy.ModeEnforce && rt.rule.OnStoreFailure == policy.StoreReject
+func (p *Proxy) failClosed() bool {
+	return slices.ContainsFunc(p.allRoutes(), func(rt *route) bool {
+		return rt.rule.Mode == policy.ModeEnforce && (rt.rule.OnStoreFailure == policy.StoreReject || p.other != nil && rt.resender != nil)
 	})
 }
 
-// conditions returns the health conditions of the routes' lookups and resends.
-func (t *routeTable) conditions() (all []health.Condition) {
-	for _, rt := range t.routes {
+// routeConditions returns the health conditions of the routes' lookups and resends.
+func (p *Proxy) routeConditions() (all []health.Condition) {
+	for _, rt := range p.allRoutes() {
 		var c health.Condition
 		var ok bool
 		if rt.reconciler != nil {
@@ -94,66 +114,66 @@ func (p *Proxy) Reload(r Reloadable) error {
 	return nil
 }
 
-// activate builds a route table and swaps it in. It fails if the routes are invalid, if they would break
-// retries of earlier requests, or if token verification keys or error pages cannot be read.
+// activate builds a route table and swaps it in.
 func (p *Proxy) activate(r Reloadable) error {
-	matcher, errs := router.New(r.Routes)
-	if len(errs) > 0 {
-		return errs[:1].Err()
-	}
-	var previous *bearer.Verifiers
-	if old := p.table.Load(); old != nil {
-		previous = old.tokens
-		if err := old.router.CheckReload(matcher); err != nil {
-			return err
-		}
-	}
-	tokens, err := bearer.New(r.Routes, previous, p.options.Metrics, p.options.Log)
+	table, err := p.newTable(r, p.table.Load(), p.options.Store, p.ledger)
 	if err != nil {
 		return err
-	}
-	table := &routeTable{router: matcher, tokens: tokens, accessLog: r.AccessLog}
-	pages := problem.NewPages(livefile.LogAndCount(p.options.Log, p.options.Metrics.FileReloadFailures.Inc), p.unmatched.log)
-	if table.problems, err = pages.NewWriter(nil, r.PageFile); err != nil {
-		return err
-	}
-	for i := range r.Routes {
-		rule := &r.Routes[i]
-		rt := &route{
-			rule: rule, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
-			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
-		}
-		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
-			return err
-		}
-		if rule.Mode == policy.ModeObserve {
-			rt.metrics.EnableObserveMode()
-		}
-		if rule.OnUnknownOutcome == policy.UnknownReconcile {
-			rt.reconciler = reconcile.New(reconcile.Options{
-				Rule: rule, Recover: p.ledger.Recover, Limits: p.limits, Send: rt.forwarder.Send,
-				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
-			})
-		}
-		if rule.OnUnknownOutcome == policy.UnknownResend && rule.Mode == policy.ModeEnforce {
-			rt.resender = resend.New(resend.Options{
-				Rule: rule, Ledger: p.ledger, Store: p.options.Store,
-				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
-			})
-			p.inheritEvidence(rt.resender)
-		}
-		table.routes = append(table.routes, rt)
 	}
 	p.limits.SetConfig(r.Limits)
 	p.table.Store(table)
 	return nil
 }
 
-// inheritEvidence gives r the evidence of the active route that it replaces, if there is one.
-func (p *Proxy) inheritEvidence(r *resend.Resender) {
-	if old := p.table.Load(); old != nil {
-		for _, rt := range old.routes {
-			r.Inherit(rt.resender)
-		}
+// newTable builds a route table that replaces old, which may be nil. It fails if the routes are invalid, if they
+// would break retries of earlier requests, or if token verification keys or error pages cannot be read.
+func (p *Proxy) newTable(r Reloadable, old *routeTable, store driver.Store, ledger *dedup.Ledger) (*routeTable, error) {
+	matcher, errs := router.New(r.Routes)
+	if len(errs) > 0 {
+		return nil, errs[:1].Err()
 	}
+	if old == nil {
+		old = &routeTable{}
+	} else if err := old.router.CheckReload(matcher); err != nil {
+		return nil, err
+	}
+	tokens, err := bearer.New(r.Routes, old.tokens, p.options.Metrics, p.options.Log)
+	if err != nil {
+		return nil, err
+	}
+	table := &routeTable{router: matcher, ledger: ledger, tokens: tokens, accessLog: r.AccessLog}
+	pages := problem.NewPages(livefile.LogAndCount(p.options.Log, p.options.Metrics.FileReloadFailures.Inc), p.unmatched.log)
+	if table.problems, err = pages.NewWriter(nil, r.PageFile); err != nil {
+		return nil, err
+	}
+	for i := range r.Routes {
+		rule := &r.Routes[i]
+		rt := &route{
+			rule: rule, ledger: ledger, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
+			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
+		}
+		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
+			return nil, err
+		}
+		if rule.Mode == policy.ModeObserve {
+			rt.metrics.EnableObserveMode()
+		}
+		if rule.OnUnknownOutcome == policy.UnknownReconcile {
+			rt.reconciler = reconcile.New(reconcile.Options{
+				Rule: rule, Recover: ledger.Recover, Limits: p.limits, Send: rt.forwarder.Send,
+				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
+			})
+		}
+		if rule.OnUnknownOutcome == policy.UnknownResend && rule.Mode == policy.ModeEnforce {
+			rt.resender = resend.New(resend.Options{
+				Rule: rule, Ledger: ledger, Store: store,
+				Background: p.active.background, Serving: p.serving, Metrics: rt.metrics, Log: p.options.Log.With(zap.String("route", rule.Name)),
+			})
+			for _, replaced := range old.routes {
+				rt.resender.Inherit(replaced.resender)
+			}
+		}
+		table.routes = append(table.routes, rt)
+	}
+	return table, nil
 }

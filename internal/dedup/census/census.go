@@ -25,6 +25,8 @@ import (
 const (
 	// entryID identifies the entry that holds the scanner's lease and the latest result.
 	entryID driver.ID = ".census"
+	// totalEntryID replaces entryID for a Census that counts all keys.
+	totalEntryID driver.ID = ".census.total"
 	// retention is the entry's TTL, counted from the latest result. The remaining TTL therefore
 	// gives the result's age by the store's clock.
 	retention = 24 * time.Hour
@@ -43,6 +45,20 @@ type Summary struct {
 	Finished time.Time
 	// Routes is keyed by the route name in each claim, which is empty if the claim is unreadable.
 	Routes map[string]Count
+}
+
+// Total is the name in Summary.Routes under which Census.CountAll reports the number of keys in any
+// state. That number may include a key twice.
+const Total = ".total"
+
+// Totals returns the number of keys in any state, if they were counted, and the number of unresolved keys.
+func (s Summary) Totals() (all, unresolved int) {
+	for name, count := range s.Routes {
+		if name != Total {
+			unresolved += count.Keys
+		}
+	}
+	return s.Routes[Total].Keys, unresolved
 }
 
 // A Count describes the unresolved keys of one route.
@@ -74,6 +90,8 @@ type Census struct {
 	// Coordination holds the lease and the latest result. If instances share Keys, this must be
 	// the same store.
 	Coordination driver.Store
+	// CountAll also counts the keys whose outcome is known; see Total.
+	CountAll bool
 	// Report is called with the latest result each time it is read or published.
 	Report func(Summary)
 }
@@ -87,9 +105,16 @@ func (c Census) Run(ctx context.Context) {
 	}
 }
 
+func (c Census) entryID() driver.ID {
+	if c.CountAll {
+		return totalEntryID
+	}
+	return entryID
+}
+
 // poll reports the latest result. If the lease has expired, poll also tries to run the next scan.
 func (c Census) poll(ctx context.Context) {
-	e, err := c.Coordination.Get(ctx, entryID)
+	e, err := c.Coordination.Get(ctx, c.entryID())
 	if err != nil {
 		return
 	}
@@ -104,7 +129,7 @@ func (c Census) poll(ctx context.Context) {
 	if e.State == driver.Free {
 		claim.TTL = retention
 	}
-	if _, won, err := c.Coordination.Swap(ctx, entryID, e.Version(), claim); err != nil || !won {
+	if _, won, err := c.Coordination.Swap(ctx, c.entryID(), e.Version(), claim); err != nil || !won {
 		return
 	}
 	routes, ok := c.scan(ctx, claim.Version(), previous)
@@ -113,7 +138,7 @@ func (c Census) poll(ctx context.Context) {
 	}
 	summary := Summary{Finished: time.Now(), Routes: routes}
 	result := driver.Entry{Lease: scanInterval, TTL: retention, Data: summary.encode()}
-	if _, published, err := c.Coordination.Swap(ctx, entryID, claim.Version(), result); err == nil && published {
+	if _, published, err := c.Coordination.Swap(ctx, c.entryID(), claim.Version(), result); err == nil && published {
 		c.Report(summary)
 	}
 }

@@ -24,13 +24,19 @@ const (
 // updates the previous result, if there is one. scan returns false if the scan is incomplete.
 func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary) (map[string]Count, bool) {
 	t := tally{routes: map[string]Count{}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
-	cursor, renewed := "", time.Now()
+	cursor, renewed, filter := "", time.Now(), driver.Unknown
+	if c.CountAll {
+		filter = driver.Free
+	}
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
-		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); err != nil {
+		if page, next, err := c.Keys.List(ctx, filter, cursor, pageSize); err != nil {
 			failures++
 		} else {
 			t.add(page)
+			if c.CountAll {
+				t.routes[Total] = Count{Keys: t.routes[Total].Keys + len(page), Oldest: start}
+			}
 			if next == "" {
 				return t.routes, true
 			}
@@ -49,7 +55,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 			}
 			// A failed renewal is harmless unless another instance takes over, which the next
 			// renewal detects.
-			if _, held, err := c.Coordination.Swap(ctx, entryID, lease, renewal); err == nil && !held {
+			if _, held, err := c.Coordination.Swap(ctx, c.entryID(), lease, renewal); err == nil && !held {
 				break
 			}
 			renewed = time.Now()
@@ -69,7 +75,7 @@ func (t tally) add(page []driver.Entry) {
 	now := time.Now()
 	for _, e := range page {
 		hash := maphash.String(t.seed, string(e.ID))
-		if _, repeated := t.seen[hash]; repeated {
+		if _, repeated := t.seen[hash]; repeated || e.State != driver.Unknown {
 			continue
 		}
 		t.seen[hash] = struct{}{}

@@ -20,7 +20,8 @@ import (
 // If an ID holds a recorded redirect, methods act on the last hop of its chain.
 type Admin struct {
 	Store driver.Store
-	By    string // operator name for the audit log
+	Other driver.Store // the other store of a migration, or nil
+	By    string       // operator name for the audit log
 }
 
 // A KeyError explains why a key was left unchanged. Its value is a stable, machine-readable code.
@@ -97,7 +98,7 @@ type PurgeResult struct {
 // Show returns the details of a key, including the recorded response if withResponse is set. A free
 // key is not an error.
 func (k Admin) Show(ctx context.Context, id driver.ID, withResponse bool) (KeyDetails, error) {
-	e, err := dedup.LastHop(ctx, k.Store, id)
+	e, err := dedup.LastHop(ctx, k.keys(), id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("show key: %w", err)
 	}
@@ -112,7 +113,7 @@ func (k Admin) List(ctx context.Context, f Filter, cursor string, limit int) (Ke
 }
 
 func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]driver.Entry, KeyPage, error) {
-	found, next, err := k.Store.List(ctx, f.State.EntryState(), cursor, limit)
+	found, next, err := k.keys().List(ctx, f.State.EntryState(), cursor, limit)
 	if err != nil {
 		return nil, KeyPage{}, fmt.Errorf("list keys: %w", err)
 	}
@@ -139,7 +140,7 @@ func (k Admin) withData(ctx context.Context, listed driver.Entry) (driver.Entry,
 	if listed.Data != nil || listed.Size <= driver.MaxListedData {
 		return listed, nil
 	}
-	e, err := k.Store.Get(ctx, listed.ID)
+	e, err := k.keys().Get(ctx, listed.ID)
 	if err != nil && !errors.Is(err, driver.ErrUnreadable) {
 		return driver.Entry{}, err
 	}
@@ -226,7 +227,7 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 // details of the old entry, or ErrKeyChanged if the entry changes concurrently. A dry run
 // stops before the write.
 func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
-	e, err := dedup.LastHop(ctx, k.Store, id)
+	e, err := dedup.LastHop(ctx, k.keys(), id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)
 	}
@@ -238,7 +239,7 @@ func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func
 	if err != nil || dryRun {
 		return current, err
 	}
-	_, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), entry)
+	_, swapped, err := k.keys().Swap(ctx, e.ID, e.Version(), entry)
 	switch {
 	case errors.Is(err, driver.ErrNotApplied):
 		return current, fmt.Errorf("change key: %w", err)
@@ -247,7 +248,7 @@ func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func
 	case !swapped:
 		return current, ErrKeyChanged
 	}
-	dedup.CleanUp(ctx, k.Store, e, entry)
+	dedup.CleanUp(ctx, k.keys(), e, entry)
 	return current, nil
 }
 
@@ -288,7 +289,7 @@ func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, rem
 	if err != nil || first.State == driver.Free {
 		return err
 	}
-	chain, err := dedup.ReadChain(ctx, k.Store, first)
+	chain, err := dedup.ReadChain(ctx, k.keys(), first)
 	if err != nil {
 		return err
 	}
@@ -296,11 +297,11 @@ func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, rem
 		if current := details(e, false); e.State == driver.Claimed || removed[e.ID] || !f.matches(&current) {
 			return nil
 		}
-		if _, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), driver.Entry{}); err != nil || !swapped {
+		if _, swapped, err := k.keys().Swap(ctx, e.ID, e.Version(), driver.Entry{}); err != nil || !swapped {
 			return err
 		}
 		removed[e.ID] = true
-		dedup.CleanUp(ctx, k.Store, e, driver.Entry{})
+		dedup.CleanUp(ctx, k.keys(), e, driver.Entry{})
 	}
 	return nil
 }

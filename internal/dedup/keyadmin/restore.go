@@ -2,6 +2,7 @@ package keyadmin
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -11,7 +12,7 @@ import (
 )
 
 // Restore writes each entry whose ID is free, and returns how many it wrote. It stops at the first
-// store error.
+// store error. It ignores k.Other.
 func (k Admin) Restore(ctx context.Context, entries []driver.Entry) (int, error) {
 	var restored atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
@@ -33,6 +34,9 @@ func (k Admin) Restore(ctx context.Context, entries []driver.Entry) (int, error)
 // AcknowledgeLoss ends the data loss condition on all instances; see marker.Acknowledge.
 func (k Admin) AcknowledgeLoss(ctx context.Context) (marker.Incident, error) {
 	incident, err := marker.Acknowledge(ctx, k.Store)
+	if k.Other != nil && errors.Is(err, marker.ErrNoIncident) {
+		incident, err = marker.Acknowledge(ctx, k.Other)
+	}
 	if err != nil {
 		return incident, err
 	}

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"encoding/json/jsontext"
 	"slices"
 	"strings"
@@ -12,6 +13,27 @@ import (
 type Candidate struct {
 	ID     driver.ID
 	Source string // human-readable description of where a request with this ID has the key
+}
+
+// LookupIDs combines the results of Rule.LookupIDs for the rules that a route has under the two files of a
+// migration. It returns the first rejection only if no rule has a candidate.
+func LookupIDs(rules []*Rule, key string, header Header) (all []Candidate, rejection *Rejection) {
+	for i, r := range rules {
+		candidates, rejected := r.LookupIDs(key, header)
+		rejection = cmp.Or(rejection, rejected)
+		for _, c := range candidates {
+			if i > 0 {
+				c.Source += " under the other file"
+			}
+			if !slices.ContainsFunc(all, func(seen Candidate) bool { return seen.ID == c.ID }) {
+				all = append(all, c)
+			}
+		}
+	}
+	if len(all) == 0 {
+		return nil, rejection
+	}
+	return all, nil
 }
 
 // LookupIDs returns the store IDs that a key may have, given its value and the identity headers as

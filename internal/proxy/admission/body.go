@@ -67,6 +67,12 @@ func (a *Admission) ReadBody(limit setting.Size) ([]byte, *policy.Rejection) {
 // BodyRead reports whether ReadBody has succeeded.
 func (a *Admission) BodyRead() bool { return a.bodyRead }
 
+// Rewind makes the request's body readable again after ReadBody has returned it.
+func (a *Admission) Rewind(body []byte) {
+	a.request.Header.Del("Expect")
+	a.request.Body = replacedBody{bytes.NewReader(body), a.request.Body}
+}
+
 // bodyRejection converts an error from reading a request body to a rejection.
 func bodyRejection(err error) *policy.Rejection {
 	switch exceeded, large := errors.AsType[*http.MaxBytesError](err); {

@@ -77,7 +77,7 @@ func (s *Server) authorizeLocal(r *http.Request, peer localPeer) error {
 		return nil
 	case r.URL.Path != "/api/keys" && !strings.HasPrefix(r.URL.Path, "/api/keys/"):
 		return problemCode("no_such_call")
-	case s.Listen != "" || s.StoreType != "memory" && s.StoreType != "file":
+	case s.Listen != "" || !s.InProcess:
 		return badRequest("this instance has a shared store or control.listen; pass its configuration file with --config")
 	case peer.pid == 0:
 		return badRequest("keys are not accessible from another container; run this command in the proxy's container")

@@ -22,7 +22,7 @@ import (
 // A Program is the running instance that operators inspect and control. Its methods are called
 // concurrently. The requester arguments identify the operator in logs.
 type Program interface {
-	// Routes returns the active routes.
+	// Routes returns the active routes, including those of the other file during a migration.
 	Routes() []Route
 	// Conditions returns the readiness that /readyz reports and the current health conditions, most
 	// severe first.
@@ -45,7 +45,7 @@ type Program interface {
 // A Route is a rule with its effective settings. Settings and Guarantee are encoded as JSON and must
 // not contain secrets.
 type Route struct {
-	Rule      *policy.Rule
+	Rules     []*policy.Rule // the rule, followed during a migration by the other file's rule of the same name, if any
 	Settings  any
 	Guarantee any
 }
@@ -53,15 +53,17 @@ type Route struct {
 // Options configures a Server. Version and Instance may be empty.
 type Options struct {
 	Config
-	Requests  net.Addr // address of the main listener, used to name the local socket; nil disables the socket
-	Program   Program
-	Store     driver.Store
-	StoreType string
-	Metrics   *metrics.Metrics
-	Log       *zap.Logger
-	LogLevel  zap.AtomicLevel
-	Version   string
-	Instance  string
+	Requests   net.Addr // address of the main listener, used to name the local socket; nil disables the socket
+	Program    Program
+	Store      driver.Store
+	OtherStore driver.Store // nil unless a migration is in progress
+	StoreType  string
+	InProcess  bool // a store is accessible only through this process
+	Metrics    *metrics.Metrics
+	Log        *zap.Logger
+	LogLevel   zap.AtomicLevel
+	Version    string
+	Instance   string
 
 	StoreGuarantee any // encoded as JSON
 }

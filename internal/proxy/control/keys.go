@@ -25,7 +25,7 @@ const (
 
 // keys returns a key administrator that attributes its actions to the sender of r.
 func (s *Server) keys(r *http.Request) keyadmin.Admin {
-	return keyadmin.Admin{Store: s.Store, By: s.actor(r)}
+	return keyadmin.Admin{Store: s.Store, Other: s.OtherStore, By: s.actor(r)}
 }
 
 // actor identifies the sender of r for the log and the audit log.
@@ -238,18 +238,26 @@ type keyHeaders struct {
 	ByToken   bool     `json:"identity_by_token,omitempty"`
 }
 
-func keyHeadersOf(rule *policy.Rule) keyHeaders {
-	n := keyHeaders{Headers: []string{}, ByToken: rule.Identity.JWT.Claim != ""}
-	if len(rule.HeaderName) > 0 {
-		n.KeyHeader = rule.HeaderName[0]
+func keyHeadersOf(rules []*policy.Rule) keyHeaders {
+	n := keyHeaders{Headers: []string{}, ByToken: true}
+	add := func(names ...string) {
+		for _, name := range names {
+			if name != "" && !slices.Contains(n.Headers, name) {
+				n.Headers = append(n.Headers, name)
+			}
+		}
 	}
-	if rule.TenantHeader != "" {
-		n.Headers = append(n.Headers, rule.TenantHeader)
-	}
-	n.Headers = append(n.Headers, rule.IdentityHeaders()...)
-	for _, from := range rule.Identity.From {
-		if name := cmp.Or(from.Header, "Cookie"); from.InHeader() && !slices.Contains(n.Headers, name) {
-			n.Headers = append(n.Headers, name)
+	for _, rule := range rules {
+		n.ByToken = n.ByToken && rule.Identity.JWT.Claim != ""
+		if len(rule.HeaderName) > 0 {
+			n.KeyHeader = cmp.Or(n.KeyHeader, rule.HeaderName[0])
+		}
+		add(rule.TenantHeader)
+		add(rule.IdentityHeaders()...)
+		for _, from := range rule.Identity.From {
+			if from.InHeader() {
+				add(cmp.Or(from.Header, "Cookie"))
+			}
 		}
 	}
 	return n
@@ -262,7 +270,7 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 		return nil, err
 	}
 	routes := s.Program.Routes()
-	i := slices.IndexFunc(routes, func(rt Route) bool { return rt.Rule.Name == l.Route })
+	i := slices.IndexFunc(routes, func(rt Route) bool { return rt.Rules[0].Name == l.Route })
 	if i < 0 {
 		return nil, badRequest("route: must be the name of a configured route")
 	}
@@ -270,7 +278,7 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 	for name, value := range l.Headers {
 		header.Set(name, value)
 	}
-	candidates, rejection := routes[i].Rule.LookupIDs(l.Key, policy.Header(header))
+	candidates, rejection := policy.LookupIDs(routes[i].Rules, l.Key, policy.Header(header))
 	if rejection != nil {
 		return nil, badRequest(rejection.Detail)
 	}

@@ -63,10 +63,10 @@ func (s *Server) status(*http.Request) (any, error) {
 		Passed: totals.Routes[""].Requests["passed_through"], Unguarded: totals.UnmatchedKeys, Routes: []routeStatus{},
 	}
 	for _, rt := range s.Program.Routes() {
-		rule := rt.Rule
+		rule := rt.Rules[0]
 		status.Routes = append(status.Routes, routeStatus{
 			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path,
-			keyHeaders: keyHeadersOf(rule), Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
+			keyHeaders: keyHeadersOf(rt.Rules), Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}
 	return status, nil

@@ -14,11 +14,20 @@ import (
 // A Condition describes a health problem. It explains why requests are currently failing or
 // waiting, or why the active configuration differs from the configuration file.
 type Condition struct {
-	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded, reconcile, resend, data_loss, capacity, or config_refused
+	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded, reconcile, resend, data_loss, capacity, config_refused, or migration
 	Since  time.Time `json:"since"`
 	Detail string    `json:"detail"`           // human-readable; contains no secrets or addresses
 	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration
 }
+
+// A StoreError is an error of one of the two stores of a migration.
+type StoreError struct {
+	Store string // the store's name; contains no secrets or addresses
+	Err   error
+}
+
+func (e StoreError) Error() string { return e.Store + ": " + e.Err.Error() }
+func (e StoreError) Unwrap() error { return e.Err }
 
 // knownStoreErrors maps substrings of Redis and PostgreSQL errors to descriptions for operators.
 var knownStoreErrors = []struct{ text, description string }{
@@ -29,6 +38,7 @@ var knownStoreErrors = []struct{ text, description string }{
 	{"SQLSTATE 42501", "the store user lacks required permissions"},
 	{"READONLY", "the store is read-only"},
 	{"SQLSTATE 25006", "the store is read-only"},
+	{"no trace of earlier use", "the store has no trace of earlier use; check its settings"},
 	{"LOADING", "the store is still starting"},
 	{"SQLSTATE 57P03", "the store is still starting"},
 }
@@ -36,6 +46,9 @@ var knownStoreErrors = []struct{ text, description string }{
 // describeStoreError summarizes why the store is unavailable. The full error belongs only in the
 // log, because it may contain addresses and server messages.
 func describeStoreError(err error) string {
+	if named, ok := errors.AsType[StoreError](err); ok {
+		return named.Store + ": " + describeStoreError(named.Err)
+	}
 	if errors.Is(err, driver.ErrFull) {
 		return "the store is full"
 	}

@@ -39,18 +39,23 @@ type Mismatch struct {
 
 // Message describes the mismatch and its remedy.
 func (m Mismatch) Message() string {
+	return fmt.Sprintf("key settings changed: %s, so retries of earlier requests will execute again; %s", m.Difference(), m.Remedy())
+}
+
+// Difference names the route and the setting that differs.
+func (m Mismatch) Difference() string {
 	name := fmt.Sprintf("route %q", m.Route)
 	if m.OldRoute != m.Route {
 		name += fmt.Sprintf(" (previously %q)", m.OldRoute)
 	}
-	return fmt.Sprintf("key settings changed: %s of %s differs from the setting that existing keys were stored with, so retries of earlier requests will execute again; %s", m.Setting, name, m.Remedy())
+	return fmt.Sprintf("%s of %s differs from the setting that existing keys were stored with", m.Setting, name)
 }
 
 // Remedy tells the operator what to do about the mismatch.
 func (m Mismatch) Remedy() string {
-	remedy := "restore the previous setting, or give the route a new version"
+	remedy := "restore the previous setting and change it with migrate (docs/operations/migrate.md), or give the route a new version"
 	if m.Setting == "version" {
-		remedy = fmt.Sprintf("give the route the same version as %q, or first deploy the new version on %[1]q and move its requests afterward", m.OldRoute)
+		remedy = fmt.Sprintf("make the change with migrate (docs/operations/migrate.md), give the route the same version as %q, or first deploy the new version on %[1]q and move its requests afterward", m.OldRoute)
 	}
 	return remedy + "; a new version accepts these duplicates and does not prevent them"
 }
@@ -83,6 +88,9 @@ func NewChecker(store driver.Store, rules []policy.Rule) *Checker {
 	c.own.ID = digest(string(data))
 	return c
 }
+
+// Digest identifies the settings that select the requests of rules and build their keys.
+func Digest(rules []policy.Rule) string { return NewChecker(nil, rules).own.ID }
 
 // ErrNoSettings means that no instance has stored its settings, or that all of them have expired.
 var ErrNoSettings = errors.New("the store has no key settings")

@@ -2,21 +2,34 @@ package daemon
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"time"
 
 	"idemproxy/internal/dedup/census"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/control"
-	"idemproxy/internal/store/driver"
+	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/store/memstore"
 )
 
-// countUnresolved keeps the gauges of unresolved keys up to date until ctx is canceled.
-func countUnresolved(ctx context.Context, s driver.Store, shared bool, r *reloader) {
-	c := census.Census{Keys: s, Coordination: s, Report: func(summary census.Summary) {
-		r.metrics.UnresolvedKeys(summary.Finished, unresolvedByRoute(summary, r.Routes()))
+// countKeys keeps the gauges of the keys in s up to date until ctx is canceled. It counts unresolved keys, and all
+// keys if s is the other store of a migration.
+func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
+	c := census.Census{Keys: s.Store, Coordination: s.Store, CountAll: isOther, Report: func(summary census.Summary) {
+		if isOther {
+			if summary.Finished.Before(r.started) { // the result may be from before a step back
+				return
+			}
+			all, unknown := summary.Totals()
+			r.metrics.MigrationKeys.WithLabelValues("all").Set(float64(all))
+			r.metrics.MigrationKeys.WithLabelValues("unknown").Set(float64(unknown))
+		}
+		s.census.Store(&summary)
+		r.reportUnresolved()
 	}}
-	if !shared {
+	if !s.cfg.Store.IsShared() {
 		// There is no other instance to coordinate with. A private store keeps the gauges working
 		// when s is full, and an idle instance does not write to its disk.
 		private := memstore.Open(memstore.DefaultConfig())
@@ -26,16 +39,48 @@ func countUnresolved(ctx context.Context, s driver.Store, shared bool, r *reload
 	c.Run(ctx)
 }
 
+// reportUnresolved updates the gauges of unresolved keys, once every store has been counted.
+func (r *reloader) reportUnresolved() {
+	sum := census.Summary{Finished: time.Now(), Routes: map[string]census.Count{}}
+	for _, s := range r.stores {
+		summary := s.census.Load()
+		if summary == nil {
+			return
+		}
+		if summary.Finished.Before(sum.Finished) {
+			sum.Finished = summary.Finished
+		}
+		for name, count := range summary.Routes {
+			sum.Routes[name] = sum.Routes[name].Plus(count)
+		}
+	}
+	delete(sum.Routes, census.Total)
+	r.metrics.UnresolvedKeys(sum.Finished, unresolvedByRoute(sum, r.Routes()))
+}
+
+// migrationCondition tells the operator how many keys the other store of a migration has left.
+func (r *reloader) migrationCondition(other *openStore) health.Condition {
+	detail := "counting keys"
+	if summary := other.census.Load(); summary != nil {
+		all, unknown := summary.Totals()
+		if detail = fmt.Sprintf("%d keys, of which %d are unknown outcomes", all, unknown); all == 0 && r.initial.Migrate.From != "" {
+			detail = "no keys left; remove migrate if every instance runs this file"
+		}
+	}
+	return health.Condition{Code: "migration", Since: r.started, Detail: other.name + detail}
+}
+
 // unresolvedByRoute returns a count for each configured route. Keys of any other route are counted
 // under the empty name. A route that does not hold keys has nothing to resolve, so its count is 0.
 func unresolvedByRoute(summary census.Summary, routes []control.Route) map[string]metrics.Unresolved {
 	counts := map[string]metrics.Unresolved{}
 	for _, route := range routes {
 		var count census.Count
-		if rule := route.Rule; rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease {
-			count = summary.Routes[rule.Name]
+		name := route.Rules[0].Name
+		if slices.ContainsFunc(route.Rules, holdsKeys) {
+			count = summary.Routes[name]
 		}
-		counts[route.Rule.Name] = metrics.Unresolved(count)
+		counts[name] = metrics.Unresolved(count)
 	}
 	var others census.Count
 	for name, count := range summary.Routes {
@@ -45,4 +90,8 @@ func unresolvedByRoute(summary census.Summary, routes []control.Route) map[strin
 	}
 	counts[""] = metrics.Unresolved(others)
 	return counts
+}
+
+func holdsKeys(rule *policy.Rule) bool {
+	return rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease
 }

@@ -17,18 +17,18 @@ import (
 
 // watchDataLoss logs and counts each time that a shared store comes back empty or older, and keeps
 // the health condition up to date, until ctx is canceled.
-func watchDataLoss(ctx context.Context, s driver.Store, r *reloader) {
-	marker.Watch(ctx, s, func(loss marker.Loss) {
-		r.log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
+func watchDataLoss(ctx context.Context, s *openStore, r *reloader) {
+	marker.Watch(ctx, s.Store, func(loss marker.Loss) {
+		s.check.log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
 			zap.String("hint", "the store came back empty or older, so retries of the lost requests will execute again; recreate their keys with idemproxy keys restore"))
 		r.metrics.DataLosses.Inc()
 	}, func(i marker.Incident) {
 		var condition *health.Condition
 		if i.Open() {
-			condition = &health.Condition{Code: "data_loss", Since: i.To, Detail: i.String() + "; run `idemproxy keys restore`, then acknowledge the loss"}
+			condition = &health.Condition{Code: "data_loss", Since: i.To, Detail: s.name + i.String() + "; run `idemproxy keys restore`, then acknowledge the loss"}
 		}
-		r.dataLoss.Store(condition)
-		r.metrics.UnacknowledgedDataLoss(i.Open())
+		s.dataLoss.Store(condition)
+		r.metrics.UnacknowledgedDataLoss(slices.ContainsFunc(r.stores, func(s *openStore) bool { return s.dataLoss.Load() != nil }))
 	})
 }
 

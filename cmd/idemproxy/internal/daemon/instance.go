@@ -6,12 +6,16 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 
 	"idemproxy/internal/config"
+	"idemproxy/internal/dedup/census"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
+	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/migrate"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
 )
@@ -33,25 +37,62 @@ func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.W
 	return inst.proxy.Serve(ctx)
 }
 
-// An instance is a proxy together with its store.
+// An instance is a proxy together with its store, or its two stores during a migration.
 type instance struct {
-	store driver.Store
-	check *storeCheck
-	proxy *proxy.Proxy
+	stores    []*openStore       // the running file's store comes first
+	migration *migrate.Migration // nil unless migrate is set
+	proxy     *proxy.Proxy
 }
 
-// newInstance opens the store and creates the proxy. It does not start listening.
-func newInstance(ctx context.Context, cfg *config.Config, version string, log *zap.Logger, m *metrics.Metrics) (*instance, error) {
-	opened, err := store.Open(cfg.Store)
-	if err != nil {
-		return nil, err
+// An openStore is a store together with the state of the tasks that watch it.
+type openStore struct {
+	driver.Store
+	cfg      *config.Config
+	name     string // prefix for messages; empty unless a migration is in progress
+	check    *storeCheck
+	dataLoss atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
+	census   atomic.Pointer[census.Summary]   // nil until the keys have been counted
+}
+
+// openStores opens and checks the stores, and starts the migration if there is one.
+func (inst *instance) openStores(ctx context.Context, cfg *config.Config, log *zap.Logger, m *metrics.Metrics) error {
+	for _, file := range cfg.Files() {
+		s, log := &openStore{cfg: file}, log
+		if cfg.Other() != nil {
+			s.name, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
+		}
+		opened, err := store.Open(file.Store)
+		if err != nil {
+			return fmt.Errorf("%s%w", s.name, err)
+		}
+		s.Store, inst.stores = store.Instrument(opened, m), append(inst.stores, s)
+		// Check the store before any other step can fail. Only the process that creates the store file
+		// warns that the file is new, so exiting before this check would lose the warning.
+		if s.check, err = checkStore(ctx, s.Store, file == cfg, m, log); err != nil {
+			return fmt.Errorf("%s%w", s.name, err)
+		}
 	}
-	inst := &instance{store: store.Instrument(opened, m)}
-	// Check the store before any other step can fail. Only the process that creates the store file
-	// warns that the file is new, so exiting before this check would lose the warning.
-	if inst.check, err = checkStore(ctx, inst.store, m, log); err != nil {
+	if cfg.Other() == nil {
+		return nil
+	}
+	inst.migration = cfg.Migration(inst.stores[0].Store, inst.stores[1].Store)
+	if err := inst.migration.Start(ctx, log); err != nil {
+		return cfg.Errors("migrate.from", err.Error())
+	}
+	return nil
+}
+
+// newInstance opens the stores and creates the proxy. It does not start listening.
+func newInstance(ctx context.Context, cfg *config.Config, version string, log *zap.Logger, m *metrics.Metrics) (*instance, error) {
+	inst := &instance{}
+	err := inst.openStores(ctx, cfg, log, m)
+	if err != nil {
 		inst.close(log)
 		return nil, err
+	}
+	var storeMemory int64
+	for _, s := range inst.stores {
+		storeMemory += s.cfg.Store.MaxMemory()
 	}
 	inst.proxy, err = proxy.New(proxy.Options{
 		Reloadable:  reloadable(cfg),
@@ -60,8 +101,9 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		Upstream:    cfg.Upstream,
 		Tracing:     cfg.Tracing,
 		Version:     version,
-		Store:       inst.store,
-		StoreMemory: cfg.Store.MaxMemory(),
+		Store:       inst.stores[0].Store,
+		StoreMemory: storeMemory,
+		Migration:   inst.migration,
 		Metrics:     m,
 		Log:         log,
 		Instance:    instanceName(),
@@ -87,6 +129,9 @@ func (inst *instance) logFields(cfg *config.Config, version string, controlAddr 
 		zap.String("store", cfg.Store.Type),
 		zap.Int("routes", len(cfg.Routes)),
 	}
+	if other := cfg.Other(); other != nil {
+		fields = append(fields, zap.String("other_store", other.StoreName()))
+	}
 	if admin := inst.proxy.AdminAddr(); admin != nil {
 		fields = append(fields, zap.Stringer("admin", admin))
 	}
@@ -97,8 +142,10 @@ func (inst *instance) logFields(cfg *config.Config, version string, controlAddr 
 }
 
 func (inst *instance) close(log *zap.Logger) {
-	if err := inst.store.Close(); err != nil {
-		log.Warn("failed to close store", zap.Error(err))
+	for _, s := range inst.stores {
+		if err := s.Close(); err != nil {
+			log.Warn("failed to close store", zap.Error(err))
+		}
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,12 +25,12 @@ import (
 // A reloader reloads the configuration at run time and applies the settings that
 // do not require a restart. It implements control.Program.
 type reloader struct {
-	flags    *cli.ConfigFlags
-	level    zap.AtomicLevel
-	log      *zap.Logger
-	metrics  *metrics.Metrics
-	capacity *capacityWatch
-	dataLoss atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
+	flags   *cli.ConfigFlags
+	level   zap.AtomicLevel
+	log     *zap.Logger
+	metrics *metrics.Metrics
+	stores  []*openStore
+	started time.Time
 	*proxy.Proxy
 
 	hangups chan os.Signal
@@ -48,7 +47,7 @@ type reloader struct {
 // newReloader returns a reloader. It starts watching for SIGHUP and file changes immediately, so
 // that no reload request is missed during startup.
 func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
-	r := &reloader{flags: flags, hangups: make(chan os.Signal, 1), reloaded: make(chan []policy.Rule, 1)}
+	r := &reloader{flags: flags, started: time.Now(), hangups: make(chan os.Signal, 1), reloaded: make(chan []policy.Rule, 1)}
 	signal.Notify(r.hangups, syscall.SIGHUP)
 	if file := flags.Path(); file != "" && !isPipe(file) {
 		r.changes = config.Watch(ctx, file)
@@ -116,10 +115,8 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 		return "", err
 	}
 	changed := r.current.Changes(next)
-	// A truncated file can still be valid YAML, so accept the removal of all routes only if the
-	// file explicitly says "routes: []".
-	if len(next.Routes) == 0 && len(r.current.Routes) > 0 && next.Origin("routes") == "default" {
-		return "", errors.New("the new configuration has no routes, so no request would be guarded; if this is intended, set routes: []")
+	if err := r.checkReload(next); err != nil {
+		return "", err
 	}
 	if slices.ContainsFunc(changed, config.Reloadable) {
 		if err := r.Proxy.Reload(reloadable(next)); err != nil {
@@ -146,18 +143,36 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 	return result, nil
 }
 
+// checkReload returns an error if the routes of a valid configuration must not be activated.
+func (r *reloader) checkReload(next *config.Config) error {
+	// A truncated file can still be valid YAML, so accept the removal of all routes only if the
+	// file explicitly says "routes: []".
+	if len(next.Routes) == 0 && len(r.current.Routes) > 0 && next.Origin("routes") == "default" {
+		return errors.New("the new configuration has no routes, so no request would be guarded; if this is intended, set routes: []")
+	}
+	if (r.initial.Other() != nil || next.Other() != nil) && !r.initial.Store.SameKeys(next.Store) {
+		return errors.New("the new configuration is another step of a migration, and its routes must not be used with this store; restart the proxy")
+	}
+	return nil
+}
+
 // Conditions implements control.Program.
 func (r *reloader) Conditions() (ready bool, all []health.Condition) {
 	ready, found := r.Proxy.Conditions()
 	all = append([]health.Condition{}, found...) // non-nil, so that it encodes as [] in JSON
-	if loss := r.dataLoss.Load(); loss != nil {
-		all = append(all, *loss)
+	for _, s := range r.stores {
+		if loss := s.dataLoss.Load(); loss != nil {
+			all = append(all, *loss)
+		}
 	}
-	all = append(all, r.capacity.current()...)
+	all = append(all, r.stores[0].check.capacity.current()...)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.rejected != nil {
 		all = append(all, *r.rejected)
+	}
+	for _, other := range r.stores[1:] {
+		all = append(all, r.migrationCondition(other))
 	}
 	return ready, all
 }
@@ -167,8 +182,15 @@ func (r *reloader) Routes() []control.Route {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var routes []control.Route
-	for i := range r.current.Routes {
-		routes = append(routes, control.Route{Rule: &r.current.Routes[i], Settings: r.current.RouteSettings(i), Guarantee: r.current.RouteGuarantee(i)})
+	for _, cfg := range append([]*config.Config{r.current}, r.initial.Files()[1:]...) {
+		for i := range cfg.Routes {
+			rule := &cfg.Routes[i]
+			if same := slices.IndexFunc(routes, func(rt control.Route) bool { return rt.Rules[0].Name == rule.Name }); same >= 0 {
+				routes[same].Rules = append(routes[same].Rules, rule)
+				continue
+			}
+			routes = append(routes, control.Route{Rules: []*policy.Rule{rule}, Settings: cfg.RouteSettings(i), Guarantee: cfg.RouteGuarantee(i)})
+		}
 	}
 	return routes
 }

@@ -17,6 +17,7 @@ import (
 	"idemproxy/internal/dedup/keyadmin"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/control"
+	"idemproxy/internal/store/driver"
 )
 
 // NewServeCommand returns the serve command.
@@ -86,12 +87,19 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 		return err
 	}
 	defer inst.close(log)
-	r.Proxy, r.capacity = inst.proxy, inst.check.capacity
+	r.Proxy, r.stores = inst.proxy, inst.stores
+	own := inst.stores[0].Store
+	var other driver.Store
+	if inst.migration != nil {
+		other = inst.stores[1].Store
+		go inst.migration.Run(ctx, inst.proxy.WatchStore)
+	}
 	if err := inst.proxy.Listen(); err != nil {
 		return err
 	}
 	controlServer, err := control.Start(control.Options{
-		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Store: inst.store, StoreType: cfg.Store.Type, Metrics: r.metrics,
+		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Metrics: r.metrics,
+		Store: own, OtherStore: other, StoreType: cfg.Store.Type, InProcess: cfg.StoreInProcess(),
 		Log: log, LogLevel: r.level, Version: version, Instance: instanceName(), StoreGuarantee: cfg.StoreGuarantee(cfg.Store.Durability()),
 	})
 	if err != nil {
@@ -100,14 +108,16 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	defer controlServer.Close()
 	log.Info("serving", inst.logFields(cfg, version, controlServer.Addr())...)
 	inst.proxy.WatchStore() // connect to the store even if /readyz is never polled
-	go inst.check.run(ctx, inst.proxy)
-	go followAudit(ctx, keyadmin.Admin{Store: inst.store}, inst.proxy, r.metrics, log)
-	go countUnresolved(ctx, inst.store, cfg.Store.IsShared(), r)
-	if cfg.Store.IsShared() {
-		go watchDataLoss(ctx, inst.store, r)
+	for i, s := range inst.stores {
+		go s.check.run(ctx, inst.proxy)
+		go followAudit(ctx, keyadmin.Admin{Store: s.Store}, inst.proxy, r.metrics, log)
+		go countKeys(ctx, s, i > 0, r)
+		if s.cfg.Store.IsShared() {
+			go watchDataLoss(ctx, s, r)
+		}
 	}
 	if cfg.Store.Type != "memory" {
-		go watchKeySettings(ctx, inst.store, cfg.Routes, r.reloaded, r.metrics, log)
+		go watchKeySettings(ctx, own, cfg.Routes, r.reloaded, r.metrics, log)
 	}
 	notified := make(chan struct{})
 	context.AfterFunc(ctx, func() { notifySystemd(log, stateStopping); close(notified) })

@@ -27,13 +27,16 @@ type storeCheck struct {
 	log      *zap.Logger
 	warned   map[string]time.Time // when each active warning was last logged
 	evicted  int64                // evictions reported so far
-	capacity *capacityWatch
+	capacity *capacityWatch       // nil for the other store of a migration, which gets no new keys
 }
 
 // checkStore checks the store's configuration at startup. It returns an error only if it finds that
 // the store can lose acknowledged writes and the proxy is not configured to accept that risk.
-func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
-	check := &storeCheck{store: s, metrics: m, log: log, capacity: &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}}}
+func checkStore(ctx context.Context, s driver.Store, getsNewKeys bool, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
+	check := &storeCheck{store: s, metrics: m, log: log}
+	if getsNewKeys {
+		check.capacity = &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}}
+	}
 	warnings, err := store.Check(ctx, s)
 	if errors.Is(err, driver.ErrUnsafe) {
 		return nil, err
@@ -42,7 +45,6 @@ func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *za
 		log.Warn("store configuration could not be verified", zap.Error(err))
 	}
 	check.report(warnings)
-	check.capacity.update(store.Usage(s))
 	return check, nil
 }
 
@@ -59,12 +61,11 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 			warnings = append(warnings, err.Error())
 		}
 		c.report(warnings)
-		c.capacity.update(store.Usage(c.store))
 	}
 }
 
-// report logs new evictions and warnings, and repeats persistent warnings daily. An advisory warning
-// is logged only once.
+// report logs new evictions and warnings, and updates the store's usage. It repeats persistent warnings
+// daily, except for advisory ones.
 func (c *storeCheck) report(warnings []string) {
 	if n := store.Evicted(c.store) - c.evicted; n > 0 {
 		c.log.Error("Redis evicted keys", zap.Int64("keys", n),
@@ -87,4 +88,7 @@ func (c *storeCheck) report(warnings []string) {
 		active[w] = last
 	}
 	c.warned = active
+	if c.capacity != nil {
+		c.capacity.update(store.Usage(c.store))
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/user"
+	"slices"
 	"strings"
 	"time"
 
@@ -165,7 +166,7 @@ func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Ca
 	case mode == changeKey && key.State == dedup.KeyFree:
 		return "", keyadmin.ErrKeyFree
 	case mode == changeKey:
-		return "", fmt.Errorf("this route has several key sources, and the value matches a key from %s; if that is the key you mean, pass --hash %s instead of --key and --header", key.Source, key.ID)
+		return "", fmt.Errorf("the value could be one of several keys, and it matches a key from %s; if that is the key you mean, pass --hash %s instead of --key and --header", key.Source, key.ID)
 	case key.State != dedup.KeyFree:
 		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", key.Source)
 	}
@@ -174,7 +175,7 @@ func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Ca
 
 // withAPI connects to the store or the control listener and calls fn.
 func (k *keyFlags) withAPI(fn func(keysAPI) error) error {
-	inProcess := !k.cfg.Store.IsShared()
+	inProcess := k.cfg.StoreInProcess()
 	if k.listen != "" && (!inProcess || k.cfg.Control.Listen != "") {
 		return cli.Usagef("--listen has no effect, because the configuration has a shared store or control.listen")
 	}
@@ -200,15 +201,22 @@ func (k *keyFlags) withStore(fn func(keyadmin.Admin) error) error {
 	if !k.cfg.Store.IsShared() {
 		return cli.Usagef("this command requires a Redis or PostgreSQL store; pass its configuration file with --config")
 	}
-	// Allow at least 10 seconds. The configured timeout is tuned for proxied requests and may be
-	// too short for these commands.
-	k.cfg.Store.Timeout = max(k.cfg.Store.Timeout, 10*time.Second)
-	s, err := store.Open(k.cfg.Store.WithoutMaintenance())
-	if err != nil {
-		return err
+	var stores [2]driver.Store
+	for i, cfg := range k.cfg.Files() {
+		if !cfg.Store.IsShared() {
+			continue
+		}
+		// Allow at least 10 seconds. The configured timeout is tuned for proxied requests and may be
+		// too short for these commands.
+		cfg.Store.Timeout = max(cfg.Store.Timeout, 10*time.Second)
+		s, err := store.Open(cfg.Store.WithoutMaintenance())
+		if err != nil {
+			return err
+		}
+		defer s.Close()
+		stores[i] = s
 	}
-	defer s.Close()
-	return fn(keyadmin.Admin{Store: s, By: operator()})
+	return fn(keyadmin.Admin{Store: stores[0], Other: stores[1], By: operator()})
 }
 
 // withLocalAPI connects to the local socket of a running instance and calls fn. Each instance has
@@ -225,7 +233,7 @@ func (k *keyFlags) withLocalAPI(fn func(keysAPI) error) error {
 	case k.Path() == "":
 		return cli.Usagef("no store configured: %w; or pass --config FILE, or --control URL (and --token-file)", err)
 	default:
-		return cli.Usagef("the %s store is accessible only through the proxy running on %s: %w; or set control.listen, or pass --control URL (and --token-file)", k.cfg.Store.Type, listen, err)
+		return cli.Usagef("the memory and file stores are accessible only through the proxy running on %s: %w; or set control.listen, or pass --control URL (and --token-file)", listen, err)
 	}
 }
 
@@ -255,10 +263,10 @@ func (k *keyFlags) candidates() ([]policy.Candidate, error) {
 	}
 	// A key's hash depends on its route's settings. Without a configuration file, the built-in
 	// route would be used, and the hash might not match the running instance's.
-	if (k.control != "" || !k.cfg.Store.IsShared()) && k.Path() == "" {
+	if (k.control != "" || k.cfg.StoreInProcess()) && k.Path() == "" {
 		return nil, cli.Usagef("--key requires the route configuration, which determines the key's hash; add --config FILE, or use --hash")
 	}
-	rule, err := k.rule()
+	rules, err := k.rules()
 	if err != nil {
 		return nil, err
 	}
@@ -266,22 +274,29 @@ func (k *keyFlags) candidates() ([]policy.Candidate, error) {
 	if err != nil {
 		return nil, err
 	}
-	candidates, rejection := rule.LookupIDs(k.key, policy.Header(header))
+	candidates, rejection := policy.LookupIDs(rules, k.key, policy.Header(header))
 	if rejection != nil {
-		return nil, cli.Usagef("route %s: %s", rule.Name, rejection.Detail)
+		return nil, cli.Usagef("route %s: %s", rules[0].Name, rejection.Detail)
 	}
 	return candidates, nil
 }
 
-// rule returns the rule of the route named by --route. The flag may be omitted if there is only one
-// route.
-func (k *keyFlags) rule() (*policy.Rule, error) {
+// rules returns the rule of the route named by --route, or during a migration its rules under both
+// files. The flag may be omitted if there is only one route.
+func (k *keyFlags) rules() (rules []*policy.Rule, _ error) {
 	var names []string
-	for i := range k.cfg.Routes {
-		if r := &k.cfg.Routes[i]; r.Name == k.route || k.route == "" && len(k.cfg.Routes) == 1 {
-			return r, nil
+	for _, cfg := range k.cfg.Files() {
+		for i := range cfg.Routes {
+			r := &cfg.Routes[i]
+			if r.Name == k.route || k.route == "" && len(k.cfg.Routes) == 1 {
+				rules = append(rules, r)
+			} else if !slices.Contains(names, r.Name) {
+				names = append(names, r.Name)
+			}
 		}
-		names = append(names, k.cfg.Routes[i].Name)
+	}
+	if len(rules) > 0 {
+		return rules, nil
 	}
 	if k.route == "" {
 		return nil, cli.Usagef("--route is required; available routes: %s", strings.Join(names, ", "))

@@ -1,0 +1,94 @@
+package migrate
+
+import (
+	"context"
+	"time"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/driver"
+)
+
+// A Location says which file's route serves a request.
+type Location struct {
+	Other bool  // the other file's route serves the request
+	Found bool  // at least one store has an entry for the request
+	Err   error // a store failed and may have the deciding entry, so the key must not be claimed
+
+	key, rival key // under the file that serves the request, and under the remaining file
+}
+
+// A key is a request's operation under one file.
+type key struct {
+	store interface {
+		Get(context.Context, driver.ID) (driver.Entry, error)
+	}
+	op policy.Operation
+}
+
+// get returns the key's entry, which is free if the file rejects the request or does not guard it.
+func (k *key) get() (driver.Entry, error) {
+	if k.op.ID == "" {
+		return driver.Entry{}, nil
+	}
+	return k.store.Get(context.Background(), k.op.ID)
+}
+
+// matching is added to the rank of an entry that was created by the same request.
+const matching = 4
+
+// rank orders the entries of a key that is in both stores. This happens after a crash between a claim and its
+// rollback, and when two clients have the same key under only one of the files. A free key has rank 0.
+func (k *key) rank(e driver.Entry) int {
+	rank := [...]int{driver.Unknown: 1, driver.Claimed: 2, driver.Recorded: 3}[e.State]
+	if r, err := dedup.DecodeRecord(e.Data); err == nil && r.Fingerprint == k.op.Fingerprint && r.ReplayScope == k.op.ReplayScope {
+		rank += matching
+	}
+	return rank
+}
+
+// Locate decides which file serves a request, given its operation under each. An operation without an ID means
+// that the file rejects the request or does not guard it. A new key costs one read.
+func (m *Migration) Locate(own, other policy.Operation) *Location {
+	l := &Location{key: key{m.Own.Store, own}, rival: key{(*verifiedStore)(m), other}}
+	theirs, err := l.rival.get()
+	if err == nil && theirs.State == driver.Free {
+		return l
+	}
+	ours, ownErr := l.key.get()
+	ownRank, otherRank := l.key.rank(ours), l.rival.rank(theirs)
+	l.Found = ownRank+otherRank > 0
+	if max(ownRank, otherRank) < matching {
+		if l.Err = err; err == nil {
+			l.Err = ownErr
+		}
+	}
+	// All instances must break a tie in the same way, so the new file wins.
+	if l.Other = otherRank > ownRank || otherRank == ownRank && otherRank > 0 && !m.FromOther; l.Other {
+		l.key, l.rival = l.rival, l.key
+	}
+	return l
+}
+
+// Confirm reads the remaining store again after d has claimed the key. It returns d if the request may be
+// forwarded. Otherwise, it rolls the claim back and returns a rejection.
+func (l *Location) Confirm(d dedup.Decision) dedup.Decision {
+	e, err := l.rival.get()
+	// A redirect hop, or a takeover on a route that releases keys, continues an entry that has won the ranking.
+	continues := d.Operation.ID != l.key.op.ID || d.TakenOver && !d.Claim.Resends()
+	var rejection *policy.Rejection
+	switch {
+	case err != nil:
+		rejection = dedup.StoreFailure(err).Rejection
+	case e.State == driver.Free, continues && e.State != driver.Claimed:
+		return d
+	case e.Token == d.Claim.Token(): // both files spell the same store differently
+		return d
+	case d.Claim.Resends(): // the first attempt may have had the other file's operation ID
+		rejection = dedup.RetryableUnknown(0, nil)
+	default:
+		rejection = dedup.InProgress(time.Second).Rejection
+	}
+	d.Claim.RollBack(context.Background())
+	return dedup.Decision{Operation: d.Operation, Rejection: rejection}
+}

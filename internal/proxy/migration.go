@@ -1,0 +1,95 @@
+package proxy
+
+import (
+	"net/http"
+	"sync"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy/migrate"
+	"idemproxy/internal/proxy/router"
+)
+
+// A location is the state of a request that was validated under both files of a migration.
+type location struct {
+	*migrate.Location
+	began     time.Time
+	body      []byte
+	failsOpen bool // both files allow forwarding the request during a store outage
+}
+
+// locate is like match, but considers both files of a migration. The running file serves the request unless
+// the other file's store has its key.
+func (p *Proxy) locate(w *responseWriter, r *http.Request, table *routeTable) (*exchange, router.Fields) {
+	// The body can be read only once, so each read uses the larger of the two files' limits.
+	peek := sync.OnceValues(func() (string, *policy.Rejection) {
+		return w.admission.PeekForm(max(table.router.FormSearch(r).Limit, p.other.router.FormSearch(r).Limit), true)
+	})
+	peekForm := func(limit int64, _ bool) (string, *policy.Rejection) {
+		text, rejection := peek()
+		return text[:min(int64(len(text)), limit)], rejection
+	}
+	own, fields := p.match(w, r, table, peekForm)
+	other, _ := p.match(w, r, p.other, peekForm)
+	if !other.enforces() {
+		return own, fields
+	}
+	l := &location{began: time.Now()}
+	if rejection := l.validate(own, other); rejection != nil {
+		other.rejection, other.location = rejection, l
+		return other, fields
+	}
+	var op policy.Operation
+	if own.enforces() {
+		op, own.location = own.operation.Operation, l
+	}
+	l.Location, other.location = p.options.Migration.Locate(op, other.operation.Operation), l
+	l.failsOpen = other.operation.ID == "" || !l.Found && other.mayFailOpen() && (op.ID == "" || own.mayFailOpen())
+	if l.Other || l.Err != nil && op.ID == "" && !l.failsOpen {
+		return other, fields
+	}
+	if w.admission.BodyRead() && !own.enforces() {
+		w.admission.Rewind(l.body)
+	}
+	return own, fields
+}
+
+// validate validates the request under both files, of which other must enforce it. It returns a rejection if the
+// key under other cannot be determined now.
+func (l *location) validate(own, other *exchange) (inconclusive *policy.Rejection) {
+	all := []*exchange{other}
+	if own.enforces() {
+		all = append(all, own)
+	}
+	read := sync.OnceFunc(func() {
+		began := time.Now()
+		l.body, inconclusive = other.admission.ReadBody(max(other.route.rule.MaxRequestBody, all[len(all)-1].route.rule.MaxRequestBody))
+		for _, x := range all {
+			x.outcome.upload = time.Since(began)
+		}
+	})
+	if other.rejection != nil || other.admission.Exhausted() {
+		return other.check(nil)
+	}
+	for _, x := range all {
+		x.rejection = x.check(func() ([]byte, *policy.Rejection) {
+			if read(); inconclusive == nil && len(l.body) > int(x.route.rule.MaxRequestBody) {
+				return nil, policy.TooLarge(x.route.rule.MaxRequestBody)
+			}
+			return l.body, inconclusive
+		})
+	}
+	if r := other.rejection; r != nil && r.Reason == policy.ReasonIdentityUnavailable {
+		return r
+	}
+	return inconclusive
+}
+
+// enforces reports whether x is not nil and its route is in enforce mode.
+func (x *exchange) enforces() bool { return x != nil && x.route.rule.Mode == policy.ModeEnforce }
+
+// mayFailOpen reports whether the route allows passing through during a migration. A route that resends does
+// not, because an earlier attempt may have had the other file's operation ID.
+func (x *exchange) mayFailOpen() bool {
+	return x.route.rule.OnStoreFailure == policy.StorePassThrough && x.route.resender == nil
+}
