@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"text/tabwriter"
+
+	"idemproxy/internal/dedup/policy"
 )
 
 // A Guarantee states what a route or the store promises, and which settings weaken that promise.
@@ -33,6 +35,9 @@ func (c *Config) RouteGuarantee(i int) Guarantee {
 			path = fmt.Sprintf("routes[%d].preset", i)
 		}
 		g.Exceptions = append(g.Exceptions, c.Diagnostic(path, "except "+e.When))
+	}
+	if c.other != nil && c.Routes[i].OnUnknownOutcome == policy.UnknownResend {
+		g.Exceptions = append(g.Exceptions, c.Diagnostic("migrate", "except if a store forgets a key whose operation ID differs between the files"))
 	}
 	return g
 }

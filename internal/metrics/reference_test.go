@@ -52,6 +52,7 @@ func entries() [][2]string {
 		{"store_data_loss_unacknowledged", "**Always.** Retries with the forgotten keys execute again until you [restore them](../operations/troubleshooting.md#the-store-lost-data)."},
 		{"store_data_loss_total", "To see when losses happened. Some losses [go undetected](../operations/stores.md#detecting-data-loss)."},
 		{"key_settings_mismatches", "**Always.** Retries of requests from before the change execute again. The log names the route and the setting."},
+		{"migration_keys", "During a [migration](../operations/migrate.md), which can end when `state=all` is 0."},
 		{"records_bytes", "For capacity planning, or when the store fills up."},
 		{"# Limits and waiting"},
 		{"buffered_bytes", "As it approaches its limit, requests get 503 `overloaded`."},
@@ -95,6 +96,8 @@ func registered(t *testing.T) map[string]*dto.MetricFamily {
 	m := metrics.New("1.2.3")
 	m.Route("payments").EnableObserveMode()
 	m.StoreUsage(map[string]float64{"max_entries": 0, "max_bytes": 0, "max_size": 0, "index": 0, "disk": 0, "maxmemory": 0})
+	m.MigrationKeys.WithLabelValues("all")
+	m.MigrationKeys.WithLabelValues("unknown")
 	m.UnresolvedKeys(time.Now(), map[string]metrics.Unresolved{"payments": {}})
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	parsed, err := parser.TextToMetricFamilies(strings.NewReader(fetchMetrics(t, m, "")))

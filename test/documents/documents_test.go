@@ -195,6 +195,9 @@ var diagramRE = regexp.MustCompile(`^(flowchart (LR|TD)|sequenceDiagram|stateDia
 // runDocument runs the code blocks of a document in a new session.
 func runDocument(t *testing.T, name string) {
 	s := newSession(t)
+	if name == "docs/operations/migrate.md" { // a migration rejects overrides, so set the timeout in the files
+		s.env, s.replacements["type: file,"], s.replacements["  type: postgres\n"] = nil, "type: file, timeout: 5s,", "  type: postgres\n  timeout: 5s\n"
+	}
 	if script := setupScripts[name]; script != "" {
 		s.run(block{pos: "setup for " + name, text: script})
 		if hash, err := os.ReadFile(filepath.Join(s.dir, "key_hash")); err == nil {

@@ -33,6 +33,7 @@ type session struct {
 	ports        map[string]int    // maps documented ports to actual ports
 	replacements map[string]string // other substitutions to apply to the document's text
 	payments     map[string]string // maps documented payment IDs to actual IDs
+	env          []string          // added to the environment of every command
 	output       string            // output of the most recent block
 	proxy        *process          // the proxy on documented port 8080
 	serveCommand string            // the proxy's command line, if it uses idemproxy.yaml
@@ -41,6 +42,7 @@ type session struct {
 func newSession(t *testing.T) *session {
 	s := &session{t: t, dir: t.TempDir(), ports: map[string]int{}, payments: map[string]string{}}
 	s.replacements = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/", "systemctl restart shop": "true"}
+	s.env = []string{"IDEMPROXY_STORE_TIMEOUT=5s"} // avoids timeouts on a busy machine
 	for name, to := range map[string]string{"bin": binDir, "configs": filepath.Join(root, "configs")} {
 		if err := os.Symlink(to, filepath.Join(s.dir, name)); err != nil {
 			t.Fatal(err)
@@ -71,13 +73,15 @@ func (s *session) substitute(text string) string {
 }
 
 // port returns the actual port for a documented one. The first use of certain ports starts a
-// server: Redis for 6379, an HTTP upstream for 8000, and a gRPC upstream for 50051.
+// server: Redis for 6379, PostgreSQL for 5432, an HTTP upstream for 8000, and a gRPC upstream for 50051.
 func (s *session) port(number string) int {
 	if s.ports[number] == 0 {
 		s.ports[number] = testenv.FreePort()
 		switch number {
 		case "6379":
 			s.startRedis(s.ports[number])
+		case "5432":
+			s.ports[number] = testenv.StartPostgres(s.t).Port()
 		case "8000":
 			startHTTPUpstream(s.t, s.ports[number])
 		case "50051":
@@ -107,8 +111,8 @@ func (s *session) command(ctx context.Context, line string) *exec.Cmd {
 	// Override the default listen addresses, which use the documented ports.
 	cmd.Env = append(cmd.Env, "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "NO_COLOR=1", "CURL_HOME="+s.dir,
 		"IDEMPROXY_SERVER_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("8080")),
-		"IDEMPROXY_ADMIN_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("9090")),
-		"IDEMPROXY_STORE_TIMEOUT=5s") // avoids timeouts on a busy machine
+		"IDEMPROXY_ADMIN_LISTEN=127.0.0.1:"+strconv.Itoa(s.port("9090")))
+	cmd.Env = append(cmd.Env, s.env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second

@@ -39,6 +39,8 @@ groups:
     expr: "max by (action) (increase(idemproxy_operator_actions_total{job=~\".*\"}[5m]))"
   - record: panel_42_0
     expr: "max by (route) (idemproxy_unresolved_keys{job=~\".*\",route=~\".*\"})"
+  - record: panel_42_1
+    expr: "max by (state) (idemproxy_migration_keys{job=~\".*\"})"
   - record: panel_43_0
     expr: "max by (route) (idemproxy_oldest_unresolved_key_age_seconds{job=~\".*\",route=~\".*\"})"
   - record: panel_44_0

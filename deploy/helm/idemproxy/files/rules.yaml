@@ -136,7 +136,7 @@ groups:
           summary: 'The key settings of {{ $value }} routes changed without a new version.'
           description: >-
             If clients retry a request from before the change, it is EXECUTED AGAIN. First find "key settings changed" in the log, then
-            roll back. A new version accepts the duplicates and does not prevent them.
+            roll back, and repeat the change with migrate (docs/operations/migrate.md).
           runbook: docs/operations/troubleshooting.md#key-settings-changed
 
       - alert: IdemproxyStoreFilling
