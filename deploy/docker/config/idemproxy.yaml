@@ -1,5 +1,7 @@
 # The Compose files set the upstream and the store through environment variables. Changes to routes
 # and defaults apply when you save this file. See docs/reference/configuration.md for all settings.
+# Before you follow docs/operations/migrate.md, move the IDEMPROXY_STORE_ variables into `store` below,
+# and put the second file in this directory.
 
 server:
   # Time for in-flight requests to complete and be recorded. Must exceed response_timeout.

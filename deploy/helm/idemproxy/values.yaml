@@ -45,8 +45,15 @@ config:
   # -- Routes to guard, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`.
   # The default fails `validate --strict`, because it guards nothing
   routes: []
+# Changes the store or the key settings without duplicates; see docs/guides/kubernetes.md#migrating
+migrate:
+  # -- Step 1 of a migration: the new `store`, `defaults` and `routes`, while `config` has the old ones.
+  # They inherit nothing from `config`, but the store gets the same defaults from the chart
+  to: {}
+  # -- Step 2 of a migration: the old `store`, `defaults` and `routes`, while `config` has the new ones
+  from: {}
 # -- Existing ConfigMap with an `idemproxy.yaml` to use instead of `config`. The chart still reads
-# the store type, ports and drain time from `config`, so keep them consistent with your file
+# the store type, ports and drain time from `config` and `migrate`, so keep them consistent with your files
 existingConfigMap: ""
 # -- How changes to `config` are applied. `restart` rolls the pods. `reload` rolls them only when
 # required, and lets the proxy reload routes, defaults, limits and the log level about a minute
@@ -58,7 +65,7 @@ onConfigChange: restart
 existingSecret: ""
 
 redis:
-  # -- Install a small, durable Redis and use it as the store. It is a single pod that syncs every
+  # -- Install a small, durable Redis, for any `redis` store without an address. It is a single pod that syncs every
   # write to a PersistentVolume, so guarded requests get 503 while it restarts. `store.timeout`
   # then defaults to 2s
   enabled: false
@@ -84,7 +91,7 @@ redis:
 preflight:
   # -- Check the configuration against the store in a Job before each upgrade. The upgrade fails, and the
   # old pods keep serving, if the new configuration is invalid or a route builds its keys differently.
-  # The check doesn't detect a change of the store or its `key_prefix`
+  # To make such a change, follow docs/operations/migrate.md. The check doesn't detect a change of the store or its `key_prefix`
   enabled: true
 
 # -- Number of replicas. More than one requires a shared store. In sidecar mode, the value is used
@@ -233,7 +240,7 @@ networkPolicy:
   from: []
   # -- Peers that may scrape metrics (NetworkPolicyPeers). Empty allows all pods in the namespace
   metricsFrom: []
-  # -- Egress rules (NetworkPolicyEgressRules), which must allow DNS, the upstream and the store.
+  # -- Egress rules (NetworkPolicyEgressRules), which must allow DNS, the upstream and each store.
   # Empty allows all
   egress: []
 

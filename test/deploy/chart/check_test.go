@@ -39,8 +39,8 @@ func checkAll(t *testing.T, found []object) {
 		if pod := o.pod(); pod != nil {
 			checkPod(t, o, pod)
 		}
-		if text := o.config(); text != "" {
-			checkConfig(t, text)
+		if o.config() != "" {
+			checkConfigFiles(t, o.typed.(*core.ConfigMap).Data)
 		}
 	}
 	checkSelectors(t, found)
@@ -133,12 +133,20 @@ func checkProxy(t *testing.T, o object, pod *core.PodTemplateSpec, c core.Contai
 // checkConfig checks that idemproxy accepts the configuration.
 func checkConfig(t *testing.T, text string) {
 	t.Helper()
-	name := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
+	checkConfigFiles(t, map[string]string{"idemproxy.yaml": text})
+}
+
+// checkConfigFiles checks that idemproxy accepts idemproxy.yaml, with the other files next to it.
+func checkConfigFiles(t *testing.T, files map[string]string) {
+	t.Helper()
+	dir := t.TempDir()
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
-	if out, err := testenv.Command(testenv.RequireBinary(t), "validate", name).CombinedOutput(); err != nil {
-		t.Errorf("idemproxy validate: %v\n%s\n%s", err, out, text)
+	if out, err := testenv.Command(testenv.RequireBinary(t), "validate", filepath.Join(dir, "idemproxy.yaml")).CombinedOutput(); err != nil {
+		t.Errorf("idemproxy validate: %v\n%s\n%s", err, out, files)
 	}
 }
 

@@ -34,6 +34,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- include "idemproxy.fullname" . | trunc 46 | trimSuffix "-" }}-redis
 {{- end -}}
 
+{{- define "idemproxy.redis.url" -}}
+redis://{{ include "idemproxy.redis.name" . }}.{{ .Release.Namespace }}.svc:6379/0
+{{- end -}}
+
 {{- define "idemproxy.redis.secretName" -}}
 {{- default (include "idemproxy.redis.name" .) .Values.redis.existingSecret -}}
 {{- end -}}
@@ -58,9 +62,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if and (eq .Values.mode "sidecar") .Values.sidecar.native }}true{{ end -}}
 {{- end -}}
 
-{{/* The store type. */}}
+{{/* The store type that determines the volumes and the replica count. A migration to or from the file store counts as file. */}}
 {{- define "idemproxy.store" -}}
-{{- dig "store" "type" "memory" .Values.config -}}
+{{- $other := dig "store" "type" "" (include "idemproxy.otherConfig" . | fromYaml) -}}
+{{- ternary $other (dig "store" "type" "memory" .Values.config) (eq $other "file") -}}
 {{- end -}}
 
 {{/* Converts a Go duration such as 1m30s to seconds, rounded up. A variable yields 0. */}}

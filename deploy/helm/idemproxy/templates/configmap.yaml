@@ -8,6 +8,5 @@ metadata:
   labels:
     {{- include "idemproxy.labels" . | nindent 4 }}
 data:
-  idemproxy.yaml: |
-    {{- include "idemproxy.config" . | nindent 4 }}
+  {{- include "idemproxy.configFiles" . | nindent 2 }}
 {{- end }}
