@@ -8,6 +8,7 @@ import (
 	"io"
 	mathrand "math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -32,12 +33,16 @@ type Options struct {
 	// SendOnce skips the duplicate that normally follows each payment. Set it if the proxy may be
 	// bypassed.
 	SendOnce bool
+	// LateRetries makes a client follow each payment with a retry of its oldest one that is at most
+	// this old. It must be well below the route's ttl.
+	LateRetries time.Duration
 }
 
 // A Result summarizes a Load.
 type Result struct {
 	Keys            []string // the key of each payment
 	Completed       int      // payments that got a 201
+	LateRetries     int      // retries of earlier payments; see Options.LateRetries
 	Duplicates      int      // payments that were executed more than once
 	Unknown         int      // payments that ended with outcome_unknown
 	Failed          int      // payment attempts that got a network error or a 5xx response
@@ -48,8 +53,8 @@ type Result struct {
 }
 
 func (r Result) String() string {
-	return strings.Join(append([]string{fmt.Sprintf("%d payments: %d duplicates, %d unknown outcomes, %d failed attempts; %d unguarded requests: %d failed; %d bypassed the proxy",
-		len(r.Keys), r.Duplicates, r.Unknown, r.Failed, r.Unguarded, r.UnguardedFailed, r.Bypassed)}, r.Failures...), "\n\t")
+	return strings.Join(append([]string{fmt.Sprintf("%d payments and %d late retries: %d duplicates, %d unknown outcomes, %d failed attempts; %d unguarded requests: %d failed; %d bypassed the proxy",
+		len(r.Keys), r.LateRetries, r.Duplicates, r.Unknown, r.Failed, r.Unguarded, r.UnguardedFailed, r.Bypassed)}, r.Failures...), "\n\t")
 }
 
 // Flawless reports whether every payment was executed exactly once and no request failed.
@@ -84,9 +89,10 @@ func Start(tb testing.TB, o Options) *Load {
 		l.clients.Go(func() {
 			client := &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: i%4 == 0}}
 			defer client.CloseIdleConnections()
+			var recent []payment
 			for ; ctx.Err() == nil; time.Sleep(thinkTime) {
 				if i < payers {
-					l.pay(client)
+					recent = l.retryOldest(client, append(recent, l.pay(client)))
 				} else {
 					l.browse(client)
 				}
@@ -134,8 +140,16 @@ func (l *Load) Stop() Result {
 	return result
 }
 
-func (l *Load) pay(client *http.Client) {
-	key, slow := rand.Text(), mathrand.N(l.options.Slowest)
+// A payment is a request that a client has sent, with its first final response.
+type payment struct {
+	key     string
+	slow    time.Duration
+	started time.Time
+	first   Response
+}
+
+func (l *Load) pay(client *http.Client) payment {
+	key, slow, started := rand.Text(), mathrand.N(l.options.Slowest), time.Now()
 	first := l.payUntilFinal(client, key, slow)
 	l.update(func(r *Result) {
 		r.Keys = append(r.Keys, key)
@@ -161,6 +175,22 @@ func (l *Load) pay(client *http.Client) {
 			l.tb.Errorf("payment %s: got %v, but the retry got %v", key, first, second)
 		}
 	}
+	return payment{key, slow, started, first}
+}
+
+// retryOldest checks that the oldest payment within Options.LateRetries is replayed. It returns the payments
+// that are still within that time.
+func (l *Load) retryOldest(client *http.Client, recent []payment) []payment {
+	recent = slices.DeleteFunc(recent, func(p payment) bool { return time.Since(p.started) >= l.options.LateRetries })
+	if len(recent) == 0 {
+		return recent
+	}
+	p := recent[0]
+	if res := l.payUntilFinal(client, p.key, p.slow); (!res.Replayed || res.Body != p.first.Body) && l.tb.Context().Err() == nil {
+		l.tb.Errorf("payment %s: got %v, but a late retry got %v", p.key, p.first, res)
+	}
+	l.update(func(r *Result) { r.LateRetries++ })
+	return recent
 }
 
 // payUntilFinal retries a payment until the response is neither a failure nor in_progress.
