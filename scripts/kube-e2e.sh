@@ -54,4 +54,4 @@ go -C test/deploy test -c -o "$work/kube.test" ./kube
 echo "kube-e2e: Kubernetes $kube, Helm $helm"
 cd test/deploy/kube
 PATH=$programs/bin:$PATH:/usr/sbin ../../../scripts/sandbox.sh ../../../scripts/cluster/up.sh "$work/images" \
-	"$work/kube.test" -test.v -test.parallel 4 -test.timeout 40m -crds "$work/crds" "$@"
+	"$work/kube.test" -test.v -test.parallel 100 -test.timeout 40m -crds "$work/crds" "$@"

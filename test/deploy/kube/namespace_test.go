@@ -57,13 +57,28 @@ type namespace struct {
 	provider *traffic.Provider
 }
 
+// slots limits how many tests use the node at the same time. -test.parallel must exceed the number of tests.
+var slots = make(chan struct{}, 4)
+
+// runInParallel is like t.Parallel, but the tests that are declared first, which take longest, start first.
+func runInParallel(t *testing.T) {
+	select {
+	case slots <- struct{}{}:
+		t.Parallel()
+	default:
+		t.Parallel()
+		slots <- struct{}{}
+	}
+	t.Cleanup(func() { <-slots })
+}
+
 // newNamespace marks t as parallel and creates a namespace for it.
 func newNamespace(t *testing.T) *namespace {
 	t.Helper()
 	if *crds == "" {
 		t.Skip("needs a cluster; run make kube-e2e")
 	}
-	t.Parallel()
+	runInParallel(t)
 	name := strings.ToLower(regexp.MustCompile(`[^A-Za-z0-9]`).ReplaceAllString(strings.TrimPrefix(t.Name(), "Test"), "-"))
 	n := &namespace{t: t, name: name, provider: traffic.NewProvider(t, nodeIP)}
 	n.apply(fmt.Sprintf(`{apiVersion: v1, kind: Namespace, metadata: {name: %s, labels: {
