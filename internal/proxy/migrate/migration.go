@@ -32,13 +32,13 @@ func (s Side) named(err error) error {
 }
 
 // A Migration is one instance's step in a migration. Call Start before any other method except Verify.
-// Locate and Probe are safe for concurrent use.
+// Locate, Probe, and Verified are safe for concurrent use.
 type Migration struct {
 	Own, Other Side
 	FromOther  bool // Own is the new file, so this is step 2
 
 	log      *zap.Logger
-	verified bool
+	verified atomic.Bool
 	prepared bool // step 1 has been rolled out
 	marked   time.Time
 
@@ -75,6 +75,9 @@ func (m *Migration) Probe(ctx context.Context) error {
 	return m.Own.named(dedup.NewLedger(m.Own.Store, "").Probe(ctx))
 }
 
+// Verified reports whether the other store has passed Verify. Until then, it may be a mistyped, empty one.
+func (m *Migration) Verified() bool { return m.verified.Load() }
+
 func (m *Migration) check(ctx context.Context) error {
 	err := m.probeOther(ctx)
 	m.failure.Store(&err)
@@ -86,7 +89,7 @@ func (m *Migration) check(ctx context.Context) error {
 }
 
 func (m *Migration) probeOther(ctx context.Context) error {
-	if !m.verified {
+	if !m.Verified() {
 		problems, err := m.Verify(ctx)
 		if err != nil {
 			return err
@@ -94,7 +97,7 @@ func (m *Migration) probeOther(ctx context.Context) error {
 		for _, problem := range problems {
 			m.log.Warn("migration is unsafe", zap.String("detail", problem))
 		}
-		m.verified = true
+		m.verified.Store(true)
 	}
 	// A full store still has all of its keys, and gets no new ones from this instance.
 	if err := dedup.NewLedger(m.Other.Store, "").Probe(ctx); err != nil && !errors.Is(err, driver.ErrFull) {

@@ -19,7 +19,8 @@ import (
 func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
 	c := census.Census{Keys: s.Store, Coordination: s.Store, CountAll: isOther, Report: func(summary census.Summary) {
 		if isOther {
-			if summary.Finished.Before(r.started) { // the result may be from before a step back
+			// The result may be from before a step back, or from a mistyped store.
+			if summary.Finished.Before(r.started) || !r.migration.Verified() {
 				return
 			}
 			all, unknown := summary.Totals()

@@ -20,6 +20,7 @@ import (
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/migrate"
 )
 
 // A reloader reloads the configuration at run time and applies the settings that
@@ -32,6 +33,7 @@ type reloader struct {
 	stores  []*openStore
 	started time.Time
 	*proxy.Proxy
+	migration *migrate.Migration // nil unless migrate is set
 
 	hangups chan os.Signal
 	changes <-chan struct{} // receives a value when the configuration file changes
