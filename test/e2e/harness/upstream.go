@@ -22,6 +22,8 @@ type UpstreamRequest struct {
 	Body   []byte
 	Err    error // error from reading the body
 	Ctx    context.Context
+
+	Trailer http.Header
 }
 
 // A Handler responds to a request.
@@ -74,7 +76,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	u.mu.Unlock()
 	body, err := io.ReadAll(r.Body)
 	u.mu.Lock()
-	got.Body, got.Err = body, err
+	got.Body, got.Trailer, got.Err = body, r.Trailer.Clone(), err
 	u.mu.Unlock()
 	response(w, got)
 }

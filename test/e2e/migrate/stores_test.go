@@ -1,0 +1,145 @@
+package migrate
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
+)
+
+func TestEitherStoreIsDown(t *testing.T) {
+	t.Parallel()
+	routes := func(strict, identity string) string {
+		return strings.NewReplacer("STRICT", strict, "IDENTITY", identity).Replace(`
+  - {name: payments, path: /pay IDENTITY}
+  - {name: open, path: /open, on_store_failure: pass-through IDENTITY}
+  - {name: resend, path: /resend, methods: [POST], on_store_failure: pass-through, on_unknown_outcome: resend IDENTITY}
+  - {name: was-resend, path: /was-resend, methods: [POST], on_store_failure: pass-through STRICT IDENTITY}`)
+	}
+	for down, file := range []string{"old.yaml", "idemproxy.yaml"} {
+		t.Run([]string{"old", "new"}[down], func(t *testing.T) {
+			t.Parallel()
+			m := newMigration(t, harness.RedisStore(t), harness.RedisStore(t),
+				routes(", on_unknown_outcome: resend", "")+"\n  - {name: removed, path: /removed}", routes("", ", identity_header: X-Account"))
+			first := harness.Start(t, m.step1(t))
+			store := []*harness.Store{&m.old.Store, &m.next.Store}[down]
+			shim := testenv.StartShim(t, store.Addr)
+			*store = store.Via(shim.Addr(), harness.StoreTimeout)
+			p := harness.StartWithControl(t, m.step2(t))
+			writers := []*harness.Proxy{first, p.Proxy}
+			lost, kept := payment("/pay"), payment("/open")
+			lostResponse, keptResponse := writers[down].Send(t, lost).WantFresh(t, 201), writers[1-down].Send(t, kept).WantFresh(t, 201)
+			held := m.lose(t, writers[1-down], payment("/open"))
+
+			shim.Refuse()
+			shim.Cut()
+			awaitCondition(t, p, "store", "redis store of "+file+": ")
+			p.Send(t, kept).WantReplayOf(t, keptResponse)
+			p.Send(t, held).WantRejected(t, 409, "outcome_unknown")
+			kept.Body += " " // the entry does not match, but the key is not new either
+			fresh := payment("/pay")
+			for _, req := range []harness.Request{lost, kept, fresh, payment("/resend"), payment("/was-resend")} {
+				p.Send(t, req).WantRejected(t, 503, "store_unavailable")
+			}
+			m.WantExecutions(t, 3)
+			open := payment("/open")
+			p.Send(t, open).WantFresh(t, 201)
+			m.WantBodyExecutions(t, open.Body, 1)
+			p.Send(t, payment("/unmatched")).WantFresh(t, 201)
+			if res := p.Send(t, payment("/removed")); down == 0 { // only the old store can have this key
+				res.WantRejected(t, 503, "store_unavailable")
+			} else {
+				res.WantFresh(t, 201)
+			}
+
+			if err := shim.Listen(); err != nil {
+				t.Fatal(err)
+			}
+			p.SendUntilFinal(t, lost).WantReplayOf(t, lostResponse)
+			p.SendUntilFinal(t, fresh).WantFresh(t, 201)
+			p.AwaitStore()
+		})
+	}
+}
+
+func TestStaleReplicaAsOtherStore(t *testing.T) {
+	t.Parallel()
+	master := testenv.StartRedis(t, "--repl-diskless-sync-delay", "0")
+	m := addIdentity(t, harness.RedisStoreAt(master.Addr(), harness.StoreTimeout), harness.RedisStore(t))
+	first := harness.Start(t, m.step1(t))
+	replica := harness.StartRedisReplica(t, master)
+	replica.Do("REPLICAOF", "127.0.0.1", testenv.FreePort()) // it keeps its data, and gets no more
+	req := payment("/pay")
+	first.Send(t, req).WantFresh(t, 201)
+
+	m.old.Store = m.old.Store.Via(replica.Addr(), harness.StoreTimeout)
+	cfg := m.step2(t)
+	cfg.SkipReadyWait = true
+	second := harness.StartWithControl(t, cfg)
+	second.Send(t, req).WantRejected(t, 503, "store_unavailable")
+	awaitCondition(t, second, "store", "old.yaml: the store is read-only")
+	m.WantExecutions(t, 1)
+}
+
+func TestEvictingRedisAsOtherStore(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "require_noeviction: true"), harness.RedisStore(t))
+	first, second := m.startSteps(t)
+	old, fresh := payment("/pay"), payment("/pay")
+	res := first.Send(t, old).WantFresh(t, 201)
+
+	server.Do("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+	second.AwaitLog(t, "store unavailable", "old.yaml", "allkeys-lru")
+	second.Send(t, fresh).WantRejected(t, 503, "store_unavailable")
+	second.Send(t, old).WantReplayOf(t, res)
+	wantNoStart(t, m.step2(t), 1, "old.yaml", "allkeys-lru")
+	m.old.Store = m.old.Store.Via(server.Addr(), harness.StoreTimeout, "require_noeviction: false")
+	harness.Start(t, m.step2(t)).AwaitLog(t, "store warning", "old.yaml", "allkeys-lru")
+
+	server.Do("CONFIG", "SET", "maxmemory-policy", "noeviction")
+	second.SendUntilFinal(t, fresh).WantFresh(t, 201)
+	m.WantExecutions(t, 2)
+}
+
+// A full store is a reason to migrate, so it must not stop the migration.
+func TestFullOldStoreAllowsNewKeys(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RedisStore(t))
+	first, old := harness.Start(t, m.step1(t)), payment("/pay")
+	res := first.Send(t, old).WantFresh(t, 201)
+	server.Do("CONFIG", "SET", "maxmemory", "1")
+	first.Send(t, payment("/pay")).WantRejected(t, 503, "store_unavailable")
+	first.Kill()
+
+	second := harness.Start(t, m.step2(t))
+	second.Send(t, old).WantReplayOf(t, res)
+	second.SendAndReplay(t, payment("/pay"), 201)
+	m.WantExecutions(t, 2)
+}
+
+func TestDataLossInOtherStore(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RedisStore(t))
+	harness.Start(t, m.step1(t)).Stop()
+	markers := func() int { return len(server.Client().Keys(t.Context(), "*.marker.*").Val()) }
+	before := markers()
+	p := harness.StartWithControl(t, m.step2(t))
+	harness.Eventually(t, "a marker in the old store", func() bool { return markers() > before })
+
+	server.Do("FLUSHALL")
+	p.AwaitLog(t, "store lost data", "old.yaml")
+	awaitCondition(t, p, "data_loss", "redis store of old.yaml: ")
+	p.AwaitMetrics(t, map[string]float64{"store_data_loss_total": 1, "store_data_loss_unacknowledged": 1})
+	p.SendUntilFinal(t, payment("/pay")).WantFresh(t, 201)
+
+	run(t, []string{"keys", "acknowledge-loss", "-c", p.ConfigFile}, 0)
+	p.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 0})
+	if all := conditions(t, p); slices.ContainsFunc(all, func(c condition) bool { return c.Code == "data_loss" }) {
+		t.Errorf("got conditions %q after the acknowledgment", all)
+	}
+}
