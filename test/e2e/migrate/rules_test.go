@@ -204,7 +204,10 @@ func TestOtherFileDoesNotRejectNewKeys(t *testing.T) {
 	}
 	second.Send(t, harness.Request{Target: "/removed", Body: large}).WantFresh(t, 201)
 	second.Send(t, harness.Request{Target: "/removed", Key: harness.NewKey(), Body: large}).WantFresh(t, 201)
+	// The exception is a body of unknown length, which cannot be forwarded once a part has been discarded.
+	second.Send(t, chunked(harness.Request{Target: "/removed", Key: harness.NewKey(), Body: large})).WantRejected(t, 413, "request_too_large")
 	m.WantBodyExecutions(t, large, 8)
+	m.WantExecutions(t, 8)
 }
 
 const operationHeader = "Idempotency-Operation"

@@ -14,6 +14,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 	routes := func(strict, identity string) string {
 		return strings.NewReplacer("STRICT", strict, "IDENTITY", identity).Replace(`
   - {name: payments, path: /pay IDENTITY}
+  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}]}
   - {name: open, path: /open, on_store_failure: pass-through IDENTITY}
   - {name: resend, path: /resend, methods: [POST], on_store_failure: pass-through, on_unknown_outcome: resend IDENTITY}
   - {name: was-resend, path: /was-resend, methods: [POST], on_store_failure: pass-through STRICT IDENTITY}`)
@@ -31,6 +32,10 @@ func TestEitherStoreIsDown(t *testing.T) {
 			writers := []*harness.Proxy{first, p.Proxy}
 			lost, kept := payment("/pay"), payment("/open")
 			lostResponse, keptResponse := writers[down].Send(t, lost).WantFresh(t, 201), writers[1-down].Send(t, kept).WantFresh(t, 201)
+			event := payment("/hook")
+			event.Key = ""
+			writers[down].Send(t, event).WantFresh(t, 201)
+			event.Target = "/HOOK" // an inexact match claims nothing, but is replayed if there is a record
 			held := m.lose(t, writers[1-down], payment("/open"))
 
 			shim.Refuse()
@@ -40,10 +45,10 @@ func TestEitherStoreIsDown(t *testing.T) {
 			p.Send(t, held).WantRejected(t, 409, "outcome_unknown")
 			kept.Body += " " // the entry does not match, but the key is not new either
 			fresh := payment("/pay")
-			for _, req := range []harness.Request{lost, kept, fresh, payment("/resend"), payment("/was-resend")} {
+			for _, req := range []harness.Request{lost, kept, event, fresh, payment("/resend"), payment("/was-resend")} {
 				p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 			}
-			m.WantExecutions(t, 3)
+			m.WantExecutions(t, 4)
 			open := payment("/open")
 			p.Send(t, open).WantFresh(t, 201)
 			m.WantBodyExecutions(t, open.Body, 1)
