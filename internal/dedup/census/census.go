@@ -87,8 +87,8 @@ type storedCount struct {
 type Census struct {
 	// Keys is the store to scan.
 	Keys driver.Store
-	// Coordination holds the lease and the latest result. If instances share Keys, this must be
-	// the same store.
+	// Coordination holds the lease and the latest result. If instances share Keys, they must
+	// share this store too.
 	Coordination driver.Store
 	// CountAll also counts the keys whose outcome is known; see Total.
 	CountAll bool

@@ -17,7 +17,7 @@ import (
 // countKeys keeps the gauges of the keys in s up to date until ctx is canceled. It counts unresolved keys, and all
 // keys if s is the other store of a migration.
 func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
-	c := census.Census{Keys: s.Store, Coordination: s.Store, CountAll: isOther, Report: func(summary census.Summary) {
+	c := census.Census{Keys: s.Store, Coordination: r.stores[0].Store, CountAll: isOther, Report: func(summary census.Summary) {
 		if isOther {
 			// The result may be from before a step back, or from a mistyped store.
 			if summary.Finished.Before(r.started) || !r.migration.Verified() {
@@ -30,7 +30,7 @@ func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
 		s.census.Store(&summary)
 		r.reportUnresolved()
 	}}
-	if !s.cfg.Store.IsShared() {
+	if r.stores[0].cfg.StoreInProcess() {
 		// There is no other instance to coordinate with. A private store keeps the gauges working
 		// when s is full, and an idle instance does not write to its disk.
 		private := memstore.Open(memstore.DefaultConfig())
