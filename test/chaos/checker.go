@@ -62,6 +62,7 @@ type result struct {
 	rejected                       int            // keys that are left unknown, for an operator to resolve
 	chains                         int            // redirect chains that were replayed to their end
 	repeated                       int            // fingerprint keys that executed more than once
+	rollouts, raced                int            // finished rollouts of a migration, and keys that were sent to both steps concurrently
 	injected                       map[string]int // injected faults, by name
 	stages                         map[string]int // failures that originated in the upstream, by stage
 	found                          [anomalyCount]int
@@ -108,6 +109,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 
 func (r *run) newResult(events []event) *result {
 	v := &result{options: r.options, took: time.Since(r.began), faultCount: len(events), injected: map[string]int{}, stages: map[string]int{}}
+	v.rollouts = int(r.rollouts.Load())
 	for _, e := range events {
 		v.injected[e.name]++
 	}
@@ -133,6 +135,7 @@ func (v *result) tally(h *history) (keep bool) {
 	count(&v.rejected, h.last().rejected() || h.last().abandoned())
 	count(&v.chains, h.last().hop > 0 && h.last().replay)
 	count(&v.repeated, h.fingerprint && len(h.executions) > 1)
+	count(&v.raced, h.raced())
 	missed, unknown, abandoned := v.reconciliation.missed, v.resending.unknown, v.resending.abandoned
 	if h.reconciles {
 		v.reconciliation.add(h)
@@ -198,6 +201,9 @@ func (v *result) String() string {
 	if v.reconciliation.keys > 0 {
 		summary += "\n  " + v.reconciliation.String()
 	}
+	if v.migrates() {
+		summary += fmt.Sprintf("\n  %d rollouts, %d new keys sent to steps 1 and 2 concurrently", v.rollouts, v.raced)
+	}
 	if v.resending.keys > 0 {
 		summary += "\n  " + v.resending.String()
 	}
@@ -223,6 +229,8 @@ func (v *result) inconclusive() error {
 		return errors.New("no redirect chain completed, or no fingerprint key expired")
 	case v.only == resend && v.forgets && v.faultCount >= enoughFaults && v.found[forgotten] == 0:
 		return errors.New("inconclusive run: the store never lost a record")
+	case v.migrates() && v.raced == 0:
+		return errors.New("inconclusive run: no new key was sent to both steps concurrently; increase -time")
 	default:
 		return nil
 	}

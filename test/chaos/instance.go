@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -27,65 +29,90 @@ admin: {listen: "ADMIN", ready_requires_store: true}
 upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: 1s, response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
-defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
+defaults: {IDENTITY ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
 routes:
   - {name: reject, path: /reject}
   - {name: wait, path: /wait, in_flight: wait, wait_timeout: 2s}
-  - {name: reject-fingerprint, path: /reject/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}]}
-  - {name: wait-fingerprint, path: /wait/fingerprint, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
+  - {name: reject-fingerprint, path: /reject/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}]}
+  - {name: wait-fingerprint, path: /wait/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
   - {name: reject-reconcile, path: /reject/reconcile, RECONCILE}
   - {name: wait-reconcile, path: /wait/reconcile, RECONCILE, in_flight: wait, wait_timeout: 2s}
   - {name: reject-resend, path: /reject/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504]}
   - {name: wait-resend, path: /wait/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504], in_flight: wait, wait_timeout: 2s}
 `
 
+// identitySetting replaces IDENTITY in the configuration, except in the old file of a migration.
+// The fingerprint routes are invalid without an identity, so they always have one.
+const identitySetting = "identity_header: X-Account,"
+
 // reconcileSettings replaces RECONCILE in the configuration.
 const reconcileSettings = `methods: [POST], reference: {header: X-Key}, on_unknown_outcome: reconcile,
      reconcile: {url: "/items?reference={reference}", items: /data, match: /reference, status: 201}`
 
-// An instance is an idemproxy process, with one shim to the store and one to the upstream.
+// An instance is an idemproxy process, with one shim to each store and one to the upstream.
 type instance struct {
 	process
 	file     string // path of the configuration file
 	admin    string
-	store    *shim // nil unless the store has just one server
+	protocol string  // protocol to the upstream
+	stores   []*shim // empty unless each store has just one server
 	upstream *shim
+	phase    atomic.Int32 // the phase of a migration
+	faulted  sync.Mutex   // held while a fault pauses, reloads, or restarts the process
 }
 
 func (r *run) startInstance() (err error) {
-	number, p := len(r.instances), &instance{admin: testenv.FreeAddr()}
+	number := len(r.instances)
+	p := &instance{admin: testenv.FreeAddr(), protocol: []string{"http", "h2c"}[number%2]}
 	if err := r.register(&p.process, fmt.Sprintf("instance-%d", number)); err != nil {
 		return err
 	}
 	if p.upstream, err = r.newShim(r.upstream.addr); err != nil {
 		return err
 	}
-	var server string
-	if n := len(r.servers); n > 1 {
-		server = r.servers[n-1].shim.Addr()
-	} else if n == 1 {
-		if p.store, err = r.newShim(r.servers[0].addr); err != nil {
-			return err
+	if !r.multiServer() {
+		for _, server := range r.servers {
+			s, err := r.newShim(server.addr)
+			if err != nil {
+				return err
+			}
+			p.stores = append(p.stores, s)
 		}
-		server = p.store.Addr()
 	}
-	protocol := []string{"http", "h2c"}[number%2]
+	if err := r.configure(p); err != nil {
+		return err
+	}
+	p.ready = p.probe("/healthz") // /readyz would fail while the store is unreachable
+	r.instances = append(r.instances, p)
+	return p.start()
+}
+
+// configure writes the instance's initial configuration and sets its command line.
+func (r *run) configure(p *instance) error {
+	var server string
+	switch {
+	case r.migrates():
+		return r.configureMigration(p, noMigration)
+	case r.multiServer():
+		server = r.servers[len(r.servers)-1].shim.Addr()
+	case r.servers != nil:
+		server = p.stores[0].Addr()
+	}
+	p.file = filepath.Join(p.dir, "idemproxy.yaml")
+	p.command = []string{r.program, "serve", "--config", p.file}
+	return os.WriteFile(p.file, []byte(r.configuration(p, r.section, server, identitySetting)), 0o600)
+}
+
+// configuration returns the text of a configuration file for the instance.
+func (r *run) configuration(p *instance, section, server, identity string) string {
 	policy := "hold"
 	if r.only == release {
 		policy = "release"
 	}
-	text := strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
+	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
-		"WINDOW", fingerprintWindow.String()).
-		Replace(strings.NewReplacer("SECTION", r.section, "RECONCILE", reconcileSettings).Replace(configuration))
-	p.file = filepath.Join(p.dir, "idemproxy.yaml")
-	if err := os.WriteFile(p.file, []byte(text), 0o600); err != nil {
-		return err
-	}
-	p.command = []string{r.program, "serve", "--config", p.file}
-	p.ready = p.probe("/healthz") // /readyz would fail while the store is unreachable
-	r.instances = append(r.instances, p)
-	return p.start()
+		"WINDOW", fingerprintWindow.String(), "IDENTITY", identity).
+		Replace(strings.NewReplacer("SECTION", section, "RECONCILE", reconcileSettings).Replace(configuration))
 }
 
 // reload changes the TTL in the instance's configuration file and waits until the instance has

@@ -27,7 +27,10 @@ import (
 	"idemproxy/test/testenv"
 )
 
-const defaultStores = "memory,file,redis,postgres,redis-resend"
+const defaultStores = "memory,file,redis,postgres,redis-resend,redis-to-postgres"
+
+// maxRuns limits the number of concurrent runs, except that the default stores all run concurrently.
+const maxRuns = 5
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -45,7 +48,7 @@ func command(ctx context.Context, args []string) error {
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five run concurrently (see docs/development/chaos.md)")
+	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five of them run concurrently, as do all defaults (see docs/development/chaos.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
 	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
 	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
@@ -84,7 +87,10 @@ func command(ctx context.Context, args []string) error {
 	if err := testenv.Build(ctx, o.program); err != nil {
 		return err
 	}
-	return o.runAll(ctx, stores, *write)
+	if *names == defaultStores {
+		return o.runAll(ctx, stores, len(stores), *write)
+	}
+	return o.runAll(ctx, stores, maxRuns, *write)
 }
 
 // storagesNamed returns the store configurations named in a comma-separated list.
@@ -109,13 +115,13 @@ func storagesNamed(list string) (named []storage, err error) {
 
 // runAll tests each store and prints each result as soon as it is available. If write is true, it
 // also updates the result tables in the documentation.
-func (o options) runAll(ctx context.Context, stores []storage, write bool) error {
+func (o options) runAll(ctx context.Context, stores []storage, limit int, write bool) error {
 	commit, err := headCommit()
 	if err != nil && write {
 		return err
 	}
 	var writing sync.Mutex
-	return fiveAtATime(stores, func(s storage) error {
+	return concurrently(limit, stores, func(s storage) error {
 		o := o
 		if o.storage = s; !s.atMostOnce() && o.keys+o.faults > 0 {
 			fmt.Printf("%s doesn't guarantee at-most-once execution; ignoring -keys and -faults\n", s.name)
@@ -143,12 +149,12 @@ func (o options) runAll(ctx context.Context, stores []storage, write bool) error
 	})
 }
 
-// fiveAtATime calls do for each element. It makes up to five calls concurrently, because a run
+// concurrently calls do for each element. It makes up to limit calls at a time, because a run
 // spends most of its time waiting. A failure doesn't cancel the other calls.
-func fiveAtATime[T any](all []T, do func(T) error) error {
+func concurrently[T any](limit int, all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var runs errgroup.Group
-	runs.SetLimit(5)
+	runs.SetLimit(limit)
 	for i, one := range all {
 		runs.Go(func() error {
 			errs[i] = do(one)

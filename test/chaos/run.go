@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"idemproxy/test/testenv"
 )
 
 // options configures a run. The run continues until the minimum duration, key count, and fault
-// count have all been reached.
+// count have all been reached, and until a migration has gone forward and back.
 type options struct {
 	storage
 	time         time.Duration
@@ -39,6 +40,7 @@ type run struct {
 	instances []*instance
 	processes []*process // the servers, the upstream, and the instances
 	shims     []*shim
+	rollouts  atomic.Int64 // finished rollouts of a migration
 }
 
 // run performs a run and cleans up after it.
@@ -139,7 +141,7 @@ func (r *run) startStore() (err error) {
 		if err := r.register(&s.process, fmt.Sprintf("server-%d", i)); err != nil {
 			return err
 		}
-		if len(r.setups) > 1 {
+		if r.multiServer() {
 			if s.shim, err = r.newShim(s.addr); err != nil {
 				return err
 			}
@@ -197,7 +199,10 @@ func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 		all.Go(func() { c.operate(ctx, rand.New(rand.NewPCG(r.seed, uint64(i)))) })
 	}
 	all.Go(func() { n.inject(ctx) })
-	for passed := time.Duration(0); ctx.Err() == nil && (passed < r.time || c.keyCount() < r.keys || n.count() < r.faults); passed += time.Second {
+	unfinished := func() bool {
+		return c.keyCount() < r.keys || n.count() < r.faults || r.migrates() && r.rollouts.Load() < minRollouts
+	}
+	for passed := time.Duration(0); ctx.Err() == nil && (passed < r.time || unfinished()); passed += time.Second {
 		if passed > 0 && passed%time.Minute == 0 {
 			fmt.Printf("%s: %d keys and %d faults so far\n", r.name, c.keyCount(), n.count())
 		}

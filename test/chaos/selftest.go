@@ -23,7 +23,7 @@ type mutant struct {
 }
 
 func mutants() []mutant {
-	return slices.Concat(lifecycleMutants(), workloadMutants(), policyMutants())
+	return slices.Concat(lifecycleMutants(), workloadMutants(), policyMutants(), migrationMutants())
 }
 
 // lifecycleMutants returns the mutants whose bugs affect every kind of key.
@@ -107,13 +107,27 @@ func policyMutants() []mutant {
 	}
 }
 
+// migrationMutants returns the mutants whose bugs affect only a migration.
+func migrationMutants() []mutant {
+	return []mutant{
+		{
+			name: "skips the second read of a migration", store: "redis-to-postgres", want: executedTwice,
+			file: "internal/proxy/guard.go", old: "d = x.location.Confirm(d)", new: "",
+		},
+		{
+			name: "keeps its claim after the second read", store: "redis-to-postgres", want: rejectedWithoutCause,
+			file: "internal/proxy/migrate/locate.go", old: "d.Claim.RollBack(context.Background())", new: `_ = d.Claim.MarkUnknown(context.Background(), "")`,
+		},
+	}
+}
+
 // selftest fails unless the checker detects every mutant whose name contains filter.
 func (o options) selftest(ctx context.Context, dir, filter string) error {
 	selected := slices.DeleteFunc(mutants(), func(m mutant) bool { return !strings.Contains(m.name, filter) })
 	if len(selected) == 0 {
 		return fmt.Errorf("-mutant: no name contains %q; see test/chaos/selftest.go", filter)
 	}
-	return fiveAtATime(selected, func(m mutant) error {
+	return concurrently(maxRuns, selected, func(m mutant) error {
 		if err := m.try(ctx, o, filepath.Join(dir, m.name)); err != nil {
 			return fmt.Errorf("mutant that %s: %w", m.name, err)
 		}
