@@ -34,13 +34,15 @@ func (k *key) get() (driver.Entry, error) {
 	return k.store.Get(context.Background(), k.op.ID)
 }
 
-// matching is added to the rank of an entry that was created by the same request.
-const matching = 4
+const (
+	recorded = 3 // rank of a completed entry
+	matching = 4 // added to the rank of an entry that was created by the same request
+)
 
 // rank orders the entries of a key that is in both stores. This happens after a crash between a claim and its
 // rollback, and when two clients have the same key under only one of the files. A free key has rank 0.
 func (k *key) rank(e driver.Entry) int {
-	rank := [...]int{driver.Unknown: 1, driver.Claimed: 2, driver.Recorded: 3}[e.State]
+	rank := [...]int{driver.Unknown: 1, driver.Claimed: 2, driver.Recorded: recorded}[e.State]
 	if r, err := dedup.DecodeRecord(e.Data); err == nil && r.Fingerprint == k.op.Fingerprint && r.ReplayScope == k.op.ReplayScope {
 		rank += matching
 	}
@@ -58,7 +60,8 @@ func (m *Migration) Locate(own, other policy.Operation) *Location {
 	ours, ownErr := l.key.get()
 	ownRank, otherRank := l.key.rank(ours), l.rival.rank(theirs)
 	l.Found = ownRank+otherRank > 0
-	if max(ownRank, otherRank) < matching {
+	// Any lower entry may be left over from a request that backed off, while a store that failed has the record.
+	if max(ownRank, otherRank) < matching+recorded {
 		if l.Err = err; err == nil {
 			l.Err = ownErr
 		}
