@@ -44,7 +44,7 @@ func (r *run) configureMigration(p *instance, to phase) error {
 }
 
 // migrate rolls out step 1, then step 2, then step 1 again, and so on, until ctx is canceled. It waits
-// only in the middle of a rollout, so that instances of two steps overlap most of the time.
+// only in the middle of a rollout, so that instances of two steps overlap for much of the run.
 func (n *nemesis) migrate(ctx context.Context, rng *rand.Rand) {
 	for {
 		to := stepOne + phase(n.rollouts.Load()%2)

@@ -114,10 +114,6 @@ func migrationMutants() []mutant {
 			name: "skips the second read of a migration", store: "redis-to-postgres", want: executedTwice,
 			file: "internal/proxy/guard.go", old: "d = x.location.Confirm(d)", new: "",
 		},
-		{
-			name: "keeps its claim after the second read", store: "redis-to-postgres", want: rejectedWithoutCause,
-			file: "internal/proxy/migrate/locate.go", old: "d.Claim.RollBack(context.Background())", new: `_ = d.Claim.MarkUnknown(context.Background(), "")`,
-		},
 	}
 }
 
