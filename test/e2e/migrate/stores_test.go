@@ -42,7 +42,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 			shim.Cut()
 			awaitCondition(t, p, "store", "redis store of "+file+": ")
 			p.Send(t, kept).WantReplayOf(t, keptResponse)
-			p.Send(t, held).WantRejected(t, 409, "outcome_unknown")
+			p.Send(t, held).WantRejected(t, 503, "store_unavailable") // the store that is down may have its record
 			kept.Body += " " // the entry does not match, but the key is not new either
 			fresh := payment("/pay")
 			for _, req := range []harness.Request{lost, kept, event, fresh, payment("/resend"), payment("/was-resend")} {
