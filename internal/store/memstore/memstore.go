@@ -3,18 +3,21 @@
 package memstore
 
 import (
+	"cmp"
 	"context"
+	"encoding/binary"
 	"fmt"
+	"math"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"idemproxy/internal/store/driver"
 )
 
-// shards is the number of independently locked tables. It must be a power of two.
-const shards = 64
+// shards is the number of independently locked maps. It is large so that scanning one for expired
+// entries is brief.
+const shards = 1024
 
 // Store is an in-memory driver.Store. When it is full, it rejects new IDs instead of evicting
 // unexpired entries. Existing entries can still grow, so memory usage can exceed Config.MaxBytes
@@ -38,8 +41,7 @@ func Open(c Config) *Store {
 		stopped: make(chan struct{}),
 	}
 	for i := range s.shards {
-		s.shards[i].usage, s.shards[i].now = &s.usage, s.now
-		s.shards[i].clear()
+		s.shards[i] = shard{usage: &s.usage, now: s.now, items: map[digest]item{}}
 	}
 	go s.expireLoop(c.CleanupInterval)
 	return s
@@ -54,7 +56,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 	if found, change := sh.peek(id, d, expected, next); change == driver.Conflict || change == driver.Repeated {
 		return found, change == driver.Repeated, nil
 	}
-	for nothingExpired := false; ; nothingExpired = !s.removeExpired() {
+	for nothingExpired := false; ; nothingExpired = !s.removeExpired(s.now()) {
 		found, change, fits := sh.swap(id, d, expected, next)
 		if fits {
 			return found, change != driver.Conflict, nil
@@ -74,28 +76,21 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return sh.get(id, d), nil
 }
 
-// List implements driver.Store. The cursor is a shard index and the number of entries remaining in
-// that shard.
+// List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's index.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
-	n, left := 0, -1
-	if cursor != "" {
-		number, rest, _ := strings.Cut(cursor, " ")
-		var err, leftErr error
-		n, err = strconv.Atoi(number)
-		left, leftErr = strconv.Atoi(rest)
-		if err != nil || leftErr != nil || n < 0 || n >= shards || left < 0 {
-			return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
-		}
+	n, err := strconv.Atoi(cmp.Or(cursor, "0"))
+	if err != nil || n < 0 || n >= shards {
+		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
 	}
 	var page []driver.Entry
-	for ; n < shards; n, left = n+1, -1 {
+	for ; n < shards; n++ {
 		var examined int
-		page, examined, left = s.shards[n].list(page, filter, left, limit)
-		if limit -= examined; left > 0 {
-			return page, fmt.Sprintf("%d %d", n, left), nil
+		page, examined = s.shards[n].list(page, filter)
+		if limit -= examined; limit <= 0 && n+1 < shards {
+			return page, strconv.Itoa(n + 1), nil
 		}
 	}
 	return page, "", nil
@@ -105,7 +100,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 // expired entries, so that they do not cause a warning.
 func (s *Store) Usage() []driver.Usage {
 	entries, bytes := s.usage.totals()
-	for (entries > s.usage.maxEntries/2 || bytes > s.usage.maxBytes/2) && s.removeExpired() {
+	if (entries > s.usage.maxEntries/2 || bytes > s.usage.maxBytes/2) && s.removeExpired(s.now()) {
 		entries, bytes = s.usage.totals()
 	}
 	return []driver.Usage{
@@ -118,20 +113,17 @@ func (s *Store) Usage() []driver.Usage {
 func (s *Store) Close() error {
 	if s.closed.CompareAndSwap(false, true) {
 		close(s.stop)
-		for i := range s.shards {
-			s.shards[i].clear()
-		}
+		s.removeExpired(math.MaxInt64)
 	}
 	<-s.stopped
 	return nil
 }
 
-// removeExpired deletes one batch of expired entries from each shard and reports whether it
-// deleted any.
-func (s *Store) removeExpired() bool {
+// removeExpired deletes the entries that have expired at the given time, and reports whether there were any.
+func (s *Store) removeExpired(now int64) bool {
 	removed := false
 	for i := range s.shards {
-		removed = s.shards[i].removeExpired() || removed
+		removed = s.shards[i].removeExpired(now) || removed
 	}
 	return removed
 }
@@ -146,8 +138,7 @@ func (s *Store) expireLoop(interval time.Duration) {
 		case <-s.stop:
 			return
 		case <-ticker.C:
-			for s.removeExpired() {
-			}
+			s.removeExpired(s.now())
 		}
 	}
 }
@@ -155,7 +146,7 @@ func (s *Store) expireLoop(interval time.Duration) {
 // shard returns the shard for id, along with the ID's digest.
 func (s *Store) shard(id driver.ID) (*shard, digest) {
 	d := digestOf([]byte(id))
-	return &s.shards[d[0]%shards], d
+	return &s.shards[binary.BigEndian.Uint16(d[:])%shards], d
 }
 
 func (s *Store) now() int64 { return time.Since(s.start).Milliseconds() }

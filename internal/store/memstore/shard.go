@@ -1,38 +1,29 @@
 package memstore
 
 import (
+	"crypto/sha256"
+	"math"
 	"sync"
 	"sync/atomic"
 
 	"idemproxy/internal/store/driver"
 )
 
-// A shard is an independently locked partition of a Store.
+// A shard is an independently locked partition of a Store. It is small enough to be scanned while locked.
 type shard struct {
 	usage    *usage
 	now      func() int64 // called with mu held, so that time never goes backward for an entry
 	mu       sync.RWMutex
-	table    table
-	earliest atomic.Int64 // earliest expiration time in the table
-}
-
-// clear empties the shard.
-func (s *shard) clear() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, it := range s.table.items {
-		s.usage.remove(it.size())
-	}
-	s.table = table{slots: make(map[digest]int32)}
-	s.updateEarliest()
+	items    map[digest]item
+	earliest atomic.Int64 // no item expires before this time
 }
 
 // get returns the entry for id.
 func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	it := s.table.find(d)
-	return it.Entry(id, s.now())
+	found := s.items[d].stored()
+	return found.Entry(id, s.now())
 }
 
 // peek reports what a Swap would do, without applying it. On a conflict, it returns the current
@@ -40,7 +31,7 @@ func (s *shard) get(id driver.ID, d digest) driver.Entry {
 func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	now, found := s.now(), s.table.find(d)
+	now, found := s.now(), s.items[d].stored()
 	_, change := found.Swap(now, expected, next)
 	if change == driver.Conflict {
 		return found.Entry(id, now), change
@@ -53,64 +44,40 @@ func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next drive
 func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, old := s.now(), s.table.find(d)
+	it, exists := s.items[d]
+	now, old := s.now(), it.stored()
 	updated, change := old.Swap(now, expected, next)
-	slot, exists := s.table.slots[d]
 	switch {
 	case change == driver.Conflict:
 		return old.Entry(id, now), change, true
 	case change == driver.Repeated:
 		return found, change, true
 	case change == driver.Put && old.Alive(now):
-		return found, change, s.replace(slot, id, updated)
-	case exists:
-		s.remove(slot)
+		fits = s.usage.grow(sizeOf(id, updated) - it.size())
+	default:
+		if exists {
+			s.remove(d, it)
+		}
+		fits = change == driver.Removed || s.usage.add(sizeOf(id, updated))
 	}
-	return found, change, change == driver.Removed || s.add(d, id, updated)
-}
-
-// add inserts a new item, or returns false if the store is full.
-func (s *shard) add(d digest, id driver.ID, next driver.Stored) bool {
-	if !s.usage.add(sizeOf(id, next)) {
-		return false
+	if fits && change == driver.Put {
+		s.items[d] = newItem(id, updated)
+		s.earliest.Store(min(s.earliest.Load(), updated.Expiry))
 	}
-	s.table.add(d, newItem(id, next))
-	s.updateEarliest()
-	return true
+	return found, change, fits
 }
 
-// replace replaces an item, or returns false if the store is too full for the item to grow.
-func (s *shard) replace(slot int32, id driver.ID, next driver.Stored) bool {
-	if !s.usage.grow(sizeOf(id, next) - s.table.items[slot].size()) {
-		return false
-	}
-	s.table.replace(slot, newItem(id, next))
-	s.updateEarliest()
-	return true
+func (s *shard) remove(d digest, it item) {
+	s.usage.remove(it.size())
+	delete(s.items, d)
 }
 
-func (s *shard) remove(slot int32) {
-	s.usage.remove(s.table.items[slot].size())
-	s.table.remove(slot)
-	s.updateEarliest()
-}
-
-// list examines up to limit items and appends the entries that match filter to page. On the first
-// call, left is -1; on later calls, it is the number of items not yet examined. list returns the
-// page, the number of items examined, and the number remaining.
-//
-// It iterates backward so that deletions between pages cannot cause it to skip an item: a deletion
-// only moves the last item to a lower slot.
-func (s *shard) list(page []driver.Entry, filter driver.State, left, limit int) ([]driver.Entry, int, int) {
+// list appends the entries that match filter to page. It also returns the number of items examined.
+func (s *shard) list(page []driver.Entry, filter driver.State) ([]driver.Entry, int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	now, examined := s.now(), 0
-	if left < 0 || left > len(s.table.items) {
-		left = len(s.table.items)
-	}
-	for ; left > 0 && examined < limit; examined++ {
-		left--
-		it := &s.table.items[left]
+	now := s.now()
+	for _, it := range s.items {
 		stored := it.stored()
 		e := stored.Entry(driver.ID(it.id()), now)
 		if e.State == driver.Free || filter != driver.Free && e.State != filter || !driver.IsListed(e.ID) {
@@ -121,27 +88,74 @@ func (s *shard) list(page []driver.Entry, filter driver.State, left, limit int) 
 		}
 		page = append(page, e)
 	}
-	return page, examined, left
+	return page, len(s.items)
 }
 
-// expireBatch limits the number of expired entries deleted per lock acquisition.
-const expireBatch = 32
-
-// removeExpired deletes up to expireBatch expired entries and reports whether it deleted any.
-func (s *shard) removeExpired() bool {
-	if s.earliest.Load() > s.now() {
+// removeExpired deletes the items that have expired at the given time, and reports whether there were any.
+func (s *shard) removeExpired(now int64) bool {
+	if s.earliest.Load() > now {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n, now := 0, s.now()
-	for ; n < expireBatch && s.table.earliest() <= now; n++ {
-		s.remove(s.table.byExpiry[0])
+	if s.earliest.Load() > now {
+		return true // another goroutine has just scanned the shard
 	}
-	return n > 0
+	before, earliest := len(s.items), int64(math.MaxInt64)
+	for d, it := range s.items {
+		if it.expiry <= now {
+			s.remove(d, it)
+		} else {
+			earliest = min(earliest, it.expiry)
+		}
+	}
+	s.earliest.Store(earliest)
+	return len(s.items) < before
 }
 
-func (s *shard) updateEarliest() { s.earliest.Store(s.table.earliest()) }
+// entryOverhead is the estimated number of bytes that an entry uses in addition to its ID, token,
+// and data. It covers the item, its map slot, the map's spare capacity, and allocator rounding.
+const entryOverhead = 256
+
+// An item is the compact form of an entry. It contains only one pointer, because more pointers mean
+// more work for the garbage collector and therefore higher request latency.
+type item struct {
+	bytes            []byte // ID, token, and data; immutable because readers share it
+	leaseEnd, expiry int64
+	idLength         uint16
+	tokenLength      uint8
+	state            driver.State
+}
+
+func newItem(id driver.ID, it driver.Stored) item {
+	b := make([]byte, 0, len(id)+len(it.Token)+len(it.Data))
+	b = append(append(append(b, id...), it.Token...), it.Data...)
+	return item{bytes: b, leaseEnd: it.LeaseEnd, expiry: it.Expiry, idLength: uint16(len(id)), tokenLength: uint8(len(it.Token)), state: it.State}
+}
+
+func (it item) id() []byte { return it.bytes[:it.idLength] }
+
+func (it item) stored() driver.Stored {
+	data := int(it.idLength) + int(it.tokenLength)
+	return driver.Stored{State: it.state, Token: driver.Token(it.bytes[it.idLength:data]), LeaseEnd: it.leaseEnd, Expiry: it.expiry, Data: it.bytes[data:]}
+}
+
+// size returns the number of bytes that the item counts toward Config.MaxBytes.
+func (it item) size() int64 { return int64(len(it.bytes)) + entryOverhead }
+
+// sizeOf returns the size of the item that newItem would return, without copying the data.
+func sizeOf(id driver.ID, it driver.Stored) int64 {
+	return int64(len(id)+len(it.Token)+len(it.Data)) + entryOverhead
+}
+
+// A digest is a pointer-free map key for an ID: the first 192 bits of its SHA-256 hash. With the whole
+// hash, a map that has just grown would exceed entryOverhead.
+type digest [24]byte
+
+func digestOf(id []byte) digest {
+	sum := sha256.Sum256(id)
+	return digest(sum[:])
+}
 
 // usage tracks the total size of all shards against the store's limits.
 type usage struct {
