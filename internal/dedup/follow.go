@@ -115,7 +115,7 @@ func (r *PartReader) end(e driver.Entry) error {
 		rest := record.Body[r.read.Length:]
 		r.complete = r.read
 		if len(rest) > 0 {
-			r.ready = [][]byte{rest}
+			r.ready = rest
 			r.complete.Add(rest)
 		}
 	}

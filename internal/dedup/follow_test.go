@@ -81,8 +81,8 @@ func TestFollowersSharePolls(t *testing.T) {
 					t.Errorf("follower: got %s, want a live replay", outcome(d))
 					return
 				}
-				if body, err := readAll(t.Context(), d.Reader); body != "one, two, three" || err != nil || d.Reader.BufferSize() != dedup.PartSize {
-					t.Errorf("follower: got body %q, error %v, buffer size %d; want the whole body and a one-part buffer", body, err, d.Reader.BufferSize())
+				if body, err := readAll(t.Context(), d.Reader); body != "one, two, three" || err != nil {
+					t.Errorf("follower: got body %q, error %v; want the whole body", body, err)
 				}
 			})
 			wg.Go(func() {

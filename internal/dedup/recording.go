@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -24,7 +23,7 @@ const (
 	// PartSize is the maximum size of a part. It is slightly below 256 KiB because Redis would use
 	// 25% more memory for 256 KiB parts.
 	PartSize = 240 << 10
-	// partConcurrency is the number of parts that are read or removed concurrently.
+	// partConcurrency is the number of parts that are removed concurrently.
 	partConcurrency = 4
 	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so that
 	// the first part lives at least as long as the record.
@@ -108,8 +107,16 @@ func (c *Claim) UnpinParts(ctx context.Context) {
 // store errors until retryFor has passed or ctx is done. A read in flight is never canceled,
 // because canceling it would close a store connection.
 func (c *Claim) LoadPart(ctx context.Context, n int, retryFor time.Duration) ([]byte, error) {
+	return readPart(ctx, retryFor, func() (driver.Entry, error) {
+		return c.ledger.store.Get(context.WithoutCancel(ctx), partID(c.token, n))
+	})
+}
+
+// readPart returns the data of the entry that get reads, or nil if there is none. It retries store
+// errors until retryFor has passed or ctx is done.
+func readPart(ctx context.Context, retryFor time.Duration, get func() (driver.Entry, error)) ([]byte, error) {
 	for began := time.Now(); ; {
-		part, err := c.ledger.store.Get(context.WithoutCancel(ctx), partID(c.token, n))
+		part, err := get()
 		if err == nil {
 			return part.Data, nil
 		}
@@ -181,8 +188,8 @@ func removeUnfinishedParts(ctx context.Context, s driver.Store, token driver.Tok
 	removeParts(ctx, s, token, end-1)
 }
 
-// A PartReader reads a body that is stored in parts, even while the body is still being recorded. A
-// PartReader is not safe for concurrent use.
+// A PartReader reads a body that is stored in parts, even while the body is still being recorded. It
+// holds one part at a time. It is not safe for concurrent use, but a copy is an independent reader.
 type PartReader struct {
 	Live   bool    // the response is still being recorded
 	Record *Record // part 0 while Live, then the final record
@@ -192,9 +199,7 @@ type PartReader struct {
 	token    driver.Token // token of the claim that wrote the parts
 	complete Parts        // totals of the whole body; unset while Live
 	read     Parts        // totals of the parts that Next has returned
-	ready    [][]byte     // prefetched parts
-	ahead    int          // number of parts to prefetch
-	caughtUp bool         // the reader has reached the newest part of a live recording and no longer prefetches
+	ready    []byte       // the next part, if it has been fetched
 }
 
 // Reasons why a response was not stored; see Record.Cause.
@@ -207,16 +212,16 @@ const (
 var ErrTruncated = errors.New("recorded response is truncated")
 
 func (l *Ledger) newPartReader(id driver.ID, token driver.Token, r *Record) *PartReader {
-	return &PartReader{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, token: token, complete: r.Parts, ahead: 1}
+	return &PartReader{Record: r, Live: r.Parts.Count == 0, ledger: l, id: id, token: token, complete: r.Parts}
 }
 
-// Begin prefetches the first parts of a completed response. If the parts are unavailable, it
+// Begin fetches the first part of a completed response. If that part is unavailable, it
 // returns a rejection, which the caller can still send because the replay has not started.
 func (r *PartReader) Begin(ctx context.Context) *policy.Rejection {
 	if r.Live {
 		return nil
 	}
-	err := r.readAhead(ctx)
+	err := r.fetch(ctx)
 	switch {
 	case err == nil:
 		return nil
@@ -225,21 +230,6 @@ func (r *PartReader) Begin(ctx context.Context) *policy.Rejection {
 	default:
 		return StoreFailure(err).Rejection
 	}
-}
-
-// BufferSize returns the number of bytes that the caller should reserve for prefetched parts.
-func (r *PartReader) BufferSize() int64 {
-	if r.caughtUp {
-		return PartSize
-	}
-	return partConcurrency * PartSize
-}
-
-// Clone returns an independent reader at the same position.
-func (r *PartReader) Clone() *PartReader {
-	other := *r
-	other.ready = slices.Clone(r.ready)
-	return &other
 }
 
 // Next returns the next part of the body. While the recording is live, Next may return no data and
@@ -253,12 +243,12 @@ func (r *PartReader) Next(ctx context.Context) ([]byte, error) {
 		if !r.Live && r.read == r.complete {
 			return nil, io.EOF
 		}
-		if err := r.readAhead(ctx); err != nil || r.Live && len(r.ready) == 0 {
+		if err := r.fetch(ctx); err != nil || r.Live && len(r.ready) == 0 {
 			return nil, err
 		}
 	}
-	next := r.ready[0]
-	r.ready[0], r.ready = nil, r.ready[1:] // let the part be garbage collected
+	next := r.ready
+	r.ready = nil
 	r.read.Add(next)
 	// Verify the length and checksum before returning the last part. Otherwise, the client could
 	// receive a corrupt body that looks complete.
@@ -274,54 +264,17 @@ func (r *PartReader) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// readAhead prefetches the next parts. If it finds none in a live recording, it checks whether the
-// recording has ended. If it finds none in a complete recording, a part is missing, and readAhead
-// invalidates the response.
-func (r *PartReader) readAhead(ctx context.Context) error {
-	if !r.Live && !r.caughtUp {
-		r.ahead = min(partConcurrency, r.complete.Count-r.read.Count)
-	}
-	parts, err := r.get(ctx)
-	if err != nil {
-		return err
-	}
-	for _, p := range parts {
-		if p.State != driver.Recorded {
-			break
-		}
-		r.ready = append(r.ready, p.Data)
-	}
+// fetch reads the next part into r.ready. If a live recording does not have it, fetch checks whether
+// the recording has ended. If a complete recording does not have it, fetch invalidates the response.
+func (r *PartReader) fetch(ctx context.Context) (err error) {
+	r.ready, err = readPart(ctx, replayRetryTime, func() (driver.Entry, error) { return r.load(partID(r.token, r.read.Count+1)) })
 	switch {
-	case len(r.ready) == r.ahead && !r.caughtUp:
-		r.ahead = min(2*r.ahead, partConcurrency)
-	case len(r.ready) > 0:
-		r.ahead = 1
-	case r.Live && !r.caughtUp:
-		r.ahead, r.caughtUp = 1, true
+	case err != nil || len(r.ready) > 0:
+		return err
 	case r.Live:
 		return r.pollForEnd(ctx)
 	default:
 		return r.invalidate(ctx)
-	}
-	return nil
-}
-
-// get reads the next r.ahead parts concurrently. It retries store errors for replayRetryTime.
-func (r *PartReader) get(ctx context.Context) ([]driver.Entry, error) {
-	parts, errs := make([]driver.Entry, r.ahead), make([]error, r.ahead)
-	for since := time.Now(); ; {
-		var wg sync.WaitGroup
-		for i := range parts {
-			wg.Go(func() { parts[i], errs[i] = r.load(partID(r.token, r.read.Count+1+i)) })
-		}
-		wg.Wait()
-		err := errors.Join(errs...)
-		if err == nil {
-			return parts, nil
-		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(since) > replayRetryTime || !driver.Sleep(ctx, pollInterval) {
-			return nil, fmt.Errorf("read recorded response: %w", err)
-		}
 	}
 }
 

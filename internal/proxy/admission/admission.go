@@ -134,9 +134,9 @@ func (a *Admission) reserveReplay(d dedup.Decision) bool {
 	case d.Reader == nil:
 		return a.bodies.GrowForReplay(int64(len(d.Replay.Body)))
 	case d.Reader.Live:
-		return a.bodies.ResizeForStream(d.Reader.BufferSize())
+		return a.bodies.ResizeForStream(dedup.PartSize)
 	default:
-		return a.bodies.GrowForReplay(d.Reader.BufferSize())
+		return a.bodies.GrowForReplay(dedup.PartSize)
 	}
 }
 
