@@ -31,11 +31,3 @@ type Counters struct{ labelSet[prometheus.Counter] }
 
 // Inc increments the counter for value, or the one for "other" if value is not allowed.
 func (c Counters) Inc(value string) { c.get(value).Inc() }
-
-// counters returns the Counters of a family. The labels slice holds the fixed values of the leading
-// labels, and the values slice lists the allowed values of the last label.
-func counters(family *prometheus.CounterVec, labels, values []string) Counters {
-	return Counters{newLabelSet(func(value string) prometheus.Counter {
-		return family.WithLabelValues(append(labels[:len(labels):len(labels)], value)...)
-	}, values...)}
-}

@@ -12,18 +12,23 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Metrics holds all collectors of a process. It is safe for concurrent use, and recording an event
-// takes tens of nanoseconds.
+// Metrics holds all collectors of a process, which their help texts describe. It is safe for concurrent
+// use, and recording an event takes tens of nanoseconds.
 type Metrics struct {
-	registry *prometheus.Registry
-	families
+	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
+	KeySettingsMismatches                                prometheus.Gauge
+	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
+	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
+	MigrationKeys                                        *prometheus.GaugeVec
+	RecordSizes                                          prometheus.Observer
+	Reloads                                              Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
 
-	Reloads Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
-
-	operations labelSet[operation]
-	actions    Counters
-	unresolved atomic.Pointer[scanResult]
-	usage      atomic.Pointer[map[string]float64]
+	registry                                *prometheus.Registry
+	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
+	actions, jwksFetches                    Counters
+	operations                              labelSet[operation]
+	unresolved                              atomic.Pointer[scanResult]
+	usage                                   atomic.Pointer[map[string]float64]
 
 	mu     sync.Mutex
 	routes map[string]*Route
@@ -38,17 +43,56 @@ type operation struct {
 // New returns a Metrics with all series at zero. The version is exported as a label of
 // idemproxy_build_info.
 func New(version string) *Metrics {
-	registry := prometheus.NewRegistry()
-	m := &Metrics{registry: registry, families: newFamilies(registry), routes: make(map[string]*Route)}
-	m.operations = newLabelSet(func(op string) operation {
-		return operation{m.storeDuration.WithLabelValues(op), m.storeFailures.WithLabelValues(op)}
-	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
-	m.actions = counters(m.operators, nil, []string{"resolve", "purge", "restore"})
-	m.Reloads = counters(m.configReloads, nil, []string{ReloadOK, ReloadRejected, ReloadUnchanged})
-	for _, result := range []string{"success", "failure"} {
-		m.jwksFetches.WithLabelValues(result)
+	f := factory{registry: prometheus.NewRegistry()}
+	m := &Metrics{
+		registry: f.registry, routes: make(map[string]*Route),
+
+		Buffered:    f.gauge("buffered_bytes", "Bytes of request and response bodies currently buffered for guarded requests."),
+		MaxBuffered: f.gauge("max_buffered_bytes", "Effective limit on idemproxy_buffered_bytes."),
+		ClientMemory: f.gauge("client_memory_bytes",
+			"Estimated memory of client connections and requests, apart from idemproxy_buffered_bytes."),
+		MaxClientMemory: f.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes."),
+		StalledClients: f.counter("stalled_clients_disconnected_total",
+			"Idle connections and stalled requests that were closed to free memory."),
+		notReady: f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
+		storeDown: f.gauge("store_unavailable",
+			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0)."),
+		DataLosses: f.counter("store_data_loss_total",
+			"Times that this instance found a shared store empty or older than it had been. Every running instance counts the same loss, so aggregate with max."),
+		unacknowledgedLoss: f.gauge("store_data_loss_unacknowledged",
+			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0)."),
+		MigrationKeys: f.gaugeVec("migration_keys",
+			"Keys in the other store of a migration, as of the latest scan: state=all counts every key, and state=unknown the unknown outcomes among them. Absent until a scan has finished.", "state"),
+		KeySettingsMismatches: f.gauge("key_settings_mismatches",
+			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive."),
+		FileReloadFailures: f.counter("file_reload_failures_total",
+			"Failed reloads of certificate, key, token, and error page files. A file that stays invalid is counted once a minute while it is in use."),
+		RecordSizes: f.histogram("records_bytes",
+			"Size in bytes of records written to the store.",
+			prometheus.ExponentialBuckets(256, 4, 9)).WithLabelValues(), // 256 B to 16 MiB
+		EvictedKeys: f.counter("store_evicted_keys_total",
+			"Keys evicted by the store server, including keys of other applications. A retry whose claim or record was evicted is executed again."),
+		DroppedLogLines: f.counter("log_dropped_lines_total", "Log lines dropped because the log output was blocked."),
+		UnmatchedKeys: f.counter("unmatched_keys_total",
+			"Requests that had an unsafe method and an idempotency key header but matched no route. They passed through unguarded."),
+		jwksFetches: f.counters("jwks_fetches_total",
+			"Attempts to fetch the JWKS used to verify client tokens. After a failure, the cached keys remain in use.", "result", "success", "failure"),
+		Reloads: f.counters("config_reloads_total",
+			"Configuration reloads by result. After a rejected reload, the previous configuration remains active.",
+			"result", ReloadOK, ReloadRejected, ReloadUnchanged),
+		actions: f.counters("operator_actions_total",
+			"Keys resolved, purged, or restored by operators. Each instance reads these from the shared audit log, so do not sum across instances.",
+			"action", "resolve", "purge", "restore"),
 	}
-	m.build.WithLabelValues(version, runtime.Version()).Set(1)
+	latency := f.histogram("store_duration_seconds",
+		"Latency of store operations in seconds, including failed operations.",
+		[]float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5}, "op")
+	failures := f.counterVec("store_failures_total", "Failed store operations.", "op")
+	m.operations = newLabelSet(func(op string) operation {
+		return operation{latency.WithLabelValues(op), failures.WithLabelValues(op)}
+	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
+	f.labels = prometheus.Labels{"version": version, "goversion": runtime.Version()}
+	f.gauge("build_info", "A constant 1, labeled with the idemproxy version and the Go version used to build it.").Set(1)
 	m.registry.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
@@ -75,7 +119,7 @@ func (m *Metrics) Route(name string) *Route {
 	defer m.mu.Unlock()
 	r, ok := m.routes[name]
 	if !ok {
-		r = newRoute(name, m.families)
+		r = newRoute(factory{m.registry, prometheus.Labels{"route": name}})
 		m.routes[name] = r
 	}
 	return r
@@ -114,7 +158,7 @@ func (m *Metrics) JWKSFetch(ok bool) {
 	if ok {
 		result = "success"
 	}
-	m.families.jwksFetches.WithLabelValues(result).Inc()
+	m.jwksFetches.Inc(result)
 }
 
 // OperatorAction counts keys that an operator resolved, purged, or restored, whether through this instance,

@@ -43,33 +43,65 @@ func (o outcome) observe(overhead time.Duration) {
 	o.overhead.Observe(overhead.Seconds())
 }
 
-func newRoute(name string, f families) *Route {
-	route := []string{name}
-	outcomeOf := func(labelValue string) outcome {
-		return outcome{f.requests.WithLabelValues(name, labelValue), f.overhead.WithLabelValues(name, labelValue)}
+// newRoute returns the metrics of the route that f's label names.
+func newRoute(f factory) *Route {
+	requests := f.counterVec("requests_total", "Requests by route and outcome.", "outcome")
+	overhead := f.histogram("overhead_seconds",
+		"Latency added by the proxy and its store before the response to a guarded request starts, in seconds. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
+		[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "outcome")
+	outcomeOf := func(value string) outcome {
+		return outcome{requests.WithLabelValues(value), overhead.WithLabelValues(value)}
 	}
 	conflicts, rejects := Reasons()
 	return &Route{
 		executed: outcomeOf(outcomeExecuted), replayed: outcomeOf(outcomeReplayed), rejected: outcomeOf(outcomeRejected),
 		released: outcomeOf(outcomeReleased), failed: outcomeOf(outcomeFailed),
-		PassedThrough: f.requests.WithLabelValues(name, outcomePassedThrough),
+		PassedThrough: requests.WithLabelValues(outcomePassedThrough),
 
-		replays: f.replays.WithLabelValues(name), LostLeases: f.lostLeases.WithLabelValues(name), ClientsGone: f.clientsGone.WithLabelValues(name),
-		Unrecorded: f.unrecorded.WithLabelValues(name),
-		Resends:    f.resends.WithLabelValues(name), MissingOperationIDs: f.missingOperationIDs.WithLabelValues(name),
-		InFlight: f.inFlight.WithLabelValues(name), Waiting: f.waiting.WithLabelValues(name), upstream: f.upstream.WithLabelValues(name),
-
-		conflicts:       counters(f.conflicts, route, conflicts),
-		rejects:         counters(f.rejects, route, rejects),
-		UnknownOutcomes: counters(f.unknownOutcomes, route, Causes()),
-		ReplayAuths:     counters(f.replayAuths, route, []string{ReplayAllowed, ReplayDenied, ReplayUnavailable}),
-		Waits:           counters(f.waits, route, []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}),
-		Bypasses:        counters(f.bypasses, route, []string{BypassInexact, BypassUnreadable}),
-		would:           sync.OnceValue(func() Counters { return counters(f.would, route, observedOutcomes()) }),
-
-		Reconciliations:    counters(f.reconciliations, route, []string{LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive}),
-		LookupChecks:       counters(f.lookupChecks, route, []string{LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive, LookupFailing}),
-		UnusableReferences: counters(f.unusableReferences, route, []string{ReferenceMissing, ReferenceInexact}),
+		InFlight: f.gauge("in_flight", "Requests currently being served."),
+		Waiting:  f.gauge("waiting", "Requests currently waiting for an in-progress request with the same key."),
+		Unrecorded: f.gauge("unrecorded",
+			"Responses and other results held in memory until this instance can write them to the store."),
+		upstream: f.histogram("upstream_duration_seconds",
+			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
+			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}).WithLabelValues(),
+		replays: f.counter("replays_total", "Requests served from a recorded response without reaching the upstream."),
+		conflicts: f.counters("conflicts_total",
+			"Requests rejected because they conflict with the stored state of their key.", "reason", conflicts...),
+		rejects: f.counters("rejects_total", "Requests rejected for any reason other than a key conflict.", "reason", rejects...),
+		UnknownOutcomes: f.counters("unknown_outcomes_total",
+			"Requests that may have been executed but have no recorded response. "+
+				"A request lost in an instance crash is counted, with cause=lease, only when a retry takes over its claim. "+
+				"If on_unknown_outcome is set to hold, retries are rejected instead, and counted in conflicts_total{reason=outcome_unknown}.", "cause", Causes()...),
+		LostLeases: f.counter("lost_leases_total",
+			"Forwarded requests whose claim disappeared or was taken over before the response was recorded."),
+		ClientsGone: f.counter("clients_gone_total",
+			"Clients that disconnected before the response to their guarded request was delivered."),
+		Bypasses: f.counters("bypasses_total",
+			"Requests on a webhook route that were forwarded unguarded because they matched it only leniently or their body could not be parsed.",
+			"reason", BypassInexact, BypassUnreadable),
+		ReplayAuths: f.counters("replay_auths_total",
+			"Permission checks made before a replay (replay_auth), by route and result.",
+			"result", ReplayAllowed, ReplayDenied, ReplayUnavailable),
+		Waits: f.counters("waits_total",
+			"Requests that had to wait for an in-progress request with the same key, by result.",
+			"result", WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull),
+		Reconciliations: f.counters("reconciliations_total",
+			"Lookups that retries made to recover a lost response, by route and result.",
+			"result", LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive),
+		LookupChecks: f.counters("lookup_checks_total",
+			"Background checks that a route's lookup finds an operation that has just succeeded, by route and result.",
+			"result", LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive, LookupFailing),
+		UnusableReferences: f.counters("unusable_references_total",
+			"Forwarded requests whose reference cannot be used for a lookup, by route and reason.",
+			"reason", ReferenceMissing, ReferenceInexact),
+		Resends: f.counter("resends_total", "Retries of an unknown outcome that were forwarded under the same operation ID."),
+		MissingOperationIDs: f.counter("missing_operation_ids_total",
+			"Successful responses without the operation ID on a route with on_unknown_outcome set to resend. Each suspends resending for ten minutes."),
+		would: sync.OnceValue(func() Counters {
+			return f.counters("would_total",
+				"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "outcome", observedOutcomes()...)
+		}),
 	}
 }
 

@@ -3,7 +3,6 @@ package metrics
 import (
 	"fmt"
 
-	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 )
 
@@ -37,12 +36,9 @@ func (t Timing) plus(h *dto.Histogram) Timing {
 	return Timing{t.Count + h.GetSampleCount(), t.Seconds + h.GetSampleSum()}
 }
 
-// Totals returns a snapshot of the counters. It takes about a millisecond.
+// Totals returns a snapshot of the counters. It costs as much as a scrape.
 func (m *Metrics) Totals() (Totals, error) {
-	f := m.families
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(f.requests, f.conflicts, f.rejects, f.unknownOutcomes, f.would, f.inFlight, f.waiting, f.overhead, f.upstream, f.storeDuration, f.UnmatchedKeys)
-	families, err := registry.Gather()
+	families, err := m.registry.Gather()
 	if err != nil {
 		return Totals{}, fmt.Errorf("gather counters: %w", err)
 	}
