@@ -32,9 +32,7 @@ type explanation struct {
 	Guarantees  []config.Guarantee `json:"guarantees,omitempty"` // of the route and the store
 	Settings    []config.Setting   `json:"settings,omitempty"`
 	Key         string             `json:"key,omitempty"`
-	Scope       []string           `json:"scope,omitempty"`
 	Fingerprint string             `json:"fingerprint,omitempty"`
-	Covers      string             `json:"fingerprint_covers,omitempty"`
 	StoreKey    string             `json:"store_key,omitempty"`
 	KeyHash     string             `json:"key_hash,omitempty"`
 	Reference   string             `json:"reference,omitempty"`
@@ -56,7 +54,7 @@ func newExplain() *cobra.Command {
 		Use:   "explain METHOD PATH",
 		Short: "Show how the configuration applies to a request",
 		Long: `Show how the proxy would handle a request: the matching route, any routes that nearly
-match, the effective settings and their sources, and the request's scope, fingerprint, and
+match, the effective settings and their sources, and the request's fingerprint and
 store key.
 
 The command sends no request, does not connect to the store, and never prints header values.`,
@@ -174,11 +172,7 @@ func (e explanation) print(w io.Writer, all bool) error {
 		}
 	}
 	row("key", e.Key)
-	for _, part := range e.Scope {
-		row("scope", part)
-	}
 	row("fingerprint", e.Fingerprint)
-	row("", "covers "+e.Covers)
 	row("store key", e.StoreKey)
 	row("key_hash in logs", e.KeyHash)
 	row("reference", e.Reference)
@@ -214,10 +208,13 @@ func formatValue(v any) string {
 	return string(text)
 }
 
-// setOperation fills in the key, scope, fingerprint, and result of a request that matches a rule.
+// setOperation fills in the key, fingerprint, and result of a request that matches a rule.
 func (e *explanation) setOperation(cfg *config.Config, rule *policy.Rule, r *http.Request, body []byte, found proxy.Explanation) {
-	e.setFingerprint(rule, policy.Request{Method: r.Method, Target: r.RequestURI, Header: policy.Header(r.Header), Body: body})
-	e.Scope = scopeParts(rule, r, found.Operation.IdentityFrom)
+	e.Fingerprint = "none"
+	if rule.UsesFingerprint() {
+		sum := rule.FingerprintOf(policy.Request{Method: r.Method, Target: r.RequestURI, Header: policy.Header(r.Header), Body: body})
+		e.Fingerprint = hex.EncodeToString(sum[:])
+	}
 	e.Key = "missing"
 	if found.HasKey {
 		e.Key = "present"
@@ -253,69 +250,8 @@ func (e *explanation) setStoreKey(cfg *config.Config, rule *policy.Rule, op poli
 	e.KeyHash, e.StoreKey = string(op.ID), cfg.Store.KeyPrefix+string(op.ID)
 }
 
-func (e *explanation) setFingerprint(rule *policy.Rule, request policy.Request) {
-	e.Fingerprint, e.Covers = "none", "nothing (fingerprinting is disabled)"
-	if rule.UsesFingerprint() {
-		sum := rule.FingerprintOf(request)
-		e.Fingerprint, e.Covers = hex.EncodeToString(sum[:]), fingerprintParts(rule.Fingerprint, request)
-	}
-}
-
 func (e *explanation) setRejection(rejection *policy.Rejection) {
 	e.Result = fmt.Sprintf("is rejected: %s. %s", rejection.Reason, rejection.Detail)
-}
-
-// fingerprintParts lists the parts of the request that the fingerprint covers.
-func fingerprintParts(f policy.FingerprintRule, request policy.Request) string {
-	var parts []string
-	for _, p := range f.Parts {
-		part := string(p)
-		if p == policy.PartBody {
-			part = fmt.Sprintf("body (%s, %d bytes)", f.Body, len(request.Body))
-		}
-		parts = append(parts, part)
-	}
-	for _, h := range f.CoveredHeaders(request.Header) {
-		parts = append(parts, "header "+h)
-	}
-	for _, name := range f.Cookies {
-		parts = append(parts, "cookie "+name)
-	}
-	return strings.Join(parts, ", ")
-}
-
-// scopeParts lists the components of the scope and whether each is present in r.
-func scopeParts(rule *policy.Rule, r *http.Request, identityFrom *policy.Selector) []string {
-	var parts []string
-	add := func(name string, present bool) {
-		state := "missing"
-		if present {
-			state = "present"
-		}
-		parts = append(parts, name+": "+state)
-	}
-	if rule.Version != "" {
-		add("version "+rule.Version, true)
-	}
-	if rule.ScopeByRoute || rule.ScopeByPath {
-		add("route "+rule.Name, true)
-	}
-	if rule.ScopeByPath {
-		add("path", true)
-	}
-	if rule.TenantHeader != "" {
-		add("tenant "+rule.TenantHeader, r.Header.Get(rule.TenantHeader) != "")
-	}
-	for _, h := range rule.IdentityHeaders() {
-		add("identity "+h, r.Header.Get(h) != "")
-	}
-	if claim := rule.Identity.JWT.Claim; claim != "" {
-		add("token claim "+claim, r.Header.Get("Authorization") != "")
-	}
-	if identityFrom != nil {
-		add("identity from "+identityFrom.Label(), true)
-	}
-	return parts
 }
 
 // setLookup describes the request's reference and the lookup that would reconcile an unknown outcome.
