@@ -6,9 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"math"
-	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -26,8 +24,7 @@ const listHelp = `List keys, oldest first.
 
 Keys are shown as hashes, because the keys themselves are never stored. Keys that are in
 progress or unknown also have their request's method, path, request ID, and reference.
-The store is read in pages, so listing does not block requests. Totals by state, cause,
-and route are printed to standard error.
+The store is read in pages, so listing does not block requests.
 
 With --json, each line of output is a JSON object. With --csv, the output is a file that
 you can fill in and pass to "idemproxy keys resolve --from-file FILE".
@@ -107,7 +104,7 @@ func (f *listFlags) print(w io.Writer, keys []keyadmin.KeyDetails) error {
 }
 
 func (f *listFlags) list(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter) error {
-	keys, counts, err := oldestKeys(cmd.Context(), api, filter, f.limit)
+	keys, omitted, err := oldestKeys(cmd.Context(), api, filter, f.limit)
 	if err != nil {
 		return err
 	}
@@ -117,70 +114,29 @@ func (f *listFlags) list(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter
 	if len(keys) == 0 && f.reference != "" {
 		fmt.Fprintln(cmd.ErrOrStderr(), "No unresolved key matches. Completed keys do not keep their reference, so the request may have succeeded.")
 	}
-	if n := counts.total(); n > len(keys) {
-		fmt.Fprintf(cmd.ErrOrStderr(), "Showing the oldest %d of %d keys. Add filters, or use --limit 0 to list all.\n", len(keys), n)
-	}
-	if !f.json && counts.total() > 1 {
-		fmt.Fprintln(cmd.ErrOrStderr(), counts)
+	if omitted > 0 {
+		fmt.Fprintf(cmd.ErrOrStderr(), "Showing the oldest %d of %d keys. Add filters, or use --limit 0 to list all.\n", len(keys), len(keys)+omitted)
 	}
 	return nil
 }
 
-// oldestKeys returns up to limit keys that match f, oldest first, and counts all
+// oldestKeys returns up to limit keys that match f, oldest first, and the number of other
 // matches. Memory use is proportional to limit. A limit of 0 means no limit.
-func oldestKeys(ctx context.Context, api keysAPI, f keyadmin.Filter, limit int) ([]keyadmin.KeyDetails, keyCounts, error) {
-	var keys []keyadmin.KeyDetails
-	counts := keyCounts{}
+func oldestKeys(ctx context.Context, api keysAPI, f keyadmin.Filter, limit int) (keys []keyadmin.KeyDetails, omitted int, _ error) {
 	limit = cmp.Or(limit, math.MaxInt)
 	for cursor, more := "", true; more; {
 		page, err := api.List(ctx, f, cursor, pageSize)
 		if err != nil {
-			return nil, nil, err
+			return nil, 0, err
 		}
 		keys, cursor, more = append(keys, page.Keys...), page.Next, page.Next != ""
 		if !more || len(keys)/2 > max(limit, pageSize) {
 			keys = keyadmin.SortByAge(keys)
 			kept := min(limit, len(keys))
-			counts.add(keys[kept:])
-			keys = keys[:kept]
+			keys, omitted = keys[:kept], omitted+len(keys)-kept
 		}
 	}
-	counts.add(keys)
-	return keys, counts, nil
-}
-
-// keyCounts holds the number of keys for each combination of state, cause, and route.
-type keyCounts map[string]int
-
-func (c keyCounts) add(keys []keyadmin.KeyDetails) {
-	for _, k := range keys {
-		kind := string(k.State)
-		if k.State == dedup.KeyUnknown && k.Cause != "" {
-			kind += " (" + cli.Sanitize(k.Cause) + ")"
-		}
-		c[kind+" on "+cmp.Or(cli.Sanitize(k.Route), "an unknown route")]++
-	}
-}
-
-func (c keyCounts) total() (n int) {
-	for _, count := range c {
-		n += count
-	}
-	return n
-}
-
-// String returns the total number of keys and the counts of the largest groups.
-func (c keyCounts) String() string {
-	kinds := slices.SortedFunc(maps.Keys(c), func(a, b string) int { return cmp.Or(c[b]-c[a], strings.Compare(a, b)) })
-	const maxGroups = 8
-	var parts []string
-	for _, kind := range kinds[:min(maxGroups, len(kinds))] {
-		parts = append(parts, fmt.Sprint(c[kind], " ", kind))
-	}
-	if len(kinds) > maxGroups {
-		parts = append(parts, fmt.Sprint("and ", len(kinds)-maxGroups, " more groups"))
-	}
-	return fmt.Sprintf("%d keys: %s", c.total(), strings.Join(parts, ", "))
+	return keys, omitted, nil
 }
 
 // printTable prints keys as a table, or nothing if there are none.

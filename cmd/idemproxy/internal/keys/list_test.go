@@ -42,17 +42,17 @@ func TestOldestKeys(t *testing.T) {
 	for _, tc := range []struct {
 		filter      keyadmin.Filter
 		limit, want int
-		totals      string
+		total       int
 	}{
-		{keyadmin.Filter{}, 20, 20, "5000 keys: 2500 unknown (crash) on orders, 2500 unknown (gateway) on payments"},
-		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, "5000 keys: 2500 unknown (crash) on orders, 2500 unknown (gateway) on payments"},
-		{keyadmin.Filter{Cause: keyadmin.CauseCrash}, 20, 20, "2500 keys: 2500 unknown (crash) on orders"},
-		{keyadmin.Filter{Cause: "none"}, 20, 20, "2500 keys: 2500 unknown (crash) on orders"},
-		{keyadmin.Filter{Cause: "reset"}, 20, 0, "0 keys: "},
+		{keyadmin.Filter{}, 20, 20, 5000},
+		{keyadmin.Filter{State: dedup.KeyUnknown}, 0, 5000, 5000},
+		{keyadmin.Filter{Cause: keyadmin.CauseCrash}, 20, 20, 2500},
+		{keyadmin.Filter{Cause: "none"}, 20, 20, 2500},
+		{keyadmin.Filter{Cause: "reset"}, 20, 0, 0},
 	} {
-		keys, counts, err := oldestKeys(t.Context(), remoteAPI{client}, tc.filter, tc.limit)
-		if err != nil || len(keys) != tc.want || counts.String() != tc.totals {
-			t.Errorf("%+v: got %d keys, totals %q, error %v; want %d keys, totals %q", tc.filter, len(keys), counts, err, tc.want, tc.totals)
+		keys, omitted, err := oldestKeys(t.Context(), remoteAPI{client}, tc.filter, tc.limit)
+		if err != nil || len(keys) != tc.want || len(keys)+omitted != tc.total {
+			t.Errorf("%+v: got %d keys, %d omitted, error %v; want %d of %d keys", tc.filter, len(keys), omitted, err, tc.want, tc.total)
 		}
 		want := claimed
 		if tc.filter.Cause != "" {
