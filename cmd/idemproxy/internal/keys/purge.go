@@ -3,7 +3,6 @@ package keys
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -67,7 +66,11 @@ func newPurgeCommand() *cobra.Command {
 
 // purge removes all keys that match f, one page at a time.
 func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes bool) error {
-	if !yes && !confirm(cmd, "Remove %s? Retries with these keys will execute the requests again.", describeFilter(f)) {
+	subject := "all recorded responses and unknown outcomes"
+	if f != (keyadmin.Filter{}) {
+		subject += " that match the filters"
+	}
+	if !yes && !confirm(cmd, "Remove %s? Retries with these keys will execute the requests again.", subject) {
 		return errCanceled
 	}
 	var result keyadmin.PurgeResult
@@ -89,34 +92,6 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "purged %s keys\n", count)
 	return err
-}
-
-// describeFilter returns a human-readable description of f for the confirmation prompt.
-func describeFilter(f keyadmin.Filter) string {
-	words := []string{"all recorded responses and unknown outcomes"}
-	switch f.State {
-	case "":
-	case dedup.KeyUnknown:
-		words[0] = "all unknown outcomes"
-	default:
-		words[0] = "all " + string(f.State) + " responses"
-	}
-	if f.Route != "" {
-		words = append(words, "on route "+cli.Sanitize(f.Route))
-	}
-	if f.Cause != "" {
-		words = append(words, "with cause "+cli.Sanitize(f.Cause))
-	}
-	if f.Status != 0 {
-		words = append(words, fmt.Sprint("with status ", f.Status))
-	}
-	if f.OlderThan > 0 {
-		words = append(words, "older than "+f.OlderThan.String())
-	}
-	if f.Since > 0 {
-		words = append(words, "from the last "+f.Since.String())
-	}
-	return strings.Join(words, " ")
 }
 
 // remove purges a single key.
