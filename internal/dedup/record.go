@@ -34,7 +34,6 @@ type Record struct {
 	// NotStored reports that the response was not stored. If it is true, Header, Trailer, and Body
 	// are empty.
 	NotStored bool
-	Trace     TraceID
 	Header    Fields // end-to-end headers only
 	Trailer   Fields
 	Body      []byte // empty if the body is stored in parts
@@ -44,10 +43,6 @@ type Record struct {
 // Fields maps header field names to their values, like http.Header. The order of values is
 // preserved, but the order of names is not.
 type Fields map[string][]string
-
-// A TraceID identifies the span of an execution: a 16-byte W3C Trace Context trace ID followed by
-// an 8-byte span ID. It is zero if the request was not traced.
-type TraceID [24]byte
 
 // Records are encoded as follows. Numbers are unsigned varints (encoding/binary), strings are
 // length-prefixed, and field names are sorted:
@@ -66,7 +61,7 @@ const (
 	recordVersion = 3 // versions 1 and 2 were never released
 
 	flagNotStored = 1
-	flagTraced    = 2
+	flagTraced    = 2 // set only by version 0.2.0
 	flagInParts   = 4
 
 	recordPrefix = len(recordMagic) + 3
@@ -79,9 +74,6 @@ func (r *Record) Encode() []byte {
 	flags := byte(0)
 	if r.NotStored {
 		flags |= flagNotStored
-	}
-	if r.Trace != (TraceID{}) {
-		flags |= flagTraced
 	}
 	if r.Parts.Count > 0 {
 		flags |= flagInParts
@@ -96,9 +88,6 @@ func (r *Record) Encode() []byte {
 	b = appendPart(b, r.Instance)
 	b = appendPart(b, r.Cause)
 	b = binary.AppendUvarint(b, uint64(r.Status))
-	if flags&flagTraced != 0 {
-		b = append(b, r.Trace[:]...)
-	}
 	b = r.Header.appendTo(b, r.appendNames(make([]string, 0, 16)))
 	b = r.Trailer.appendTo(b, nil)
 	b = binary.AppendUvarint(b, uint64(len(r.Body)))
@@ -136,7 +125,7 @@ func DecodeRecord(b []byte) (*Record, error) {
 	r.Route, r.Instance, r.Cause = d.text(), d.text(), d.text()
 	status := d.number()
 	if b[5]&flagTraced != 0 {
-		copy(r.Trace[:], d.take(uint64(len(r.Trace))))
+		d.take(24)
 	}
 	r.Header = d.fields()
 	maps.DeleteFunc(r.Header, func(name string, values []string) bool { return len(values) == 0 && r.parseName(name) })

@@ -51,8 +51,7 @@ func goldenRecords() map[string]*dedup.Record {
 		},
 		"record-traced.bin": {
 			Time: time.UnixMilli(0).UTC(), Status: 200, Route: "orders",
-			Trace: dedup.TraceID([]byte("\x4b\xf9\x2f\x35\x77\xb3\x4d\xa6\xa3\xce\x92\x9d\x0e\x0e\x47\x36\x00\xf0\x67\xaa\x0b\xa9\x02\xb7")),
-			Body:  []byte("ok"),
+			Body: []byte("ok"),
 		},
 	}
 }
@@ -71,7 +70,7 @@ func equalRecords(a, b *dedup.Record) bool {
 	fields := func(a, b dedup.Fields) bool { return maps.EqualFunc(a, b, slices.Equal) }
 	return a.NotStored == b.NotStored && a.Fingerprint == b.Fingerprint && a.ReplayScope == b.ReplayScope &&
 		a.Time.UnixMilli() == b.Time.UnixMilli() && a.Lease == b.Lease && a.Cause == b.Cause &&
-		a.Status == b.Status && a.Route == b.Route && a.Instance == b.Instance && a.Trace == b.Trace &&
+		a.Status == b.Status && a.Route == b.Route && a.Instance == b.Instance &&
 		fields(a.Header, b.Header) && fields(a.Trailer, b.Trailer) && bytes.Equal(a.Body, b.Body)
 }
 
@@ -86,7 +85,7 @@ func TestRecordIsGolden(t *testing.T) {
 		if !equalRecords(got, want) {
 			t.Errorf("%s decodes to\n%+v, want\n%+v", name, got, want)
 		}
-		if encoded := want.Encode(); !bytes.Equal(encoded, b) {
+		if encoded := want.Encode(); !bytes.Equal(encoded, b) && name != "record-traced.bin" { // only 0.2.0 writes a trace
 			t.Errorf("%s: encodes to\n%q, want\n%q", name, encoded, b)
 		}
 	}
@@ -238,7 +237,7 @@ func FuzzRecord(f *testing.F) {
 		}
 		wantRoundTrip(t, &dedup.Record{
 			Fingerprint: policy.Fingerprint{byte(status)}, ReplayScope: policy.ReplayScope{1: byte(at)},
-			Time: time.UnixMilli(max(0, at)), Status: int(status) % 1000, Body: body, Route: name, Instance: value, Trace: dedup.TraceID{3: byte(status)},
+			Time: time.UnixMilli(max(0, at)), Status: int(status) % 1000, Body: body, Route: name, Instance: value,
 			Header:  dedup.Fields{name: {value, "", value}, value: {name}, "-": {}},
 			Trailer: dedup.Fields{value: {value}},
 		})

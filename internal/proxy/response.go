@@ -120,7 +120,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 		}
 	}
 	return &dedup.Record{
-		Time: time.Now(), Status: res.StatusCode, Trace: e.span.ID(),
+		Time: time.Now(), Status: res.StatusCode,
 		Header: dedup.Fields(header), Trailer: dedup.Fields(res.Trailer), Body: body,
 	}
 }
@@ -129,7 +129,7 @@ func (e *execution) newRecord(res *http.Response, body []byte) *dedup.Record {
 func (e *execution) endUnstored(res *http.Response, cause string, steps ...func(context.Context) error) bool {
 	e.outcome.notStored = cause
 	go e.claim.KeepRecordAlive(e.ctx)
-	return e.end(&dedup.Record{NotStored: true, Cause: cause, Trace: e.span.ID(), Time: time.Now(), Status: res.StatusCode}, steps...)
+	return e.end(&dedup.Record{NotStored: true, Cause: cause, Time: time.Now(), Status: res.StatusCode}, steps...)
 }
 
 // failBody adds the error that ended a response body prematurely to the outcome, and changes the verdict.

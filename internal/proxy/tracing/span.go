@@ -21,7 +21,7 @@ const (
 	SpanComplete = "complete" // storing the response
 	SpanUnknown  = "unknown"  // storing an unknown outcome
 	SpanRelease  = "release"  // releasing the key of a request that was not executed
-	spanReplay   = "replay"   // sending a recorded response
+	SpanReplay   = "replay"   // sending a recorded response
 )
 
 // A Span is a traced request or one of its steps. A nil *Span means that the request is not traced;
@@ -77,32 +77,6 @@ func (s *Span) Upstream() *Span {
 		return nil
 	}
 	return s.Child(spanUpstream, trace.WithSpanKind(trace.SpanKindClient))
-}
-
-// Replay starts a child span for a replay, linked to the span of the original execution. The origin
-// argument is the ID of that original span, or zero for no link.
-func (s *Span) Replay(origin [24]byte) *Span {
-	if s == nil {
-		return nil
-	}
-	if origin == [24]byte{} {
-		return s.Child(spanReplay)
-	}
-	execution := trace.NewSpanContext(trace.SpanContextConfig{
-		TraceID: trace.TraceID(origin[:16]), SpanID: trace.SpanID(origin[16:]), TraceFlags: trace.FlagsSampled, Remote: true,
-	})
-	return s.Child(spanReplay, trace.WithLinks(trace.Link{SpanContext: execution}))
-}
-
-// ID returns the trace ID followed by the span ID, for use with Replay. It returns zero if the span
-// is not sampled.
-func (s *Span) ID() (id [24]byte) {
-	if s == nil || !s.span.SpanContext().IsSampled() {
-		return id
-	}
-	t, spanID := s.span.SpanContext().TraceID(), s.span.SpanContext().SpanID()
-	copy(id[copy(id[:], t[:]):], spanID[:])
-	return id
 }
 
 // Inject replaces the trace context headers in h, making s the parent of the upstream's spans.

@@ -79,10 +79,6 @@ func TestDisabledTracingDoesNotAllocate(t *testing.T) {
 		upstream := request.Upstream()
 		upstream.Inject(r.Header)
 		upstream.EndUpstream(201, false)
-		request.Replay([24]byte{1}).End(nil)
-		if upstream.ID() != ([24]byte{}) {
-			t.Error("a nil span has a nonzero ID")
-		}
 		request.EndRequest(201, "executed", "", "", "")
 	})
 	if allocated > 0 {

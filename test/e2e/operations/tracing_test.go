@@ -115,10 +115,7 @@ func TestSpans(t *testing.T) {
 		}
 
 		wantAttributes(t, replayed, common("replayed", "201", nil))
-		links := wantChildren(t, all, replayed, "claim", "replay")["replay"].GetLinks()
-		if len(links) != 1 || !bytes.Equal(links[0].GetTraceId(), executed.GetTraceId()) || !bytes.Equal(links[0].GetSpanId(), parts["upstream"].GetSpanId()) {
-			t.Errorf("got replay links %v, want a link to span %s", links, traceparent(parts["upstream"]))
-		}
+		wantChildren(t, all, replayed, "claim", "replay")
 		if len(replayed.GetParentSpanId()) != 0 || bytes.Equal(replayed.GetTraceId(), executed.GetTraceId()) {
 			t.Error("a request without a traceparent did not start a new trace")
 		}
