@@ -3,7 +3,6 @@ package keyadmin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"idemproxy/internal/dedup"
@@ -36,27 +35,6 @@ func Find(ctx context.Context, show func(context.Context, driver.ID, bool) (KeyD
 		return found, nil
 	}
 	return found, ErrKeyAmbiguous
-}
-
-// maxExport limits the memory that Export uses in a running proxy.
-const maxExport = 100_000
-
-// ErrTooManyKeys reports that too many keys match the filter of an export.
-var ErrTooManyKeys = fmt.Errorf("more than %d keys match; add filters, or use `idemproxy keys list --csv`", maxExport)
-
-// Export returns all keys that match f, oldest first, or ErrTooManyKeys.
-func (k Admin) Export(ctx context.Context, f Filter) ([]KeyDetails, error) {
-	var keys []KeyDetails
-	for cursor, more := "", true; more; {
-		page, err := k.List(ctx, f, cursor, 1000)
-		if err != nil {
-			return nil, err
-		}
-		if keys, cursor, more = append(keys, page.Keys...), page.Next, page.Next != ""; len(keys) > maxExport {
-			return nil, ErrTooManyKeys
-		}
-	}
-	return SortByAge(keys), nil
 }
 
 // SortByAge sorts keys oldest first, with keys of unknown age last. It also removes

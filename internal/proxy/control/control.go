@@ -159,7 +159,7 @@ func newServer(o Options) (*Server, error) {
 		}
 	}
 	s.handle("GET /api/status", s.status)
-	s.handle("GET /api/keys", s.listKeys, append([]string{"format"}, filterParameters...)...)
+	s.handle("GET /api/keys", s.listKeys, filterParameters...)
 	s.handle("DELETE /api/keys", s.purgeKeys, filterParameters...)
 	s.handle("GET /api/keys/{hash}", s.showKey, "body")
 	s.handle("DELETE /api/keys/{hash}", s.removeKey, "since")
@@ -190,10 +190,6 @@ func (s *Server) handle(pattern string, call func(*http.Request) (any, error), p
 		}
 		if err != nil {
 			s.writeProblem(w, result, err)
-			return
-		}
-		if export, ok := result.(csvExport); ok {
-			export.write(w)
 			return
 		}
 		s.writeJSON(w, http.StatusOK, "application/json", result)

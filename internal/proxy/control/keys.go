@@ -37,40 +37,10 @@ func (s *Server) actor(r *http.Request) string {
 	return "control@" + s.Instance + " from " + host
 }
 
-// A csvExport is a handler result that is written as CSV instead of JSON.
-type csvExport []keyadmin.KeyDetails
-
-func (keys csvExport) write(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", "text/csv; charset=utf-8")
-	w.Header().Set("Content-Disposition", `attachment; filename="idemproxy-keys.csv"`)
-	_ = keyadmin.WriteCSV(w, keys) // fails only if the client has disconnected
-}
-
-// exportKeys returns all keys that match f.
-func (s *Server) exportKeys(r *http.Request, f keyadmin.Filter) (any, error) {
-	switch q := r.URL.Query(); {
-	case q.Get("format") != "csv":
-		return nil, badRequest("format: must be csv or omitted")
-	case q.Has("cursor") || q.Has("limit"):
-		return nil, badRequest("format: a CSV export has no pages; remove cursor and limit")
-	}
-	keys, err := s.keys(r).Export(r.Context(), f)
-	switch {
-	case errors.Is(err, keyadmin.ErrTooManyKeys):
-		return nil, badRequest(err.Error())
-	case err != nil:
-		return nil, err
-	}
-	return csvExport(keys), nil
-}
-
 func (s *Server) listKeys(r *http.Request) (any, error) {
 	f, cursor, limit, err := readFilter(r)
 	if err != nil {
 		return nil, err
-	}
-	if r.URL.Query().Has("format") {
-		return s.exportKeys(r, f)
 	}
 	page, err := s.keys(r).List(r.Context(), f, cursor, limit)
 	if err != nil {

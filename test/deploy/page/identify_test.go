@@ -1,27 +1,15 @@
 package page
 
 import (
-	"bytes"
-	"encoding/csv"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/chromedp/cdproto/browser"
-	"github.com/chromedp/cdproto/cdp"
-	"github.com/chromedp/chromedp"
-
-	"idemproxy/test/testenv"
 )
 
 const referenceRoutes = `[{name: payments, path: "/api/payments/{rest...}", reference: {json: /ref}}]`
@@ -106,58 +94,6 @@ func TestSearchLongList(t *testing.T) {
 	b.waitText("#keys-note", "4,001 outcomes are unknown.")
 	b.search("ORDER-1001", "req-1")
 	b.waitText("#keys-note", "4,001 outcomes are unknown.")
-}
-
-// export downloads the page's CSV export and returns its rows.
-func (b *tab) export() [][]string {
-	b.t.Helper()
-	dir, c := b.t.TempDir(), chromedp.FromContext(b.context)
-	if _, err := cdp.Call(b.context, c.Browser, browser.SetDownloadBehavior, browser.SetDownloadBehaviorParams{
-		Behavior: "allow", BrowserContextID: c.BrowserContextID, DownloadPath: dir,
-	}); err != nil {
-		b.t.Fatal(err)
-	}
-	b.click("#export")
-	var raw []byte
-	testenv.Eventually(b.t, "the export is downloaded", func() bool {
-		raw, _ = os.ReadFile(filepath.Join(dir, "idemproxy-keys.csv")) // missing until the download ends
-		return len(raw) > 0
-	})
-	rows, err := csv.NewReader(bytes.NewReader(raw)).ReadAll()
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	return rows
-}
-
-// `keys resolve --from-file` accepts the file that the page exports.
-func TestExport(t *testing.T) {
-	t.Parallel()
-	u := newUpstream(t)
-	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
-	p.loseResponse(t, "drop-1", "/api/payments/a", "req-1", `=1+1,"x"`)
-	p.mustSend(t, 201, "/api/payments/a", "pay-1", "{}")
-	b := open(t, p.control, "/", unauthorized)
-	b.signIn()
-	b.waitRows(1)
-	rows := b.export()
-	if len(rows) != 2 || !slices.Contains(rows[1], `'=1+1,"x"`) {
-		t.Fatalf("got rows %q, want a header and the unknown outcome with its formula escaped", rows)
-	}
-	rows[1][slices.Index(rows[0], "outcome")] = "not-executed"
-	var edited bytes.Buffer
-	if err := csv.NewWriter(&edited).WriteAll(rows); err != nil {
-		t.Fatal(err)
-	}
-	file := filepath.Join(t.TempDir(), "keys.csv")
-	if err := os.WriteFile(file, edited.Bytes(), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command(suite.binary, "keys", "resolve", "--config", p.config, "--from-file", file, "--yes").CombinedOutput(); err != nil {
-		t.Fatalf("keys resolve: %v\n%s", err, out)
-	}
-	b.waitRows(0)
-	p.mustSend(t, 201, "/api/payments/a", "drop-1", "{}")
 }
 
 // A key that is marked as executed, from the list or from its details, is never executed again.

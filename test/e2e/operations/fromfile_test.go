@@ -17,19 +17,12 @@ const referenceRoute = `  - {name: payments, path: /payments, reference: {header
 // An export is a table of unknown outcomes that a test fills in like an operator.
 type export [][]string
 
-// exportKeys exports the unknown outcomes and checks that the command line and the control API
-// return the same file.
+// exportKeys exports the unknown outcomes.
 func exportKeys(t *testing.T, p *harness.ControlledProxy) export {
 	t.Helper()
 	out, err := harness.Command("keys", "list", "-c", p.ConfigFile, "--state", "unknown", "--csv").Output()
 	if err != nil {
 		t.Fatal(err)
-	}
-	res := p.Call(t, "GET", "/api/keys?state=unknown&format=csv", "")
-	// Keys that were claimed in the same millisecond can be listed in either order.
-	lines := func(b []byte) []string { return slices.Sorted(strings.Lines(string(b))) }
-	if !slices.Equal(lines(res.Body), lines(out)) || !strings.HasPrefix(res.Get("Content-Type"), "text/csv") {
-		t.Errorf("control API returned\n%s\nwant\n%s", res, out)
 	}
 	table, err := csv.NewReader(strings.NewReader(string(out))).ReadAll()
 	if err != nil {

@@ -1,5 +1,5 @@
-// The lists of in-flight requests and of unknown outcomes, which can be searched, exported
-// and resolved in bulk.
+// The lists of in-flight requests and of unknown outcomes, which can be searched and resolved
+// in bulk.
 
 import { byId, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
 import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, setSearch, staleFor, total } from "./scan.js";
@@ -118,7 +118,7 @@ function show() {
   const found = oldest(groups, matches);
   fill(byId("keys"), found.slice(0, maxKeys), unknownRow, proxy.now());
   const all = total(unknown);
-  byId("filter").hidden = byId("exporting").hidden = all === 0;
+  byId("filter").hidden = all === 0;
   setText(byId("keys-note"), (isComplete() ? "" : "Still scanning. ") + (all === 0 ? (isComplete() ? "No unknown outcomes." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
     + (isSearching() ? " Still searching." : found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
   showSelection();
@@ -148,20 +148,6 @@ export async function listKeys() {
   }
   delete note.dataset.tone;
   return { unknown: show(), more: !isComplete() };
-}
-
-// exportKeys downloads all unknown outcomes as CSV. A plain link could not send the token.
-async function exportKeys() {
-  setText(byId("export-error"), "");
-  try {
-    const link = element("a");
-    link.href = URL.createObjectURL(await proxy.call("GET", "/api/keys?format=csv&state=unknown"));
-    link.download = "idemproxy-keys.csv";
-    link.click();
-    setTimeout(() => URL.revokeObjectURL(link.href), 60000); // the download starts asynchronously
-  } catch (error) {
-    setText(byId("export-error"), "Could not export the keys. " + error.message);
-  }
 }
 
 // showResolved shows the result of a bulk resolution.
@@ -202,5 +188,4 @@ export function initKeys(p) {
   byId("details").addEventListener("click", () => find(selected()[0].key_hash));
   byId("release").addEventListener("click", () => confirmRelease(selected(), showResolved));
   byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved));
-  byId("export").addEventListener("click", exportKeys);
 }

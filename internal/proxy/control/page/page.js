@@ -16,7 +16,7 @@ let unknown;
 
 const lostData = () => status.conditions.some((t) => t.code === "data_loss");
 
-// call sends a request to the control API. It returns the decoded JSON, or a Blob for a CSV export.
+// call sends a request to the control API. It returns the decoded JSON.
 async function call(method, path, body) {
   const headers = token ? { Authorization: "Bearer " + token } : {};
   if (body) headers["Content-Type"] = "application/json";
@@ -26,7 +26,6 @@ async function call(method, path, body) {
   } catch {
     throw new Error("The proxy is unreachable.");
   }
-  if (response.ok && response.headers.get("Content-Type")?.startsWith("text/csv")) return response.blob();
   const result = await response.json().catch(() => ({}));
   if (response.ok) return result;
   if (response.status === 401) lock(token ? "The token was rejected. It does not match the current contents of control.token_file." : "");
