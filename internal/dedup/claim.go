@@ -29,15 +29,15 @@ type Claim struct {
 	redirect  redirectLink
 	extended  time.Time // when extendAncestors last succeeded
 
-	completed   atomic.Bool // Complete has sent a record to the store
-	undelivered atomic.Bool // see MarkUndelivered
+	completed   atomic.Bool    // Complete has sent a record to the store
+	undelivered atomic.Bool    // see MarkUndelivered
+	pins        sync.WaitGroup // see PinParts
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
 	leaseEnd time.Time // local estimate of the lease's expiry; never later than the actual expiry
 	ended    bool
 	lost     bool
-	pin      partPin
 }
 
 // ErrFenced reports that the holder has lost its claim. Either another request took over the key
@@ -181,7 +181,7 @@ func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.C
 		r.NotStored = err == nil
 	}
 	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
-		c.RemoveParts(ctx, r.Parts.Count)
+		go c.RemoveParts(context.WithoutCancel(ctx), r.Parts.Count) // a slow client may still need them
 	}
 	if err == nil && !PreservesRequest(r.Status) { // after a redirect, the next hop may already rely on the long TTL
 		c.shortenAncestors(ctx)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -134,6 +135,7 @@ func TestMissingPartInvalidatesResponse(t *testing.T) {
 		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "response_not_stored" {
 			t.Errorf("retry: got %s, want response_not_stored", outcome(d))
 		}
+		synctest.Wait()
 		for _, n := range []string{"1", "3"} {
 			if e, err := store.Get(t.Context(), part(n)); err != nil || e.State != driver.Free {
 				t.Errorf("part %s: got state %v, error %v; want it removed", n, e.State, err)
@@ -158,6 +160,7 @@ func TestPartsOfLostClaimAreRemoved(t *testing.T) {
 		if err := c.Complete(t.Context(), &dedup.Record{Status: 200, Parts: parts}); !errors.Is(err, dedup.ErrFenced) {
 			t.Errorf("Complete: got %v, want ErrFenced", err)
 		}
+		synctest.Wait()
 		if e, err := store.Get(t.Context(), "."+driver.ID(c.Token())+".1"); err != nil || e.State != driver.Free {
 			t.Errorf("part 1: got state %v, error %v; want it removed", e.State, err)
 		}

@@ -66,42 +66,18 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 // reads the status and headers from this part.
 func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 
-// RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, the removal
-// is postponed until UnpinParts is called. Parts that cannot be removed expire with their TTL.
+// RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, it first waits
+// for UnpinParts. Parts that cannot be removed expire with their TTL.
 func (c *Claim) RemoveParts(ctx context.Context, last int) {
-	c.mu.Lock()
-	pinned := c.pin.active
-	c.pin.remove, c.pin.last = pinned, last
-	c.mu.Unlock()
-	if !pinned {
-		removeParts(ctx, c.ledger.store, c.token, last)
-	}
-}
-
-// A partPin postpones the removal of a claim's parts.
-type partPin struct {
-	active bool
-	remove bool // RemoveParts was called while the pin was active
-	last   int  // the last part number passed to RemoveParts
+	c.pins.Wait()
+	removeParts(ctx, c.ledger.store, c.token, last)
 }
 
 // PinParts keeps the parts available to LoadPart until UnpinParts is called, even if Complete fails.
-func (c *Claim) PinParts() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.pin.active = true
-}
+func (c *Claim) PinParts() { c.pins.Add(1) }
 
-// UnpinParts undoes PinParts and performs any removal that was postponed.
-func (c *Claim) UnpinParts(ctx context.Context) {
-	c.mu.Lock()
-	pin := c.pin
-	c.pin = partPin{}
-	c.mu.Unlock()
-	if pin.remove {
-		c.RemoveParts(ctx, pin.last)
-	}
-}
+// UnpinParts undoes PinParts.
+func (c *Claim) UnpinParts() { c.pins.Done() }
 
 // LoadPart reads part n back from the store. It returns no data if the part is missing. It retries
 // store errors until retryFor has passed or ctx is done. A read in flight is never canceled,

@@ -80,7 +80,7 @@ func (w *partWriter) finish(part []byte) (remaining []func(context.Context) erro
 func (w *partWriter) close(keep bool) {
 	w.background.Go(func(ctx context.Context) {
 		_ = w.last.wait() // wait so that a write in flight cannot complete after the parts are removed
-		w.claim.UnpinParts(ctx)
+		w.claim.UnpinParts()
 		if !keep {
 			w.claim.RemoveParts(ctx, w.Count)
 		}
