@@ -23,19 +23,6 @@ type ringKey struct {
 	aead cipher.AEAD
 }
 
-// newRingKey creates an AES-256-GCM key from 32 bytes of key material.
-func newRingKey(id string, key []byte) (ringKey, error) {
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return ringKey{}, fmt.Errorf("encryption key: %w", err)
-	}
-	aead, err := cipher.NewGCMWithRandomNonce(block)
-	if err != nil {
-		return ringKey{}, fmt.Errorf("encryption key: %w", err)
-	}
-	return ringKey{id, aead}, nil
-}
-
 // seal encrypts the plaintext with the ring's first key, or returns it unchanged if the ring is
 // empty. The entry ID and key ID are authenticated, so the ciphertext cannot be moved to another
 // entry. With random 96-bit nonces, a key is safe for 2^32 encryptions (NIST SP 800-38D, section
@@ -146,11 +133,9 @@ func newKeyRing(cfg EncryptionConfig) (keyRing, error) {
 		if err != nil {
 			return nil, fmt.Errorf("encryption key %s %w", k.ID, err)
 		}
-		rk, err := newRingKey(k.ID, key)
-		if err != nil {
-			return nil, err
-		}
-		ring = append(ring, rk)
+		block, _ := aes.NewCipher(key)                 // cannot fail for a key of keyLength
+		aead, _ := cipher.NewGCMWithRandomNonce(block) // cannot fail for AES
+		ring = append(ring, ringKey{k.ID, aead})
 	}
 	return ring, nil
 }
