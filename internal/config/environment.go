@@ -43,11 +43,9 @@ func (d *decoder) checkEnvironment(cfg Config, environment []string) {
 	if len(unknown) == 0 {
 		return
 	}
-	// Add one element to each empty list so that the element's settings can be suggested.
-	extend(reflect.ValueOf(&cfg).Elem(), "", d.rule, func(_ reflect.Value, path string) bool { return strings.HasSuffix(path, "[0]") })
 	// Never suggest a route's "version" setting. A user could mistake it for the idemproxy release
 	// number, and changing it on every upgrade would discard all of the route's keys.
-	known = slices.DeleteFunc(variables(&cfg), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
+	known = slices.DeleteFunc(known, func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, name := range unknown {
 		message := "does not match any setting; "
 		if suggestion := suggestVariable(name, known); suggestion != "" {
@@ -65,24 +63,11 @@ func variables(cfg *Config) []string {
 	return names
 }
 
-// suggestVariable returns the known variable that the user probably meant, or "" if there is none.
-// It first looks for a likely typo. Failing that, it picks the shortest variable that either
-// contains every word in name or is a prefix of name.
+// suggestVariable returns the known variable that name is a misspelling of, or "" if there is none.
 func suggestVariable(name string, known []string) string {
 	lower := make([]string, len(known))
 	for i := range known {
 		lower[i] = strings.ToLower(known[i])
 	}
-	if typo := setting.Nearest(name, lower); typo != "" {
-		return strings.ToUpper(typo)
-	}
-	best, words := "", strings.Split(strings.ToUpper(name), "_")
-	for _, k := range known {
-		has := strings.Split(k, "_")
-		missing := slices.ContainsFunc(words, func(word string) bool { return !slices.Contains(has, word) })
-		if (!missing || strings.HasPrefix(name, k+"_")) && (best == "" || len(has) < strings.Count(best, "_")+1) {
-			best = k
-		}
-	}
-	return best
+	return strings.ToUpper(setting.Nearest(name, lower))
 }
