@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -43,9 +42,7 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 					return err
 				}
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
-			defer cancel()
-			line, err := probe(ctx, target)
+			line, err := probe(target, timeout)
 			if ready && err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), line) // an instance can be ready and still report a problem
 			}
@@ -80,13 +77,9 @@ func probeURL(flags *cli.ConfigFlags, ready bool) (string, error) {
 
 // probe sends a GET request to target and returns the first line of the response body. It returns
 // an error unless the status is 200.
-func probe(ctx context.Context, target string) (string, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
-	if err != nil {
-		return "", fmt.Errorf("health check: %w", err)
-	}
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	res, err := client.Do(req)
+func probe(target string, timeout time.Duration) (string, error) {
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: timeout}
+	res, err := client.Get(target) //nolint:noctx // the client has a timeout
 	if err != nil {
 		return "", fmt.Errorf("health check: %w", err)
 	}
