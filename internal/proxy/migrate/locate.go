@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -20,10 +21,8 @@ type Location struct {
 
 // A key is a request's operation under one file.
 type key struct {
-	store interface {
-		Get(context.Context, driver.ID) (driver.Entry, error)
-	}
-	op policy.Operation
+	read func(context.Context, driver.ID) (driver.Entry, error) // reads the file's store
+	op   policy.Operation
 }
 
 // get returns the key's entry, which is free if the file rejects the request or does not guard it.
@@ -31,7 +30,7 @@ func (k *key) get() (driver.Entry, error) {
 	if k.op.ID == "" {
 		return driver.Entry{}, nil
 	}
-	return k.store.Get(context.Background(), k.op.ID)
+	return k.read(context.Background(), k.op.ID)
 }
 
 const (
@@ -52,9 +51,9 @@ func (k *key) rank(e driver.Entry) int {
 // Locate decides which file serves a request, given its operation under each. An operation without an ID means
 // that the file rejects the request or does not guard it. A new key costs one read.
 func (m *Migration) Locate(own, other policy.Operation) *Location {
-	l := &Location{key: key{m.Own.Store, own}, rival: key{(*verifiedStore)(m), other}}
-	theirs, err := l.rival.get()
-	if err == nil && theirs.State == driver.Free {
+	l := &Location{key: key{m.Own.Store.Get, own}, rival: key{m.getOther, other}}
+	theirs, otherErr := l.rival.get()
+	if otherErr == nil && theirs.State == driver.Free {
 		return l
 	}
 	ours, ownErr := l.key.get()
@@ -62,9 +61,7 @@ func (m *Migration) Locate(own, other policy.Operation) *Location {
 	l.Found = ownRank+otherRank > 0
 	// Any lower entry may be left over from a request that backed off, while a store that failed has the record.
 	if max(ownRank, otherRank) < matching+recorded {
-		if l.Err = err; err == nil {
-			l.Err = ownErr
-		}
+		l.Err = cmp.Or(otherErr, ownErr)
 	}
 	// All instances must break a tie in the same way, so the new file wins.
 	if l.Other = otherRank > ownRank || otherRank == ownRank && otherRank > 0 && !m.FromOther; l.Other {

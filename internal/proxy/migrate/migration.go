@@ -42,8 +42,8 @@ type Migration struct {
 	prepared bool // step 1 has been rolled out
 	marked   time.Time
 
-	failure  atomic.Pointer[error] // result of the latest check
-	distrust atomic.Pointer[error] // like failure, but ignores timeouts
+	checkErr   atomic.Pointer[error] // result of the latest check
+	freeKeyErr atomic.Pointer[error] // like checkErr, but ignores timeouts; see getOther
 }
 
 // checkInterval is how often the other store is checked.
@@ -69,7 +69,7 @@ func (m *Migration) Run(ctx context.Context, failed func()) {
 
 // Probe returns a health.StoreError if either store is unusable.
 func (m *Migration) Probe(ctx context.Context) error {
-	if err := *m.failure.Load(); err != nil {
+	if err := *m.checkErr.Load(); err != nil {
 		return err
 	}
 	return m.Own.named(dedup.NewLedger(m.Own.Store, "").Probe(ctx))
@@ -80,10 +80,10 @@ func (m *Migration) Verified() bool { return m.verified.Load() }
 
 func (m *Migration) check(ctx context.Context) error {
 	err := m.probeOther(ctx)
-	m.failure.Store(&err)
+	m.checkErr.Store(&err)
 	// A slow probe is no reason to reject requests whose own reads succeed.
-	if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() || m.distrust.Load() == nil {
-		m.distrust.Store(&err)
+	if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() || m.freeKeyErr.Load() == nil {
+		m.freeKeyErr.Store(&err)
 	}
 	return err
 }
@@ -107,14 +107,12 @@ func (m *Migration) probeOther(ctx context.Context) error {
 	return nil
 }
 
-// A verifiedStore reads the other store. A stale replica, an evicting server, and a mistyped namespace all
+// getOther reads the other store. A stale replica, an evicting server, and a mistyped namespace all
 // answer reads, so a key counts as free only while the store passes its check.
-type verifiedStore Migration
-
-func (s *verifiedStore) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	e, err := s.Other.Store.Get(ctx, id)
+func (m *Migration) getOther(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	e, err := m.Other.Store.Get(ctx, id)
 	if err == nil && e.State == driver.Free {
-		return e, *s.distrust.Load()
+		return e, *m.freeKeyErr.Load()
 	}
-	return e, s.Other.named(err)
+	return e, m.Other.named(err)
 }
