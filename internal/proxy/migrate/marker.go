@@ -28,9 +28,6 @@ var ErrNoTrace = errors.New("no trace of earlier use, so its keys would not be f
 // Verify checks in step 2 that the old file matches its store, and that step 1 has been rolled out. It returns
 // a description of each problem that can cause duplicates. It writes nothing, and its errors name the store.
 func (m *Migration) Verify(ctx context.Context) (problems []string, err error) {
-	if m.prepared = true; !m.FromOther {
-		return nil, nil
-	}
 	source, problems, err := m.inspectOld(ctx)
 	if err != nil || !m.Other.Shared { // a single instance cannot overlap with its successor
 		return problems, m.Other.named(err)
@@ -40,7 +37,8 @@ func (m *Migration) Verify(ctx context.Context) (problems []string, err error) {
 		return nil, m.Own.named(err)
 	}
 	step := string(source.Data)
-	if m.prepared = target.State != driver.Free && (step == started || step == keysettings.Digest(m.Own.Routes)); !m.prepared {
+	m.skippedStep1 = target.State == driver.Free || step != started && step != keysettings.Digest(m.Own.Routes)
+	if m.skippedStep1 {
 		problems = append(problems, "step 1 has not run with this file's store and routes, so instances that run the old file can execute retries again; first roll out the old file with migrate.to")
 	}
 	return problems, nil
@@ -89,7 +87,7 @@ func (m *Migration) mark(ctx context.Context) {
 	write := func(s driver.Store, id driver.ID) error {
 		return driver.Update(ctx, s, id, markerTTL, func(old driver.Entry) ([]byte, error) {
 			switch {
-			case m.prepared:
+			case !m.skippedStep1:
 				return []byte(step), nil
 			case old.State == driver.Free && id == sourceID:
 				return []byte(skipped), nil

@@ -37,10 +37,10 @@ type Migration struct {
 	Own, Other Side
 	FromOther  bool // Own is the new file, so this is step 2
 
-	log      *zap.Logger
-	verified atomic.Bool
-	prepared bool // step 1 has been rolled out
-	marked   time.Time
+	log          *zap.Logger
+	verified     atomic.Bool
+	skippedStep1 bool      // set by Verify
+	marked       time.Time // when the markers were last written
 
 	checkErr   atomic.Pointer[error] // result of the latest check
 	freeKeyErr atomic.Pointer[error] // like checkErr, but ignores timeouts; see getOther
@@ -75,8 +75,9 @@ func (m *Migration) Probe(ctx context.Context) error {
 	return m.Own.named(dedup.NewLedger(m.Own.Store, "").Probe(ctx))
 }
 
-// Verified reports whether the other store has passed Verify. Until then, it may be a mistyped, empty one.
-func (m *Migration) Verified() bool { return m.verified.Load() }
+// Verified reports whether the other store has passed Verify, which step 1 does not need. Until then, the store
+// may be a mistyped, empty one.
+func (m *Migration) Verified() bool { return !m.FromOther || m.verified.Load() }
 
 func (m *Migration) check(ctx context.Context) error {
 	err := m.probeOther(ctx)
