@@ -35,15 +35,14 @@ func (p *Proxy) locate(w *responseWriter, r *http.Request, table *routeTable) (*
 		return own, fields
 	}
 	l := &location{began: time.Now()}
-	if rejection := l.validate(own, other); rejection != nil {
-		other.rejection, other.location = rejection, l
+	if other.rejection != nil || !l.validate(own, other) { // the key under the other file is not known
 		return other, fields
 	}
 	var op policy.Operation
 	if own.enforces() {
-		op, own.location = own.operation.Operation, l
+		op = own.operation.Operation
 	}
-	l.Location, other.location = p.options.Migration.Locate(op, other.operation.Operation), l
+	l.Location = p.options.Migration.Locate(op, other.operation.Operation)
 	l.failsOpen = other.operation.ID == "" || !l.Found && other.mayFailOpen() && (op.ID == "" || own.mayFailOpen())
 	if l.Other || l.Err != nil && op.ID == "" && !l.failsOpen {
 		return other, fields
@@ -54,35 +53,36 @@ func (p *Proxy) locate(w *responseWriter, r *http.Request, table *routeTable) (*
 	return own, fields
 }
 
-// validate validates the request under both files, of which other must enforce it. It returns a rejection if the
-// key under other cannot be determined now.
-func (l *location) validate(own, other *exchange) (inconclusive *policy.Rejection) {
-	all := []*exchange{other}
+// validate validates the request under each file that enforces it, and reads the body at most once. If the key
+// under the other file cannot be determined now, validate returns false, and other has the rejection.
+func (l *location) validate(own, other *exchange) bool {
+	enforcing, limit := []*exchange{other}, other.route.rule.MaxRequestBody
 	if own.enforces() {
-		all = append(all, own)
+		enforcing, limit = append(enforcing, own), max(limit, own.route.rule.MaxRequestBody)
 	}
+	var unreadable *policy.Rejection
 	read := sync.OnceFunc(func() {
 		began := time.Now()
-		l.body, inconclusive = other.admission.ReadBody(max(other.route.rule.MaxRequestBody, all[len(all)-1].route.rule.MaxRequestBody))
-		for _, x := range all {
+		l.body, unreadable = other.admission.ReadBody(limit)
+		for _, x := range enforcing {
 			x.outcome.upload = time.Since(began)
 		}
 	})
-	if other.rejection != nil || other.admission.Exhausted() {
-		return other.check(nil)
-	}
-	for _, x := range all {
+	for _, x := range enforcing {
+		x.location = l
 		x.rejection = x.check(func() ([]byte, *policy.Rejection) {
-			if read(); inconclusive == nil && len(l.body) > int(x.route.rule.MaxRequestBody) {
+			if read(); len(l.body) > int(x.route.rule.MaxRequestBody) {
 				return nil, policy.TooLarge(x.route.rule.MaxRequestBody)
 			}
-			return l.body, inconclusive
+			return l.body, unreadable
 		})
 	}
-	if r := other.rejection; r != nil && r.Reason == policy.ReasonIdentityUnavailable {
-		return r
+	if unreadable != nil {
+		other.rejection = unreadable
+		return false
 	}
-	return inconclusive
+	r := other.rejection
+	return r == nil || r.Reason != policy.ReasonIdentityUnavailable && r.Reason != policy.ReasonOverloaded
 }
 
 // enforces reports whether x is not nil and its route is in enforce mode.
