@@ -43,7 +43,7 @@ func (p *Proxy) locate(w *responseWriter, r *http.Request, table *routeTable) (*
 		op = own.operation.Operation
 	}
 	l.Location = p.options.Migration.Locate(op, other.operation.Operation)
-	l.failsOpen = other.operation.ID == "" || !l.Found && other.mayFailOpen() && (op.ID == "" || own.mayFailOpen())
+	l.failsOpen = other.operation.ID == "" || !l.Found && other.route.failsOpen && (op.ID == "" || own.route.failsOpen)
 	if l.Other || l.Err != nil && op.ID == "" && !l.failsOpen {
 		return other, fields
 	}
@@ -87,9 +87,3 @@ func (l *location) validate(own, other *exchange) bool {
 
 // enforces reports whether x is not nil and its route is in enforce mode.
 func (x *exchange) enforces() bool { return x != nil && x.route.rule.Mode == policy.ModeEnforce }
-
-// mayFailOpen reports whether the route allows passing through during a migration. A route that resends does
-// not, because an earlier attempt may have had the other file's operation ID.
-func (x *exchange) mayFailOpen() bool {
-	return x.route.rule.OnStoreFailure == policy.StorePassThrough && x.route.resender == nil
-}

@@ -34,6 +34,7 @@ type Reloadable struct {
 type route struct {
 	rule       *policy.Rule
 	ledger     *dedup.Ledger
+	failsOpen  bool // requests are forwarded unguarded during a store outage
 	metrics    *metrics.Route
 	validator  *validation.Validator
 	forwarder  *forward.Route
@@ -82,7 +83,7 @@ func (p *Proxy) allRoutes() (all []*route) {
 // failClosed reports whether any route rejects requests during a store outage.
 func (p *Proxy) failClosed() bool {
 	return slices.ContainsFunc(p.allRoutes(), func(rt *route) bool {
-		return rt.rule.Mode == policy.ModeEnforce && (rt.rule.OnStoreFailure == policy.StoreReject || p.other != nil && rt.resender != nil)
+		return rt.rule.Mode == policy.ModeEnforce && !rt.failsOpen
 	})
 }
 
@@ -152,6 +153,8 @@ func (p *Proxy) newTable(r Reloadable, old *routeTable, store driver.Store, ledg
 			rule: rule, ledger: ledger, metrics: p.options.Metrics.Route(rule.Name), forwarder: p.forwarder.Route(rule),
 			validator: validation.New(rule, tokens.For(rule).Verify, p.parsers), cors: newCORS(rule),
 		}
+		// During a migration, an earlier attempt on a route that resends may have had the other file's operation ID.
+		rt.failsOpen = rule.OnStoreFailure == policy.StorePassThrough && (p.options.Migration == nil || rule.OnUnknownOutcome != policy.UnknownResend)
 		if rt.problems, err = pages.NewWriter(rule, rule.Errors.PageFile); err != nil {
 			return nil, err
 		}

@@ -23,7 +23,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 		t.Run([]string{"old", "new"}[down], func(t *testing.T) {
 			t.Parallel()
 			m := newMigration(t, harness.RedisStore(t), harness.RedisStore(t),
-				routes(", on_unknown_outcome: resend", "")+"\n  - {name: removed, path: /removed}", routes("", ", identity_header: X-Account"))
+				routes(", on_unknown_outcome: resend", "")+"\n  - {name: removed, path: /removed}", routes("", ", identity_header: X-Account")+"\n  - {name: added, path: /added, methods: [POST], on_store_failure: pass-through, on_unknown_outcome: resend}")
 			first := harness.Start(t, m.step1(t))
 			store := []*harness.Store{&m.old.Store, &m.next.Store}[down]
 			shim := testenv.StartShim(t, store.Addr)
@@ -57,6 +57,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 				res.WantRejected(t, 503, "store_unavailable")
 			} else {
 				res.WantFresh(t, 201)
+				p.Send(t, payment("/added")).WantRejected(t, 503, "store_unavailable")
 			}
 
 			if err := shim.Listen(); err != nil {
