@@ -27,6 +27,8 @@ const (
 	entryID driver.ID = ".census"
 	// totalEntryID replaces entryID for a Census that counts all keys.
 	totalEntryID driver.ID = ".census.total"
+	// allName is the name under which Summary.All is stored among the routes.
+	allName = ".total"
 	// retention is the entry's TTL, counted from the latest result. The remaining TTL therefore
 	// gives the result's age by the store's clock.
 	retention = 24 * time.Hour
@@ -45,20 +47,16 @@ type Summary struct {
 	Finished time.Time
 	// Routes is keyed by the route name in each claim, which is empty if the claim is unreadable.
 	Routes map[string]Count
+	// All is the number of keys in any state, if Census.CountAll is set. It may include a key twice.
+	All int
 }
 
-// Total is the name in Summary.Routes under which Census.CountAll reports the number of keys in any
-// state. That number may include a key twice.
-const Total = ".total"
-
-// Totals returns the number of keys in any state, if they were counted, and the number of unresolved keys.
-func (s Summary) Totals() (all, unresolved int) {
-	for name, count := range s.Routes {
-		if name != Total {
-			unresolved += count.Keys
-		}
+// Unresolved returns the number of unresolved keys on all routes.
+func (s Summary) Unresolved() (n int) {
+	for _, count := range s.Routes {
+		n += count.Keys
 	}
-	return s.Routes[Total].Keys, unresolved
+	return n
 }
 
 // A Count describes the unresolved keys of one route.
@@ -90,7 +88,7 @@ type Census struct {
 	// Coordination holds the lease and the latest result. If instances share Keys, they must
 	// share this store too.
 	Coordination driver.Store
-	// CountAll also counts the keys whose outcome is known; see Total.
+	// CountAll also counts the keys whose outcome is known; see Summary.All.
 	CountAll bool
 	// Report is called with the latest result each time it is read or published.
 	Report func(Summary)
@@ -132,21 +130,20 @@ func (c Census) poll(ctx context.Context) {
 	if _, won, err := c.Coordination.Swap(ctx, c.entryID(), e.Version(), claim); err != nil || !won {
 		return
 	}
-	routes, ok := c.scan(ctx, claim.Version(), previous)
+	summary, ok := c.scan(ctx, claim.Version(), previous)
 	if !ok {
 		return
 	}
-	summary := Summary{Finished: time.Now(), Routes: routes}
 	result := driver.Entry{Lease: scanInterval, TTL: retention, Data: summary.encode()}
 	if _, published, err := c.Coordination.Swap(ctx, c.entryID(), claim.Version(), result); err == nil && published {
 		c.Report(summary)
 	}
 }
 
-// raisedTo returns a copy of s in which no route has fewer keys than in found.
-func (s Summary) raisedTo(found map[string]Count) Summary {
-	s.Routes = maps.Clone(s.Routes)
-	for route, count := range found {
+// raisedTo returns a copy of s in which no count is lower than in found.
+func (s Summary) raisedTo(found Summary) Summary {
+	s.Routes, s.All = maps.Clone(s.Routes), max(s.All, found.All)
+	for route, count := range found.Routes {
 		if count.Keys > s.Routes[route].Keys {
 			s.Routes[route] = count
 		}
@@ -159,6 +156,9 @@ func (s Summary) encode() []byte {
 	for route, count := range s.Routes {
 		stored[route] = storedCount{count.Keys, s.Finished.Sub(count.Oldest)}
 	}
+	if s.All > 0 {
+		stored[allName] = storedCount{Keys: s.All}
+	}
 	data, _ := json.Marshal(stored) // strings and integers always encode
 	return data
 }
@@ -169,7 +169,8 @@ func decode(e driver.Entry) (Summary, bool) {
 	if json.Unmarshal(e.Data, &stored) != nil {
 		return Summary{}, false
 	}
-	s := Summary{Finished: time.Now().Add(e.TTL - retention), Routes: make(map[string]Count, len(stored))}
+	s := Summary{Finished: time.Now().Add(e.TTL - retention), Routes: make(map[string]Count, len(stored)), All: stored[allName].Keys}
+	delete(stored, allName)
 	for route, count := range stored {
 		s.Routes[route] = Count{count.Keys, s.Finished.Add(-count.Age)}
 	}

@@ -22,8 +22,8 @@ const (
 
 // scan counts the unresolved keys by route, renewing the given lease as it goes. Each renewal
 // updates the previous result, if there is one. scan returns false if the scan is incomplete.
-func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary) (map[string]Count, bool) {
-	t := tally{routes: map[string]Count{}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
+func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary) (Summary, bool) {
+	t := tally{Summary: Summary{Routes: map[string]Count{}}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
 	cursor, renewed, filter := "", time.Now(), driver.Unknown
 	if c.CountAll {
 		filter = driver.Free
@@ -35,10 +35,11 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 		} else {
 			t.add(page)
 			if c.CountAll {
-				t.routes[Total] = Count{Keys: t.routes[Total].Keys + len(page), Oldest: start}
+				t.All += len(page)
 			}
 			if next == "" {
-				return t.routes, true
+				t.Finished = time.Now()
+				return t.Summary, true
 			}
 			cursor, failures = next, 0
 			pause = min(pause, pauseFactor*time.Since(start)) // a longer pause would risk the lease
@@ -49,7 +50,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 		if time.Since(renewed) >= pollInterval {
 			renewal := driver.Entry{Lease: scanLease}
 			if previous.Routes != nil {
-				interim := previous.raisedTo(t.routes)
+				interim := previous.raisedTo(t.Summary)
 				renewal.Data = interim.encode()
 				c.Report(interim)
 			}
@@ -61,14 +62,14 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 			renewed = time.Now()
 		}
 	}
-	return nil, false
+	return Summary{}, false
 }
 
 // A tally accumulates the pages of one scan.
 type tally struct {
-	routes map[string]Count
-	seen   map[uint64]struct{} // hashes of the IDs counted, because List may repeat an entry
-	seed   maphash.Seed
+	Summary
+	seen map[uint64]struct{} // hashes of the IDs counted, because List may repeat an entry
+	seed maphash.Seed
 }
 
 func (t tally) add(page []driver.Entry) {
@@ -80,7 +81,7 @@ func (t tally) add(page []driver.Entry) {
 		}
 		t.seen[hash] = struct{}{}
 		route, age := describe(e)
-		t.routes[route] = t.routes[route].Plus(Count{Keys: 1, Oldest: now.Add(-age)})
+		t.Routes[route] = t.Routes[route].Plus(Count{Keys: 1, Oldest: now.Add(-age)})
 	}
 }
 

@@ -23,9 +23,8 @@ func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
 			if summary.Finished.Before(r.started) || !r.migration.Verified() {
 				return
 			}
-			all, unknown := summary.Totals()
-			r.metrics.MigrationKeys.WithLabelValues("all").Set(float64(all))
-			r.metrics.MigrationKeys.WithLabelValues("unknown").Set(float64(unknown))
+			r.metrics.MigrationKeys.WithLabelValues("all").Set(float64(summary.All))
+			r.metrics.MigrationKeys.WithLabelValues("unknown").Set(float64(summary.Unresolved()))
 		}
 		s.census.Store(&summary)
 		r.reportUnresolved()
@@ -55,18 +54,19 @@ func (r *reloader) reportUnresolved() {
 			sum.Routes[name] = sum.Routes[name].Plus(count)
 		}
 	}
-	delete(sum.Routes, census.Total)
 	r.metrics.UnresolvedKeys(sum.Finished, unresolvedByRoute(sum, r.Routes()))
 }
 
 // migrationCondition tells the operator how many keys the other store of a migration has left.
 func (r *reloader) migrationCondition(other *openStore) health.Condition {
-	detail := "counting keys"
-	if summary := other.census.Load(); summary != nil {
-		all, unknown := summary.Totals()
-		if detail = fmt.Sprintf("%d keys, of which %d are unknown outcomes", all, unknown); all == 0 && r.initial.Migrate.From != "" {
-			detail = "no keys left; remove migrate if every instance runs this file"
-		}
+	var detail string
+	switch summary := other.census.Load(); {
+	case summary == nil:
+		detail = "counting keys"
+	case summary.All == 0 && r.migration.FromOther:
+		detail = "no keys left; remove migrate if every instance runs this file"
+	default:
+		detail = fmt.Sprintf("%d keys, of which %d are unknown outcomes", summary.All, summary.Unresolved())
 	}
 	return health.Condition{Code: "migration", Since: r.started, Detail: other.name + detail}
 }
