@@ -3,13 +3,11 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"idemproxy/internal/dedup/census"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
-	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/store/memstore"
 )
@@ -41,20 +39,20 @@ func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
 
 // reportUnresolved updates the gauges of unresolved keys, once every store has been counted.
 func (r *reloader) reportUnresolved() {
-	sum := census.Summary{Finished: time.Now(), Routes: map[string]census.Count{}}
-	for _, s := range r.stores {
-		summary := s.census.Load()
+	finished, counts := time.Now(), map[string]metrics.Unresolved{}
+	for i, file := range r.files() {
+		summary := r.stores[i].census.Load()
 		if summary == nil {
 			return
 		}
-		if summary.Finished.Before(sum.Finished) {
-			sum.Finished = summary.Finished
+		if summary.Finished.Before(finished) {
+			finished = summary.Finished
 		}
-		for name, count := range summary.Routes {
-			sum.Routes[name] = sum.Routes[name].Plus(count)
+		for name, count := range unresolvedByRoute(summary, file.Routes) {
+			counts[name] = metrics.Unresolved(count.Plus(census.Count(counts[name])))
 		}
 	}
-	r.metrics.UnresolvedKeys(sum.Finished, unresolvedByRoute(sum, r.Routes()))
+	r.metrics.UnresolvedKeys(finished, counts)
 }
 
 // migrationCondition tells the operator how many keys the other store of a migration has left.
@@ -73,15 +71,14 @@ func (r *reloader) migrationCondition(other *openStore) health.Condition {
 
 // unresolvedByRoute returns a count for each configured route. Keys of any other route are counted
 // under the empty name. A route that does not hold keys has nothing to resolve, so its count is 0.
-func unresolvedByRoute(summary census.Summary, routes []control.Route) map[string]metrics.Unresolved {
-	counts := map[string]metrics.Unresolved{}
-	for _, route := range routes {
+func unresolvedByRoute(summary *census.Summary, rules []policy.Rule) map[string]census.Count {
+	counts := map[string]census.Count{}
+	for i := range rules {
 		var count census.Count
-		name := route.Rules[0].Name
-		if slices.ContainsFunc(route.Rules, holdsKeys) {
-			count = summary.Routes[name]
+		if rule := &rules[i]; rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease {
+			count = summary.Routes[rule.Name]
 		}
-		counts[name] = metrics.Unresolved(count)
+		counts[rules[i].Name] = count
 	}
 	var others census.Count
 	for name, count := range summary.Routes {
@@ -89,10 +86,6 @@ func unresolvedByRoute(summary census.Summary, routes []control.Route) map[strin
 			others = others.Plus(count)
 		}
 	}
-	counts[""] = metrics.Unresolved(others)
+	counts[""] = others
 	return counts
-}
-
-func holdsKeys(rule *policy.Rule) bool {
-	return rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease
 }

@@ -179,12 +179,17 @@ func (r *reloader) Conditions() (ready bool, all []health.Condition) {
 	return ready, all
 }
 
-// Routes implements control.Program.
-func (r *reloader) Routes() []control.Route {
+// files returns the active configuration of each of r.stores. The other file of a migration is never reloaded.
+func (r *reloader) files() []*config.Config {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	return append([]*config.Config{r.current}, r.initial.Files()[1:]...)
+}
+
+// Routes implements control.Program.
+func (r *reloader) Routes() []control.Route {
 	var routes []control.Route
-	for _, cfg := range append([]*config.Config{r.current}, r.initial.Files()[1:]...) {
+	for _, cfg := range r.files() {
 		for i := range cfg.Routes {
 			rule := &cfg.Routes[i]
 			if same := slices.IndexFunc(routes, func(rt control.Route) bool { return rt.Rules[0].Name == rule.Name }); same >= 0 {
