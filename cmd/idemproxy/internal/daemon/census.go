@@ -14,7 +14,7 @@ import (
 
 // countKeys keeps the gauges of the keys in s up to date until ctx is canceled. It counts unresolved keys, and all
 // keys if s is the other store of a migration.
-func countKeys(ctx context.Context, s *openStore, isOther bool, r *reloader) {
+func countKeys(ctx context.Context, s *watchedStore, isOther bool, r *reloader) {
 	c := census.Census{Keys: s.Store, Coordination: r.stores[0].Store, CountAll: isOther, Report: func(summary census.Summary) {
 		if isOther {
 			// The result may be from before a step back, or from a mistyped store.
@@ -56,7 +56,7 @@ func (r *reloader) reportUnresolved() {
 }
 
 // migrationCondition tells the operator how many keys the other store of a migration has left.
-func (r *reloader) migrationCondition(other *openStore) health.Condition {
+func (r *reloader) migrationCondition(other *watchedStore) health.Condition {
 	var detail string
 	switch summary := other.census.Load(); {
 	case summary == nil:
@@ -66,7 +66,7 @@ func (r *reloader) migrationCondition(other *openStore) health.Condition {
 	default:
 		detail = fmt.Sprintf("%d keys, of which %d are unknown outcomes", summary.All, summary.Unresolved())
 	}
-	return health.Condition{Code: "migration", Since: r.started, Detail: other.name + detail}
+	return health.Condition{Code: "migration", Since: r.started, Detail: other.prefix + detail}
 }
 
 // unresolvedByRoute returns a count for each configured route. Keys of any other route are counted

@@ -17,7 +17,7 @@ import (
 
 // watchDataLoss logs and counts each time that a shared store comes back empty or older, and keeps
 // the health condition up to date, until ctx is canceled.
-func watchDataLoss(ctx context.Context, s *openStore, r *reloader) {
+func watchDataLoss(ctx context.Context, s *watchedStore, r *reloader) {
 	marker.Watch(ctx, s.Store, func(loss marker.Loss) {
 		s.check.log.Error("store lost data", zap.Int("marker_written", loss.Written), zap.Int("marker_found", loss.Found), zap.Time("last_write", loss.LastWrite),
 			zap.String("hint", "the store came back empty or older, so retries of the lost requests will execute again; recreate their keys with idemproxy keys restore"))
@@ -25,10 +25,10 @@ func watchDataLoss(ctx context.Context, s *openStore, r *reloader) {
 	}, func(i marker.Incident) {
 		var condition *health.Condition
 		if i.Open() {
-			condition = &health.Condition{Code: "data_loss", Since: i.To, Detail: s.name + i.String() + "; run `idemproxy keys restore`, then acknowledge the loss"}
+			condition = &health.Condition{Code: "data_loss", Since: i.To, Detail: s.prefix + i.String() + "; run `idemproxy keys restore`, then acknowledge the loss"}
 		}
 		s.dataLoss.Store(condition)
-		r.metrics.UnacknowledgedDataLoss(slices.ContainsFunc(r.stores, func(s *openStore) bool { return s.dataLoss.Load() != nil }))
+		r.metrics.UnacknowledgedDataLoss(slices.ContainsFunc(r.stores, func(s *watchedStore) bool { return s.dataLoss.Load() != nil }))
 	})
 }
 

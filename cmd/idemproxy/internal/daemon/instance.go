@@ -39,16 +39,16 @@ func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.W
 
 // An instance is a proxy together with its store, or its two stores during a migration.
 type instance struct {
-	stores    []*openStore       // the running file's store comes first
+	stores    []*watchedStore    // the running file's store comes first
 	migration *migrate.Migration // nil unless migrate is set
 	proxy     *proxy.Proxy
 }
 
-// An openStore is a store together with the state of the tasks that watch it.
-type openStore struct {
+// A watchedStore is a store together with the state of the tasks that watch it.
+type watchedStore struct {
 	driver.Store
 	cfg      *config.Config
-	name     string // prefix for messages; empty unless a migration is in progress
+	prefix   string // names the store in messages; empty unless a migration is in progress
 	check    *storeCheck
 	dataLoss atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
 	census   atomic.Pointer[census.Summary]   // nil until the keys have been counted
@@ -57,19 +57,20 @@ type openStore struct {
 // openStores opens and checks the stores, and starts the migration if there is one.
 func (inst *instance) openStores(ctx context.Context, cfg *config.Config, log *zap.Logger, m *metrics.Metrics) error {
 	for _, file := range cfg.Files() {
-		s, log := &openStore{cfg: file}, log
+		s, log := &watchedStore{cfg: file}, log
 		if cfg.Other() != nil {
-			s.name, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
+			s.prefix, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
 		}
 		opened, err := store.Open(file.Store)
 		if err != nil {
-			return fmt.Errorf("%s%w", s.name, err)
+			return fmt.Errorf("%s%w", s.prefix, err)
 		}
-		s.Store, inst.stores = store.Instrument(opened, m), append(inst.stores, s)
+		s.Store = store.Instrument(opened, m)
+		inst.stores = append(inst.stores, s)
 		// Check the store before any other step can fail. Only the process that creates the store file
 		// warns that the file is new, so exiting before this check would lose the warning.
 		if s.check, err = checkStore(ctx, s.Store, file == cfg, m, log); err != nil {
-			return fmt.Errorf("%s%w", s.name, err)
+			return fmt.Errorf("%s%w", s.prefix, err)
 		}
 	}
 	if cfg.Other() == nil {
@@ -128,9 +129,6 @@ func (inst *instance) logFields(cfg *config.Config, version string, controlAddr 
 		zap.String("upstream", cfg.Upstream.URL),
 		zap.String("store", cfg.Store.Type),
 		zap.Int("routes", len(cfg.Routes)),
-	}
-	if other := cfg.Other(); other != nil {
-		fields = append(fields, zap.String("other_store", other.StoreName()))
 	}
 	if admin := inst.proxy.AdminAddr(); admin != nil {
 		fields = append(fields, zap.Stringer("admin", admin))

@@ -20,7 +20,6 @@ import (
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
-	"idemproxy/internal/proxy/migrate"
 )
 
 // A reloader reloads the configuration at run time and applies the settings that
@@ -30,10 +29,9 @@ type reloader struct {
 	level   zap.AtomicLevel
 	log     *zap.Logger
 	metrics *metrics.Metrics
-	stores  []*openStore
 	started time.Time
 	*proxy.Proxy
-	migration *migrate.Migration // nil unless migrate is set
+	*instance
 
 	hangups chan os.Signal
 	changes <-chan struct{} // receives a value when the configuration file changes

@@ -87,7 +87,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 		return err
 	}
 	defer inst.close(log)
-	r.Proxy, r.stores, r.migration = inst.proxy, inst.stores, inst.migration
+	r.Proxy, r.instance = inst.proxy, inst
 	own := inst.stores[0].Store
 	var other driver.Store
 	if inst.migration != nil {
