@@ -44,22 +44,25 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 
 // checkMigration returns a *config.Error if cfg is step 2 of a migration and is not safe to roll out.
 func checkMigration(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
-	var stores []driver.Store
-	for _, file := range cfg.Files() {
-		s, err := store.OpenForReading(file.Store)
-		switch missingFile := errors.Is(err, fs.ErrNotExist) && !file.Store.IsShared(); {
-		case missingFile && file != cfg:
-			return nil, cfg.Errors("migrate.from", file.StoreName()+": "+migrate.ErrNoTrace.Error())
-		case err != nil:
-			return []config.Diagnostic{cfg.Diagnostic("migrate.from", "was not checked: "+file.StoreName()+": "+oneLine(err))}, nil
-		}
-		defer func() { go s.Close() }()
-		stores = append(stores, s)
+	notChecked := func(file *config.Config, err error) ([]config.Diagnostic, error) {
+		return []config.Diagnostic{cfg.Diagnostic("migrate.from", "was not checked: "+file.StoreName()+": "+oneLine(err))}, nil
 	}
+	old, err := store.OpenForReading(cfg.Other().Store)
+	if errors.Is(err, fs.ErrNotExist) && !cfg.Other().Store.IsShared() {
+		return nil, cfg.Errors("migrate.from", cfg.Other().StoreName()+": "+migrate.ErrNoTrace.Error())
+	} else if err != nil {
+		return notChecked(cfg.Other(), err)
+	}
+	defer func() { go old.Close() }()
+	own, err := store.OpenForReading(cfg.Store)
+	if err != nil {
+		return notChecked(cfg, err)
+	}
+	defer func() { go own.Close() }()
 	ctx, cancel := context.WithTimeout(ctx, checkStoreTimeout)
 	defer cancel()
 	for {
-		problems, err := cfg.Migration(stores[0], stores[1]).Verify(ctx)
+		problems, err := cfg.Migration(own, old).Verify(ctx)
 		switch {
 		case err == nil:
 			return nil, cfg.Errors("migrate.from", problems...)
