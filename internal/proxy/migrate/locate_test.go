@@ -97,14 +97,14 @@ func (f *file) put(e entry) {
 	case "scope":
 		op.ReplayScope[0]++
 	}
-	if e.state == driver.Free {
-		return
-	}
-	switch claim := f.claim(op).Claim; e.state {
+	switch e.state {
+	case driver.Free:
+	case driver.Claimed:
+		f.claim(op)
 	case driver.Unknown:
-		must(f.t, claim.MarkUnknown(ctx, "reset"))
+		must(f.t, f.claim(op).Claim.MarkUnknown(ctx, "reset"))
 	case driver.Recorded:
-		must(f.t, claim.Complete(ctx, &dedup.Record{Status: 201, Time: time.Now()}))
+		must(f.t, f.claim(op).Claim.Complete(ctx, &dedup.Record{Status: 201, Time: time.Now()}))
 	}
 }
 

@@ -76,7 +76,7 @@ func (o *operator) command(args ...string) []string {
 
 func (o *operator) testKeysCommand(t *testing.T) {
 	list := run(t, o.command("list", "--state", "unknown", "--json"), 0)
-	for _, k := range o.keys {
+	for _, k := range &o.keys {
 		if strings.Count(list, k.unknown.hash) != 1 || strings.Contains(list, k.completed.hash) {
 			t.Errorf("want %s listed once, and %s not at all:\n%s", k.unknown.hash, k.completed.hash, list)
 		}
@@ -94,7 +94,7 @@ func (o *operator) testKeysCommand(t *testing.T) {
 	o.p.Send(t, next.Request).WantRejected(t, 409, "outcome_unknown")
 
 	run(t, o.command("purge", "--status", "201", "--yes"), 0)
-	for _, k := range o.keys {
+	for _, k := range &o.keys {
 		o.p.Send(t, k.completed.Request).WantFresh(t, 201)
 		o.p.Send(t, k.unknown.Request)
 		o.WantBodyExecutions(t, k.unknown.Body, 1)
@@ -133,7 +133,7 @@ func TestPageAndExplainCoverBothStores(t *testing.T) {
 	if keys := p.ListKeys(t, "limit=2"); len(keys) != 6 {
 		t.Errorf("got %d keys, want 6: %v", len(keys), keys)
 	}
-	for i, k := range o.keys {
+	for i, k := range &o.keys {
 		body := fmt.Sprintf(`{"route": "payments", "key": %q, "headers": {"X-Account": "alice"}}`, k.completed.Key)
 		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "POST", "/api/lookup", body), 200, ""); got.Hash != k.completed.hash || got.Status != 201 {
 			t.Errorf("lookup: got %+v, want the record %s", got, k.completed.hash)
