@@ -182,8 +182,10 @@ func TestBothStepsChooseTheBetterEntry(t *testing.T) {
 	}
 }
 
-func TestOnlyMatchingEntryDecidesDuringOutage(t *testing.T) {
-	for _, e := range []entry{{}, {driver.Recorded, "fingerprint"}, {driver.Recorded, "scope"}, {driver.Unknown, ""}, {driver.Recorded, ""}} {
+// A claim or an unknown outcome may be left over from a request that backed off, while the store that is down has
+// the response.
+func TestOnlyMatchingRecordDecidesDuringOutage(t *testing.T) {
+	for _, e := range []entry{{}, {driver.Recorded, "fingerprint"}, {driver.Recorded, "scope"}, {driver.Claimed, ""}, {driver.Unknown, ""}, {driver.Recorded, ""}} {
 		withFiles(t, fmt.Sprint(e), func(t *testing.T, old, next *file) {
 			next.put(e)
 			old.store.hook = down
@@ -193,7 +195,7 @@ func TestOnlyMatchingEntryDecidesDuringOutage(t *testing.T) {
 					continue // the claim finds the outage
 				}
 				l, got := running.locate()
-				if decides := exists && e.differs == ""; (l.Err == nil) != decides || l.Found != exists || got != next {
+				if decides := e == (entry{state: driver.Recorded}); (l.Err == nil) != decides || l.Found != exists || got != next {
 					t.Errorf("running the %s file: got the %s file and %+v", running.name, got.name, l)
 				}
 			}
