@@ -61,14 +61,15 @@ func (d *decoder) loadOther(cfg *Config, from string) {
 			d.errorf(at, path, "cannot be overridden while migrate is set, because the other step would not see the value; set it in the file, where ${VAR} still works")
 		}
 	}
-	other, second := Default(), &decoder{expanded: d.expanded, sharedOnly: true}
+	other, otherDecoder := Default(), &decoder{expanded: d.expanded, sharedOnly: true}
 	other.Limits = cfg.Limits
-	if second.load(&other, Sources{File: file}) {
-		second.failed["upstream"] = true // suppress the errors of a section that was not decoded
-		second.validate(&other)
+	if otherDecoder.load(&other, Sources{File: file}) {
+		otherDecoder.failed["upstream"] = true // suppress the errors of a section that was not decoded
+		otherDecoder.validate(&other)
 	}
-	switch d.diags = append(d.diags, second.diags...); {
-	case len(second.diags) > 0:
+	switch {
+	case len(otherDecoder.diags) > 0:
+		d.diags = append(d.diags, otherDecoder.diags...)
 	case cfg.Store.Type == "memory" || other.Store.Type == "memory":
 		d.diags = append(d.diags, cfg.Diagnostic("migrate", "does not work with the memory store, whose keys do not survive the restart; remove migrate, or set store.type in both files"))
 	case cfg.Store.SameKeys(other.Store):

@@ -59,12 +59,14 @@ func (m *Migration) Locate(own, other policy.Operation) *Location {
 	ours, ownErr := l.key.get()
 	ownRank, otherRank := l.key.rank(ours), l.rival.rank(theirs)
 	l.Found = ownRank+otherRank > 0
-	// Any lower entry may be left over from a request that backed off, while a store that failed has the record.
+	// Any entry but a matching record may be left over from a request that backed off, while the store that
+	// failed has the record.
 	if max(ownRank, otherRank) < matching+recorded {
 		l.Err = cmp.Or(otherErr, ownErr)
 	}
 	// All instances must break a tie in the same way, so the new file wins.
-	if l.Other = otherRank > ownRank || otherRank == ownRank && otherRank > 0 && !m.FromOther; l.Other {
+	l.Other = otherRank > ownRank || otherRank == ownRank && l.Found && !m.FromOther
+	if l.Other {
 		l.key, l.rival = l.rival, l.key
 	}
 	return l
@@ -82,7 +84,7 @@ func (l *Location) Confirm(d dedup.Decision) dedup.Decision {
 		rejection = dedup.StoreFailure(err).Rejection
 	case e.State == driver.Free, continues && e.State != driver.Claimed:
 		return d
-	case e.Token == d.Claim.Token(): // both files spell the same store differently
+	case e.Token == d.Claim.Token(): // both files name the same store, by different addresses
 		return d
 	case d.Claim.Resends(): // the first attempt may have had the other file's operation ID
 		rejection = dedup.RetryableUnknown(0, nil)
