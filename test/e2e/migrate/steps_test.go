@@ -210,7 +210,9 @@ func TestMistypedOldStoreIsUnreachableAtStartup(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := harness.SharedRedis(t).Client(t)
-	harness.Eventually(t, "a count of the empty store", func() bool { return client.Exists(t.Context(), unused.Prefix+".census.total").Val() == 1 })
+	harness.Eventually(t, "a count of the empty store", func() bool {
+		return strings.HasSuffix(client.Get(t.Context(), m.next.Store.Prefix+".census.total").Val(), "{}")
+	})
 	awaitCondition(t, p, "store", "old.yaml: the store has "+noTrace)
 	p.Send(t, payment("/pay")).WantRejected(t, 503, "store_unavailable")
 	m.WantExecutions(t, 0)
