@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"idemproxy/internal/config"
+	"idemproxy/internal/dedup/census"
 	"idemproxy/internal/proxy/keysettings"
 	"idemproxy/internal/proxy/migrate"
 	"idemproxy/internal/store"
@@ -20,8 +21,9 @@ import (
 const checkStoreTimeout = 8 * time.Second
 
 // checkStore replaces g with the store's guarantee according to its server, and compares the routes' key
-// settings with those in the store. It returns a *config.Error if they changed. It warns if it could not
-// compare them, if the store can forget keys, or if a data loss is unacknowledged.
+// settings with those in the store. It returns a *config.Error if they changed, or if a migration ends too
+// early. It warns if it could not compare them, if the store can forget keys, or if a data loss is
+// unacknowledged.
 func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([]config.Diagnostic, error) {
 	s, err := store.OpenForReading(cfg.Store)
 	if err != nil { // for example, a Secret that only the upgrade will create, or a file that is in use
@@ -33,6 +35,9 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 	var inspecting sync.WaitGroup // concurrently, because either step can take until the deadline
 	inspecting.Go(func() { *g = cfg.StoreGuarantee(store.Durability(ctx, s)) })
 	warnings, err := compareKeySettings(ctx, cfg, s)
+	if early := census.CheckDrained(ctx, s); err == nil && early != nil && cfg.Other() == nil {
+		err = cfg.Errors("migrate", early.Error())
+	}
 	if loss, err := marker.ReadIncident(ctx, s); err == nil && loss.Open() { // an unreachable store already has a warning
 		warnings = append(warnings, cfg.Diagnostic("store", loss.String()+"; run `idemproxy keys restore`, then acknowledge the loss"))
 	}
@@ -95,7 +100,7 @@ func compareKeySettings(ctx context.Context, cfg *config.Config, s driver.Store)
 			failure = err
 		}
 	}
-	return warn("key settings were not checked, because the store is unreachable or not set up: %s", oneLine(failure))
+	return warn("key settings were not checked, because the store is unreachable or, as expected before the first start, not set up: %s", oneLine(failure))
 }
 
 // mismatchError returns a *config.Error that lists the mismatches, or nil if there are none.

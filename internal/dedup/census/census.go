@@ -16,6 +16,7 @@ package census
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"time"
 
@@ -101,6 +102,17 @@ func (c Census) Run(ctx context.Context) {
 	for ok := true; ok; ok = driver.Sleep(ctx, pollInterval) {
 		c.poll(ctx)
 	}
+}
+
+// CheckDrained returns an error if the latest Census with CountAll that was coordinated in store found any key.
+// It ignores store errors, and results that are more than a day old.
+func CheckDrained(ctx context.Context, store driver.Store) error {
+	e, _ := store.Get(ctx, totalEntryID)
+	if s, _ := decode(e); s.All > 0 {
+		return fmt.Errorf("the other store of a migration still had %d keys at %s, and without migrate their retries execute again; restore migrate until idemproxy_migration_keys is 0",
+			s.All, s.Finished.UTC().Format(time.RFC3339))
+	}
+	return nil
 }
 
 func (c Census) entryID() driver.ID {

@@ -39,16 +39,11 @@ type Mismatch struct {
 
 // Message describes the mismatch and its remedy.
 func (m Mismatch) Message() string {
-	return fmt.Sprintf("key settings changed: %s, so retries of earlier requests will execute again; %s", m.Difference(), m.Remedy())
-}
-
-// Difference names the route and the setting that differs.
-func (m Mismatch) Difference() string {
 	name := fmt.Sprintf("route %q", m.Route)
 	if m.OldRoute != m.Route {
 		name += fmt.Sprintf(" (previously %q)", m.OldRoute)
 	}
-	return fmt.Sprintf("%s of %s differs from the setting that existing keys were stored with", m.Setting, name)
+	return fmt.Sprintf("key settings changed: %s of %s differs from the setting that existing keys were stored with, so retries of earlier requests will execute again; %s", m.Setting, name, m.Remedy())
 }
 
 // Remedy tells the operator what to do about the mismatch.
@@ -98,6 +93,17 @@ var ErrNoSettings = errors.New("the store has no key settings")
 // Check returns the mismatches without writing to the store. If there is nothing to compare, the
 // error wraps ErrNoSettings or driver.ErrUnreadable.
 func (c *Checker) Check(ctx context.Context) ([]Mismatch, error) {
+	tables, err := c.read(ctx)
+	return c.compare(tables), err
+}
+
+// HasRun reports whether an instance has used the store with exactly these routes. Its errors are those of Check.
+func (c *Checker) HasRun(ctx context.Context) (bool, error) {
+	tables, err := c.read(ctx)
+	return slices.ContainsFunc(tables, c.isOwn), err
+}
+
+func (c *Checker) read(ctx context.Context) ([]table, error) {
 	e, err := c.store.Get(ctx, entryID)
 	if err != nil {
 		return nil, err
@@ -109,7 +115,7 @@ func (c *Checker) Check(ctx context.Context) ([]Mismatch, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w; check store.encryption", driver.ErrUnreadable)
 	}
-	return c.compare(tables), nil
+	return tables, nil
 }
 
 // Sync returns the mismatches, and records in the store that the rules are in use. It replaces an

@@ -23,7 +23,7 @@ const (
 )
 
 // ErrNoTrace reports that the store that migrate.from names has never been used.
-var ErrNoTrace = errors.New("no trace of earlier use, so its keys would not be found; correct the store settings in that file, or remove migrate if the store has no keys")
+var ErrNoTrace = errors.New("no trace of earlier use, so its keys would not be found; check the store settings in that file and, for a relative store.file.path, the working directory. Remove migrate only if the old store has no keys")
 
 // Verify checks in step 2 that the old file matches its store, and that step 1 has been rolled out. It returns
 // a description of each problem that can cause duplicates. It writes nothing, and its errors name the store.
@@ -44,15 +44,15 @@ func (m *Migration) Verify(ctx context.Context) (problems []string, err error) {
 	return problems, nil
 }
 
-// inspectOld returns the old store's marker, and the differences between the old file's routes and those that
-// wrote the keys.
+// inspectOld returns the old store's marker, and a problem if the old file's routes are not those that wrote
+// the keys.
 func (m *Migration) inspectOld(ctx context.Context) (source driver.Entry, problems []string, err error) {
 	if source, err = m.Other.Store.Get(ctx, sourceID); err != nil {
 		return source, nil, err
 	}
-	mismatches, err := keysettings.NewChecker(m.Other.Store, m.Other.Routes).Check(ctx)
-	for _, mismatch := range mismatches {
-		problems = append(problems, m.Other.Name+": "+mismatch.Difference()+", so those keys are not found; restore the setting in the old file")
+	hasRun, err := keysettings.NewChecker(m.Other.Store, m.Other.Routes).HasRun(ctx)
+	if err == nil && !hasRun {
+		problems = append(problems, m.Other.Name+": no instance has used it with that file's routes, so its keys may not be found; restore the routes that were running")
 	}
 	switch {
 	case !errors.Is(err, keysettings.ErrNoSettings):

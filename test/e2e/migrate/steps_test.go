@@ -252,6 +252,19 @@ func TestDrainedOldStoreIsNoError(t *testing.T) {
 		t.Errorf("got a gauge of %v keys (present: %v), want 0", keys, ok)
 	}
 	wantNoWarning(t, second.Proxy)
+	checkStore(t, m.next, 0)
+}
+
+func TestEarlyStep3IsReported(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, fileStore(t), harness.RedisStore(t))
+	before := harness.Start(t, m.old)
+	before.Send(t, payment("/pay")).WantFresh(t, 201)
+	before.Stop()
+	awaitCondition(t, harness.StartWithControl(t, m.step2(t)), "migration", "1 keys")
+
+	checkStore(t, m.next, 2, "still had 1 keys", "restore migrate")
+	harness.Start(t, m.next).AwaitLog(t, unsafeWarning, "still had 1 keys")
 }
 
 const noStep1 = "step 1 has not run"
@@ -298,7 +311,9 @@ func TestFilesEditedAfterStep1AreReported(t *testing.T) {
 	otherIdentity := edited(func(m *migration) { m.next.Routes = "  - {name: payments, path: /pay, identity_header: X-User}" })
 	checkStore(t, otherIdentity, 2, noStep1)
 	checkStore(t, edited(func(m *migration) { m.next.Store = harness.RedisStore(t) }), 2, noStep1)
-	checkStore(t, edited(func(m *migration) { m.old.Routes = harness.AccountPaymentsRoute }), 2, "old.yaml", "identity_header", "restore the setting in the old file")
+	for _, routes := range []string{harness.AccountPaymentsRoute, "  - {name: payments, path: /mistyped}"} {
+		checkStore(t, edited(func(m *migration) { m.old.Routes = routes }), 2, "old.yaml", "restore the routes that were running")
+	}
 	checkStore(t, edited(func(m *migration) { m.next.Defaults = "lease: 1m" }), 0)
 	harness.Start(t, otherIdentity).AwaitLog(t, unsafeWarning, noStep1)
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"go.uber.org/zap"
+
 	"idemproxy/internal/dedup/census"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
@@ -15,6 +17,11 @@ import (
 // countKeys keeps the gauges of the keys in s up to date until ctx is canceled. It counts unresolved keys, and all
 // keys if s is the other store of a migration.
 func countKeys(ctx context.Context, s *watchedStore, isOther bool, r *reloader) {
+	if r.migration == nil {
+		if err := census.CheckDrained(ctx, s.Store); err != nil {
+			r.log.Warn("migration is unsafe", zap.String("detail", err.Error()))
+		}
+	}
 	c := census.Census{Keys: s.Store, Coordination: r.stores[0].Store, CountAll: isOther, Report: func(summary census.Summary) {
 		if isOther {
 			// The result may be from before a step back, or from a mistyped store.
@@ -27,7 +34,7 @@ func countKeys(ctx context.Context, s *watchedStore, isOther bool, r *reloader) 
 		s.census.Store(&summary)
 		r.reportUnresolved()
 	}}
-	if r.stores[0].cfg.StoreInProcess() {
+	if !isOther && !s.cfg.Store.IsShared() {
 		// There is no other instance to coordinate with. A private store keeps the gauges working
 		// when s is full, and an idle instance does not write to its disk.
 		private := memstore.Open(memstore.DefaultConfig())

@@ -213,7 +213,7 @@ func (k *keyFlags) withStore(fn func(keyadmin.Admin) error) error {
 		if err != nil {
 			return err
 		}
-		defer s.Close()
+		defer s.Close() //nolint:gocritic // fn uses both stores
 		stores[i] = s
 	}
 	return fn(keyadmin.Admin{Store: stores[0], Other: stores[1], By: operator()})
