@@ -149,3 +149,22 @@ func TestDataLossInOtherStore(t *testing.T) {
 		t.Errorf("got conditions %q after the acknowledgment", all)
 	}
 }
+
+// An instance keeps serving for drain_delay, so the other store's last check before SIGTERM must not be final.
+func TestOtherStoreIsCheckedWhileDraining(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, harness.RedisStore(t), harness.RedisStore(t))
+	shim := testenv.StartShim(t, m.next.Store.Addr)
+	m.next.Store, m.old.Server = m.next.Store.Via(shim.Addr(), harness.StoreTimeout), "drain_delay: 5m"
+	p := harness.StartWithControl(t, m.step1(t))
+	defer p.Kill()
+	shim.Refuse()
+	shim.Cut()
+	awaitCondition(t, p, "store", "new.yaml")
+	p.Terminate()
+	awaitCondition(t, p, "draining", "")
+	if err := shim.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	p.SendUntilFinal(t, payment("/pay")).WantFresh(t, 201)
+}

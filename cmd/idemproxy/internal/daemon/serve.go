@@ -92,7 +92,9 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	var other driver.Store
 	if inst.migration != nil {
 		other = inst.stores[1].Store
-		go inst.migration.Run(ctx, inst.proxy.WatchStore)
+		checking, stop := context.WithCancel(context.WithoutCancel(ctx)) // requests still need the checks during the drain
+		defer stop()
+		go inst.migration.Run(checking, inst.proxy.WatchStore)
 	}
 	if err := inst.proxy.Listen(); err != nil {
 		return err
