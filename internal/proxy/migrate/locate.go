@@ -72,6 +72,12 @@ func (m *Migration) Locate(own, other policy.Operation) *Location {
 	return l
 }
 
+// Contested reports whether the remaining store has the key now. It leaves store errors to Confirm.
+func (l *Location) Contested() bool {
+	e, _ := l.rival.get()
+	return e.State != driver.Free
+}
+
 // Confirm reads the remaining store again after d has claimed the key. It returns d if the request may be
 // forwarded. Otherwise, it rolls the claim back and returns a rejection.
 func (l *Location) Confirm(d dedup.Decision) dedup.Decision {

@@ -380,3 +380,23 @@ func testHTTP2(t *testing.T, c crossing) {
 	}
 	c.WantBodyExecutions(t, req.Body, 1)
 }
+
+// A duplicate must see the other step's record before that record expires, however long the pause lasts.
+func TestPausedDuplicateSeesOtherStore(t *testing.T) {
+	t.Parallel()
+	const route = `  - {name: payments, path: /pay, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: 9s}]}`
+	m := newMigration(t, harness.RedisStore(t), harness.RedisStore(t), route, route)
+	first, second := m.startSteps(t)
+	req := payment("/pay")
+	req.Key = ""
+	harness.DecodeControl[harness.Object](t, second.Call(t, "POST", "/pause?for=5m", ""), 200, "")
+	pending := second.SendAsync(req)
+	second.AwaitInFlight(t, 1)
+	res := first.Send(t, req).WantFresh(t, 201)
+	if got := pending.Wait(t); got.Status == 201 { // its first read was slow enough to find the record
+		got.WantReplayOf(t, res)
+	} else {
+		got.WantRejected(t, 409, "in_progress")
+	}
+	m.WantExecutions(t, 1)
+}
