@@ -36,51 +36,45 @@ func checkSend(ctx context.Context) error {
 
 var errTooManyWaiting = errors.New("upstream is unreachable and too many requests are waiting for it")
 
-func beginWaiting(ctx context.Context) (end func()) {
-	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {
-		return w.BeginWaiting()
-	}
-	return func() {}
-}
-
 // maxDialBackoff is the longest delay between two connection attempts.
 const maxDialBackoff = 200 * time.Millisecond
 
-// dial connects to the upstream. It retries with backoff until ctx is done, so that requests
-// survive an upstream restart.
-func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error) {
-	c, err := u.dialOnce(ctx, &dialer)
-	if err == nil || ctx.Err() != nil {
-		return c, err
+// redial calls attempt until that returns false, and returns its error. It retries with backoff until
+// ctx is done, so that requests survive an upstream restart.
+func redial(ctx context.Context, attempt func() (retry bool, err error)) error {
+	retry, err := attempt()
+	if !retry || ctx.Err() != nil {
+		return err
 	}
-	end := beginWaiting(ctx)
-	if end == nil {
-		return nil, fmt.Errorf("%w: %w", errTooManyWaiting, err)
+	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {
+		end := w.BeginWaiting()
+		if end == nil {
+			return fmt.Errorf("%w: %w", errTooManyWaiting, err)
+		}
+		defer end()
 	}
-	defer end()
-	for backoff := 10 * time.Millisecond; ; backoff = min(2*backoff, maxDialBackoff) {
+	for backoff := 10 * time.Millisecond; retry; backoff = min(2*backoff, maxDialBackoff) {
 		select {
 		case <-ctx.Done():
-			return nil, err // the dial error is more informative than ctx.Err()
+			return err // the attempt's error is more informative than ctx.Err()
 		case <-time.After(backoff):
 		}
-		next, nextErr := u.dialOnce(ctx, &dialer)
-		if nextErr == nil {
-			return next, nil
-		}
-		// If this dial failed only because ctx is done, keep the earlier, more informative error.
+		var nextErr error
+		retry, nextErr = attempt()
+		// If this attempt failed only because ctx is done, keep the earlier, more informative error.
 		// Check nextErr too, because ctx.Err may still be nil just after the deadline.
-		if ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) && !errors.Is(nextErr, context.DeadlineExceeded) {
+		if nextErr == nil || ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) && !errors.Is(nextErr, context.DeadlineExceeded) {
 			err = nextErr
 		}
 	}
+	return err
 }
 
 // loopbackBuffer is the size of the kernel's receive buffer for an upstream on the same host. Linux would
 // grow it to megabytes for each slow download, and cgroup v2 counts those toward the container's memory.
 const loopbackBuffer = 128 << 10
 
-func (u *Upstream) dialOnce(ctx context.Context, dialer *net.Dialer) (net.Conn, error) {
+func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error) {
 	c, err := dialer.DialContext(ctx, u.network, u.address)
 	if tcp, ok := c.(*net.TCPConn); ok && tcp.LocalAddr().(*net.TCPAddr).IP.IsLoopback() {
 		_ = tcp.SetReadBuffer(loopbackBuffer) // only an optimization
@@ -111,21 +105,14 @@ const (
 // 503, or 504. If path is empty, WaitReady instead waits until a new connection stays open. If ctx
 // is done first, it returns the error from the last attempt.
 func (u *Upstream) WaitReady(ctx context.Context, path string) error {
-	probe := u.probeConn
-	if path != "" {
-		probe = func(ctx context.Context) error { return u.probeGet(ctx, path) }
-	}
-	for {
-		err := probe(ctx)
-		if err == nil {
-			return nil
+	return redial(ctx, func() (retry bool, err error) {
+		if path == "" {
+			err = u.probeConn(ctx)
+		} else {
+			err = u.probeGet(ctx, path)
 		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(maxDialBackoff):
-		}
-	}
+		return err != nil, err
+	})
 }
 
 func (u *Upstream) probeGet(ctx context.Context, path string) error {

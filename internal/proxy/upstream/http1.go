@@ -84,7 +84,11 @@ func closeBody(req *http.Request) {
 func (h *http1) connect(ctx context.Context) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.upstream.config.ConnectTimeout)
 	defer cancel()
-	raw, err := h.upstream.dial(ctx, net.Dialer{})
+	var raw net.Conn
+	err := redial(ctx, func() (retry bool, err error) {
+		raw, err = h.upstream.dial(ctx, net.Dialer{})
+		return err != nil, err
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"time"
@@ -34,34 +33,20 @@ func (c *http2Conn) abort() {
 // connect opens a connection within the connect timeout and reserves a stream on it. It retries
 // until the server's HTTP/2 preface arrives. A successful TCP connect is not enough: a server that
 // is shutting down also accepts connections, as does the port forwarder of a stopped container.
-func (h *http2) connect(ctx context.Context) (*http2Conn, error) {
+func (h *http2) connect(ctx context.Context) (c *http2Conn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, h.upstream.config.ConnectTimeout)
 	defer cancel()
-	c, retry, err := h.connectOnce(ctx)
-	if !retry {
-		return c, err
-	}
-	end := beginWaiting(ctx)
-	if end == nil {
-		return nil, fmt.Errorf("%w: %w", errTooManyWaiting, err)
-	}
-	defer end()
-	ctx = WithWaiter(ctx, nil) // the request already counts as waiting
-	for backoff := http2Backoff; retry; backoff = min(2*backoff, maxDialBackoff) {
-		select {
-		case <-ctx.Done():
-			return nil, err
-		case <-time.After(backoff):
-		}
+	err = redial(ctx, func() (retry bool, err error) {
 		c, retry, err = h.connectOnce(ctx)
-	}
+		return retry, err
+	})
 	return c, err
 }
 
 func (h *http2) connectOnce(ctx context.Context) (c *http2Conn, retry bool, err error) {
 	socket, err := h.upstream.dialHTTP2(ctx)
 	if err != nil {
-		return nil, false, err
+		return nil, true, err
 	}
 	c = &http2Conn{socket: socket, retireAt: time.Now().Add(h.upstream.config.lifetime())}
 	secured, err := h.secure(ctx, socket)
