@@ -246,10 +246,7 @@ func TestHTTP2UploadBufferIsSmall(t *testing.T) {
 // net/http reports a connection that closed before its first stream as available.
 func TestHTTP2RetriesIfNewConnectionHasClosed(t *testing.T) {
 	forEachHTTP2(t, nil, func(t *testing.T, u *Upstream, _ *atomic.Int32) {
-		pool, ok := u.Guarded.(*http2)
-		if !ok {
-			pool = u.Guarded.(byProtocol).http2.(*http2)
-		}
+		pool := u.guardedHTTP2
 		req := call(t, u, "/", "x")
 		c, err := pool.reserve(req)
 		if err != nil {

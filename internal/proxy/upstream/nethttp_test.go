@@ -20,7 +20,7 @@ func firstStreamError(t *testing.T, end func(net.Conn, uint32) bool) error {
 	url, _ := serveHTTP2(t, func(c net.Conn, _ int, stream uint32) bool { return stream == 0 || end(c, stream) })
 	u := connect(t, url)
 	req := request(t, u, "POST", "/", "")
-	c, err := u.Guarded.(*http2).reserve(req)
+	c, err := u.guardedHTTP2.reserve(req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +94,7 @@ func TestNetHTTPStopsReadingAfterInvalidPreface(t *testing.T) {
 		go io.WriteString(server, preface)
 		ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 		defer cancel()
-		_, err := connect(t, "h2c://127.0.0.1:1").Guarded.(*http2).handshake(ctx, client)
+		_, err := connect(t, "h2c://127.0.0.1:1").guardedHTTP2.handshake(ctx, client)
 		if (err == nil) != (preface == settings) || ctx.Err() != nil {
 			t.Errorf("preface %q: got error %v; prefaceConn (http2_conn.go) relies on net/http reading again only after a valid preface", preface, err)
 		}

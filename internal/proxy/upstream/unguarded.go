@@ -12,13 +12,20 @@ import (
 // being sent.
 const maxSmallBody = 16 << 10
 
-// unguardedHTTP1 is the HTTP/1.1 transport for unguarded requests. If the upstream closes a
+// unguarded is the transport for unguarded requests. If the upstream closes an HTTP/1.1
 // keep-alive connection without responding, the transport retries a safe request once. It also
 // makes httputil.ReverseProxy flush responses incrementally.
-type unguardedHTTP1 struct{ *http1 }
+type unguarded struct{ *Upstream }
 
 // RoundTrip implements http.RoundTripper.
-func (u unguardedHTTP1) RoundTrip(req *http.Request) (*http.Response, error) {
+func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
+	if u.usesHTTP2(req) {
+		res, err := u.unguardedHTTP2.RoundTrip(req)
+		if err == nil && res.ContentLength > 0 {
+			res.ContentLength = -1 // makes ReverseProxy flush after every write
+		}
+		return res, err
+	}
 	res, err := u.http1.RoundTrip(req)
 	if errors.Is(err, errIdleClosed) && repeatable(req) {
 		if retry := rewind(req); retry != nil {
@@ -34,24 +41,11 @@ func (u unguardedHTTP1) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// unguardedHTTP2 is the HTTP/2 transport for unguarded requests.
-type unguardedHTTP2 struct{ *http2 }
-
-// RoundTrip implements http.RoundTripper.
-func (u unguardedHTTP2) RoundTrip(req *http.Request) (*http.Response, error) {
-	res, err := u.http2.RoundTrip(req)
-	if err == nil && res.ContentLength > 0 {
-		res.ContentLength = -1 // makes ReverseProxy flush after every write
-	}
-	return res, err
-}
-
 // PrefersBufferedBody reports whether the caller should read the body of req into memory and set GetBody
 // before it uses u.Unguarded. Buffering keeps a slow client from tying up the upstream and allows a retry on a
 // second connection if nothing was written to the first.
 func (u *Upstream) PrefersBufferedBody(req *http.Request) bool {
-	_, isHTTP1 := u.Unguarded.(unguardedHTTP1)
-	return isHTTP1 && 0 < req.ContentLength && req.ContentLength <= maxSmallBody && req.Header.Get("Expect") == "" && len(req.Trailer) == 0
+	return !u.h2c && u.tls == nil && 0 < req.ContentLength && req.ContentLength <= maxSmallBody && req.Header.Get("Expect") == "" && len(req.Trailer) == 0
 }
 
 // repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override,

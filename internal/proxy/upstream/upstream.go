@@ -3,7 +3,7 @@
 //
 // The HTTP/1.1 connection pool is in http1.go. The code that runs one request on a connection is in
 // conn.go, write.go, and read.go. The HTTP/2 transport is in the http2*.go files, and its
-// support for retrying refused streams is in rewind.go. The adapters for unguarded requests are in
+// support for retrying refused streams is in rewind.go. The transport for unguarded requests is in
 // unguarded.go.
 package upstream
 
@@ -60,7 +60,12 @@ type Upstream struct {
 	network string
 	address string
 	tls     *tls.Config
-	closers []interface{ CloseIdleConnections() }
+	h2c     bool
+
+	// The HTTP/2 pools are separate, so that unguarded traffic cannot affect the state of a connection
+	// that a guarded request will use.
+	http1                        *http1
+	guardedHTTP2, unguardedHTTP2 *http2
 }
 
 // New returns an Upstream. It does not open any connections. The report function is called when the
@@ -70,52 +75,30 @@ func New(c Config, report livefile.Reporter) (*Upstream, error) {
 	if err != nil {
 		return nil, fmt.Errorf("upstream.url: %w", err)
 	}
-	u := &Upstream{URL: &url.URL{Scheme: "http", Host: target.Host}, config: c, network: "tcp", address: target.Host}
+	u := &Upstream{URL: &url.URL{Scheme: "http", Host: target.Host}, config: c, network: "tcp", address: target.Host, h2c: target.Scheme == "h2c"}
 	if target.Port() == "" {
 		u.address = net.JoinHostPort(target.Hostname(), map[string]string{"http": "80", "h2c": "80", "https": "443"}[target.Scheme])
 	}
 	switch target.Scheme {
-	case "h2c":
-		u.Guarded, u.Unguarded = u.http2()
 	case "https":
 		u.URL.Scheme = "https"
 		if u.tls, err = c.TLS.config(target.Hostname(), report); err != nil {
 			return nil, fmt.Errorf("upstream.tls: %w", err)
 		}
-		// The protocol is chosen per request. gRPC requires HTTP/2. Everything else uses HTTP/1.1,
-		// which supports upgrades and lets us count the bytes written for each request.
-		guarded1, unguarded1 := u.http1()
-		guarded2, unguarded2 := u.http2()
-		u.Guarded, u.Unguarded = byProtocol{guarded1, guarded2}, byProtocol{unguarded1, unguarded2}
 	case "unix":
 		u.URL.Host, u.network, u.address = "localhost", "unix", target.Path
-		u.Guarded, u.Unguarded = u.http1()
-	default:
-		u.Guarded, u.Unguarded = u.http1()
 	}
+	u.http1 = &http1{upstream: u, tls: u.tlsFor("http/1.1")}
+	u.guardedHTTP2, u.unguardedHTTP2 = &http2{upstream: u, tls: u.tlsFor("h2")}, &http2{upstream: u, tls: u.tlsFor("h2")}
+	u.Guarded, u.Unguarded = guarded{u}, unguarded{u}
 	return u, nil
 }
 
 // Close closes idle connections. Requests in flight are not affected.
 func (u *Upstream) Close() {
-	for _, c := range u.closers {
-		c.CloseIdleConnections()
-	}
-}
-
-func (u *Upstream) http1() (guarded, unguarded http.RoundTripper) {
-	h := &http1{upstream: u, tls: u.tlsFor("http/1.1")}
-	u.closers = append(u.closers, h)
-	return h, unguardedHTTP1{h}
-}
-
-func (u *Upstream) http2() (guarded, unguarded http.RoundTripper) {
-	// The pools are separate, so that unguarded traffic cannot affect the state of a connection
-	// that a guarded request will use.
-	config := u.tlsFor("h2")
-	first, second := &http2{upstream: u, tls: config}, &http2{upstream: u, tls: config}
-	u.closers = append(u.closers, first, second)
-	return first, unguardedHTTP2{second}
+	u.http1.CloseIdleConnections()
+	u.guardedHTTP2.CloseIdleConnections()
+	u.unguardedHTTP2.CloseIdleConnections()
 }
 
 // tlsFor returns the TLS configuration for one ALPN protocol, or nil for a plaintext upstream.
@@ -140,16 +123,20 @@ func (u *Upstream) dialHTTP2(ctx context.Context) (net.Conn, error) {
 	})
 }
 
-// byProtocol sends gRPC over HTTP/2 and everything else over HTTP/1.1.
-type byProtocol struct{ http1, http2 http.RoundTripper }
+// guarded is the transport for guarded requests.
+type guarded struct{ *Upstream }
 
 // RoundTrip implements http.RoundTripper.
-func (b byProtocol) RoundTrip(req *http.Request) (*http.Response, error) {
-	if IsGRPC(req) {
-		return b.http2.RoundTrip(req)
+func (g guarded) RoundTrip(req *http.Request) (*http.Response, error) {
+	if g.usesHTTP2(req) {
+		return g.guardedHTTP2.RoundTrip(req)
 	}
-	return b.http1.RoundTrip(req)
+	return g.http1.RoundTrip(req)
 }
+
+// usesHTTP2 chooses the protocol for req. Over TLS, only gRPC uses HTTP/2, which it requires. HTTP/1.1
+// supports upgrades and lets us count the bytes written for each request.
+func (u *Upstream) usesHTTP2(req *http.Request) bool { return u.h2c || u.tls != nil && IsGRPC(req) }
 
 // IsGRPC reports whether req is a gRPC call. It excludes gRPC-Web, which works over HTTP/1.1.
 func IsGRPC(req *http.Request) bool {
@@ -164,7 +151,7 @@ func (u *Upstream) ExtraMemory(req *http.Request) (n int64) {
 	if u.tls != nil {
 		n += tlsCost
 	}
-	if _, h2c := u.Guarded.(*http2); h2c || u.tls != nil && IsGRPC(req) {
+	if u.usesHTTP2(req) {
 		n += http2Cost + minWindow
 	}
 	return n
