@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -70,12 +69,11 @@ func unknownOutcome(cause string) verdict { return verdict{action: markUnknown, 
 // classifyFailure returns the verdict on a request that failed with err, and the rejection for its client.
 func (p *Proxy) classifyFailure(err error) (verdict, *policy.Rejection) {
 	v, r := verdict{action: release}, &policy.Rejection{Err: upstream.RedactError(err)}
-	dial, isOp := errors.AsType[*net.OpError](err)
 	switch {
 	case errors.Is(err, errLeaseExpired):
 		r.Reason, r.RetryAfter = policy.ReasonStoreUnavailable, time.Second
 		r.Detail = "The proxy could not keep the idempotency key reserved. The request was not forwarded. Retry with the same key."
-	case errors.Is(err, upstream.ErrNotSent) || isOp && dial.Op == "dial":
+	case errors.Is(err, upstream.ErrNotSent):
 		r.Reason = policy.ReasonUpstreamUnreachable
 		r.Detail = "The upstream service is unreachable. The request was not sent. Retry with the same key."
 		p.health.UpstreamUnreachable(err)

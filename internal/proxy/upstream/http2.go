@@ -73,8 +73,11 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 		WroteHeaders: func() { s.opened.Store(true) },
 		WroteRequest: func(info httptrace.WroteRequestInfo) { s.sent.Store(info.Err == nil) },
 	}
-	res, err = checkStatus(c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace))))
+	res, err = c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	switch {
+	case err == nil && (res.StatusCode < 100 || res.StatusCode > 999): // http.Transport accepts these, but http.ResponseWriter panics on them
+		_ = res.Body.Close()
+		return nil, false, fmt.Errorf("unexpected response: HTTP/2, status %d", res.StatusCode)
 	case err == nil:
 		s.body, s.status, res.Body = res.Body, res.StatusCode, s
 		c.window.reset(s)
@@ -212,14 +215,4 @@ func rejectsMessage(status int) bool {
 		return true
 	}
 	return false
-}
-
-// checkStatus rejects a response whose status code does not have three digits. http.Transport
-// accepts such codes, but http.ResponseWriter panics on them.
-func checkStatus(res *http.Response, err error) (*http.Response, error) {
-	if err != nil || 100 <= res.StatusCode && res.StatusCode <= 999 {
-		return res, err
-	}
-	_ = res.Body.Close()
-	return nil, fmt.Errorf("unexpected response: HTTP/%d, status %d", res.ProtoMajor, res.StatusCode)
 }
