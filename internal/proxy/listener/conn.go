@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"idemproxy/internal/proxy/limits"
+	"idemproxy/internal/proxy/task"
 )
 
 // MinProgress returns the number of bytes that a client must transfer within timeout to reset the
@@ -58,7 +59,7 @@ func (l *clientListener) Accept() (net.Conn, error) {
 	l.open.Add(1)
 	c.release = sync.OnceFunc(func() {
 		l.open.Add(-1)
-		signal(l.wake)
+		task.Signal(l.wake, struct{}{})
 	})
 	limitUnsent(c.tcp)
 	if c.tls {
@@ -98,7 +99,7 @@ func (l *clientListener) makeSpare(c *clientConn) bool {
 // Close implements net.Listener.
 func (l *clientListener) Close() error {
 	l.server.stopping.Store(true)
-	signal(l.wake)
+	task.Signal(l.wake, struct{}{})
 	return l.Listener.Close()
 }
 

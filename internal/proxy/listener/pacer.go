@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"idemproxy/internal/proxy/task"
 )
 
 const (
@@ -111,15 +113,7 @@ func (p *pacer) started() {
 
 func (p *pacer) decrease(counter *atomic.Int32) {
 	counter.Add(-1)
-	signal(p.wake)
-}
-
-// signal wakes the goroutine that waits on c, or else the next one to wait.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	task.Signal(p.wake, struct{}{})
 }
 
 // A tlsListener is like the result of tls.NewListener, but passes the plaintext to the pacer.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/proxy/task"
 )
 
 // A spool carries a response body from the recorder to the client, which may be slower.
@@ -55,14 +56,6 @@ func newSpool(contentLength int64, load func(n int) ([]byte, error)) *spool {
 	}
 }
 
-// wake signals c, which has a capacity of one, without blocking.
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // open returns the part that is still growing.
 func (s *spool) open() []byte { return s.parts[len(s.parts)-1] }
 
@@ -92,7 +85,7 @@ func (s *spool) write(b []byte) {
 			s.parts = append(s.parts, nil)
 		}
 	}
-	wake(s.readable)
+	task.Signal(s.readable, struct{}{})
 }
 
 // seal ends the open part early and frees its spare capacity.
@@ -151,7 +144,7 @@ func (s *spool) drain() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
-	wake(s.readable)
+	task.Signal(s.readable, struct{}{})
 	<-s.detached
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -169,7 +162,7 @@ func (s *spool) Read(p []byte) (int, error) {
 				return 0, err
 			}
 		case n > 0 || len(p) == 0:
-			wake(s.consumed)
+			task.Signal(s.consumed, struct{}{})
 			return n, nil
 		case closed:
 			s.detach()

@@ -68,6 +68,15 @@ func (c *Counter) Wait(ctx context.Context) bool {
 	return true
 }
 
+// Signal sends v on c, unless that would block. With a capacity of one, c then wakes the goroutine
+// that waits on it, or else the next one to wait.
+func Signal[T any](c chan<- T, v T) {
+	select {
+	case c <- v:
+	default:
+	}
+}
+
 // Recover stops a panic and logs it. It must be called directly by a defer statement.
 func Recover(log *zap.Logger) {
 	if value := recover(); value != nil {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	h2 "golang.org/x/net/http2"
+
+	"idemproxy/internal/proxy/task"
 )
 
 // maxFrameSize is the size of the largest frame in either direction. It is the protocol's default and
@@ -117,29 +119,22 @@ type prefaceConn struct {
 // Read implements net.Conn.
 func (c *prefaceConn) Read(p []byte) (int, error) {
 	if c.hasRead {
-		c.report(nil)
+		task.Signal(c.result, nil)
 	}
 	n, err := c.Conn.Read(p)
 	if !c.hasRead {
 		replaceSetting(p[:n], h2.SettingMaxFrameSize, maxFrameSize)
 	}
 	if c.hasRead = true; err != nil {
-		c.report(err)
+		task.Signal(c.result, err)
 	}
 	return n, err
 }
 
 // Close implements net.Conn.
 func (c *prefaceConn) Close() error {
-	c.report(errors.New("upstream does not support HTTP/2"))
+	task.Signal(c.result, errors.New("upstream does not support HTTP/2"))
 	return c.Conn.Close()
-}
-
-func (c *prefaceConn) report(err error) {
-	select {
-	case c.result <- err:
-	default:
-	}
 }
 
 // replaceSetting changes the value of a setting, if b starts with a SETTINGS frame that contains it.

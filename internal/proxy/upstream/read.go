@@ -16,6 +16,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"idemproxy/internal/proxy/task"
 )
 
 var errHeaderTooLarge = fmt.Errorf("response header exceeds %d bytes", maxHeaderBytes)
@@ -33,7 +35,7 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 			return nil, fmt.Errorf("unexpected response: HTTP/%d, status %d", res.ProtoMajor, res.StatusCode)
 		case res.StatusCode >= 200 || res.StatusCode == http.StatusSwitchingProtocols:
 			c.limit.N = math.MaxInt64
-			c.signalContinue(false)
+			task.Signal(c.proceed, false)
 			c.attach(res)
 			return res, nil
 		}
@@ -45,7 +47,7 @@ func (c *conn) readResponse(req *http.Request) (*http.Response, error) {
 		// Allow the body to be sent only after Got1xxResponse has forwarded the 100 Continue. If
 		// the request body is read earlier, net/http sends the client a second 100 Continue.
 		if res.StatusCode == http.StatusContinue {
-			c.signalContinue(true)
+			task.Signal(c.proceed, true)
 		}
 	}
 }
@@ -64,16 +66,6 @@ func (c *conn) readHeader(req *http.Request, first bool) (*http.Response, error)
 		return nil, errHeaderTooLarge
 	}
 	return res, err
-}
-
-// signalContinue tells the writer of an "Expect: 100-continue" request whether to send the body.
-func (c *conn) signalContinue(wants bool) {
-	if c.proceed != nil {
-		select {
-		case c.proceed <- wants:
-		default: // already signaled
-		}
-	}
 }
 
 // maskTransferEncodings waits until a response header is buffered and hides redundant
