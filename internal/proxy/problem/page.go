@@ -34,38 +34,16 @@ type pageData struct {
 
 // newPageData returns the data for the page that answers a request with the given method.
 func newPageData(tmpl template, method string, rejection *policy.Rejection) pageData {
-	text := tmpl.page
 	// pageUnknown warns that changes may have been saved, which does not apply to a GET without a key.
-	if text == pageUnknown && method == http.MethodGet && rejection.KeyHash == "" {
-		text = pageLater
+	if tmpl.page == pageUnknown && method == http.MethodGet && rejection.KeyHash == "" {
+		tmpl.page = pageLater
 	}
-	data := pageData{Situation: situation(rejection.Reason, text), Code: string(rejection.Reason), Status: tmpl.status, KeyHash: string(rejection.KeyHash)}
-	data.Title, data.Detail, _ = strings.Cut(text, ". ")
+	data := pageData{Situation: tmpl.page.situation, Code: string(rejection.Reason), Status: tmpl.status, KeyHash: string(rejection.KeyHash)}
+	data.Title, data.Detail, _ = strings.Cut(tmpl.page.text, ". ")
 	if rejection.RetryAfter > 0 {
 		data.RetryAfter = max(1, int(rejection.RetryAfter/time.Second))
 	}
 	return data
-}
-
-// situation groups rejections by what the visitor should do next, so that a translation needs only
-// a few messages. The text argument is the built-in page's message.
-func situation(reason policy.Reason, text string) string {
-	switch {
-	case text == pageRetry, reason == policy.ReasonRequestTimeout:
-		return "invalid"
-	case text == pageLogin:
-		return "login"
-	case text == pageLater, reason == policy.ReasonTooManyKeys:
-		return "unavailable"
-	case text == pageReconciling, reason == policy.ReasonInProgress:
-		return "pending"
-	case reason == policy.ReasonKeyReuse, reason == policy.ReasonReplayScope, reason == policy.ReasonResponseNotStored:
-		return "submitted"
-	case reason == policy.ReasonRequestTooLarge:
-		return "too_large"
-	default: // its advice, to check before submitting again, is safe for any error
-		return "unknown"
-	}
 }
 
 // Pages loads the custom error pages of one configuration. Writers that name the same file share

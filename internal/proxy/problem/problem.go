@@ -20,16 +20,22 @@ type template struct {
 	title   string
 	summary string // one-line summary for the JSON field "error"
 	retry   string // value of X-Should-Retry, a header that some API SDKs obey: "true", "false", or ""
-	page    string // HTML page text: one sentence for the heading, followed by advice
+	page    page
 }
 
-// HTML page messages that are shared by several rejection reasons.
-const (
-	pageRetry       = "We couldn't process your request. Please go back, reload the page, and try again."
-	pageLogin       = "We couldn't verify your identity. Please log in and try again."
-	pageLater       = "We can't process your request right now. Please wait a moment and reload this page."
-	pageReconciling = "We are checking whether your request went through. Please wait a moment and reload this page. Your order may have been placed, so do not start a new one."
-	pageUnknown     = "We couldn't confirm whether your request went through. Your order may have been placed, or your changes may have been saved. Please check your account or email, or contact us, before submitting it again."
+// A page is the content of an HTML error page.
+type page struct {
+	situation string // what the visitor should do next, so that a translation needs only a few messages
+	text      string // one sentence for the heading, followed by advice
+}
+
+// Pages that are shared by several rejection reasons.
+var (
+	pageRetry       = page{"invalid", "We couldn't process your request. Please go back, reload the page, and try again."}
+	pageLogin       = page{"login", "We couldn't verify your identity. Please log in and try again."}
+	pageLater       = page{"unavailable", "We can't process your request right now. Please wait a moment and reload this page."}
+	pageReconciling = page{"pending", "We are checking whether your request went through. Please wait a moment and reload this page. Your order may have been placed, so do not start a new one."}
+	pageUnknown     = page{"unknown", "We couldn't confirm whether your request went through. Your order may have been placed, or your changes may have been saved. Please check your account or email, or contact us, before submitting it again."}
 )
 
 // defaultTemplates returns the template for each reason. The first three titles come from
@@ -37,21 +43,21 @@ const (
 func defaultTemplates() map[policy.Reason]template {
 	return map[policy.Reason]template{
 		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},
-		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", "This request has already been submitted with different details. Only the first submission is processed. To submit a new request, please open the form again."},
-		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", "Your request is being processed. Please wait a moment and reload this page."},
+		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", page{"submitted", "This request has already been submitted with different details. Only the first submission is processed. To submit a new request, please open the form again."}},
+		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", page{"pending", "Your request is being processed. Please wait a moment and reload this page."}},
 		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageRetry},
 		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageRetry},
 		policy.ReasonMissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
 		policy.ReasonInvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
 		policy.ReasonInvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
 		policy.ReasonIdentityUnavailable: {503, "Client identity cannot be verified", "client identity cannot be verified; retry shortly", "true", pageLater},
-		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", "Your submission is too large. Please go back and reduce its size, for example by choosing a smaller image."},
-		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", "We didn't receive your complete request. Please go back and try again."},
-		policy.ReasonNestedProxy:         {421, "Chained proxies use the same key prefix", "chained proxies use the same key prefix; request not executed", "false", "This site has a configuration problem. Please contact us instead of submitting your request again."},
+		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", page{"too_large", "Your submission is too large. Please go back and reduce its size, for example by choosing a smaller image."}},
+		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", page{"invalid", "We didn't receive your complete request. Please go back and try again."}},
+		policy.ReasonNestedProxy:         {421, "Chained proxies use the same key prefix", "chained proxies use the same key prefix; request not executed", "false", page{"unknown", "This site has a configuration problem. Please contact us instead of submitting your request again."}},
 		policy.ReasonOutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
-		policy.ReasonReplayScope:         {409, "Idempotency-Key was used with different credentials", "idempotency-key used with different credentials", "false", "This request has already been submitted from a different login session. Please check your account before submitting it again."},
-		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not stored", "request already executed; its response was not stored", "false", "This request has already been submitted. We can't show the result again, so please check your account or email instead of resubmitting it."},
-		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", "You have made too many requests. Please try again later."},
+		policy.ReasonReplayScope:         {409, "Idempotency-Key was used with different credentials", "idempotency-key used with different credentials", "false", page{"submitted", "This request has already been submitted from a different login session. Please check your account before submitting it again."}},
+		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not stored", "request already executed; its response was not stored", "false", page{"submitted", "This request has already been submitted. We can't show the result again, so please check your account or email instead of resubmitting it."}},
+		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", page{"unavailable", "You have made too many requests. Please try again later."}},
 		policy.ReasonReplayAuth:          {503, "Replay authorization is unavailable", "replay authorization unavailable; retry shortly", "true", pageLater},
 		policy.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key cannot be read", "idempotency record unreadable; retry later", "true", pageLater},
 		policy.ReasonOverloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},

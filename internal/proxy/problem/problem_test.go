@@ -40,8 +40,8 @@ func TestEveryReason(t *testing.T) {
 			t.Errorf("%s: got title %q and summary %q, want both nonempty and unique", reason, tmpl.title, tmpl.summary)
 		}
 		seen[tmpl.title], seen[tmpl.summary] = true, true
-		if _, advice, _ := strings.Cut(tmpl.page, ". "); advice == "" || strings.ContainsAny(tmpl.page, "<>&") {
-			t.Errorf("%s: got page %q, want a heading and advice without HTML metacharacters", reason, tmpl.page)
+		if _, advice, _ := strings.Cut(tmpl.page.text, ". "); advice == "" || strings.ContainsAny(tmpl.page.text, "<>&") {
+			t.Errorf("%s: got page %q, want a heading and advice without HTML metacharacters", reason, tmpl.page.text)
 		}
 		// Upstream errors count as failures, not as conflicts or rejections.
 		isConflict, isReject := slices.Contains(conflicts, string(reason)), slices.Contains(rejects, string(reason))
