@@ -1,6 +1,7 @@
 package tracing
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"net/url"
@@ -51,32 +52,19 @@ func (c Config) parseEndpoint() (collector, error) {
 	if !strings.Contains(endpoint, "://") {
 		endpoint = "grpc://" + endpoint
 	}
-	u, err := url.Parse(endpoint)
-	switch {
+	grpcSchemes := map[string]string{"grpc": "http://", "grpcs": "https://"}
+	switch u, err := url.Parse(endpoint); {
 	case err != nil:
-		return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://…, or grpcs://…")
 	case u.User != nil:
 		return collector{}, errors.New("must not contain a user name or password; use OTEL_EXPORTER_OTLP_HEADERS to authenticate to the collector")
-	case u.RawQuery != "" || u.Fragment != "":
-		return collector{}, errors.New("must not have a query or fragment")
-	case u.Hostname() == "":
-		return collector{}, errors.New("has no host; use http://host:4318 or host:4317")
-	}
-	switch u.Scheme {
-	case "http", "https":
+	case u.Hostname() == "", u.RawQuery != "", u.Fragment != "":
+	case u.Scheme == "http", u.Scheme == "https":
 		if !strings.HasSuffix(u.Path, tracesPath) {
 			u = u.JoinPath(tracesPath)
 		}
 		return collector{url: u.String()}, nil
-	case "grpc", "grpcs":
-		if strings.Trim(u.Path, "/") != "" {
-			return collector{}, errors.New("must not have a path when using gRPC")
-		}
-		if u.Port() == "" {
-			u.Host = net.JoinHostPort(u.Hostname(), "4317")
-		}
-		return collector{grpc: true, url: map[string]string{"grpc": "http://", "grpcs": "https://"}[u.Scheme] + u.Host}, nil
-	default:
-		return collector{}, errors.New("must begin with http://, https://, grpc://, or grpcs://, or have the form host:port")
+	case grpcSchemes[u.Scheme] != "" && strings.Trim(u.Path, "/") == "":
+		return collector{grpc: true, url: grpcSchemes[u.Scheme] + net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4317"))}, nil
 	}
+	return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://…, or grpcs://…, with no query, and with a path only for HTTP")
 }

@@ -51,12 +51,12 @@ func TestParseEndpoint(t *testing.T) {
 		}
 	}
 	for endpoint, fragment := range map[string]string{
-		"ftp://c":           "must begin with",
+		"ftp://c":           "not a valid endpoint",
 		"http://u:p@c":      "user name or password",
-		"http://c/?k=v":     "query or fragment",
-		"http://":           "has no host",
-		":4317":             "has no host",
-		"grpc://c:4317/x":   "must not have a path",
+		"http://c/?k=v":     "not a valid endpoint",
+		"http://":           "not a valid endpoint",
+		":4317":             "not a valid endpoint",
+		"grpc://c:4317/x":   "not a valid endpoint",
 		"http://c:port":     "not a valid endpoint",
 		"http://c\x00:4317": "not a valid endpoint",
 	} {
