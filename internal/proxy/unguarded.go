@@ -12,6 +12,7 @@ import (
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/router"
+	"idemproxy/internal/proxy/tracing"
 )
 
 // unmatched holds the state for serving requests that match no route.
@@ -83,7 +84,7 @@ func (x *exchange) passThrough(body []byte) {
 	if x.admission.BodyRead() {
 		x.r, _ = forward.WithBody(x.r.Context(), x.r, body)
 	}
-	span, rp := x.span.Upstream(), x.unguardedProxy()
+	span, rp := x.span.Child(tracing.SpanUpstream), x.unguardedProxy()
 	rp.Rewrite = func(pr *httputil.ProxyRequest) {
 		x.rewrite(pr)
 		span.Inject(pr.Out.Header)
@@ -93,7 +94,7 @@ func (x *exchange) passThrough(body []byte) {
 		return nil
 	}
 	x.forwardUnguarded(rp)
-	span.EndUpstream(x.w.status, x.w.status == 0)
+	span.EndWithStatus(x.w.status, x.w.status == 0)
 }
 
 // unguardedProxy returns the reverse proxy that forwards the request unguarded. The transport must never retry

@@ -17,7 +17,7 @@ import (
 // Names of a request's child spans.
 const (
 	SpanClaim    = "claim"    // claiming the key in the store
-	spanUpstream = "upstream" // from forwarding the request to the end of the response
+	SpanUpstream = "upstream" // from forwarding the request to the end of the response
 	SpanComplete = "complete" // storing the response
 	SpanUnknown  = "unknown"  // storing an unknown outcome
 	SpanRelease  = "release"  // releasing the key of a request that was not executed
@@ -62,21 +62,17 @@ func (t *Tracer) Start(r *http.Request, rule *policy.Rule) *Span {
 	return &Span{t.tracer, ctx, s}
 }
 
-// Child starts a child span. The caller must call End on it.
-func (s *Span) Child(name string, options ...trace.SpanStartOption) *Span {
+// Child starts a child span. The caller must call End or EndWithStatus on it.
+func (s *Span) Child(name string) *Span {
 	if s == nil {
 		return nil
+	}
+	var options []trace.SpanStartOption
+	if name == SpanUpstream {
+		options = append(options, trace.WithSpanKind(trace.SpanKindClient))
 	}
 	ctx, inner := s.tracer.Start(s.ctx, name, options...)
 	return &Span{s.tracer, ctx, inner}
-}
-
-// Upstream starts a client span for the upstream request. The caller must call EndUpstream on it.
-func (s *Span) Upstream() *Span {
-	if s == nil {
-		return nil
-	}
-	return s.Child(spanUpstream, trace.WithSpanKind(trace.SpanKindClient))
 }
 
 // Inject replaces the trace context headers in h, making s the parent of the upstream's spans.
@@ -92,18 +88,10 @@ func (s *Span) Inject(h http.Header) {
 
 // End ends the span and marks it as failed if err is not nil. The error message is not sent to the
 // collector.
-func (s *Span) End(err error) {
-	if s == nil {
-		return
-	}
-	if err != nil {
-		s.span.SetStatus(codes.Error, "")
-	}
-	s.span.End()
-}
+func (s *Span) End(err error) { s.EndWithStatus(0, err != nil) }
 
-// EndUpstream ends a span started by Upstream. The status argument is 0 if there was no response.
-func (s *Span) EndUpstream(status int, failed bool) {
+// EndWithStatus ends the span of an HTTP request. The status argument is 0 if there was no response.
+func (s *Span) EndWithStatus(status int, failed bool) {
 	if s == nil {
 		return
 	}

@@ -76,9 +76,9 @@ func TestDisabledTracingDoesNotAllocate(t *testing.T) {
 	allocated := testing.AllocsPerRun(100, func() {
 		request := disabled.Start(r, rule)
 		request.Child(SpanClaim).End(nil)
-		upstream := request.Upstream()
+		upstream := request.Child(SpanUpstream)
 		upstream.Inject(r.Header)
-		upstream.EndUpstream(201, false)
+		upstream.EndWithStatus(201, false)
 		request.EndRequest(201, "executed", "", "", "")
 	})
 	if allocated > 0 {
