@@ -49,9 +49,9 @@ func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.
 		switch jwksURL := string(settings.JWKSURL); {
 		case settings.Claim == "":
 		case settings.SecretFile != "":
-			v.keys, err = newFileKeys("secret_file", settings.SecretFile, loadSecret, report)
+			v.file, err = newFileKeys("secret_file", settings.SecretFile, loadSecret, report)
 		case settings.JWKSFile != "":
-			v.keys, err = newFileKeys("jwks_file", settings.JWKSFile, loadJWKS, report)
+			v.file, err = newFileKeys("jwks_file", settings.JWKSFile, loadJWKS, report)
 		default:
 			if previous != nil && vs.remote[jwksURL] == nil {
 				vs.remote[jwksURL] = previous.remote[jwksURL]
@@ -59,7 +59,7 @@ func New(rules []policy.Rule, previous *Verifiers, m *metrics.Metrics, log *zap.
 			if vs.remote[jwksURL] == nil {
 				vs.remote[jwksURL] = newRemoteKeys(jwksURL, m, log)
 			}
-			v.keys = vs.remote[jwksURL]
+			v.remote = vs.remote[jwksURL]
 		}
 		if err != nil {
 			return nil, fmt.Errorf("route %s: identity.jwt.%w", rule.Name, err)
@@ -83,7 +83,8 @@ func (vs *Verifiers) Fetch() {
 // A Verifier verifies tokens according to one identity.jwt section. It is safe for concurrent use.
 type Verifier struct {
 	settings policy.JWT
-	keys     keySource
+	file     *livefile.Value[*keySet] // nil unless the keys come from a file
+	remote   *remoteKeys              // nil unless they come from a URL
 	parser   *jwt.Parser
 }
 
@@ -188,16 +189,20 @@ func extractToken(authorization []string) (string, error) {
 	return token, nil
 }
 
-// claims verifies token and returns its claims. If the signing key is unknown, it refreshes the
+// claims verifies token and returns its claims. If the signing key is unknown, it refreshes remote
 // keys and tries again.
 func (v *Verifier) claims(ctx context.Context, token string) (jwt.MapClaims, error) {
-	keys, err := v.keys.current(ctx)
+	if v.file != nil {
+		claims, _, err := v.parse(token, v.file.Get())
+		return claims, err
+	}
+	keys, err := v.remote.current(ctx)
 	if err != nil {
 		return nil, err
 	}
 	claims, unknownKey, err := v.parse(token, keys)
 	if unknownKey {
-		newer, refreshErr := v.keys.refresh(ctx, keys)
+		newer, refreshErr := v.remote.refresh(ctx, keys)
 		if refreshErr != nil {
 			return nil, refreshErr
 		}
@@ -205,10 +210,7 @@ func (v *Verifier) claims(ctx context.Context, token string) (jwt.MapClaims, err
 			claims, _, err = v.parse(token, newer)
 		}
 	}
-	if err != nil {
-		return nil, reason(err)
-	}
-	return claims, nil
+	return claims, err
 }
 
 // parse verifies token against keys. The unknownKey result reports whether the token may have been
@@ -222,7 +224,10 @@ func (v *Verifier) parse(token string, keys *keySet) (_ jwt.MapClaims, unknownKe
 		_, hasKID = t.Header[jwkset.HeaderKID]
 		return keys.find(t)
 	})
-	return claims, errors.Is(err, jwkset.ErrKeyNotFound) || !hasKID && !errors.Is(err, jwt.ErrTokenInvalidClaims) && err != nil, err
+	if err != nil {
+		return nil, errors.Is(err, jwkset.ErrKeyNotFound) || !hasKID && !errors.Is(err, jwt.ErrTokenInvalidClaims), reason(err)
+	}
+	return claims, false, nil
 }
 
 func reason(err error) invalidToken {

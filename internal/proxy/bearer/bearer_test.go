@@ -346,7 +346,7 @@ func TestRemoteKeys(t *testing.T) {
 		t.Helper()
 		s := newKeyServer(t, set)
 		v := verifier(t, policy.JWT{JWKSURL: policy.URL(s.URL), OnInvalid: policy.InvalidMissing})
-		return s, v.keys.(*remoteKeys), func(token, want string) {
+		return s, v.remote, func(token, want string) {
 			t.Helper()
 			if got := verify(v, "Bearer "+token); got != want {
 				t.Errorf("got %q, want %q", got, want)

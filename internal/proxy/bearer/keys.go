@@ -18,31 +18,14 @@ import (
 // A keySet looks up the verification key for a token.
 type keySet struct{ find jwt.Keyfunc }
 
-// A keySource provides token verification keys.
-type keySource interface {
-	// current returns the current keys, or an error if none are available.
-	current(ctx context.Context) (*keySet, error)
-	// refresh is called when a token's key is missing from stale, a set that current returned
-	// earlier. It returns the latest keys, which may be unchanged, or an error if they cannot be
-	// fetched.
-	refresh(ctx context.Context, stale *keySet) (*keySet, error)
-}
-
-// fileKeys is a keySource backed by a file that is reloaded when it changes.
-type fileKeys struct{ keys *livefile.Value[*keySet] }
-
-// newFileKeys loads keys from file. Errors are prefixed with the name of the setting.
-func newFileKeys(setting, file string, load func(file string) (*keySet, error), report livefile.Reporter) (keySource, error) {
+// newFileKeys loads keys from file, and reloads them when it changes. Errors are prefixed with the name of the setting.
+func newFileKeys(setting, file string, load func(file string) (*keySet, error), report livefile.Reporter) (*livefile.Value[*keySet], error) {
 	keys, err := livefile.New(report, func() (*keySet, error) { return load(file) }, file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", setting, err)
 	}
-	return fileKeys{keys}, nil
+	return keys, nil
 }
-
-func (f fileKeys) current(context.Context) (*keySet, error) { return f.keys.Get(), nil }
-
-func (f fileKeys) refresh(context.Context, *keySet) (*keySet, error) { return f.keys.Get(), nil }
 
 // minSecret is the minimum HS256 key size in bytes (RFC 7518, section 3.2). A shorter secret can be
 // brute-forced from a single token.

@@ -26,7 +26,7 @@ const (
 	maxJWKS      = 1 << 20         // maximum size of a JWK Set in bytes
 )
 
-// remoteKeys is a keySource backed by a JWKS URL. It fetches the keys on first use, after maxAge,
+// remoteKeys caches the keys of a JWKS URL. It fetches the keys on first use, after maxAge,
 // and when a token's key is unknown. Concurrent callers share one fetch. If a fetch fails, the
 // previous keys stay in use.
 type remoteKeys struct {
@@ -62,7 +62,7 @@ func newRemoteKeys(jwksURL string, m *metrics.Metrics, log *zap.Logger) *remoteK
 	}
 }
 
-// current implements keySource. If the cached keys have expired and the last fetch failed, it
+// current returns the keys, or an error if there are none. If they have expired and the last fetch failed, it
 // returns them anyway instead of waiting for the next fetch.
 func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 	k.mu.Lock()
@@ -83,8 +83,8 @@ func (k *remoteKeys) current(ctx context.Context) (*keySet, error) {
 	return cmp.Or(newest, keys), nil
 }
 
-// refresh implements keySource. If the rate limit prevents a fetch, it returns the result of the
-// previous fetch.
+// refresh returns the latest keys after a token's key was missing from stale. If the rate limit prevents
+// a fetch, it returns the result of the previous fetch.
 func (k *remoteKeys) refresh(ctx context.Context, stale *keySet) (*keySet, error) {
 	k.mu.Lock()
 	if k.keys != stale {
