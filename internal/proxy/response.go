@@ -15,6 +15,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/forward"
 	"idemproxy/internal/proxy/recorder"
 	"idemproxy/internal/proxy/upstream"
 )
@@ -151,7 +152,7 @@ func (e *execution) recordStream(res *http.Response, prefix []byte) {
 	e.recorded = recorder.Record(e.r.Context(), res, prefix, recorder.Options{
 		Execution: &recordedExecution{execution: e, response: res, stream: isStream(res)},
 		Claim:     e.claim, Rule: e.route.rule, Memory: e.admission.Bodies(), Sent: e.sent, Timeout: e.responseTimeout(),
-		Buffers: e.proxy.forwarder.Buffers, Background: e.proxy.active.background, Log: e.proxy.options.Log,
+		Buffers: forward.LargeBuffers{}, Background: e.proxy.active.background, Log: e.proxy.options.Log,
 	})
 	res.Body, res.ContentLength = e.recorded, -1 // -1 makes ReverseProxy flush after each write
 }

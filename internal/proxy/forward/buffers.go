@@ -18,21 +18,19 @@ const (
 	largeBuffer = 32 << 10
 )
 
-// largeBuffers is a pool of large buffers.
-type largeBuffers struct{ pool sync.Pool }
+var (
+	smallPool = sync.Pool{New: func() any { return new([smallBuffer]byte) }}
+	largePool = sync.Pool{New: func() any { return new([largeBuffer]byte) }}
+)
+
+// LargeBuffers is the pool of large buffers.
+type LargeBuffers struct{}
 
 // Get implements httputil.BufferPool.
-func (b *largeBuffers) Get() []byte { return get[[largeBuffer]byte](&b.pool)[:] }
+func (LargeBuffers) Get() []byte { return largePool.Get().(*[largeBuffer]byte)[:] }
 
 // Put implements httputil.BufferPool.
-func (b *largeBuffers) Put(buf []byte) { b.pool.Put((*[largeBuffer]byte)(buf)) }
-
-func get[T any](pool *sync.Pool) *T {
-	if buf, ok := pool.Get().(*T); ok {
-		return buf
-	}
-	return new(T)
-}
+func (LargeBuffers) Put(buf []byte) { largePool.Put((*[largeBuffer]byte)(buf)) }
 
 // Memory is the client memory of one request. Its methods are safe for concurrent use.
 type Memory interface {
@@ -46,9 +44,8 @@ type Memory interface {
 // a small buffer. It gets a large one only if there is memory for that. When thousands of waiting requests
 // are answered together, they are therefore copied more slowly instead of exceeding their share.
 type UnguardedBuffers struct {
-	Forwarder *Forwarder
-	Memory    Memory
-	Response  http.ResponseWriter
+	Memory   Memory
+	Response http.ResponseWriter
 }
 
 // Get implements httputil.BufferPool. Server-Sent Events get a small buffer, because they are mostly idle.
@@ -58,18 +55,18 @@ func (b *UnguardedBuffers) Get() []byte {
 
 func (b *UnguardedBuffers) get(preferLarge bool) []byte {
 	if preferLarge && b.Memory.TryGrow(largeBuffer) {
-		return b.Forwarder.Buffers.Get()
+		return LargeBuffers{}.Get()
 	}
-	return get[[smallBuffer]byte](&b.Forwarder.small)[:]
+	return smallPool.Get().(*[smallBuffer]byte)[:]
 }
 
 // Put implements httputil.BufferPool.
 func (b *UnguardedBuffers) Put(buf []byte) {
 	if len(buf) == smallBuffer {
-		b.Forwarder.small.Put((*[smallBuffer]byte)(buf))
+		smallPool.Put((*[smallBuffer]byte)(buf))
 		return
 	}
-	b.Forwarder.Buffers.Put(buf)
+	LargeBuffers{}.Put(buf)
 	b.Memory.Shrink(largeBuffer)
 }
 

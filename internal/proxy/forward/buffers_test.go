@@ -23,7 +23,7 @@ func (m *freeMemory) TryGrow(n int64) bool { return m.Load() >= n && m.Add(-n) >
 func newBuffers(w http.ResponseWriter) (*UnguardedBuffers, *freeMemory) {
 	memory := new(freeMemory)
 	memory.Store(largeBuffer)
-	return &UnguardedBuffers{New(nil, false, nil), memory, w}, memory
+	return &UnguardedBuffers{memory, w}, memory
 }
 
 func TestLargeBuffersNeedMemory(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"strings"
-	"sync"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy/router"
@@ -18,9 +17,7 @@ import (
 // A Forwarder has the state that all requests to the upstream share. It is safe for concurrent use.
 type Forwarder struct {
 	Upstream *upstream.Upstream
-	Buffers  httputil.BufferPool // of large buffers
 
-	small        sync.Pool // of small buffers
 	preserveHost bool
 	trusted      TrustedProxies
 	silent       *log.Logger // discards ReverseProxy's messages; the proxy reports errors itself
@@ -28,12 +25,12 @@ type Forwarder struct {
 
 // New returns a Forwarder for up. If preserveHost is true, the upstream receives the client's Host header.
 func New(up *upstream.Upstream, preserveHost bool, trusted TrustedProxies) *Forwarder {
-	return &Forwarder{Upstream: up, Buffers: new(largeBuffers), preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
+	return &Forwarder{Upstream: up, preserveHost: preserveHost, trusted: trusted, silent: log.New(io.Discard, "", 0)}
 }
 
 // ReverseProxy returns a ReverseProxy with the settings that all requests share.
 func (f *Forwarder) ReverseProxy(transport http.RoundTripper) *httputil.ReverseProxy {
-	return &httputil.ReverseProxy{Rewrite: f.rewrite, Transport: transport, BufferPool: f.Buffers, ErrorLog: f.silent}
+	return &httputil.ReverseProxy{Rewrite: f.rewrite, Transport: transport, BufferPool: LargeBuffers{}, ErrorLog: f.silent}
 }
 
 // Serve calls rp.ServeHTTP and reports whether the response was aborted. ReverseProxy

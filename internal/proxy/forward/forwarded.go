@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http/httputil"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"idemproxy/internal/dedup/policy"
@@ -49,17 +50,9 @@ func ParseTrustedProxies(entries ...string) (TrustedProxies, error) {
 
 // has reports whether the peer at remote, a host:port address, is trusted.
 func (t TrustedProxies) has(remote string) bool {
-	peer, err := netip.ParseAddrPort(remote)
-	if err != nil {
-		return false
-	}
+	peer, _ := netip.ParseAddrPort(remote) // no prefix contains an invalid address
 	addr := peer.Addr().Unmap().WithZone("")
-	for _, prefix := range t {
-		if prefix.Contains(addr) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
 // setForwarded sets X-Forwarded-Host and X-Forwarded-Proto, and appends the peer to X-Forwarded-For
