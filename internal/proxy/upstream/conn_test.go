@@ -17,12 +17,10 @@ import (
 
 // pool returns the HTTP/1.1 transport for guarded requests, or nil if there is none.
 func pool(u *Upstream) *http1 {
-	guarded := u.Guarded
-	if both, ok := guarded.(byProtocol); ok {
-		guarded = both.http1
+	if u.h2c {
+		return nil
 	}
-	h, _ := guarded.(*http1)
-	return h
+	return u.http1
 }
 
 // idle returns u's idle connection. It fails the test unless there is exactly one.
