@@ -223,6 +223,3 @@ func (a *Admission) BeginWaiting() (end func()) {
 
 // Waited returns the total duration of the waits that began with BeginWaiting.
 func (a *Admission) Waited() time.Duration { return a.waited }
-
-// BeginRedialing is like BeginWaiting, for an execution that waits for an unreachable upstream.
-func (a *Admission) BeginRedialing() (end func()) { return a.bodies.BeginWaiting() }

@@ -139,20 +139,14 @@ func keepAlive(header string) time.Duration {
 // switched protocols.
 type upgraded struct {
 	io.Reader
-	stream net.Conn
+	io.WriteCloser
 }
 
-// Write implements io.Writer.
-func (u upgraded) Write(p []byte) (int, error) { return u.stream.Write(p) }
-
-// Close implements io.Closer.
-func (u upgraded) Close() error { return u.stream.Close() }
-
 // CloseWrite forwards the client's half-close to the upstream.
-func (u upgraded) CloseWrite() error { return CloseWrite(u.stream) }
+func (u upgraded) CloseWrite() error { return CloseWrite(u.WriteCloser) }
 
 // CloseWrite half-closes c, if its type supports that.
-func CloseWrite(c net.Conn) error {
+func CloseWrite(c io.Writer) error {
 	if half, ok := c.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
