@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"idemproxy/internal/store/driver"
 )
 
 // Watch returns a channel that receives a value whenever the file changes or disappears. Watching
@@ -20,14 +22,7 @@ func Watch(ctx context.Context, file string) <-chan struct{} {
 	}
 	reported := contents()
 	go func() {
-		ticker := time.NewTicker(time.Second)
-		defer ticker.Stop()
-		for last := reported; ; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			}
+		for last := reported; driver.Sleep(ctx, time.Second); {
 			now := contents()
 			if now == last && now != reported {
 				reported = now

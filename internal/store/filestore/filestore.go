@@ -40,8 +40,8 @@ type Store struct {
 	current     atomic.Pointer[fileState]
 	swaps       chan *pendingSwap
 	expired     chan []expiredEntry
-	closing     sync.Once
-	stop        chan struct{}
+	ctx         context.Context // canceled by Close
+	cancel      context.CancelFunc
 	stopped     sync.WaitGroup
 }
 
@@ -64,8 +64,9 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 	}
 	s := &Store{
 		config: c, timeout: timeout, maxIDs: indexCapacity(), start: start, clockBehind: f.modTime.Sub(start),
-		swaps: make(chan *pendingSwap, batchSize), expired: make(chan []expiredEntry, 16), stop: make(chan struct{}),
+		swaps: make(chan *pendingSwap, batchSize), expired: make(chan []expiredEntry, 16),
 	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.isNew.Store(f.isNew)
 	s.current.Store(&fileState{file: f})
 	s.stopped.Go(s.writeLoop)
@@ -76,7 +77,7 @@ func Open(c Config, timeout time.Duration) (*Store, error) {
 // OpenReadOnly opens an existing file without changing it, so every write fails. It fails if an
 // instance has the file open, and no instance can open the file until the store is closed.
 func OpenReadOnly(c Config, timeout time.Duration) (*Store, error) {
-	s := &Store{config: c, timeout: timeout, start: time.Now(), stop: make(chan struct{})}
+	s := &Store{config: c, timeout: timeout, start: time.Now()}
 	f := &file{committing: make(chan struct{}, 1)}
 	err := recoverPanics(func() (err error) {
 		if f.db, err = bbolt.Open(c.Path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait}); err != nil {
@@ -88,6 +89,7 @@ func OpenReadOnly(c Config, timeout time.Duration) (*Store, error) {
 		_ = f.close()
 		return nil, openError(c.Path, err)
 	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.current.Store(&fileState{file: f})
 	return s, nil
 }
@@ -162,7 +164,7 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 // begin returns the open file. It returns an error if the store is closed or unavailable, or if ctx
 // is done.
 func (s *Store) begin(ctx context.Context) (*file, error) {
-	if err := driver.CheckOpen(ctx, s.isClosed()); err != nil {
+	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return nil, err
 	}
 	current := s.current.Load()
@@ -175,19 +177,10 @@ func (s *Store) readError(err error) error {
 	switch {
 	case !errors.Is(err, boltErrors.ErrDatabaseNotOpen):
 		return err
-	case s.isClosed():
+	case s.ctx.Err() != nil:
 		return driver.NotApplied(driver.ErrClosed)
 	default:
 		return driver.NotApplied(s.failed(err))
-	}
-}
-
-func (s *Store) isClosed() bool {
-	select {
-	case <-s.stop:
-		return true
-	default:
-		return false
 	}
 }
 
@@ -286,16 +279,12 @@ func (s *Store) Usage() []driver.Usage {
 
 // Close implements driver.Store. It waits for the current transaction to finish.
 func (s *Store) Close() error {
-	var err error
-	s.closing.Do(func() {
-		close(s.stop)
-		s.stopped.Wait()
-		if f := s.current.Load().file; f != nil {
-			err = f.close()
+	s.cancel()
+	s.stopped.Wait()
+	if f := s.current.Load().file; f != nil {
+		if err := f.close(); err != nil {
+			return fmt.Errorf("close %s: %w", s.config.Path, err)
 		}
-	})
-	if err != nil {
-		return fmt.Errorf("close %s: %w", s.config.Path, err)
 	}
 	return nil
 }

@@ -46,12 +46,12 @@ func (s *Store) submit(ctx context.Context, sw *pendingSwap) error {
 	defer cancel()
 	select {
 	case s.swaps <- sw:
-	case <-s.stop:
+	case <-s.ctx.Done():
 		return driver.NotApplied(driver.ErrClosed)
 	case <-ctx.Done():
 		return driver.NotApplied(ctx.Err())
 	}
-	stop := s.stop
+	stop := s.ctx.Done()
 	for {
 		select {
 		case <-sw.done:
@@ -80,7 +80,7 @@ func (s *Store) writeLoop() {
 		var batch []*pendingSwap
 		var old []expiredEntry
 		select {
-		case <-s.stop:
+		case <-s.ctx.Done():
 			return
 		case sw := <-s.swaps:
 			batch = s.gather(sw)
@@ -176,14 +176,7 @@ func finish(batch []*pendingSwap, err error) {
 
 // expireLoop periodically scans the index and sends expired entries to the writer for deletion.
 func (s *Store) expireLoop() {
-	ticker := time.NewTicker(expireInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-s.stop:
-			return
-		case <-ticker.C:
-		}
+	for driver.Sleep(s.ctx, expireInterval) {
 		f := s.current.Load().file
 		if f == nil {
 			continue
@@ -191,7 +184,7 @@ func (s *Store) expireLoop() {
 		for chunk := range slices.Chunk(f.expired(s.now()), expireBatch) {
 			select {
 			case s.expired <- chunk:
-			case <-s.stop:
+			case <-s.ctx.Done():
 				return
 			}
 		}

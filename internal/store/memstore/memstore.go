@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"idemproxy/internal/store/driver"
@@ -23,33 +22,31 @@ const shards = 1024
 // unexpired entries. Existing entries can still grow, so memory usage can exceed Config.MaxBytes
 // by about half.
 type Store struct {
-	shards  [shards]shard
-	usage   usage
-	start   time.Time // origin of the store's monotonic millisecond clock
-	closed  atomic.Bool
-	stop    chan struct{}
-	stopped chan struct{}
+	shards [shards]shard
+	usage  usage
+	start  time.Time       // origin of the store's monotonic millisecond clock
+	ctx    context.Context // canceled by Close
+	cancel context.CancelFunc
 }
 
 // Open returns an empty Store. The Store deletes expired entries every c.CleanupInterval until it
 // is closed.
 func Open(c Config) *Store {
 	s := &Store{
-		usage:   usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrMemoryShare())},
-		start:   time.Now(),
-		stop:    make(chan struct{}),
-		stopped: make(chan struct{}),
+		usage: usage{maxEntries: int64(c.MaxEntries), maxBytes: int64(c.MaxBytes.OrMemoryShare())},
+		start: time.Now(),
 	}
 	for i := range s.shards {
 		s.shards[i] = shard{usage: &s.usage, now: s.now, items: map[digest]item{}}
 	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.expireLoop(c.CleanupInterval)
 	return s
 }
 
 // Swap implements driver.Store. A swap that changes nothing takes only a read lock.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
-	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
+	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
 	}
 	sh, d := s.shard(id)
@@ -69,7 +66,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 
 // Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
+	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
 	}
 	sh, d := s.shard(id)
@@ -78,7 +75,7 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 
 // List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's index.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
-	if err := driver.CheckOpen(ctx, s.closed.Load()); err != nil {
+	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
 	}
 	n, err := strconv.Atoi(cmp.Or(cursor, "0"))
@@ -111,11 +108,8 @@ func (s *Store) Usage() []driver.Usage {
 
 // Close implements driver.Store. It discards all entries.
 func (s *Store) Close() error {
-	if s.closed.CompareAndSwap(false, true) {
-		close(s.stop)
-		s.removeExpired(math.MaxInt64)
-	}
-	<-s.stopped
+	s.cancel()
+	s.removeExpired(math.MaxInt64)
 	return nil
 }
 
@@ -130,16 +124,8 @@ func (s *Store) removeExpired(now int64) bool {
 
 // expireLoop deletes expired entries periodically until the store is closed.
 func (s *Store) expireLoop(interval time.Duration) {
-	defer close(s.stopped)
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-s.stop:
-			return
-		case <-ticker.C:
-			s.removeExpired(s.now())
-		}
+	for driver.Sleep(s.ctx, interval) {
+		s.removeExpired(s.now())
 	}
 }
 
