@@ -27,7 +27,7 @@ const maxRatio = 256
 // defends against decompression bombs.
 func maxDecompressed(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 
-// encoded wraps a store to compress and encrypt Data as configured.
+// encoded wraps a store to compress and encrypt Data as configured, and names the operation in its errors.
 //
 // Entries written under an earlier configuration stay readable as long as their encryption key is
 // in the key ring. When encryption is enabled, unencrypted entries are unreadable unless
@@ -72,8 +72,11 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version
 		next.Data = s.encode(id, next.Data)
 	}
 	found, swapped, err := s.Store.Swap(ctx, id, expected, next)
-	if err != nil || found.Data == nil {
-		return found, swapped, err
+	if err != nil {
+		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+	}
+	if found.Data == nil {
+		return found, swapped, nil
 	}
 	data, err := s.decode(id, found.Data)
 	if err != nil && found.State == driver.Recorded {
@@ -87,17 +90,23 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version
 // Data and no error, so that operators can still delete the entry.
 func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
+	if err != nil {
+		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
+	}
 	e.Data, _ = s.decode(id, e.Data)
-	return e, err
+	return e, nil
 }
 
 // List implements driver.Store.
 func (s encoded) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	entries, next, err := s.Store.List(ctx, filter, cursor, limit)
+	if err != nil {
+		return nil, "", fmt.Errorf("list entries: %w", err)
+	}
 	for i := range entries {
 		entries[i].Data, _ = s.decode(entries[i].ID, entries[i].Data)
 	}
-	return entries, next, err
+	return entries, next, nil
 }
 
 // encode compresses and then encrypts data, if those features are enabled. Compression is skipped

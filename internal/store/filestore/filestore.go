@@ -115,7 +115,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 	if expected == (driver.Version{}) {
 		stored, err := s.read(ctx, id)
 		if err != nil {
-			return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+			return driver.Entry{}, false, err
 		}
 		now := s.now()
 		switch _, change := stored.Swap(now, expected, next); change {
@@ -128,7 +128,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 	}
 	sw := &pendingSwap{id: id, digest: digestOf(id), expected: expected, next: next, done: make(chan struct{})}
 	if err := s.submit(ctx, sw); err != nil {
-		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+		return driver.Entry{}, false, err
 	}
 	return sw.found, sw.swapped, nil
 }
@@ -136,10 +136,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 // Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	stored, err := s.read(ctx, id)
-	if err != nil {
-		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
-	}
-	return stored.Entry(id, s.now()), nil
+	return stored.Entry(id, s.now()), err
 }
 
 // read returns the entry for id, or nil if there is none.
@@ -190,11 +187,11 @@ func (s *Store) readError(err error) error {
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", err)
+		return nil, "", err
 	}
 	after, err := strconv.ParseUint(cursor, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
+		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
 	}
 	err = recoverPanics(func() error {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
@@ -218,10 +215,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", s.readError(err))
-	}
-	return page, next, nil
+	return page, next, s.readError(err)
 }
 
 // listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or

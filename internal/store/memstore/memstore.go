@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"fmt"
 	"math"
 	"strconv"
 	"time"
@@ -47,7 +46,7 @@ func Open(c Config) *Store {
 // Swap implements driver.Store. A swap that changes nothing takes only a read lock.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
-		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
+		return driver.Entry{}, false, err
 	}
 	sh, d := s.shard(id)
 	if found, change := sh.peek(id, d, expected, next); change == driver.Conflict || change == driver.Repeated {
@@ -59,7 +58,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 			return found, change != driver.Conflict, nil
 		}
 		if nothingExpired {
-			return driver.Entry{}, false, fmt.Errorf("swap entry: %w", driver.NotApplied(driver.ErrFull))
+			return driver.Entry{}, false, driver.NotApplied(driver.ErrFull)
 		}
 	}
 }
@@ -67,7 +66,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 // Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
-		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
+		return driver.Entry{}, err
 	}
 	sh, d := s.shard(id)
 	return sh.get(id, d), nil
@@ -76,11 +75,11 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 // List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's index.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", err)
+		return nil, "", err
 	}
 	n, err := strconv.Atoi(cmp.Or(cursor, "0"))
 	if err != nil || n < 0 || n >= shards {
-		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
+		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
 	}
 	var page []driver.Entry
 	for ; n < shards; n++ {

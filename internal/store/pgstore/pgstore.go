@@ -110,10 +110,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 		}
 		return nil
 	})
-	if err != nil {
-		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
-	}
-	return found, !conflict, nil
+	return found, err == nil && !conflict, err
 }
 
 // newSwap returns the call for a Swap.
@@ -138,10 +135,7 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (e driver.Entry, err erro
 		e = stored.Entry(id, 0)
 		return nil
 	})
-	if err != nil {
-		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
-	}
-	return e, nil
+	return e, err
 }
 
 // idLength is the length of an operation's ID. List skips longer IDs because they belong to another
@@ -179,10 +173,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	if state := sqlState(err); state == "22021" || state == "22P05" { // the cursor is not valid text in the database's encoding
 		err = driver.NotApplied(driver.ErrInvalidCursor)
 	}
-	if err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", err)
-	}
-	return page, next, nil
+	return page, next, err
 }
 
 // Close implements driver.Store. It waits for calls in progress to finish.

@@ -19,18 +19,18 @@ import (
 // entries in one pipeline. The cursor is a master's address and its SCAN cursor.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", err)
+		return nil, "", err
 	}
 	address, position, _ := strings.Cut(cursor, " ")
 	at, err := strconv.ParseUint(position, 10, 64)
 	if cursor != "" && err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", driver.NotApplied(driver.ErrInvalidCursor))
+		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	page, next, err := s.scan(ctx, filter, address, at, limit)
 	if err != nil {
-		return nil, "", fmt.Errorf("list entries: %w", storeError(err, false))
+		return nil, "", storeError(err, false)
 	}
 	return slices.DeleteFunc(page, func(e driver.Entry) bool {
 		return e.State == driver.Free || filter != driver.Free && e.State != filter

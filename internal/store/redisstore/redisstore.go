@@ -63,17 +63,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 // Swap implements driver.Store. If Config.WaitReplicas is set, a claim, record, or removal takes a
 // second round trip. Swap rejects new claims on a master that failed its configuration check, but
 // still allows all other changes.
-func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	found, swapped, err := s.swapAndWait(ctx, id, expected, next)
-	if err != nil {
-		return driver.Entry{}, false, fmt.Errorf("swap entry: %w", err)
-	}
-	return found, swapped, nil
-}
-
-func (s *Store) swapAndWait(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	args, err := swapArgs(expected, next)
 	if err != nil {
 		return found, false, driver.NotApplied(err)
@@ -115,7 +107,7 @@ func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Vers
 		return found, false, err
 	case found.State == driver.Free && expected == (driver.Version{}):
 		// The conflicting entry has expired since the script ran. The ID is now free, so try again.
-		return s.swapAndWait(ctx, id, expected, next)
+		return s.Swap(ctx, id, expected, next)
 	}
 	return found, false, s.confirmConflict(ctx, id, expected, next)
 }
@@ -123,13 +115,10 @@ func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Vers
 // Get implements driver.Store.
 func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.getUpTo(ctx, id, driver.MaxListedData)
-	if err == nil {
-		e, err = s.withData(ctx, id, e)
-	}
 	if err != nil {
-		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
+		return driver.Entry{}, err
 	}
-	return e, nil
+	return s.withData(ctx, id, e)
 }
 
 // withData returns e unchanged if e.Data is present. If the data was omitted because of its size,
