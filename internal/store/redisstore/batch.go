@@ -38,7 +38,7 @@ func (s *Store) enableBatching(client redis.UniversalClient) {
 		// Divide the pool, so that neither WAIT nor large commands can take the batches' connections.
 		conns := client.Options().PoolSize
 		if s.waitReplicas > 0 {
-			conns /= 2 // the other half is for WAIT; see replication.slots
+			conns /= 2 // the other half is for WAIT; see masterState.waits
 		}
 		large := min(max(conns/2, 1), budget.Current().LargeOperations())
 		h := &batchHook{client: client, large: make(chan struct{}, large)}

@@ -80,8 +80,8 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	}
 	failure := s.probeMasters(ctx, len(masters))
 	var warnings []string
-	for address, client := range masters { // check every master even after a failure, so that no result goes stale
-		found, err := s.checkMaster(ctx, address, client)
+	for _, client := range masters { // check every master even after a failure, so that no result goes stale
+		found, err := s.checkMaster(ctx, client)
 		if failure == nil || errors.Is(err, driver.ErrUnsafe) {
 			failure = err
 		}
@@ -96,8 +96,8 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 
 // checkMaster checks a master's configuration and stores the result, which determines whether new
 // claims are allowed on that master. It uses INFO because managed services often disable CONFIG.
-func (s *Store) checkMaster(ctx context.Context, address string, client *redis.Client) (warnings []string, err error) {
-	checkedAt, opened := time.Now(), s.safety.connections.Load()
+func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings []string, err error) {
+	checkedAt, opened := time.Now(), s.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)
 	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // the check was inconclusive, so keep the previous result
@@ -106,7 +106,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		}
 		return nil, nil
 	}
-	defer func() { s.safety.of(address).verdict.Store(&verdict{opened, err}) }()
+	defer func() { s.stateOf(client).verdict.Store(&verdict{opened, err}) }()
 	info := parseInfo(text)
 	if strings.HasPrefix(info["role"], "active") { // KeyDB's active replication has several masters
 		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])
@@ -118,7 +118,7 @@ func (s *Store) checkMaster(ctx context.Context, address string, client *redis.C
 		warnings = append(warnings, WarningNoAOF)
 	}
 	if err == nil {
-		s.observe(address, info, checkedAt)
+		s.observe(client.Options().Addr, info, checkedAt)
 	}
 	evicts, err := s.checkEviction(info["maxmemory_policy"], err)
 	if evicts != "" {
@@ -143,12 +143,12 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	if err != nil {
 		return nil, nil, fmt.Errorf("find masters: %w", err)
 	}
-	for address, client := range masters {
+	for _, client := range masters {
 		text, err := client.Info(ctx).Result()
 		if err != nil && serverReply(err) == "" {
 			return nil, nil, err
 		}
-		found, err := s.checkMaster(ctx, address, client)
+		found, err := s.checkMaster(ctx, client)
 		if warnings = append(warnings, found...); err != nil {
 			warnings = append(warnings, err.Error())
 		}

@@ -35,23 +35,16 @@ func (s *Store) switchToCluster() {
 	time.AfterFunc(2*s.timeout, func() { _ = single.Close() })
 }
 
-// soleMaster is a placeholder for the master's address when the store does not use a Cluster. The
-// real address is unsuitable as a map key because a Sentinel failover changes it.
+// soleMaster stands for the master's address in List cursors when the store does not use a Cluster.
 const soleMaster = "-"
 
-// masterOf returns the address of the master that holds id, and a client for that master. The
-// address matches a key in the map that Store.masters returns.
-func (s *Store) masterOf(ctx context.Context, id driver.ID) (string, *redis.Client, error) {
+// masterOf returns a client for the master that holds id.
+func (s *Store) masterOf(ctx context.Context, id driver.ID) (*redis.Client, error) {
 	client := s.client()
-	cluster, ok := client.(*redis.ClusterClient)
-	if !ok {
-		return soleMaster, client.(*redis.Client), nil
+	if cluster, ok := client.(*redis.ClusterClient); ok {
+		return cluster.MasterForKey(ctx, s.key(id))
 	}
-	master, err := cluster.MasterForKey(ctx, s.key(id))
-	if err != nil {
-		return "", nil, err
-	}
-	return master.Options().Addr, master, nil
+	return client.(*redis.Client), nil
 }
 
 // masters returns a client for each master, keyed by address.

@@ -28,11 +28,11 @@ type Store struct {
 	keyPrefix          string
 	timeout            time.Duration
 	waitReplicas       int
-	replication        sync.Map // master address -> *replication
 	requireNoeviction  bool
 	declaredNoeviction bool // true if Config.EvictionPolicy is "noeviction"
 	observed           observations
-	safety             safety
+	states             sync.Map     // master address -> *masterState
+	connections        atomic.Int64 // number of connections opened so far
 
 	mu         sync.Mutex
 	closed     bool
@@ -51,7 +51,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	}
 	s.mu.Lock() // the client starts connecting immediately and may call switchToCluster
 	defer s.mu.Unlock()
-	client, newCluster, err := newClient(c, timeout, &s.safety.connections, s.switchToCluster)
+	client, newCluster, err := newClient(c, timeout, &s.connections, s.switchToCluster)
 	if err != nil {
 		return nil, err
 	}

@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
-
-	"github.com/redis/go-redis/v9"
 
 	"idemproxy/internal/store/driver"
 )
@@ -20,29 +17,13 @@ import (
 // unknown outcome anyway. Neither do reads, or changes to internal entries other than claims.
 // Replays and running requests therefore keep working while the replicas are unreachable.
 
-// replication tracks this instance's waits for the replicas of one master.
-type replication struct {
-	// slots limits WAIT to half of the connections, so that replays and renewals still get one
-	// while the replicas are unreachable.
-	slots   chan struct{}
-	healthy atomic.Bool // the latest WAIT succeeded
-}
-
-func (s *Store) replicationOf(master *redis.Options) *replication {
-	r, ok := s.replication.Load(master.Addr)
-	if !ok {
-		r, _ = s.replication.LoadOrStore(master.Addr, &replication{slots: make(chan struct{}, (master.PoolSize+1)/2)})
-	}
-	return r.(*replication)
-}
-
 // probeReplicas runs before a claim is written to a free ID. Unless the latest WAIT succeeded, it
 // first checks that the replicas respond. Otherwise, each request during an outage of the replicas
 // would leave a rollback that can't be confirmed. If the ID is taken, probeReplicas returns its
 // entry without waiting.
 func (s *Store) probeReplicas(ctx context.Context, id driver.ID) (driver.Entry, error) {
-	_, master, err := s.masterOf(ctx, id)
-	if err != nil || s.replicationOf(master.Options()).healthy.Load() {
+	master, err := s.masterOf(ctx, id)
+	if err != nil || s.stateOf(master).replicated.Load() {
 		return driver.Entry{}, err
 	}
 	found, err := s.Get(ctx, id)
@@ -141,14 +122,14 @@ func (s *Store) confirmRemoval(ctx context.Context, id driver.ID, removed driver
 // it, waiting up to half of the timeout. WAIT covers only the writes made on its own connection, so
 // the pipeline first performs a no-op write to the entry.
 func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version string, err error) {
-	_, master, err := s.masterOf(ctx, id)
+	master, err := s.masterOf(ctx, id)
 	if err != nil {
 		return "", err
 	}
-	r := s.replicationOf(master.Options())
+	m := s.stateOf(master)
 	select {
-	case r.slots <- struct{}{}:
-		defer func() { <-r.slots }()
+	case m.waits <- struct{}{}:
+		defer func() { <-m.waits }()
 	case <-time.After(s.timeout / 2):
 		return "", errors.New("wait for replicas: too many connections are waiting for replicas (limit: half of pool_size)")
 	case <-ctx.Done():
@@ -159,7 +140,7 @@ func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version st
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout/2))
 	_, err = pipe.Exec(ctx)
 	n, _ := wait.Int()
-	r.healthy.Store(err == nil && n >= s.waitReplicas)
+	m.replicated.Store(err == nil && n >= s.waitReplicas)
 	switch {
 	case touch.Err() == nil && serverReply(wait.Err()) != "":
 		return "", fmt.Errorf("the server rejected the WAIT command, which wait_replicas needs for every claim; allow the command or remove wait_replicas: %w", wait.Err())

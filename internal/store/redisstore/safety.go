@@ -4,40 +4,42 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
+
+	"github.com/redis/go-redis/v9"
 
 	"idemproxy/internal/store/driver"
 )
 
-// safety tracks which masters are configured safely enough to accept new claims.
-//
-// A new connection may reach a restarted or different server. The result of a check is therefore
-// valid only for the connections that were opened before the check began.
-type safety struct {
-	connections atomic.Int64 // number of connections opened so far
-	masters     sync.Map     // address -> *masterSafety
-}
-
-type masterSafety struct {
+// A masterState is what this instance knows about one master's configuration and replicas.
+type masterState struct {
 	verdict  atomic.Pointer[verdict]
 	checking chan struct{} // semaphore that lets concurrent claims share one check
+
+	// waits limits WAIT to half of the connections, so that replays and renewals still get one
+	// while the replicas are unreachable.
+	waits      chan struct{}
+	replicated atomic.Bool // the latest WAIT succeeded
 }
 
 // A verdict is the result of checking one master's configuration.
+//
+// A new connection may reach a restarted or different server. A verdict is therefore valid only for
+// the connections that were opened before the check began.
 type verdict struct {
-	connections int64 // value of safety.connections when the check began
+	connections int64 // value of Store.connections when the check began
 	err         error // nil if the master is safe
 }
 
-func (s *safety) of(address string) *masterSafety {
-	m, ok := s.masters.Load(address)
+func (s *Store) stateOf(master *redis.Client) *masterState {
+	opts := master.Options()
+	m, ok := s.states.Load(opts.Addr)
 	if !ok {
-		unchecked := &masterSafety{checking: make(chan struct{}, 1)}
+		unchecked := &masterState{checking: make(chan struct{}, 1), waits: make(chan struct{}, (opts.PoolSize+1)/2)}
 		unchecked.verdict.Store(&verdict{connections: -1})
-		m, _ = s.masters.LoadOrStore(address, unchecked)
+		m, _ = s.states.LoadOrStore(opts.Addr, unchecked)
 	}
-	return m.(*masterSafety)
+	return m.(*masterState)
 }
 
 // isNewClaim reports whether a Swap creates a claim, as opposed to renewing or ending one.
@@ -55,11 +57,11 @@ func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 	if isProbe(id) {
 		return nil
 	}
-	address, _, err := s.masterOf(ctx, id)
+	master, err := s.masterOf(ctx, id)
 	if err != nil {
 		return err
 	}
-	return s.safety.of(address).verdict.Load().err
+	return s.stateOf(master).verdict.Load().err
 }
 
 // verifyMaster enforces require_noeviction for a claim that was just written. It must run after the
@@ -69,11 +71,11 @@ func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	if !s.requireNoeviction || isProbe(id) {
 		return nil
 	}
-	address, client, err := s.masterOf(ctx, id)
+	master, err := s.masterOf(ctx, id)
 	if err != nil {
 		return err
 	}
-	m, opened := s.safety.of(address), s.safety.connections.Load()
+	m, opened := s.stateOf(master), s.connections.Load()
 	if v := m.verdict.Load(); v.connections >= opened {
 		return v.err
 	}
@@ -86,6 +88,6 @@ func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	if v := m.verdict.Load(); v.connections >= opened {
 		return v.err
 	}
-	_, err = s.checkMaster(ctx, address, client)
+	_, err = s.checkMaster(ctx, master)
 	return err
 }
