@@ -5,7 +5,6 @@ import (
 	"errors"
 	"strconv"
 	"strings"
-	"time"
 
 	"idemproxy/internal/store/driver"
 )
@@ -76,19 +75,14 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if state <= 0 || err != nil {
 		return driver.Entry{}, driver.ErrUnreadable
 	}
-	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
-	e := driver.Entry{
-		ID: id, State: driver.State(state), Token: driver.Token(value[4:versionLength]),
-		TTL:  ms(max(ttl, 1)), // PTTL is 0 during a key's last millisecond
-		Size: int(size) - headerLength,
+	stored := driver.Stored{
+		State: driver.State(state), Token: driver.Token(value[4:versionLength]), LeaseEnd: ttl - int64(margin),
+		Expiry: max(ttl, 1), // PTTL is 0 during a key's last millisecond
 	}
+	e := stored.Entry(id, 0)
+	e.Size = int(size) - headerLength
 	if int64(len(value)) == size {
 		e.Data = []byte(value[headerLength:])
-	}
-	if lease := ttl - int64(margin); e.State == driver.Claimed && lease > 0 {
-		e.Lease = ms(lease)
-	} else if e.State == driver.Claimed {
-		e.State = driver.Unknown
 	}
 	return e, nil
 }
