@@ -2,7 +2,6 @@ package driver
 
 import (
 	"cmp"
-	"math"
 	"time"
 )
 
@@ -49,10 +48,10 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 		return Stored{}, Removed
 	}
 	if next.Lease != 0 {
-		updated.LeaseEnd = After(now, next.Lease)
+		updated.LeaseEnd = now + Millis(next.Lease)
 	}
 	if next.TTL != 0 {
-		updated.Expiry = After(now, next.TTL)
+		updated.Expiry = now + Millis(next.TTL)
 	}
 	if updated.State == Claimed {
 		updated.Expiry = max(updated.Expiry, updated.LeaseEnd)
@@ -97,14 +96,6 @@ func (s *Stored) Entry(id ID, now int64) Entry {
 }
 
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
-
-// After returns now plus d, capped at math.MaxInt64. Both now and the result are in milliseconds.
-func After(now int64, d time.Duration) int64 {
-	if ms := Millis(d); ms < math.MaxInt64-now {
-		return now + ms
-	}
-	return math.MaxInt64
-}
 
 // Millis converts d to milliseconds, the resolution of every store. It rounds up, and returns at
 // least 1 unless d is 0, which in an Entry means "keep the stored value".
