@@ -17,8 +17,12 @@ const hiddenSecret = "[hidden]"
 // Reveal returns the unredacted value.
 func (s Secret) Reveal() string { return string(s) }
 
-// ReadSecret reads a secret from a file, stripping a byte order mark and trailing newlines.
-func ReadSecret(path string) (Secret, error) {
+// OrFile returns s if path is empty. Otherwise, it reads the secret from that file, stripping a byte
+// order mark and trailing newlines.
+func (s Secret) OrFile(path string) (Secret, error) {
+	if path == "" {
+		return s, nil
+	}
 	b, err := os.ReadFile(path)
 	return Secret(strings.TrimRight(strings.TrimPrefix(string(b), "\ufeff"), "\r\n")), err
 }

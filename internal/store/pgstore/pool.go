@@ -12,8 +12,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
-
-	"idemproxy/internal/config/setting"
 )
 
 const (
@@ -82,17 +80,13 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 // parse builds the pool configuration from the URL and credentials, reading them from files if
 // necessary.
 func (c Config) parse() (*pgxpool.Config, error) {
-	address, password := c.URL, c.Password
-	var err error
-	if c.URLFile != "" {
-		if address, err = setting.ReadSecret(c.URLFile); err != nil {
-			return nil, fmt.Errorf("read postgres.url_file: %w", err)
-		}
+	address, err := c.URL.OrFile(c.URLFile)
+	if err != nil {
+		return nil, fmt.Errorf("read postgres.url_file: %w", err)
 	}
-	if c.PasswordFile != "" {
-		if password, err = setting.ReadSecret(c.PasswordFile); err != nil {
-			return nil, fmt.Errorf("read postgres.password_file: %w", err)
-		}
+	password, err := c.Password.OrFile(c.PasswordFile)
+	if err != nil {
+		return nil, fmt.Errorf("read postgres.password_file: %w", err)
 	}
 	parsed, err := parseURL(address.Reveal())
 	if err != nil {

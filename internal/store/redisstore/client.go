@@ -143,17 +143,11 @@ func setEndpoint(opts *redis.UniversalOptions, c Config) error {
 		opts.Addrs, opts.MasterName, opts.DB = c.Addresses, c.MasterName, c.DB
 		return nil
 	}
-	address := c.URL
-	if c.URLFile != "" {
-		var err error
-		if address, err = setting.ReadSecret(c.URLFile); err != nil {
-			return fmt.Errorf("read redis.url_file: %w", err)
-		}
+	address, err := c.URL.OrFile(c.URLFile)
+	if err != nil {
+		return fmt.Errorf("read redis.url_file: %w", err)
 	}
-	if address == "" {
-		address = defaultURL
-	}
-	parsed, err := parseURL(address)
+	parsed, err := parseURL(cmp.Or(address, defaultURL))
 	if err != nil {
 		return fmt.Errorf("read Redis URL: %w", err)
 	}
@@ -171,10 +165,7 @@ type credentials struct {
 
 // read returns the current credentials. It is called for each new connection and rereads the file.
 func (c credentials) read(context.Context) (username, password string, err error) {
-	secret := c.password
-	if c.file != "" {
-		secret, err = setting.ReadSecret(c.file)
-	}
+	secret, err := c.password.OrFile(c.file)
 	return c.username, secret.Reveal(), err
 }
 
