@@ -34,11 +34,6 @@ func maxDecompressed(n int) uint64 { return 8<<20 + maxRatio*uint64(n) }
 // accept_plain is set, because anyone with write access to the store could have forged them.
 type encoded struct {
 	driver.Store
-	*encoding
-}
-
-// An encoding converts Data to and from its stored form.
-type encoding struct {
 	ring          keyRing
 	acceptPlain   bool         // whether unencrypted data is accepted
 	compressAbove setting.Size // compression threshold; 0 disables compression
@@ -46,28 +41,23 @@ type encoding struct {
 	decompressor  *zstd.Decoder
 }
 
-// newEncoding returns the configured encoding. It fails if an encryption key is unreadable or invalid.
-func newEncoding(c Config) (*encoding, error) {
+// newEncoded returns a wrapper whose Store the caller must set. It fails if an encryption key is unreadable or invalid.
+func newEncoded(c Config) (*encoded, error) {
 	ring, err := newKeyRing(c.Encryption)
 	if err != nil {
 		return nil, err
 	}
+	// The constructors fail only for invalid options.
 	// Use single-segment frames, which always declare their content size, because decompress needs it.
-	deflater, err := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
+	deflater, _ := zstd.NewWriter(nil, zstd.WithSingleSegment(true),
 		zstd.WithEncoderConcurrency(2), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
-	if err != nil {
-		return nil, fmt.Errorf("create compressor: %w", err)
-	}
-	inflater, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderLowmem(true))
-	if err != nil {
-		return nil, fmt.Errorf("create decompressor: %w", err)
-	}
-	return &encoding{ring: ring, acceptPlain: len(ring) == 0 || c.Encryption.AcceptPlain, compressAbove: c.CompressAbove, compressor: deflater, decompressor: inflater}, nil
+	inflater, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderLowmem(true))
+	return &encoded{ring: ring, acceptPlain: len(ring) == 0 || c.Encryption.AcceptPlain, compressAbove: c.CompressAbove, compressor: deflater, decompressor: inflater}, nil
 }
 
 // Swap implements driver.Store. It returns driver.ErrUnreadable if it finds a record that cannot be
 // decoded.
-func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.Data != nil {
 		next.Data = s.encode(id, next.Data)
 	}
@@ -88,7 +78,7 @@ func (s encoded) Swap(ctx context.Context, id driver.ID, expected driver.Version
 
 // Get implements driver.Store. If an entry's Data cannot be decoded, Get returns the entry with no
 // Data and no error, so that operators can still delete the entry.
-func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+func (s *encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	e, err := s.Store.Get(ctx, id)
 	if err != nil {
 		return driver.Entry{}, fmt.Errorf("get entry: %w", err)
@@ -98,7 +88,7 @@ func (s encoded) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 }
 
 // List implements driver.Store.
-func (s encoded) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *encoded) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	entries, next, err := s.Store.List(ctx, filter, cursor, limit)
 	if err != nil {
 		return nil, "", fmt.Errorf("list entries: %w", err)
@@ -112,21 +102,21 @@ func (s encoded) List(ctx context.Context, filter driver.State, cursor string, l
 // encode compresses and then encrypts data, if those features are enabled. Compression is skipped
 // if it would not save space. However, data that happens to start with a magic prefix is always
 // compressed, so that decode does not misinterpret the prefix.
-func (c *encoding) encode(id driver.ID, data []byte) []byte {
+func (s *encoded) encode(id driver.ID, data []byte) []byte {
 	ambiguous := bytes.HasPrefix(data, []byte(compressedMagic)) || bytes.HasPrefix(data, []byte(sealedMagic))
-	if ambiguous || c.compressAbove > 0 && int64(len(data)) > int64(c.compressAbove) {
-		if wrapped := c.compress(data); ambiguous || len(wrapped) < len(data) {
+	if ambiguous || s.compressAbove > 0 && int64(len(data)) > int64(s.compressAbove) {
+		if wrapped := s.compress(data); ambiguous || len(wrapped) < len(data) {
 			data = wrapped
 		}
 	}
-	return c.ring.seal(id, data)
+	return s.ring.seal(id, data)
 }
 
 // compress returns compressedMagic followed by the compressed data. If the data compresses so well
 // that decompressing it would exceed the maxDecompressed limit, compress appends padding, which
 // raises that limit.
-func (c *encoding) compress(data []byte) []byte {
-	b := c.compressor.EncodeAll(data, []byte(compressedMagic))
+func (s *encoded) compress(data []byte) []byte {
+	b := s.compressor.EncodeAll(data, []byte(compressedMagic))
 	if uint64(len(data)) <= maxDecompressed(len(b)-len(compressedMagic)) {
 		return b
 	}
@@ -137,16 +127,16 @@ func (c *encoding) compress(data []byte) []byte {
 	return append(b, make([]byte, padding)...)
 }
 
-func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
-	if !bytes.HasPrefix(b, []byte(sealedMagic)) && !c.acceptPlain {
+func (s *encoded) decode(id driver.ID, b []byte) ([]byte, error) {
+	if !bytes.HasPrefix(b, []byte(sealedMagic)) && !s.acceptPlain {
 		return nil, fmt.Errorf("record is not encrypted; if it was written before encryption was enabled, enable store.encryption.accept_plain until such records have expired: %w", driver.ErrUnreadable)
 	}
-	b, err := c.ring.open(id, b)
+	b, err := s.ring.open(id, b)
 	if err != nil {
 		return nil, err
 	}
 	if rest, ok := bytes.CutPrefix(b, []byte(compressedMagic)); ok {
-		if b, err = c.decompress(rest); err != nil {
+		if b, err = s.decompress(rest); err != nil {
 			return nil, fmt.Errorf("decompress record: %w: %w", driver.ErrUnreadable, err)
 		}
 	}
@@ -154,7 +144,7 @@ func (c *encoding) decode(id driver.ID, b []byte) ([]byte, error) {
 }
 
 // decompress decompresses a zstd frame, allocating no more than maxDecompressed allows.
-func (c *encoding) decompress(b []byte) ([]byte, error) {
+func (s *encoded) decompress(b []byte) ([]byte, error) {
 	var header zstd.Header
 	if err := header.Decode(b); err != nil {
 		return nil, err
@@ -162,5 +152,5 @@ func (c *encoding) decompress(b []byte) ([]byte, error) {
 	if header.FrameContentSize > maxDecompressed(len(b)) {
 		return nil, zstd.ErrDecoderSizeExceeded
 	}
-	return c.decompressor.DecodeAll(b, make([]byte, 0, header.FrameContentSize))
+	return s.decompressor.DecodeAll(b, make([]byte, 0, header.FrameContentSize))
 }

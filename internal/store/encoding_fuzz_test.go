@@ -13,11 +13,11 @@ import (
 )
 
 // allEncodings returns an encoding for each combination of the encryption settings.
-func allEncodings(t testing.TB) (all []*encoding) {
+func allEncodings(t testing.TB) (all []*encoded) {
 	t.Helper()
 	keys := []EncryptionKey{{ID: "a", Key: setting.Secret(strings.Repeat("ab", 32))}}
 	for _, encryption := range []EncryptionConfig{{}, {Keys: keys}, {Keys: keys, AcceptPlain: true}} {
-		c, err := newEncoding(Config{Encryption: encryption})
+		c, err := newEncoded(Config{Encryption: encryption})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -28,7 +28,7 @@ func allEncodings(t testing.TB) (all []*encoding) {
 
 // checkRoundTrip writes data with every encoding and reads it with every compatible one. The last
 // argument is the size above which data is compressed.
-func checkRoundTrip(t *testing.T, encodings []*encoding, data []byte, above setting.Size) {
+func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte, above setting.Size) {
 	t.Helper()
 	for i, c := range encodings {
 		_, _ = c.decode("id", data) // arbitrary stored bytes must not cause a panic

@@ -77,25 +77,24 @@ func openWith(c Config, openFile func(filestore.Config, time.Duration) (*filesto
 	if err := c.Validate().Err(); err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	encoding, err := newEncoding(c)
+	s, err := newEncoded(c)
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	var s driver.Store
 	switch c.Type {
 	case "memory":
-		s = memstore.Open(c.Memory)
+		s.Store = memstore.Open(c.Memory)
 	case "file":
-		s, err = openFile(c.File, c.Timeout)
+		s.Store, err = openFile(c.File, c.Timeout)
 	case "redis":
-		s, err = redisstore.Open(c.Redis, c.KeyPrefix, c.Timeout)
+		s.Store, err = redisstore.Open(c.Redis, c.KeyPrefix, c.Timeout)
 	case "postgres":
-		s, err = pgstore.Open(c.Postgres, c.KeyPrefix, c.Timeout)
+		s.Store, err = pgstore.Open(c.Postgres, c.KeyPrefix, c.Timeout)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open %s store: %w", c.Type, err)
 	}
-	return encoded{s, encoding}, nil
+	return s, nil
 }
 
 // unwrap returns the implementation inside the wrappers that Open and Instrument add.
@@ -103,7 +102,7 @@ func unwrap(s driver.Store) driver.Store {
 	switch s := s.(type) {
 	case instrumented:
 		return unwrap(s.Store)
-	case encoded:
+	case *encoded:
 		return unwrap(s.Store)
 	}
 	return s
