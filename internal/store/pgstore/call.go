@@ -143,7 +143,7 @@ func (s *Store) execute(ctx context.Context, conn *pgx.Conn, calls []*call, shar
 	var pid int32
 	var r row
 	steps := []step{
-		{s.sql.settings, nil, func(rows pgx.Rows) error { return scanFirstColumn(rows, &pid) }},
+		{s.sql.settings, nil, scanInto([]any{&pid, nil}, func() {})},
 		{s.sql.get, []any{ids, maxRead}, scanInto(r.columns(), func() {
 			found := r
 			for _, c := range withID(calls, r.ID) {
@@ -184,17 +184,6 @@ func withID(calls []*call, id string) []*call {
 		end++
 	}
 	return calls[start:end]
-}
-
-// scanFirstColumn scans the first column of a single row.
-func scanFirstColumn(rows pgx.Rows, dest any) error {
-	defer rows.Close()
-	if !rows.Next() {
-		return rows.Err()
-	}
-	all := make([]any, len(rows.RawValues())) // nil skips a column
-	all[0] = dest
-	return rows.Scan(all...)
 }
 
 // parameters returns the parameters of the statement that performs the given writes. An insert may wait

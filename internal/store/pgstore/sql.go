@@ -129,7 +129,7 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
 		inspect:  newStatement("inspect", sqlInspect),
-		settings: newStatement("settings", sqlSettings+fmt.Sprintf(", pg_catalog.set_config('lock_timeout', '%d', true)", driver.Millis(lockTimeout))),
+		settings: newStatement("settings", fmt.Sprintf(sqlSettings, driver.Millis(lockTimeout))),
 		get:      newStatement("get", r.Replace(sqlGet), text, pgtype.Int8OID),
 		write: map[writeKind]*statement{
 			insert: newStatement("insert", r.Replace(sqlInsert), text, small, text, big, big, bytes, pgtype.Int8OID),
