@@ -31,43 +31,22 @@ var kubernetesServiceVar = regexp.MustCompile(`^IDEMPROXY(_.+)?(_SERVICE_HOST=|_
 // checkEnvironment reports IDEMPROXY_ variables that match no setting and are not referenced by the
 // file. The environment argument has the format of os.Environ.
 func (d *decoder) checkEnvironment(cfg Config, environment []string) {
-	known := variables(&cfg)
-	var unknown []string
+	known := []string{FileVariable}
+	walkLeaves(reflect.ValueOf(&cfg).Elem(), "", func(path string, _ reflect.Value) { known = append(known, envName(path)) })
+	// Never suggest a route's "version" setting. A user could mistake it for the idemproxy release
+	// number, and changing it on every upgrade would discard all of the route's keys.
+	suggestions := slices.DeleteFunc(slices.Clone(known), func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
 	for _, entry := range environment {
 		name, _, _ := strings.Cut(entry, "=")
 		ours := strings.HasPrefix(strings.ToUpper(name), envName(""))
-		if ours && name != imageTagVariable && !slices.Contains(known, name) && !d.expanded[name] && !kubernetesServiceVar.MatchString(entry) {
-			unknown = append(unknown, name)
+		if !ours || name == imageTagVariable || slices.Contains(known, name) || d.expanded[name] || kubernetesServiceVar.MatchString(entry) {
+			continue
 		}
-	}
-	if len(unknown) == 0 {
-		return
-	}
-	// Never suggest a route's "version" setting. A user could mistake it for the idemproxy release
-	// number, and changing it on every upgrade would discard all of the route's keys.
-	known = slices.DeleteFunc(known, func(name string) bool { return strings.HasSuffix(name, "_VERSION") })
-	for _, name := range unknown {
 		message := "does not match any setting; "
-		if suggestion := suggestVariable(name, known); suggestion != "" {
+		if suggestion := setting.Nearest(name, suggestions); suggestion != "" {
 			message += "did you mean " + suggestion + "? "
 		}
 		message = cmp.Or(removalMessage(name), message+"see docs/reference/configuration.md")
 		d.diags = append(d.diags, Diagnostic{Origin{Source: "environment " + name}, "", message})
 	}
-}
-
-// variables returns the names of all environment variables that apply to cfg.
-func variables(cfg *Config) []string {
-	names := []string{FileVariable}
-	walkLeaves(reflect.ValueOf(cfg).Elem(), "", func(path string, _ reflect.Value) { names = append(names, envName(path)) })
-	return names
-}
-
-// suggestVariable returns the known variable that name is a misspelling of, or "" if there is none.
-func suggestVariable(name string, known []string) string {
-	lower := make([]string, len(known))
-	for i := range known {
-		lower[i] = strings.ToLower(known[i])
-	}
-	return strings.ToUpper(setting.Nearest(name, lower))
 }

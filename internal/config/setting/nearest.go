@@ -3,17 +3,18 @@ package setting
 import "strings"
 
 // Nearest returns the known name that is closest to a misspelled word, or "" if none is close
-// enough.
+// enough. It ignores case.
 func Nearest(word string, known []string) string {
 	best, minDist := "", 3 // a word more than two edits away is not considered a typo
 	plain := strings.ToLower(strings.ReplaceAll(word, "-", "_"))
-	for _, k := range known {
+	for _, name := range known {
+		k := strings.ToLower(name)
 		d := editDistance(plain, k, 2)
 		if strings.ReplaceAll(plain, "_", "") == strings.ReplaceAll(k, "_", "") {
 			d = 0 // differs only in case or separators, as with camelCase
 		}
 		if d < minDist && d*2 < len(k) {
-			best, minDist = k, d
+			best, minDist = name, d
 		}
 	}
 	return best
