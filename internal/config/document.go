@@ -121,13 +121,8 @@ func (t *treeBuilder) errorf(at Origin, format string, args ...any) {
 // origin returns the position at which n starts. For a block mapping it returns the position of the
 // first key, because the parser reports the position of the first colon.
 func (t *treeBuilder) origin(n ast.Node) Origin {
-	switch m := n.(type) {
-	case *ast.MappingNode:
-		if !m.IsFlowStyle && len(m.Values) > 0 {
-			return t.origin(m.Values[0].Key)
-		}
-	case *ast.MappingValueNode:
-		return t.origin(m.Key)
+	if m, ok := n.(*ast.MappingNode); ok && !m.IsFlowStyle && len(m.Values) > 0 {
+		return t.origin(m.Values[0].Key)
 	}
 	if n.GetToken() == nil || n.GetToken().Position == nil {
 		return Origin{t.file, 1, 1}
@@ -144,8 +139,6 @@ func (t *treeBuilder) node(n ast.Node) *node {
 	case *ast.NullNode:
 	case *ast.MappingNode:
 		out.kind, out.pairs = mapping, t.pairs(n.Values)
-	case *ast.MappingValueNode:
-		out.kind, out.pairs = mapping, t.pairs([]*ast.MappingValueNode{n})
 	case *ast.SequenceNode:
 		out.kind = sequence
 		for _, item := range n.Values {
