@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/goccy/go-yaml"
@@ -46,11 +44,10 @@ func printable(v reflect.Value, path string) any {
 	case t.Kind() == reflect.Struct:
 		return printableSection(v, path)
 	case t.Kind() == reflect.Map:
-		table := yaml.MapSlice{}
-		for _, key := range v.MapKeys() {
-			table = append(table, yaml.MapItem{Key: key.String(), Value: printable(v.MapIndex(key), join(path, key.String()))})
+		table := map[string]any{} // the encoder sorts the keys
+		for key, value := range v.Seq2() {
+			table[key.String()] = printable(value, join(path, key.String()))
 		}
-		slices.SortFunc(table, func(x, y yaml.MapItem) int { return strings.Compare(x.Key.(string), y.Key.(string)) })
 		return table
 	case t.Kind() == reflect.String:
 		return v.String()

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
-
-	"github.com/goccy/go-yaml"
 )
 
 // A Setting is an effective configuration value, prepared for display.
@@ -27,15 +25,11 @@ func (c *Config) RouteSettings(route int) []Setting {
 		if field.Kind() == reflect.Pointer && field.IsNil() {
 			return
 		}
-		value := printable(field, path)
-		if table, ok := value.(yaml.MapSlice); ok {
-			value = table.ToMap()
-		}
 		from := c.Origin(path)
 		if setByPreset(c.origins, path) {
 			from = "preset " + string(c.Routes[route].Preset)
 		}
-		all = append(all, Setting{strings.TrimPrefix(path, section+"."), value, from})
+		all = append(all, Setting{strings.TrimPrefix(path, section+"."), printable(field, path), from})
 	})
 	return all
 }
