@@ -28,7 +28,7 @@ type Metrics struct {
 	actions, jwksFetches                    Counters
 	operations                              labelSet[operation]
 	unresolved                              atomic.Pointer[scanResult]
-	usage                                   atomic.Pointer[map[string]float64]
+	usage                                   *prometheus.GaugeVec
 
 	mu     sync.Mutex
 	routes map[string]*Route
@@ -57,6 +57,8 @@ func New(version string) *Metrics {
 		notReady: f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
 		storeDown: f.gauge("store_unavailable",
 			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0)."),
+		usage: f.gaugeVec("store_usage_ratio",
+			"Fraction of each store limit that is in use, updated every 5 seconds. At 1, new keys are rejected. Absent for PostgreSQL, and for Redis without maxmemory.", "limit"),
 		DataLosses: f.counter("store_data_loss_total",
 			"Times that this instance found a shared store empty or older than it had been. Every running instance counts the same loss, so aggregate with max."),
 		unacknowledgedLoss: f.gauge("store_data_loss_unacknowledged",
@@ -97,7 +99,6 @@ func New(version string) *Metrics {
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.CollectorFunc(m.collectUnresolved),
-		prometheus.CollectorFunc(m.collectUsage),
 	)
 	return m
 }
@@ -132,6 +133,16 @@ func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) 
 	o.latency.Observe(latency.Seconds())
 	if failed {
 		o.failures.Inc()
+	}
+}
+
+// StoreUsage sets the used fraction of each of the store's limits. An empty map removes all series.
+func (m *Metrics) StoreUsage(ratios map[string]float64) {
+	if len(ratios) == 0 {
+		m.usage.Reset()
+	}
+	for limit, ratio := range ratios {
+		m.usage.WithLabelValues(limit).Set(ratio)
 	}
 }
 
