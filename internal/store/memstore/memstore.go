@@ -43,15 +43,12 @@ func Open(c Config) *Store {
 	return s
 }
 
-// Swap implements driver.Store. A swap that changes nothing takes only a read lock.
+// Swap implements driver.Store.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return driver.Entry{}, false, err
 	}
 	sh, d := s.shard(id)
-	if found, change := sh.peek(id, d, expected, next); change == driver.Conflict || change == driver.Repeated {
-		return found, change == driver.Repeated, nil
-	}
 	for nothingExpired := false; ; nothingExpired = !s.removeExpired(s.now()) {
 		found, change, fits := sh.swap(id, d, expected, next)
 		if fits {

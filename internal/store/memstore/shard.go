@@ -26,19 +26,6 @@ func (s *shard) get(id driver.ID, d digest) driver.Entry {
 	return found.Entry(id, s.now())
 }
 
-// peek reports what a Swap would do, without applying it. On a conflict, it returns the current
-// entry.
-func (s *shard) peek(id driver.ID, d digest, expected driver.Version, next driver.Entry) (driver.Entry, driver.Change) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	now, found := s.now(), s.items[d].stored()
-	_, change := found.Swap(now, expected, next)
-	if change == driver.Conflict {
-		return found.Entry(id, now), change
-	}
-	return driver.Entry{}, change
-}
-
 // swap applies a Swap to the shard. The last result is false if the store has no capacity for the
 // entry.
 func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
