@@ -32,7 +32,7 @@ func NewServer(out io.Writer) *http.Server {
 	return &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 }
 
-// maxRecent is the number of charges that can be listed, looked up, and deduplicated.
+// maxRecent is the number of charges that can be looked up and deduplicated.
 const maxRecent = 1000
 
 // exactlyOncePattern is the endpoint that deduplicates, as docs/guides/exactly-once.md describes.
@@ -47,7 +47,6 @@ const exactlyOncePattern = "POST /exactly-once/payments"
 //	POST /exactly-once/payments   is the same, but charges once for each Idempotency-Operation
 //	GET  /payments                returns the number of charges
 //	GET  /payments?reference=R    returns the recent charges with that reference
-//	GET  /payments/log            lists recent charges with their Idempotency-Key, one per line
 type paymentsAPI struct {
 	out io.Writer
 
@@ -63,7 +62,6 @@ type payment struct {
 	Reference string    `json:"reference,omitempty"`
 	ChargedAt time.Time `json:"charged_at"`
 
-	key       string            // the request's Idempotency-Key
 	operation string            // the request's Idempotency-Operation; empty unless the endpoint deduplicates
 	digest    [sha256.Size]byte // of the caller and the request; set together with operation
 }
@@ -73,11 +71,10 @@ func (a *paymentsAPI) register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /unguarded/payments", a.charge)
 	mux.HandleFunc(exactlyOncePattern, a.charge)
 	mux.HandleFunc("GET /payments", a.query)
-	mux.HandleFunc("GET /payments/log", a.list)
 }
 
 func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
-	p := payment{key: r.Header.Get("Idempotency-Key")}
+	var p payment
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20)).Decode(&p); err != nil {
 		writeJSON(w, http.StatusBadRequest, map[string]string{"error": `the body must be JSON, such as {"amount": 1999}`})
 		return
@@ -130,17 +127,6 @@ func (a *paymentsAPI) find(reference string) []payment {
 		}
 	}
 	return found
-}
-
-func (a *paymentsAPI) list(w http.ResponseWriter, _ *http.Request) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, p := range a.recent {
-		if p.key != "" {
-			line, _ := json.Marshal(p) // cannot fail for this type
-			fmt.Fprintf(w, "%s %s\n", p.key, line)
-		}
-	}
 }
 
 func (a *paymentsAPI) query(w http.ResponseWriter, r *http.Request) {
