@@ -2,6 +2,7 @@ package policy
 
 import (
 	"net/textproto"
+	"strconv"
 	"strings"
 )
 
@@ -34,11 +35,11 @@ func (r *Rule) Key(header Header) (Key, *Rejection) {
 }
 
 func parseKey(value string, maxLength int) (Key, *Rejection) {
-	raw := value
 	if strings.HasPrefix(value, `"`) {
-		inner, at, ok := unquote(value)
-		if !ok {
-			return "", Reject(ReasonInvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651). The error is at byte %d.", at)
+		// For printable ASCII, strconv.Quote escapes exactly what RFC 9651 does: quotes and backslashes.
+		inner, err := strconv.Unquote(value)
+		if err != nil || strconv.Quote(inner) != value || strings.ContainsFunc(inner, notPrintable) {
+			return "", Reject(ReasonInvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651) of printable ASCII without spaces.")
 		}
 		value = inner
 	}
@@ -48,34 +49,10 @@ func parseKey(value string, maxLength int) (Key, *Rejection) {
 	if len(value) > maxLength {
 		return "", Reject(ReasonInvalidKey, "The idempotency key is longer than %d characters (max_key_length).", maxLength)
 	}
-	if strings.IndexFunc(value, notPrintable) >= 0 {
-		at := strings.IndexFunc(raw, notPrintable) // report the index in the value as sent, including quotes
+	if at := strings.IndexFunc(value, notPrintable); at >= 0 {
 		return "", Reject(ReasonInvalidKey, "The idempotency key contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
 	}
 	return Key(value), nil
-}
-
-// unquote parses all of s as a Structured Field String (RFC 9651, section 4.2.5). On failure, it
-// returns the index of the first invalid byte.
-func unquote(s string) (inner string, at int, ok bool) {
-	var b strings.Builder
-	for i := 1; i < len(s); i++ {
-		switch c := s[i]; {
-		case c == '\\':
-			i++
-			if i == len(s) || s[i] != '"' && s[i] != '\\' {
-				return "", i, false
-			}
-			b.WriteByte(s[i])
-		case c == '"':
-			return b.String(), i + 1, i == len(s)-1
-		case c < 0x20 || c > 0x7E:
-			return "", i, false
-		default:
-			b.WriteByte(c)
-		}
-	}
-	return "", len(s), false
 }
 
 // notPrintable reports whether c is a space or is outside printable ASCII. It returns true for

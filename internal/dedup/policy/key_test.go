@@ -71,6 +71,7 @@ func TestKey(t *testing.T) {
 
 // TestQuotedKey covers RFC 9651, sections 3.3.3 and 4.2.5.
 func TestQuotedKey(t *testing.T) {
+	const invalid = "not a valid quoted string"
 	for name, tc := range map[string]struct {
 		value  string
 		want   policy.Key
@@ -86,20 +87,22 @@ func TestQuotedKey(t *testing.T) {
 		"escapes within the limit":   {value: `"\"\"\"\"\"\"\"\""`, want: `""""""""`},
 		"over the limit":             {value: `"abcdefghi"`, detail: "longer than 8"},
 		"empty":                      {value: `""`, detail: "is empty"},
-		"only an opening quote":      {value: `"`, detail: "at byte 1."},
-		"not closed":                 {value: `"abc`, detail: "at byte 4."},
-		"closed by an escaped quote": {value: `"ab\"`, detail: "at byte 5."},
-		"ends in a backslash":        {value: `"ab\`, detail: "at byte 4."},
-		"invalid escape":             {value: `"ab\n"`, detail: "at byte 4."},
-		"epilogue":                   {value: `"abc"x`, detail: "at byte 5."},
-		"a parameter after":          {value: `"abc";a=1`, detail: "at byte 5."},
-		"a second string":            {value: `"a","b"`, detail: "at byte 3."},
-		"a control inside":           {value: "\"a\tb\"", detail: "at byte 2."},
-		"DEL inside":                 {value: "\"ab\x7f\"", detail: "at byte 3."},
-		"a byte above ASCII inside":  {value: "\"abc\xc3\xa4\"", detail: "at byte 4."},
-		"a space inside":             {value: `"a b"`, detail: "at index 2."},
-		"a space after an escape":    {value: `"\" b"`, detail: "at index 3."},
-		"a space only":               {value: `" "`, detail: "at index 1."},
+		"only an opening quote":      {value: `"`, detail: invalid},
+		"not closed":                 {value: `"abc`, detail: invalid},
+		"closed by an escaped quote": {value: `"ab\"`, detail: invalid},
+		"ends in a backslash":        {value: `"ab\`, detail: invalid},
+		"invalid escape":             {value: `"ab\n"`, detail: invalid},
+		"hexadecimal escape":         {value: `"\x41"`, detail: invalid},
+		"Unicode escape":             {value: `"\u0041"`, detail: invalid},
+		"epilogue":                   {value: `"abc"x`, detail: invalid},
+		"a parameter after":          {value: `"abc";a=1`, detail: invalid},
+		"a second string":            {value: `"a","b"`, detail: invalid},
+		"a control inside":           {value: "\"a\tb\"", detail: invalid},
+		"DEL inside":                 {value: "\"ab\x7f\"", detail: invalid},
+		"a byte above ASCII inside":  {value: "\"abc\xc3\xa4\"", detail: invalid},
+		"a space inside":             {value: `"a b"`, detail: invalid},
+		"a space after an escape":    {value: `"\" b"`, detail: invalid},
+		"a space only":               {value: `" "`, detail: invalid},
 		"single quotes are literal":  {value: `'abc'`, want: "'abc'"},
 	} {
 		t.Run(name, func(t *testing.T) {
