@@ -2,9 +2,7 @@ package keyadmin
 
 import (
 	"encoding/base64"
-	"encoding/json"
 	"errors"
-	"math"
 	"strings"
 	"time"
 
@@ -29,8 +27,8 @@ type KeyDetails struct {
 	Reference        string `json:"reference,omitempty"`
 	ReferenceInexact bool   `json:"reference_inexact,omitempty"`
 
-	LeaseLeft Seconds   `json:"lease_left_seconds,omitempty"`
-	TTLLeft   Seconds   `json:"ttl_left_seconds,omitempty"`
+	LeaseLeft float64   `json:"lease_left_seconds,omitempty"`
+	TTLLeft   float64   `json:"ttl_left_seconds,omitempty"`
 	Status    int       `json:"status,omitempty"`              // status code of the recorded response
 	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored
 	Size      int       `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
@@ -52,7 +50,7 @@ type Response struct {
 
 // details decodes e. It includes the recorded response if withResponse is set.
 func details(e driver.Entry, withResponse bool) KeyDetails {
-	k := KeyDetails{ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: Seconds(e.Lease), TTLLeft: Seconds(e.TTL)}
+	k := KeyDetails{ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: seconds(e.Lease), TTLLeft: seconds(e.TTL)}
 	if e.State == driver.Free {
 		return k
 	}
@@ -81,23 +79,8 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 	return k
 }
 
-// Seconds is a duration that is encoded in JSON as a number of seconds, with millisecond precision.
-type Seconds time.Duration
-
-// MarshalJSON implements json.Marshaler.
-func (s Seconds) MarshalJSON() ([]byte, error) {
-	return json.Marshal(float64(time.Duration(s).Milliseconds()) / 1000)
-}
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (s *Seconds) UnmarshalJSON(b []byte) error {
-	var n float64
-	if err := json.Unmarshal(b, &n); err != nil {
-		return err
-	}
-	*s = Seconds(math.Round(n*1000)) * Seconds(time.Millisecond)
-	return nil
-}
+// seconds returns d in seconds, with millisecond precision.
+func seconds(d time.Duration) float64 { return float64(d.Milliseconds()) / 1000 }
 
 // ParseKeyHash parses s as an operation ID, which logs and the control API show as key_hash.
 func ParseKeyHash(s string) (driver.ID, error) {

@@ -28,8 +28,8 @@ type logLine struct {
 	Unknown, Reconcile, Action string
 	State                      dedup.KeyState
 	Status                     int
-	Window                     Seconds
-	ClientGone                 bool `json:"client_gone"`
+	Window                     float64 // in seconds
+	ClientGone                 bool    `json:"client_gone"`
 	Method, Path, Reference    string
 	RequestID                  string `json:"request_id"`
 	Log                        string // the actual line, in the files of Docker's json-file driver
@@ -97,7 +97,7 @@ func (h History) Entries() (entries []driver.Entry) {
 		if left := l.lifetime() - max(0, time.Since(l.Time)); left > 0 {
 			record := dedup.Record{Route: l.Route, Time: l.Time}
 			record.Request = policy.RequestInfo{Method: l.Method, Path: l.Path, RequestID: l.RequestID, Reference: l.Reference}
-			e := dedup.RestoredEntry(record, l.State, l.rule.Retention(time.Duration(l.Window)))
+			e := dedup.RestoredEntry(record, l.State, l.retention())
 			e.ID, e.TTL = id, left
 			entries = append(entries, e)
 		}
@@ -148,9 +148,14 @@ func (l *logLine) finding() (state dedup.KeyState, caused bool) {
 	return "", false
 }
 
+// retention returns the TTLs of l's key.
+func (l *logLine) retention() policy.Operation {
+	return l.rule.Retention(time.Duration(l.Window * float64(time.Second)))
+}
+
 // lifetime returns how long the key stays in l.State.
 func (l *logLine) lifetime() time.Duration {
-	switch op := l.rule.Retention(time.Duration(l.Window)); {
+	switch op := l.retention(); {
 	case l.State == dedup.KeyUnknown:
 		return op.UnknownTTL
 	case dedup.PreservesRequest(l.Status):

@@ -134,14 +134,14 @@ func age(k keyadmin.KeyDetails) string {
 	return max(0, time.Since(k.Since)).Truncate(time.Second).String()
 }
 
-func remaining(s keyadmin.Seconds) string {
-	switch d := time.Duration(s); {
-	case d <= 0:
+func remaining(seconds float64) string {
+	switch {
+	case seconds <= 0:
 		return ""
-	case d < time.Second:
+	case seconds < 1:
 		return "<1s"
 	default:
-		return d.Truncate(time.Second).String()
+		return (time.Duration(seconds) * time.Second).String()
 	}
 }
 
