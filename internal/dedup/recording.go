@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"idemproxy/internal/dedup/policy"
@@ -23,8 +21,6 @@ const (
 	// PartSize is the maximum size of a part. It is slightly below 256 KiB because Redis would use
 	// 25% more memory for 256 KiB parts.
 	PartSize = 240 << 10
-	// partConcurrency is the number of parts that are removed concurrently.
-	partConcurrency = 4
 	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so that
 	// the first part lives at least as long as the record.
 	MaxRecordingTime = time.Hour
@@ -136,17 +132,10 @@ func (c *Claim) Reopen(ctx context.Context) error {
 }
 
 func removeParts(ctx context.Context, s driver.Store, token driver.Token, last int) {
-	var failed atomic.Bool
-	for n := 0; n <= last && !failed.Load(); n += partConcurrency {
-		var wg sync.WaitGroup
-		for i := n; i <= min(last, n+partConcurrency-1); i++ {
-			wg.Go(func() {
-				if _, _, err := s.Swap(ctx, partID(token, i), driver.Version{Token: token, State: driver.Recorded}, driver.Entry{}); err != nil {
-					failed.Store(true)
-				}
-			})
+	for n := range last + 1 {
+		if _, _, err := s.Swap(ctx, partID(token, n), driver.Version{Token: token, State: driver.Recorded}, driver.Entry{}); err != nil {
+			return
 		}
-		wg.Wait()
 	}
 }
 
