@@ -102,15 +102,8 @@ func readPart(ctx context.Context, retryFor time.Duration, get func() (driver.En
 // when a response is not stored: the claim is completed early, but the key must not expire while
 // the upstream is still sending the response.
 func (c *Claim) KeepRecordAlive(ctx context.Context) {
-	ticker := time.NewTicker(c.rule.Lease / 3)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C: // a failure is retried at the next tick
-			_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
-		}
+	for driver.Sleep(ctx, c.rule.Lease/3) { // a failure is retried in the next round
+		_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
 	}
 }
 
