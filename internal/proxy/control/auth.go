@@ -104,15 +104,8 @@ func hostname(host string) string {
 // isCrossOrigin reports whether a browser sent r on behalf of another origin. Another port on the
 // same host counts as another origin.
 func isCrossOrigin(r *http.Request) bool {
-	if site := r.Header.Get("Sec-Fetch-Site"); site != "" && site != "same-origin" && site != "none" {
-		return true
-	}
-	origin := r.Header.Get("Origin")
-	if origin == "" {
-		return false
-	}
-	u, err := url.Parse(origin)
-	return err != nil || u.Host == "" || !strings.EqualFold(u.Host, r.Host)
+	// Check as if r were a POST, because net/http allows safe methods from any origin.
+	return new(http.CrossOriginProtection).Check(&http.Request{Method: http.MethodPost, Host: r.Host, URL: r.URL, Header: r.Header}) != nil
 }
 
 // hasToken reports whether r carries the current token. Removing or emptying the token file revokes
