@@ -75,13 +75,13 @@ func DialAddr(listen string) string {
 // response can include the result of a partly completed operation, in which case Call both fills in
 // result and returns the error.
 func (c *Client) Call(ctx context.Context, method, path string, query url.Values, body []byte, result any) error {
-	res, err := c.send(ctx, method, path, query, body)
+	res, err := c.send(ctx, method, path, query, body, result)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	if err := responseError(res, result); err != nil || result == nil {
-		return err
+	if result == nil {
+		return nil
 	}
 	if err := json.NewDecoder(res.Body).Decode(result); err != nil {
 		return fmt.Errorf("decode control API response (is %s an idemproxy control listener?): %w", c.base.Host, err)
@@ -94,19 +94,15 @@ func (c *Client) Call(ctx context.Context, method, path string, query url.Values
 // Pause disables that timeout for this call and all later ones.
 func (c *Client) Pause(ctx context.Context, limit time.Duration) (io.Closer, error) {
 	c.http.Timeout = 0
-	res, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil)
+	res, err := c.send(ctx, http.MethodPost, "/pause", url.Values{"for": {limit.String()}, "hold": {"1"}}, nil, nil)
 	if err != nil {
-		return nil, err
-	}
-	if err := responseError(res, nil); err != nil {
-		res.Body.Close()
 		return nil, err
 	}
 	return res.Body, nil
 }
 
-// send sends a request and returns the response, regardless of its status.
-func (c *Client) send(ctx context.Context, method, path string, query url.Values, body []byte) (*http.Response, error) {
+// send sends a request and returns the response if its status is 200 OK.
+func (c *Client) send(ctx context.Context, method, path string, query url.Values, body []byte, partial any) (*http.Response, error) {
 	target := c.base.JoinPath(path)
 	target.RawQuery = query.Encode()
 	req, err := http.NewRequestWithContext(ctx, method, target.String(), bytes.NewReader(body))
@@ -120,24 +116,21 @@ func (c *Client) send(ctx context.Context, method, path string, query url.Values
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w", c.name, err)
 	}
+	if res.StatusCode != http.StatusOK {
+		defer res.Body.Close()
+		return nil, responseError(res, partial)
+	}
 	return res, nil
 }
 
 // responseError converts a response other than 200 OK to an error and decodes
 // any partial result into result.
 func responseError(res *http.Response, result any) error {
-	if res.StatusCode == http.StatusOK {
-		return nil
-	}
-	body, err := io.ReadAll(res.Body)
-	if err != nil {
-		return fmt.Errorf("read control API response: %w", err)
-	}
 	problem := struct {
 		Code, Detail string
 		Result       any
 	}{Result: result}
-	_ = json.Unmarshal(body, &problem) // Code stays empty if the body is not an idemproxy error
+	_ = json.NewDecoder(res.Body).Decode(&problem) // Code stays empty if the body is not an idemproxy error
 	if err := control.ErrorOf(problem.Code); err != nil {
 		return err
 	}
