@@ -5,50 +5,39 @@ import (
 	"encoding/json/jsontext"
 	"slices"
 	"strings"
-	"time"
 )
 
-// A derivedKey is an idempotency key extracted from a request whose client did not send one. Unlike
-// a Key, it may contain any bytes.
-type derivedKey struct {
-	kind, name string // the type and name of the key source
-	value      string
-	location   string // human-readable description of the source
-	// TTL overrides the rule's TTL if it is nonzero.
-	TTL time.Duration
-}
-
 // derive tries the key_from sources in order and returns the first key it finds. If it returns a
-// zero derivedKey and no rejection, the request has no key. fingerprint is zero if the rule does not
+// zero keyMatch and no rejection, the request has no key. fingerprint is zero if the rule does not
 // compare fingerprints.
-func (r *Rule) derive(req Request, fingerprint Fingerprint) (derivedKey, *Rejection) {
+func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass {
-			return derivedKey{}, nil
+			return keyMatch{}, nil
 		}
 		if source.Fingerprint != 0 {
 			if !r.Fingerprint.Enabled {
 				fingerprint = r.FingerprintOf(req)
 			}
-			return derivedKey{kind: "fingerprint", value: string(fingerprint[:]), TTL: source.Fingerprint}, nil
+			return keyMatch{kind: "fingerprint", value: string(fingerprint[:]), window: source.Fingerprint}, nil
 		}
 		found := source.find(r.Path, req)
 		switch {
 		case found.ambiguous:
-			return derivedKey{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
+			return keyMatch{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
 		case found.present:
-			return derivedKey{kind: found.kind, name: found.name, value: found.value, location: found.location}, nil
+			return found, nil
 		}
 		tried = append(tried, found.location)
 	}
 	if r.MissingHeader == MissingPassThrough {
-		return derivedKey{}, nil
+		return keyMatch{}, nil
 	}
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
 	}
-	return derivedKey{}, Reject(ReasonMissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
+	return keyMatch{}, Reject(ReasonMissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
 }
 
 // HasKey reports whether req has a key in its URL or headers.

@@ -81,7 +81,7 @@ func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 }
 
 // derivations returns every key that a key_from source could derive from a single value.
-func (r *Rule) derivations(value string) (keys []derivedKey) {
+func (r *Rule) derivations(value string) (keys []keyMatch) {
 	if value == "" {
 		return nil
 	}
@@ -89,11 +89,11 @@ func (r *Rule) derivations(value string) (keys []derivedKey) {
 		if source.Pass || source.Fingerprint != 0 || len(source.All) > 0 || strings.HasSuffix(source.Cookie, "*") {
 			continue
 		}
-		found := source.find(r.Path, Request{}) // describes the source even if it has no value
-		key := derivedKey{kind: found.kind, name: found.name, value: value, location: found.location}
-		if found.kind == "json" { // see jsonAt
+		key := source.find(r.Path, Request{}) // describes the source even if it has no value
+		key.value = value
+		if key.kind == "json" { // see jsonAt
 			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {
-				keys = append(keys, derivedKey{kind: key.kind, name: key.name, value: value, location: key.location + " (a number)"})
+				keys = append(keys, keyMatch{kind: key.kind, name: key.name, value: value, location: key.location + " (a number)"})
 			}
 			key.value = `"` + value
 		}

@@ -139,8 +139,8 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 			return Operation{Unguarded: "the client cannot be identified (no " + strings.Join(r.clientParts(), ", no ") + ")"}, nil
 		}
 		op.ID, op.KeyLocation = scope.derivedID(derived), derived.location
-		if derived.TTL != 0 {
-			op.TTL, op.UnknownTTL = derived.TTL, max(derived.TTL, minFingerprintRetention)
+		if derived.window != 0 {
+			op.TTL, op.UnknownTTL = derived.window, max(derived.window, minFingerprintRetention)
 			op.UndeliveredTTL, op.FromFingerprint = op.UnknownTTL, true
 		}
 	}

@@ -195,7 +195,7 @@ func (s Scope) ID(key Key) driver.ID { return driver.ID(s.hash("idemproxy id 1",
 
 // derivedID returns the store ID of a derived key. It cannot collide with the ID of a
 // client-supplied key or of a key from another source.
-func (s Scope) derivedID(key derivedKey) driver.ID {
+func (s Scope) derivedID(key keyMatch) driver.ID {
 	return driver.ID(s.hash("idemproxy derived id 1", key.kind, key.name, key.value))
 }
 

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // A Selector selects one value from a request. Exactly one field must be set.
@@ -42,14 +43,16 @@ func (s Selector) needsBody(header Header) bool {
 	return media == typeURLEncoded || media == typeMultipart
 }
 
-// A keyMatch is the result of looking up a key source in a request.
+// A keyMatch is the result of looking up a key source in a request. Unlike a Key, its value may
+// contain any bytes.
 type keyMatch struct {
 	kind, name string
 	location   string // human-readable description of the source
 	value      string
-	present    bool     // the request has a nonempty value
-	ambiguous  bool     // the value is repeated, malformed, or larger than maxParsed
-	repeated   []string // all values, if there are several
+	present    bool          // the request has a nonempty value
+	ambiguous  bool          // the value is repeated, malformed, or larger than maxParsed
+	repeated   []string      // all values, if there are several
+	window     time.Duration // set only for a fingerprint, whose window replaces the rule's TTL
 }
 
 func (f keyMatch) absent() bool { return !f.present && !f.ambiguous }
