@@ -15,11 +15,11 @@ type Candidate struct {
 	Source string // human-readable description of where a request with this ID has the key
 }
 
-// LookupIDs combines the results of Rule.LookupIDs for the rules that a route has under the two files of a
-// migration. It returns the first rejection only if no rule has a candidate.
+// LookupIDs combines the results of Rule.lookupIDs for the rules that a route has under the two files of a
+// migration, without duplicates. It returns the first rejection only if no rule has a candidate.
 func LookupIDs(rules []*Rule, key string, header Header) (all []Candidate, rejection *Rejection) {
 	for i, r := range rules {
-		candidates, rejected := r.LookupIDs(key, header)
+		candidates, rejected := r.lookupIDs(key, header)
 		rejection = cmp.Or(rejection, rejected)
 		for _, c := range candidates {
 			if i > 0 {
@@ -36,14 +36,14 @@ func LookupIDs(rules []*Rule, key string, header Header) (all []Candidate, rejec
 	return all, nil
 }
 
-// LookupIDs returns the store IDs that a key may have, given its value and the identity headers as
+// lookupIDs returns the store IDs that a key may have, given its value and the identity headers as
 // the client sent them. It lets operators look up a key. There is one candidate for the key header
 // and one for each key_from source that selects a single value, because equal values from different
 // sources are different keys.
 //
-// LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
+// lookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
 // by JWT, and rules whose scope depends on the request's URL or body.
-func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
+func (r *Rule) lookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 	if r.Identity.JWT.Claim != "" {
 		return nil, Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}
@@ -60,16 +60,10 @@ func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 	var candidates []Candidate
 	parsed, rejected := parseKey(key, r.MaxKeyLength)
 	if rejected == nil && len(r.HeaderName) > 0 {
-		candidates = append(candidates, Candidate{r.ID(scope, parsed), "the header " + r.HeaderName[0]})
+		candidates = append(candidates, Candidate{r.storeID(scope.ID(parsed)), "the header " + r.HeaderName[0]})
 	}
 	for _, derived := range r.derivations(key) {
-		id := scope.derivedID(derived)
-		if r.Mode == ModeObserve {
-			id = observed(id)
-		}
-		if !slices.ContainsFunc(candidates, func(c Candidate) bool { return c.ID == id }) {
-			candidates = append(candidates, Candidate{id, derived.location})
-		}
+		candidates = append(candidates, Candidate{r.storeID(scope.derivedID(derived)), derived.location})
 	}
 	switch {
 	case len(candidates) > 0:

@@ -148,11 +148,9 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	if r.MaxLiveKeysPerScope > 0 {
 		op.QuotaID = scope.quotaID()
 	}
-	if r.Mode == ModeObserve {
-		op.ID = observed(op.ID)
-		if op.QuotaID != "" {
-			op.QuotaID = quotaPrefix + observed(op.QuotaID)
-		}
+	op.ID = r.storeID(op.ID)
+	if r.Mode == ModeObserve && op.QuotaID != "" {
+		op.QuotaID = quotaPrefix + r.storeID(op.QuotaID)
 	}
 	return op, nil
 }
@@ -177,17 +175,12 @@ func (r *Rule) FingerprintOf(req Request) Fingerprint {
 	return sha256.Sum256(b)
 }
 
-// ID returns the store ID of a client-supplied key.
-func (r *Rule) ID(scope Scope, key Key) driver.ID {
-	if r.Mode == ModeObserve {
-		return observed(scope.ID(key))
+// storeID returns id, or in observe mode another ID in its place, so that entries written in observe
+// mode never collide with those written in enforce mode.
+func (r *Rule) storeID(id driver.ID) driver.ID {
+	if r.Mode != ModeObserve {
+		return id
 	}
-	return scope.ID(key)
-}
-
-// observed returns the ID that is used in place of id in observe mode, so that entries written in
-// observe mode never collide with those written in enforce mode.
-func observed(id driver.ID) driver.ID {
 	sum := sha256.Sum256(appendPart(appendPart(nil, "idemproxy observed 1"), string(id)))
 	return driver.ID(base64.RawURLEncoding.EncodeToString(sum[:]))
 }

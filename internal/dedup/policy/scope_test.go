@@ -276,9 +276,11 @@ func TestObserveModeUsesSeparateIDs(t *testing.T) {
 	for _, mode := range []policy.Mode{policy.ModeEnforce, policy.ModeObserve} {
 		r := newRule(t, func(r *policy.Rule) { r.Mode = mode })
 		for _, key := range []policy.Key{"a", "b"} {
-			id := r.ID(policy.Scope{}, key)
-			if seen[id] || len(id) != 43 || r.ID(policy.Scope{}, key) != id {
-				t.Errorf("ID %s of key %s is duplicated, malformed or nondeterministic", id, key)
+			op, _ := r.Operation(policy.Scope{}, key, policy.Request{})
+			found, _ := policy.LookupIDs([]*policy.Rule{r}, string(key), nil)
+			id := op.ID
+			if seen[id] || len(id) != 43 || len(found) != 1 || found[0].ID != id {
+				t.Errorf("ID %s of key %s is duplicated, malformed or not found by a lookup", id, key)
 			}
 			seen[id] = true
 		}
