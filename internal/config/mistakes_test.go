@@ -37,12 +37,12 @@ func TestCommonMistakes(t *testing.T) {
 	for text, want := range map[string]string{
 		"paths: [/pay]": "paths: unknown setting; did you mean path?",
 
-		"host: '*.example.com'":   "host: must be a single host name without wildcards",
-		"host: .example.com":      "host: must be a single host name without wildcards",
+		"host: '*.example.com'":   "host: must be a single host name without a scheme, port, path, or wildcard",
+		"host: .example.com":      "host: must be a single host name without a scheme, port, path, or wildcard",
 		"host: _":                 "omit this setting to match all hosts",
-		"host: '{sub}.shop.com'":  "host: must be a single host name without wildcards",
+		"host: '{sub}.shop.com'":  "host: must be a single host name without a scheme, port, path, or wildcard",
 		"host: 'a.com, b.com'":    "host: must be a single host name",
-		"host: münchen.example":   "host: must be in Punycode; use xn--mnchen-3ya.example",
+		"host: münchen.example":   "in Punycode",
 		"host: Shop.Example.com.": "",
 
 		"methods: ['*']":                                        "methods[0]: wildcards are not supported; omit the methods setting",

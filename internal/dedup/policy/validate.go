@@ -108,18 +108,8 @@ func (r *Rule) checkPath(errs *setting.Errors) {
 // checkHost rejects values that can never match a Host header.
 func (r *Rule) checkHost(errs *setting.Errors) {
 	_, err := netip.ParseAddr(strings.Trim(r.Host, "[]"))
-	if r.Host == "" || err == nil {
-		return
-	}
-	ascii, err := httpguts.PunycodeHostPort(r.Host)
-	switch {
-	case strings.ContainsAny(r.Host, "/: \t"):
-		errs.Add("host", "must be a single host name without a scheme, port, or path")
-	case err == nil && ascii != r.Host:
-		errs.Add("host", "must be in Punycode; use %s", ascii)
-	default:
-		errs.Require(hostName.MatchString(r.Host), "host", "must be a single host name without wildcards; add a route for each host, or omit this setting to match all hosts")
-	}
+	errs.Require(r.Host == "" || err == nil || hostName.MatchString(r.Host), "host",
+		"must be a single host name without a scheme, port, path, or wildcard, and in Punycode if it is not ASCII; add a route for each host, or omit this setting to match all hosts")
 }
 
 var (
