@@ -353,28 +353,15 @@ func (r *Rule) checkErrors(errs *setting.Errors) {
 // checkCORS checks that each origin is written the way browsers send it.
 func (r *Rule) checkCORS(errs *setting.Errors) {
 	for i, o := range r.CORS.Origins {
-		at, origin := fmt.Sprintf("cors.origins[%d]", i), originOf(o)
-		errs.Require(origin != "", at, "must be an origin such as https://shop.example; wildcards are not supported")
-		errs.Require(origin == "" || origin == o, at, "must match the Origin header exactly; use %s", origin)
+		errs.Require(originSyntax.MatchString(o) && !defaultPort.MatchString(o), fmt.Sprintf("cors.origins[%d]", i),
+			"must be an origin as browsers send it, such as https://shop.example: in lowercase, and without a trailing slash, path, default port, or wildcard")
 	}
 }
 
-// originOf returns the origin of the URL s, serialized as a browser would send it, or "" if s has
-// no origin. The scheme defaults to https.
-func originOf(s string) string {
-	if !strings.Contains(s, "://") {
-		s = "https://" + s
-	}
-	u, err := url.Parse(s)
-	if err != nil || u.Host == "" || u.Host == "null" || strings.ContainsFunc(u.Host, func(c rune) bool { return c == '*' || c > '~' }) {
-		return ""
-	}
-	host := strings.ToLower(u.Host)
-	if port := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]; port != "" {
-		host = strings.TrimSuffix(host, port)
-	}
-	return u.Scheme + "://" + host
-}
+var (
+	originSyntax = regexp.MustCompile(`^[a-z][a-z0-9+.-]*://([a-z0-9_.~-]+|\[[0-9a-f:.]+\])(:\d+)?$`)
+	defaultPort  = regexp.MustCompile(`^http:.*:80$|^https:.*:443$`)
+)
 
 const notAPointer = "must be a JSON pointer (RFC 6901), such as /event/id; wildcards are not supported"
 

@@ -142,9 +142,10 @@ func responseChecks() []ruleCheck {
 		{origin("*"), "cors.origins[0]", "such as https://shop.example"},
 		{origin("https://*.shop.example"), "cors.origins[0]", "such as https://shop.example"},
 		{origin("null"), "cors.origins[0]", "such as https://shop.example"},
-		{origin("shop.example"), "cors.origins[0]", "use https://shop.example"},
-		{origin("http://localhost:3000/"), "cors.origins[0]", "use http://localhost:3000"},
-		{origin("https://Shop.example:443/cart?x"), "cors.origins[0]", "use https://shop.example"},
+		{origin("shop.example"), "cors.origins[0]", "such as https://shop.example"},
+		{origin("http://localhost:3000/"), "cors.origins[0]", "trailing slash"},
+		{origin("https://shop.example:443"), "cors.origins[0]", "default port"},
+		{origin("https://Shop.example"), "cors.origins[0]", "lowercase"},
 	}
 }
 
@@ -160,7 +161,10 @@ func fingerprintChecks() []ruleCheck {
 
 func TestValidateAccepts(t *testing.T) {
 	for name, change := range map[string]func(*policy.Rule){
-		"other methods":       func(r *policy.Rule) { r.Methods = []string{"POST", "LOCK", "M-SEARCH"} },
+		"other methods": func(r *policy.Rule) { r.Methods = []string{"POST", "LOCK", "M-SEARCH"} },
+		"origins": func(r *policy.Rule) {
+			r.CORS.Origins = []string{"http://localhost:3000", "http://[::1]:443", "capacitor://localhost"}
+		},
 		"host":                func(r *policy.Rule) { r.Host = "api.example.com" },
 		"root":                func(r *policy.Rule) { r.Path = "/" },
 		"wildcards":           func(r *policy.Rule) { r.Path = "/a/{id}/{rest...}" },
