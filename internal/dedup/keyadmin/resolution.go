@@ -116,7 +116,7 @@ func (r *ManualResponse) validate() setting.Errors {
 			hasStatus = true
 		}
 		switch {
-		case !httpguts.ValidHeaderFieldName(name) || !allOf(values, httpguts.ValidHeaderFieldValue):
+		case !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(strings.Join(values, "")):
 			errs.Add("header", "contains an invalid name or value")
 		case policy.IsHopByHop(name) || textproto.CanonicalMIMEHeaderKey(name) == "Content-Length":
 			errs.Add("header", "%s is managed by the proxy; remove it", textproto.CanonicalMIMEHeaderKey(name))
@@ -131,10 +131,6 @@ func (r *ManualResponse) validate() setting.Errors {
 func isGRPC(mediaType string) bool {
 	mediaType = strings.ToLower(mediaType)
 	return strings.HasPrefix(mediaType, "application/grpc") && !strings.HasPrefix(mediaType, "application/grpc-web")
-}
-
-func allOf(values []string, ok func(string) bool) bool {
-	return !slices.ContainsFunc(values, func(v string) bool { return !ok(v) })
 }
 
 // record converts r to a Record. The fields that identify the operation are left for

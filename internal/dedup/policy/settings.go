@@ -258,12 +258,3 @@ func (s StatusSet) Has(status int) bool {
 	}
 	return s[1:] == "xx" || int(s[1]-'0')*10+int(s[2]-'0') == status%100
 }
-
-// valid reports whether s is a status code from 200 to 599, or a class from 2xx to 5xx.
-func (s StatusSet) valid() bool {
-	if len(s) != 3 || s[0] < '2' || s[0] > '5' {
-		return false
-	}
-	digit := func(c byte) bool { return c >= '0' && c <= '9' }
-	return s[1:] == "xx" || digit(s[1]) && digit(s[2])
-}

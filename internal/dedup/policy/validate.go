@@ -206,9 +206,11 @@ func (r *Rule) checkFingerprint(errs *setting.Errors) {
 	errs.Require(!f.Enabled || len(f.Parts)+len(f.Headers)+len(f.Cookies) > 0, "fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
 }
 
+var statusSyntax = regexp.MustCompile(`^[2-5](\d\d|xx)$`)
+
 func checkStatuses(errs *setting.Errors, path string, sets []StatusSet) {
 	for i, s := range sets {
-		errs.Require(s.valid(), fmt.Sprintf("%s[%d]", path, i), `must be a status code from 200 to 599, such as 429, or a class, such as "5xx"`)
+		errs.Require(statusSyntax.MatchString(string(s)), fmt.Sprintf("%s[%d]", path, i), `must be a status code from 200 to 599, such as 429, or a class, such as "5xx"`)
 	}
 }
 
