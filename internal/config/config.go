@@ -141,7 +141,8 @@ func (c *Config) Validate() setting.Errors {
 		errs.Nest(rule, c.Routes[i].Validate())
 		c.checkStatuses(&errs, rule, &c.Routes[i])
 	}
-	for _, conflict := range router.Validate(c.Routes) {
+	_, conflicts := router.New(c.Routes)
+	for _, conflict := range conflicts {
 		methods := strings.TrimSuffix(conflict.Path, "path") + "methods"
 		known := slices.ContainsFunc(errs, func(other setting.Error) bool { return other.Path == conflict.Path || within(methods, other.Path) })
 		errs.Require(known, conflict.Path, "%s", conflict.Message)

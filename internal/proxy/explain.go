@@ -25,7 +25,7 @@ type Explanation struct {
 }
 
 // Explain routes and validates a request with the given body as the proxy would, except that it
-// assumes that bearer tokens are valid. The rules must have passed router.Validate.
+// assumes that bearer tokens are valid. The rules must be valid.
 func Explain(rules []policy.Rule, r *http.Request, body []byte) Explanation {
 	routes, _ := router.New(rules)
 	e := Explanation{Route: -1, Rejection: router.Normalize(r)}

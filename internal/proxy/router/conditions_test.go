@@ -93,7 +93,7 @@ func TestAmbiguousRoutes(t *testing.T) {
 		{ruleFor("/a", withQuery("y=1")), true},
 		{ruleFor("/a", withHeader("SOAPAction", "y")), true},
 	} {
-		errs := Validate([]policy.Rule{tc.other, a})
+		_, errs := New([]policy.Rule{tc.other, a})
 		if !tc.ambiguous && len(errs) > 0 || tc.ambiguous && len(errs) != 2 {
 			t.Errorf("%s and %s: got errors %v, want conflict = %v", tc.other.Name, a.Name, errs, tc.ambiguous)
 		}
@@ -102,7 +102,7 @@ func TestAmbiguousRoutes(t *testing.T) {
 			wantError(t, errs[1:], "routes[1].path", `conflicts with route "`+tc.other.Name+`"`)
 		}
 	}
-	if errs := Validate([]policy.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(errs) != 2 {
+	if _, errs := New([]policy.Rule{ruleFor("/{x}/b"), ruleFor("/a/{x}", withQuery("y=1"))}); len(errs) != 2 {
 		t.Errorf("got errors %v, want 2", errs)
 	}
 }

@@ -55,15 +55,8 @@ type Router struct {
 	scriptDepths []int // distinct nonzero values of Route.scriptDepth
 }
 
-// Validate reports invalid and conflicting patterns in rules. Each error has a configuration path
-// such as "routes[1].path".
-func Validate(rules []policy.Rule) setting.Errors {
-	_, errs := New(rules)
-	return errs
-}
-
-// New returns a Router for rules, along with the errors that Validate reports. The Router retains
-// rules, so the caller must not modify them.
+// New returns a Router for rules, and their invalid and conflicting patterns. Each error has a configuration
+// path such as "routes[1].path". The Router retains rules, so the caller must not modify them.
 func New(rules []policy.Rule) (*Router, setting.Errors) {
 	rs := &Router{patterns: newPatterns(), methods: map[string]bool{}, parameters: conditionIndex{}, headers: conditionIndex{}}
 	var errs setting.Errors

@@ -149,7 +149,7 @@ func TestMatchEscapedSlash(t *testing.T) {
 }
 
 func TestValidate(t *testing.T) {
-	if errs := Validate([]policy.Rule{
+	if _, errs := New([]policy.Rule{
 		ruleFor("/a/{x}"), ruleFor("/a/b"), ruleFor("/{y}"),
 		ruleFor("/c", withMethods("PUT")), ruleFor("/c", withMethods("POST", "DELETE")), ruleFor("/c", withHost("example.com")),
 	}); len(errs) > 0 {
@@ -172,13 +172,13 @@ func TestValidate(t *testing.T) {
 		{[]policy.Rule{ruleFor("/a//b")}, "routes[0].path", "unclean"},
 		{[]policy.Rule{ruleFor("/a", withHost("{h}.example.com"))}, "routes[0].path", "invalid path pattern"},
 	} {
-		errs := Validate(tc.rules)
+		_, errs := New(tc.rules)
 		wantError(t, errs, tc.path, tc.message)
 		if text := fmt.Sprint(errs); strings.Contains(text, "\n") || strings.Contains(text, ".go:") {
 			t.Errorf("got %q, want one line without source locations", text)
 		}
 	}
-	if errs := Validate(append(two("/a"), ruleFor("/{"))); len(errs) != 2 {
+	if _, errs := New(append(two("/a"), ruleFor("/{"))); len(errs) != 2 {
 		t.Errorf("got errors %v, want 2", errs)
 	}
 }
