@@ -306,37 +306,32 @@ func (k *keyFlags) rules() (rules []*policy.Rule, _ error) {
 
 // filterFlags holds the flags that select multiple keys.
 type filterFlags struct {
-	state, cause     string
-	status           int
-	olderThan, since time.Duration
+	keyadmin.Filter
+	states []string // permitted values of --state
 }
 
 // add registers the filter flags. The states argument lists the permitted values of --state.
 func (f *filterFlags) add(cmd *cobra.Command, states ...dedup.KeyState) {
-	var names []string
 	for _, s := range states {
-		names = append(names, string(s))
+		f.states = append(f.states, string(s))
 	}
-	cmd.Flags().StringVar(&f.state, "state", "", "filter by `state`: "+strings.Join(names, ", "))
-	cmd.Flags().IntVar(&f.status, "status", 0, "filter recorded responses by HTTP status `code`, such as 404")
-	cmd.Flags().StringVar(&f.cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\", or \"crash\"")
-	cmd.Flags().DurationVar(&f.olderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
-	cmd.Flags().DurationVar(&f.since, "since", 0, "select keys claimed or completed less than this `duration` ago, such as 10m")
+	cmd.Flags().StringVar((*string)(&f.State), "state", "", "filter by `state`: "+strings.Join(f.states, ", "))
+	cmd.Flags().IntVar(&f.Status, "status", 0, "filter recorded responses by HTTP status `code`, such as 404")
+	cmd.Flags().StringVar(&f.Cause, "cause", "", "filter unknown outcomes by `cause`, such as \"gateway\", \"reset\", or \"crash\"")
+	cmd.Flags().DurationVar(&f.OlderThan, "older-than", 0, "select keys claimed or completed more than this `duration` ago, such as 1h")
+	cmd.Flags().DurationVar(&f.Since, "since", 0, "select keys claimed or completed less than this `duration` ago, such as 10m")
 }
 
-// filter validates the flags and converts them to a Filter. The states argument lists the permitted
-// values of --state.
-func (f *filterFlags) filter(cmd *cobra.Command, route string, states ...dedup.KeyState) (keyadmin.Filter, error) {
-	if cmd.Flags().Changed("older-than") && f.olderThan <= 0 || cmd.Flags().Changed("since") && f.since <= 0 {
-		return keyadmin.Filter{}, cli.Usagef("--older-than and --since must be positive durations, such as 1h")
+// filter validates the flags and returns the Filter for the given route, which may be empty.
+func (f *filterFlags) filter(cmd *cobra.Command, route string) (_ keyadmin.Filter, err error) {
+	switch changed := cmd.Flags().Changed; {
+	case changed("older-than") && f.OlderThan <= 0, changed("since") && f.Since <= 0:
+		err = cli.Usagef("--older-than and --since must be positive durations, such as 1h")
+	case changed("status") && (f.Status < 100 || f.Status > 999):
+		err = cli.Usagef("--status must be an HTTP status code, such as 404")
+	case changed("state") && !slices.Contains(f.states, string(f.State)):
+		err = cli.Usagef("--state must be one of %v", f.states)
 	}
-	if cmd.Flags().Changed("status") && (f.status < 100 || f.status > 999) {
-		return keyadmin.Filter{}, cli.Usagef("--status must be an HTTP status code, such as 404")
-	}
-	for _, s := range states {
-		if f.state == "" || f.state == string(s) {
-			return keyadmin.Filter{State: dedup.KeyState(f.state), Route: route, Cause: f.cause, Status: f.status, OlderThan: f.olderThan, Since: f.since}, nil
-		}
-	}
-	return keyadmin.Filter{}, cli.Usagef("--state must be one of %v", states)
+	f.Route = route
+	return f.Filter, err
 }

@@ -36,9 +36,8 @@ clock of the instance that claimed the key or recorded its response.`
 type listFlags struct {
 	keyFlags
 	filterFlags
-	reference string
-	limit     int
-	csv       bool
+	limit int
+	csv   bool
 }
 
 func newListCommand() *cobra.Command {
@@ -60,7 +59,7 @@ func newListCommand() *cobra.Command {
 	}
 	f.addCommon(cmd, "filter by route `name`")
 	f.add(cmd, dedup.KeyStates()...)
-	cmd.Flags().StringVar(&f.reference, "reference", "", "select unresolved keys whose reference is exactly this `value`")
+	cmd.Flags().StringVar(&f.Reference, "reference", "", "select unresolved keys whose reference is exactly this `value`")
 	cmd.Flags().IntVar(&f.limit, "limit", 1000, "maximum number of keys to list, or 0 for all; --csv lists all unless this is set")
 	cmd.Flags().BoolVar(&f.csv, "csv", false, "print output as CSV")
 	cmd.MarkFlagsMutuallyExclusive("csv", "json")
@@ -68,11 +67,10 @@ func newListCommand() *cobra.Command {
 }
 
 func (f *listFlags) run(cmd *cobra.Command) error {
-	filter, err := f.filter(cmd, f.route, dedup.KeyStates()...)
+	filter, err := f.filter(cmd, f.route)
 	if err != nil {
 		return err
 	}
-	filter.Reference = f.reference
 	if f.limit < 0 {
 		return cli.Usagef("--limit must not be negative")
 	}
@@ -111,7 +109,7 @@ func (f *listFlags) list(cmd *cobra.Command, api keysAPI, filter keyadmin.Filter
 	if err := f.print(cmd.OutOrStdout(), keys); err != nil {
 		return err
 	}
-	if len(keys) == 0 && f.reference != "" {
+	if len(keys) == 0 && f.Reference != "" {
 		fmt.Fprintln(cmd.ErrOrStderr(), "No unresolved key matches. Completed keys do not keep their reference, so the request may have succeeded.")
 	}
 	if omitted > 0 {

@@ -23,7 +23,6 @@ func newPurgeCommand() *cobra.Command {
 	var k keyFlags
 	var f filterFlags
 	var all, yes bool
-	states := []dedup.KeyState{dedup.KeyUnknown, dedup.KeyCompleted, dedup.KeyUnreadable}
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Remove recorded responses and unknown outcomes before they expire",
@@ -35,7 +34,7 @@ func newPurgeCommand() *cobra.Command {
   idemproxy keys purge -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			filter, err := f.filter(cmd, k.route, states...)
+			filter, err := f.filter(cmd, k.route)
 			if err != nil {
 				return err
 			}
@@ -58,7 +57,7 @@ func newPurgeCommand() *cobra.Command {
 	}
 	k.addCommon(cmd, "route `name` to filter by, or the route of the key given with --key")
 	k.addKey(cmd)
-	f.add(cmd, states...)
+	f.add(cmd, dedup.KeyUnknown, dedup.KeyCompleted, dedup.KeyUnreadable)
 	cmd.Flags().BoolVar(&all, "all", false, "remove all recorded responses and unknown outcomes")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	return cmd
