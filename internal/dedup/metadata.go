@@ -35,7 +35,7 @@ func (m *metadata) appendNames(names []string) []string {
 		}
 		start := buf.Len()
 		if start == 0 {
-			buf.Grow(m.metadataSize())
+			buf.Grow(256)
 		}
 		for _, s := range [...]string{metadataPrefix, key, "=", value} {
 			buf.WriteString(s)
@@ -61,18 +61,6 @@ func (m *metadata) appendNames(names []string) []string {
 		add("inexact", "1")
 	}
 	return names
-}
-
-// metadataSize estimates the encoded length of m, for preallocation.
-func (m *metadata) metadataSize() int {
-	if *m == (metadata{}) {
-		return 0
-	}
-	n := 128 + len(m.slot.quota) + len(m.redirect.from) + len(m.redirect.to) // 128 is for the keys and numbers
-	for _, item := range m.requestItems() {
-		n += len(*item.value)
-	}
-	return n
 }
 
 // parseName reports whether a field name encodes metadata, and if so stores the

@@ -70,7 +70,7 @@ const (
 
 // Encode returns the binary encoding of r. The encoding is deterministic.
 func (r *Record) Encode() []byte {
-	b := make([]byte, 0, recordMin+64+len(r.Route)+len(r.Instance)+r.metadataSize()+r.Header.size()+r.Trailer.size()+len(r.Body))
+	b := make([]byte, 0, 1024) // on the stack; most records fit, apart from their body
 	flags := byte(0)
 	if r.NotStored {
 		flags |= flagNotStored
@@ -91,13 +91,14 @@ func (r *Record) Encode() []byte {
 	b = r.Header.appendTo(b, r.appendNames(make([]string, 0, 16)))
 	b = r.Trailer.appendTo(b, nil)
 	b = binary.AppendUvarint(b, uint64(len(r.Body)))
-	b = append(b, r.Body...)
+	const maxSuffix = 3*binary.MaxVarintLen64 + crc32.Size
+	out := append(append(make([]byte, 0, len(b)+len(r.Body)+maxSuffix), b...), r.Body...)
 	if r.Parts.Count > 0 {
-		b = binary.AppendUvarint(b, uint64(r.Parts.Count))
-		b = binary.AppendUvarint(b, uint64(r.Parts.Length))
-		b = binary.AppendUvarint(b, uint64(r.Parts.Sum))
+		out = binary.AppendUvarint(out, uint64(r.Parts.Count))
+		out = binary.AppendUvarint(out, uint64(r.Parts.Length))
+		out = binary.AppendUvarint(out, uint64(r.Parts.Sum))
 	}
-	return binary.BigEndian.AppendUint32(b, checksum(b))
+	return binary.BigEndian.AppendUint32(out, checksum(out))
 }
 
 // DecodeRecord decodes the output of Encode. If b is corrupt or has an unsupported version, the
@@ -145,18 +146,6 @@ func DecodeRecord(b []byte) (*Record, error) {
 // milliseconds converts a stored number to a duration, saturating instead of overflowing.
 func milliseconds(n uint64) time.Duration {
 	return time.Duration(min(n, uint64(math.MaxInt64/time.Millisecond))) * time.Millisecond
-}
-
-// size estimates the encoded length of f, for preallocation.
-func (f Fields) size() int {
-	n := 8
-	for name, values := range f {
-		n += len(name) + 8
-		for _, v := range values {
-			n += len(v) + 4
-		}
-	}
-	return n
 }
 
 // appendTo appends the encoding of f to b. It includes the given names as fields without values.
