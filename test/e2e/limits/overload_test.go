@@ -99,7 +99,7 @@ func TestMaxBufferedBytesSkipsRecording(t *testing.T) {
 }
 
 // TestMaxBufferedBytesCountsReplays verifies that a replay counts toward max_buffered_bytes until
-// the client has read it or is disconnected. A replay of a large response buffers four 240 KiB parts
+// the client has read it or is disconnected. A replay of a large response buffers one 240 KiB part
 // at a time.
 func TestMaxBufferedBytesCountsReplays(t *testing.T) {
 	t.Parallel()
@@ -111,12 +111,16 @@ func TestMaxBufferedBytesCountsReplays(t *testing.T) {
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantFresh(t, 200)
 	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0}) // memory is released after the response is sent
-	first, second := p.Open(t, req), p.Open(t, req)
-	harness.Eventually(t, "both replays to be buffered", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 2*4*240<<10 })
+	var stalled []*harness.Conn
+	for range 8 {
+		stalled = append(stalled, p.Open(t, req))
+	}
+	harness.Eventually(t, "all replays to be buffered", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") == 8*240<<10 })
 	harness.Eventually(t, "a stalled replay to give way", func() bool { return p.Send(t, req).Status == 200 })
 	p.AwaitMetricAtLeast(t, "stalled_clients_disconnected_total", 1)
-	first.Close()
-	second.Close()
+	for _, c := range stalled {
+		c.Close()
+	}
 	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 	up.WantExecutions(t, 1)
 }

@@ -43,7 +43,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 			awaitCondition(t, p, "store", "redis store of "+file+": ")
 			p.Send(t, kept).WantReplayOf(t, keptResponse)
 			p.Send(t, held).WantRejected(t, 503, "store_unavailable") // the store that is down may have its record
-			kept.Body += " " // the entry does not match, but the key is not new either
+			kept.Body += " "                                          // the entry does not match, but the key is not new either
 			fresh := payment("/pay")
 			for _, req := range []harness.Request{lost, kept, event, fresh, payment("/resend"), payment("/was-resend")} {
 				p.Send(t, req).WantRejected(t, 503, "store_unavailable")
