@@ -11,12 +11,16 @@ import (
 // TestInlineCommandsInDocs checks that commands in inline code spans exist and
 // accept the flags and arguments shown. Code blocks are run by test/documents.
 func TestInlineCommandsInDocs(t *testing.T) {
-	pages, err := filepath.Glob("../../docs/*/*.md")
-	if err != nil {
-		t.Fatal(err)
+	var pages []string
+	for _, pattern := range []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "docs/*.md", "docs/*/*.md", "test/README.md", "test/*/README.md"} {
+		matches, err := filepath.Glob("../../" + pattern)
+		if err != nil || len(matches) == 0 {
+			t.Fatalf("find %s: got %q, %v", pattern, matches, err)
+		}
+		pages = append(pages, matches...)
 	}
 	found := 0
-	for _, page := range append(pages, "../../docs/README.md", "../../docs/getting-started.md", "../../README.md", "../../CONTRIBUTING.md", "../../ARCHITECTURE.md") {
+	for _, page := range pages {
 		content, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 // TestInventoryNamesExistingTests checks that every claim in the test inventory names a test and
 // that every named test exists.
 func TestInventoryNamesExistingTests(t *testing.T) {
-	const inventory = "docs/development/test-inventory.md"
+	const inventory = "test/README.md"
 	page, err := os.ReadFile(filepath.Join(root(t), inventory))
 	if err != nil {
 		t.Fatal(err)

@@ -32,13 +32,13 @@ const (
 	largeContainer = 1024 * harness.MiB
 )
 
-var write = flag.Bool("write", false, "write the results to docs/development/abuse.md and docs/reference/limits.md")
+var write = flag.Bool("write", false, "write the results to test/abuse/README.md and docs/reference/limits.md")
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
 // A scenario describes the proxy under attack and the service that it must keep providing.
 type scenario struct {
-	// Description is the scenario's row in docs/development/abuse.md.
+	// Description is the scenario's row in test/abuse/README.md.
 	Description string
 	// Memory is the size of the container in bytes. The default is smallContainer.
 	Memory int
@@ -274,8 +274,8 @@ func (p *payer) send(client *http.Client, key string) (status int, detail string
 type table struct{ file, end string }
 
 var (
-	attackTable   = table{"../../docs/development/abuse.md", "<!-- end of the attack results of make abuse -->"}
-	healthyTable  = table{"../../docs/development/abuse.md", "<!-- end of the legitimate load results of make abuse -->"}
+	attackTable   = table{"README.md", "<!-- end of the attack results of make abuse -->"}
+	healthyTable  = table{"README.md", "<!-- end of the legitimate load results of make abuse -->"}
 	capacityTable = table{"../../docs/reference/limits.md", "<!-- end of the capacity results of make abuse -->"}
 )
 

@@ -30,6 +30,9 @@ func TestDocsHaveRowsForEachStore(t *testing.T) {
 	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.CopyFS(dir+"/test/chaos", os.DirFS(".")); err != nil {
+		t.Fatal(err)
+	}
 	t.Chdir(dir)
 	for _, s := range storages() {
 		if err := (&result{options: options{storage: s}}).write("commit"); err != nil {

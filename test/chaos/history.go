@@ -21,7 +21,7 @@ type history struct {
 	resends     bool      // on_unknown_outcome is set to "resend"
 }
 
-// An anomaly is a kind of guarantee violation. docs/development/chaos.md defines each one.
+// An anomaly is a kind of guarantee violation. test/chaos/README.md defines each one.
 type anomaly int
 
 const (

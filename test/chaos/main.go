@@ -1,6 +1,6 @@
 // Command chaos runs real idemproxy instances against real stores, injects faults, and then checks
 // what the clients and the upstream observed. It fails if a key was executed twice, a response
-// changed, a key stayed rejected, or a response was lost. See docs/development/chaos.md for details.
+// changed, a key stayed rejected, or a response was lost. See test/chaos/README.md for details.
 //
 // A run has three phases. First, clients send operations while the nemesis injects faults. Next,
 // all faults are repaired, and each key is retried until it reaches a final state. Finally, the
@@ -48,14 +48,14 @@ func command(ctx context.Context, args []string) error {
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five of them run concurrently, as do all defaults (see docs/development/chaos.md)")
+	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five of them run concurrently, as do all defaults (see test/chaos/README.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
 	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
 	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
 	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "determines the order and duration of faults, but not which requests they hit; random by default")
 	flags.IntVar(&o.clients, "clients", 256, "number of concurrent clients for each store; they spend most of their time waiting")
 	flags.StringVar(&o.storeFault, "store-fault", "", "inject only the store faults whose names contain this text, such as failover")
-	write := flags.Bool("write", false, "write the results to docs/development/chaos.md and docs/concepts/guarantees.md")
+	write := flags.Bool("write", false, "write the results to test/chaos/README.md and docs/concepts/guarantees.md")
 	selftest := flags.Bool("selftest", false, "verify that the checker detects mutants (builds with deliberate bugs)")
 	filter := flags.String("mutant", "", "with -selftest, try only the mutants whose names contain this text")
 	if err := flags.Parse(args); err != nil {

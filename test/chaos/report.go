@@ -24,16 +24,16 @@ func (v *result) write(commit string) error {
 		cells       []any
 	}
 	rows := []row{
-		{"docs/development/chaos.md", "results", append(found, v.rejected)},
-		{"docs/development/chaos.md", "runs", []any{time.Now().Format(time.DateOnly), commit, machine, v.took.Round(time.Second), v.requests, command}},
-		{"docs/development/chaos.md", "faults", []any{formatCounts(v.injected), formatCounts(v.stages)}},
+		{"test/chaos/README.md", "results", append(found, v.rejected)},
+		{"test/chaos/README.md", "runs", []any{time.Now().Format(time.DateOnly), commit, machine, v.took.Round(time.Second), v.requests, command}},
+		{"test/chaos/README.md", "faults", []any{formatCounts(v.injected), formatCounts(v.stages)}},
 		{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}},
 	}
 	if v.only != "" && v.section == onRedis && !v.forgets {
-		rows = append(rows, row{"docs/development/chaos.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
+		rows = append(rows, row{"test/chaos/README.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
 	}
 	if r := v.resending; v.only == resend {
-		rows = append(rows, row{"docs/development/chaos.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
+		rows = append(rows, row{"test/chaos/README.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
 	}
 	for _, t := range rows {
 		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {
@@ -76,14 +76,15 @@ func formatCounts(counts map[string]int) string {
 	return strings.Join(all, ", ")
 }
 
-// headCommit returns the current commit, with the suffix -dirty if files outside docs have changed.
+// headCommit returns the current commit, with the suffix -dirty if anything but
+// documentation has changed.
 func headCommit() (string, error) {
 	out, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
 	if err != nil {
 		return "", fmt.Errorf("get the current commit: %w", err)
 	}
 	commit := strings.TrimSpace(string(out))
-	if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":!docs").Run() != nil {
+	if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":!docs", ":!*.md").Run() != nil {
 		commit += "-dirty"
 	}
 	return commit, nil

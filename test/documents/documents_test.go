@@ -62,7 +62,7 @@ func run(m *testing.M) int {
 // documents returns the paths of the documents to test, relative to the repository root.
 func documents(t *testing.T) []string {
 	t.Helper()
-	names := []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md"}
+	names := []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "test/README.md", "test/chaos/README.md", "test/abuse/README.md"}
 	err := fs.WalkDir(os.DirFS(root), "docs", func(name string, _ fs.DirEntry, err error) error {
 		if strings.HasSuffix(name, ".md") {
 			names = append(names, name)

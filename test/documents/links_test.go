@@ -13,9 +13,9 @@ import (
 	"testing"
 )
 
-// referenceRE captures a path under docs, with its optional anchor. The first alternative consumes
-// URLs, whose paths belong to other sites.
-var referenceRE = regexp.MustCompile(`https?://[^\s)"]+|(docs/[\w/-]+\.(?:md|png|svg)(?:#[\w-]+)?)`)
+// referenceRE captures a path under docs or a README under test, with its optional anchor. The first
+// alternative consumes URLs, whose paths belong to other sites.
+var referenceRE = regexp.MustCompile(`https?://[^\s)"]+|((?:docs/[\w/-]+\.(?:md|png|svg)|\btest/(?:\w+/)?README\.md)(?:#[\w-]+)?)`)
 
 // TestLinks verifies that references to the documentation point to existing files and headings.
 func TestLinks(t *testing.T) {
@@ -39,7 +39,7 @@ func TestLinks(t *testing.T) {
 		}
 		for name := range strings.SplitSeq(string(tracked), "\x00") {
 			content, err := os.ReadFile(filepath.Join(root, name))
-			if err != nil || bytes.IndexByte(content, 0) >= 0 || !bytes.Contains(content, []byte("docs/")) {
+			if err != nil || bytes.IndexByte(content, 0) >= 0 || !bytes.Contains(content, []byte("docs/")) && !bytes.Contains(content, []byte("README")) {
 				continue // deleted, binary, or without references
 			}
 			text := strings.ReplaceAll(string(content), `\.`, ".") // a path in a regular expression
