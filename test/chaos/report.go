@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+// summarized lists the configurations in the summary table of docs/concepts/guarantees.md.
+var summarized = []string{"postgres", "redis", "redis-sentinel", "file", "redis-failover-resend", "redis-failover"}
+
 // write updates this store's rows in the documentation's tables.
 func (v *result) write(commit string) error {
 	found := []any{v.keyCount, v.faultCount}
@@ -27,7 +30,9 @@ func (v *result) write(commit string) error {
 		{"test/chaos/README.md", "results", append(found, v.rejected)},
 		{"test/chaos/README.md", "runs", []any{time.Now().Format(time.DateOnly), commit, machine, v.took.Round(time.Second), v.requests, command}},
 		{"test/chaos/README.md", "faults", []any{formatCounts(v.injected), formatCounts(v.stages)}},
-		{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}},
+	}
+	if slices.Contains(summarized, v.name) {
+		rows = append(rows, row{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}})
 	}
 	if v.only != "" && v.section == onRedis && !v.forgets {
 		rows = append(rows, row{"test/chaos/README.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
