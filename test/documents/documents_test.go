@@ -144,9 +144,13 @@ idemproxy demo --api 127.0.0.1:3001
 idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 `,
-	"docs/operations/troubleshooting.md": redisProxySetup + `echo '{"amount": 1}' >payment.json
-mkdir -p logs
-printf '{"time":"%s","route":"payments","outcome":"executed","key_hash":"%043d"}\n' "$(date -u +%FT%TZ)" 0 >logs/a.log`,
+	// This script makes Redis lose the payment's key, so that the page repairs a real loss.
+	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>logs/proxy.log", 1) + `
+echo '{"amount": 1}' >payment.json
+until grep -q key_hash logs/proxy.log && redis-cli -u redis://127.0.0.1:6379 keys '*.marker.*' | grep marker; do sleep 0.1; done
+redis-cli -u redis://127.0.0.1:6379 flushall
+until curl -s http://127.0.0.1:9090/metrics | grep '^idemproxy_store_data_loss_unacknowledged 1'; do sleep 0.1; done
+`,
 	"docs/operations/upgrades.md": redisProxySetup,
 	"docs/operations/backups.md":  redisProxySetup,
 	"docs/operations/running.md": `
