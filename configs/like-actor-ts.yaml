@@ -1,6 +1,10 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# Behaves like the idempotent() middleware of actor-ts. docs/guides/migrating.md maps its
-# options to these settings and lists the intentional differences.
+# Behaves like the idempotent() middleware of actor-ts, whose options the comments name.
+# docs/guides/replacing-middleware.md explains how to switch. There are two differences:
+#
+# - In actor-ts, a handler that throws releases the key. The proxy sees only a 500, and records it. If
+#   your service never acts before it throws, you can set release_statuses: [500].
+# - A full InMemoryCache evicts keys, whereas a full idemproxy store rejects new ones.
 #
 #   UPSTREAM_URL  the upstream    REDIS_URL  a dedicated Redis with maxmemory-policy noeviction
 

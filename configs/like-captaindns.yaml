@@ -1,6 +1,9 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# Behaves like the public API of CaptainDNS. docs/guides/migrating.md maps its documented behavior to
-# these settings and lists the intentional differences.
+# Behaves like the public API of CaptainDNS. docs/guides/replacing-middleware.md explains how to
+# switch. There are two differences:
+#
+# - CaptainDNS charges a credit for a replay. Here, a replay reaches your service only through replay_auth.url.
+# - CaptainDNS does not document concurrent duplicates. Here, they get 409 in_progress.
 #
 #   UPSTREAM_URL  the upstream    REDIS_URL  the store for claims and records
 

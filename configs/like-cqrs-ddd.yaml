@@ -1,6 +1,12 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# Behaves like @cqrs-ddd/pipeline-idempotency with partitioned keys. docs/guides/migrating.md
-# maps its options to these settings and lists the intentional differences.
+# Behaves like @cqrs-ddd/pipeline-idempotency with partitioned keys, whose options the comments name.
+# docs/guides/replacing-middleware.md explains how to switch. There are three differences:
+#
+# - releaseOnError also releases the key after a timeout. The proxy holds the key if no response arrives.
+# - After a crash, the library's lock remains until its TTL ends. The proxy reports an unknown outcome
+#   as soon as the lease expires.
+# - The library joins the parts of a key with ":", so "a:b" and "c" collide with "a" and "b:c". Here,
+#   these are two keys.
 #
 #   UPSTREAM_URL  the upstream    REDIS_URL  the store for claims and records
 

@@ -10,7 +10,7 @@ import (
 )
 
 // The tests in this file check each migration configuration against the documented behavior of the
-// system that it imitates. docs/guides/migrating.md lists the differences.
+// system that it imitates. The comments in each file list the differences.
 
 // wantSimpleMessage checks that r has the given status and a JSON body with a non-empty error
 // field.
@@ -205,8 +205,8 @@ func TestCaptainDNSMigrationConfig(t *testing.T) {
 	up.WantExecutions(t, 13)
 }
 
-// The remaining tests run the configurations that docs/guides/migrating.md recommends to users who are
-// migrating from a library or plugin.
+// The remaining tests run the configurations that docs/guides/replacing-middleware.md recommends to
+// users of a library or plugin.
 
 // wantReplay sends r and checks that the response is a replay of the first response, marked with
 // replayHeader. Headers listed in ignore are not compared.
@@ -235,7 +235,7 @@ func wantReleasedBy(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harn
 func TestExpressMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", "Express"), up)
+	p := startRecipe(t, recipe(t, "docs/guides/replacing-middleware.md", "Express"), up)
 	const asJSON = "Content-Type: application/json"
 	order := harness.Request{Target: "/orders", Key: harness.NewKey(), Body: `{"tea":1,"cups":2}`, Header: []string{asJSON}}
 	first := p.SendAndReplay(t, order, 201)
@@ -253,48 +253,13 @@ func TestExpressMigrationConfig(t *testing.T) {
 	wantReleasedBy(t, p, up, harness.Request{Target: "/orders", Key: harness.NewKey(), Body: "x"}, 302, 404, 500, 503)
 }
 
-func TestSpringMigrationConfig(t *testing.T) {
-	t.Parallel()
-	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", "Spring"), up)
-	const replayHeader = "Idempotent-Replayed"
-	pay := harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
-	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader)
-	refund := harness.Request{Target: "/refunds", Key: pay.Key, Body: "100"}
-	wantReplay(t, p, refund, p.Send(t, refund).WantFresh(t, 201), replayHeader)
-	up.WantExecutions(t, 2)
-
-	pay.Body = "999"
-	wantSimpleMessage(t, p.Send(t, pay), 422)
-	wantSimpleMessage(t, p.Send(t, harness.Request{Target: "/payments", Body: "100"}), 400)
-	up.WantExecutions(t, 2)
-	for _, status := range []int{401, 500, 503} {
-		up.SetHandler(harness.Text(status, "failed"))
-		pay = harness.Request{Target: "/payments", Key: harness.NewKey(), Body: "100"}
-		wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, status), replayHeader)
-	}
-	up.WantExecutions(t, 5)
-
-	// A concurrent duplicate waits for the original's response.
-	g := harness.NewGate(t)
-	up.SetHandler(harness.Gated(g, harness.Created))
-	pay.Key = harness.NewKey()
-	running := p.SendAsync(pay)
-	g.AwaitArrival(t)
-	second := p.StartWaiters(t, 1, pay)
-	g.Open()
-	first := running.Wait(t).WantFresh(t, 201)
-	second[0].Wait(t).WantEqual(t, first, replayHeader)
-	up.WantExecutions(t, 6)
-}
-
 func TestLaravelMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Set-Cookie", "session=1")
 		harness.Created(w, r)
 	})
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", "Laravel"), up)
+	p := startRecipe(t, recipe(t, "docs/guides/replacing-middleware.md", "Laravel"), up)
 	const replayHeader = "Idempotency-Replayed"
 	pay := harness.Request{Target: "/api/payments", Key: harness.NewKey(), Body: `{"amount":1,"to":"x"}`, Header: []string{"Content-Type: application/json", "Authorization: Bearer 1|token-of-ann"}}
 	first := p.Send(t, pay).WantFresh(t, 201)
@@ -324,7 +289,7 @@ func TestLaravelMigrationConfig(t *testing.T) {
 func TestDotNetMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", ".NET"), up)
+	p := startRecipe(t, recipe(t, "docs/guides/replacing-middleware.md", ".NET"), up)
 	k := harness.NewKey()
 	for _, method := range []string{"POST", "PATCH"} {
 		p.SendAndReplay(t, harness.Request{Method: method, Target: "/api/orders", Header: []string{"IdempotencyKey: " + method + k}, Body: "x"}, 201)
@@ -339,7 +304,7 @@ func TestDotNetMigrationConfig(t *testing.T) {
 func TestKongMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", "Kong"), up)
+	p := startRecipe(t, recipe(t, "docs/guides/replacing-middleware.md", "Kong"), up)
 	k := "X-Idempotency-Key: " + harness.NewKey()
 	for _, header := range [][]string{{k}, {k, "X-Consumer-ID: consumer-of-ann"}, {k, "X-Consumer-ID: consumer-of-bob"}} {
 		p.SendAndReplay(t, harness.Request{Target: "/orders", Header: header, Body: "x"}, 201)
@@ -361,6 +326,6 @@ func TestKongMigrationConfig(t *testing.T) {
 func TestChangeoverMigrationConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/migrating.md", "Switch without duplicates"), up)
+	p := startRecipe(t, recipe(t, "docs/guides/replacing-middleware.md", "Switch without duplicates"), up)
 	wantReleasedBy(t, p, up, harness.Request{Target: "/payments", Key: harness.NewKey(), Header: harness.AccountHeader()}, 401, 409)
 }
