@@ -1,8 +1,10 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# A payments API behind two idemproxy instances that share one Redis.
+# A payments API behind two idemproxy instances that share one PostgreSQL database. If the database
+# can fail over, give it a synchronous standby.
 #
-#   REDIS_PASSWORD_FILE  file with the Redis password, such as a mounted secret
-#   UPSTREAM_URL         the API
+#   POSTGRES_URL            the database
+#   POSTGRES_PASSWORD_FILE  file with the password, such as a mounted secret
+#   UPSTREAM_URL            the API
 
 server:
   drain_delay: 5s            # gives load balancers time to stop routing to a terminating instance
@@ -13,13 +15,12 @@ upstream:
   response_timeout: 60s      # card networks can be slow
 
 store:
-  type: redis
+  type: postgres
   key_prefix: "payments:idem:"
-  redis:
-    addresses: ["${REDIS_ADDRESS:-redis:6379}"]
+  postgres:
+    url: ${POSTGRES_URL:-postgres://postgres:5432/payments?sslmode=verify-full}
     username: payments
-    password_file: ${REDIS_PASSWORD_FILE:-/run/secrets/redis-password}
-    require_noeviction: true # an evicted claim can cause a double charge
+    password_file: ${POSTGRES_PASSWORD_FILE:-/run/secrets/postgres-password}
 
 defaults:
   ttl: 72h                   # longer than any client's retry period

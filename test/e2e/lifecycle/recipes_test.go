@@ -61,6 +61,9 @@ func startRecipe(t *testing.T, config string, up *harness.Upstream, env ...strin
 	if strings.Contains(config, "type: redis") {
 		env = append(env, "IDEMPROXY_STORE_REDIS_URL="+harness.SharedRedis(t).URL)
 	}
+	if strings.Contains(config, "type: postgres") {
+		env = append(env, "IDEMPROXY_STORE_POSTGRES_URL="+harness.SharedPostgres(t).URL)
+	}
 	if strings.Contains(config, "\ncontrol:") {
 		env = append(env, "IDEMPROXY_CONTROL_LISTEN="+testenv.FreeAddr(), "IDEMPROXY_CONTROL_TOKEN_FILE="+secretFile(t, rand.Text()))
 	}
@@ -144,9 +147,10 @@ func TestShippedFilesAreTested(t *testing.T) {
 func TestPaymentsConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	redis := testenv.StartRedis(t)
-	redis.Do("ACL", "SETUSER", "payments", "on", ">redis-password", "~payments:idem:*", "+@all")
-	env := []string{"REDIS_ADDRESS=" + redis.Addr(), "REDIS_PASSWORD_FILE=" + secretFile(t, "redis-password")}
+	db := testenv.StartPostgres(t)
+	db.Exec("CREATE ROLE payments LOGIN PASSWORD 'postgres-password'")
+	db.Exec("GRANT CREATE ON DATABASE postgres TO payments") // the only privilege that the payments guide asks for
+	env := []string{"POSTGRES_URL=postgres://" + db.Addr() + "/postgres", "POSTGRES_PASSWORD_FILE=" + secretFile(t, "postgres-password")}
 	p, other := startFile(t, "configs/payments.yaml", up, env...), startFile(t, "configs/payments.yaml", up, env...)
 	post := func(target, key, body string, header ...string) harness.Request {
 		return harness.Request{Target: target, Key: key, Body: body, Header: append(header, "X-Account-Id: acme")}
