@@ -53,7 +53,7 @@ func guideBlock(t *testing.T, language string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := regexp.MustCompile("(?s)```" + language + " [^\n]*\n(.*?)```").FindSubmatch(guide)
+	m := regexp.MustCompile("(?s)```" + language + "[^\n]*\n(.*?)```").FindSubmatch(guide)
 	if m == nil {
 		t.Fatalf("docs/guides/exactly-once.md has no %s block", language)
 	}
@@ -132,7 +132,7 @@ func startBank(t *testing.T, service *exec.Cmd, addr string) *bank {
 
 // startProxy starts a proxy with an empty store, and sends the payment that gives it evidence.
 func (b *bank) startProxy(t *testing.T) *harness.Proxy {
-	routes := strings.TrimPrefix(guideBlock(t, "yaml"), "routes:\n")
+	_, routes, _ := strings.Cut(guideBlock(t, "yaml"), "\nroutes:\n")
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: b.linkURL, Routes: routes})
 	p.Send(t, debit(b.openAccount(), 1)).WantFresh(t, 201)
 	b.attempts.Store(0)
