@@ -111,8 +111,11 @@ func TestClients(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			version := regexp.MustCompile(`\d+(\.\d+)+`).FindString(strings.Join(runInClientDir(t, c.version), " "))
 			checkBasics(t, c.name, c.command)
-			table += fmt.Sprintf("| [%s](../../test/integration/%s/%s) | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
+			row := fmt.Sprintf("| [%s](../../test/integration/%s/%s) | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
 				onInProgress(t, c.command), onOverloaded(t, c.command), onConnectionCut(t, c.command))
+			if !strings.Contains(table, "/"+c.file+")") { // a program's other variants are tested but not listed
+				table += row
+			}
 		})
 	}
 	if !t.Failed() {
