@@ -18,7 +18,7 @@ type Header = textproto.MIMEHeader
 // incorrectly quoted.
 //
 // A value in double quotes is parsed as a Structured Field String (RFC 9651, section 3.3.3), as
-// specified by draft-ietf-httpapi-idempotency-key-header.
+// specified by draft-ietf-httpapi-idempotency-key-header-09, section 2.1.
 func (r *Rule) Key(header Header) (Key, *Rejection) {
 	found := make([]string, 0, 4) // constant capacity avoids a heap allocation
 	for _, name := range r.HeaderName {

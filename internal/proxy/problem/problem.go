@@ -39,7 +39,7 @@ var (
 )
 
 // defaultTemplates returns the template for each reason. The first three titles come from
-// draft-ietf-httpapi-idempotency-key-header.
+// draft-ietf-httpapi-idempotency-key-header-09, section 2.7.
 func defaultTemplates() map[policy.Reason]template {
 	return map[policy.Reason]template{
 		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},

@@ -16,7 +16,7 @@ type Problem struct {
 	KeyHash                          string `json:"key_hash"`
 }
 
-// ProblemTitles maps error codes to the titles that the IETF Idempotency-Key draft prescribes.
+// ProblemTitles maps error codes to the titles in draft-ietf-httpapi-idempotency-key-header-09, section 2.7.
 func ProblemTitles() map[string]string {
 	return map[string]string{
 		"missing_key": "Idempotency-Key is missing",
