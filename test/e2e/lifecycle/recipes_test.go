@@ -214,6 +214,31 @@ func startIssuer(t *testing.T) (url string, token func(subject string) string) {
 	}
 }
 
+// TestRotatingTokenRecipes checks the configurations for rotating tokens without a gateway.
+func TestRotatingTokenRecipes(t *testing.T) {
+	t.Parallel()
+	issuer, jwtFor := startIssuer(t)
+	me := harness.NewUpstream(t, harness.Text(200, ""))
+	for heading, token := range map[string]func() string{"Bearer tokens": func() string { return jwtFor("ann") }, "Opaque tokens": newToken} {
+		t.Run(heading, func(t *testing.T) {
+			up := harness.NewUpstream(t, harness.Created)
+			config := strings.NewReplacer("https://id.example.com", issuer, "http://127.0.0.1:3000/me", me.URL, "idemproxy.db", t.TempDir()+"/db").
+				Replace(recipe(t, "docs/reference/rules.md", heading))
+			p, key := startRecipe(t, config, up, "IDEMPROXY_DEFAULTS_REPLAY_AUTH_TIMEOUT=30s"), harness.NewKey()
+			send := func() *harness.Response {
+				return p.Send(t, harness.Request{Target: "/orders", Key: key, Header: []string{token()}})
+			}
+			var first *harness.Response
+			harness.Eventually(t, "the verification keys", func() bool {
+				first = send()
+				return first.Status != 503
+			})
+			send().WantReplayOf(t, first.WantFresh(t, 201))
+			up.WantExecutions(t, 1)
+		})
+	}
+}
+
 func TestMultiTenantConfig(t *testing.T) {
 	t.Parallel()
 	up, authz := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(200, ""))
