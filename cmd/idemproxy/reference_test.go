@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -16,9 +17,6 @@ const referenceIntroduction = `# Command line
 <!-- Generated from the commands' help texts: UPDATE_GOLDEN=1 go test ./cmd/idemproxy -run Reference -->
 
 This page lists every command and flag. To read the same text in a terminal, add --help to a command.
-
-| Command | Purpose |
-| --- | --- |
 `
 
 const referenceExitCodes = `
@@ -33,18 +31,22 @@ const referenceExitCodes = `
 If [idemproxy pause](#idemproxy-pause) runs a command that fails, it exits with that command's code.
 `
 
+const flagTable = "\n| Flag | Description |\n| --- | --- |\n"
+
 // TestReference checks that docs/reference/cli.md matches the help texts.
 func TestReference(t *testing.T) {
 	const file = "../../docs/reference/cli.md"
 	root := newRoot()
 	root.InitDefaultCompletionCmd()
-	var index, sections strings.Builder
-	for _, cmd := range documented(root) {
-		path := cmd.CommandPath()
-		fmt.Fprintf(&index, "| [`%s`](#%s) | %s |\n", path, strings.ReplaceAll(path, " ", "-"), cmd.Short)
-		writeCommand(&sections, cmd)
+	commands := documented(root)
+	shared := sharedFlags(commands)
+	var b strings.Builder
+	b.WriteString(strings.Replace(referenceIntroduction, "--help", "`--help`", 1) + referenceExitCodes)
+	b.WriteString("\n## Shared flags\n\nEach command's section says which of these flags it accepts.\n" + flagTable + strings.Join(shared, ""))
+	for _, cmd := range commands {
+		writeCommand(&b, cmd, shared)
 	}
-	want := strings.Replace(referenceIntroduction, "--help", "`--help`", 1) + index.String() + referenceExitCodes + sections.String()
+	want := b.String()
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(file, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
@@ -89,8 +91,34 @@ func documented(parent *cobra.Command) []*cobra.Command {
 	return all
 }
 
-// writeCommand writes the reference section of cmd.
-func writeCommand(b *strings.Builder, cmd *cobra.Command) {
+// sharedFlags returns the sorted table rows that at least three commands have in common.
+func sharedFlags(commands []*cobra.Command) []string {
+	var shared []string
+	uses := map[string]int{}
+	for _, cmd := range commands {
+		for _, f := range visibleFlags(cmd) {
+			row := flagRow(f)
+			if uses[row]++; uses[row] == 3 {
+				shared = append(shared, row)
+			}
+		}
+	}
+	slices.Sort(shared)
+	return shared
+}
+
+func visibleFlags(cmd *cobra.Command) []*pflag.Flag {
+	var flags []*pflag.Flag
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden {
+			flags = append(flags, f)
+		}
+	})
+	return flags
+}
+
+// writeCommand writes the reference section of cmd. Flags whose rows are in shared are only named.
+func writeCommand(b *strings.Builder, cmd *cobra.Command, shared []string) {
 	usage, description := cmd.UseLine(), cmd.Long
 	if cmd.HasSubCommands() {
 		var names []string
@@ -102,21 +130,32 @@ func writeCommand(b *strings.Builder, cmd *cobra.Command) {
 	if description == "" {
 		description = cmd.Short + "."
 	}
-	fmt.Fprintf(b, "\n## %s\n\n    %s\n\n%s\n", cmd.CommandPath(), usage, markdown(strings.TrimSpace(description)))
-	if cmd.HasAvailableFlags() {
-		b.WriteString("\n| Flag | Description |\n| --- | --- |\n")
-		cmd.Flags().VisitAll(func(f *pflag.Flag) { writeFlag(b, f) })
+	fmt.Fprintf(b, "\n## %s\n", cmd.CommandPath())
+	if strings.TrimSuffix(usage, " [flags]") != cmd.CommandPath() {
+		fmt.Fprintf(b, "\n    %s\n", usage)
+	}
+	fmt.Fprintf(b, "\n%s\n", markdown(strings.TrimSpace(description)))
+	var rows, names []string
+	for _, f := range visibleFlags(cmd) {
+		if row := flagRow(f); slices.Contains(shared, row) {
+			names = append(names, "`--"+f.Name+"`")
+		} else {
+			rows = append(rows, row)
+		}
+	}
+	if len(rows) > 0 {
+		b.WriteString(flagTable + strings.Join(rows, ""))
+	}
+	if len(names) > 0 {
+		fmt.Fprintf(b, "\n[Shared flags](#shared-flags): %s\n", strings.Join(names, ", "))
 	}
 	if cmd.Example != "" {
-		fmt.Fprintf(b, "\nExample usage:\n\n%s\n", indentedLine.ReplaceAllString(cmd.Example, "    "))
+		fmt.Fprintf(b, "\nExample:\n\n%s\n", indentedLine.ReplaceAllString(cmd.Example, "    "))
 	}
 }
 
-// writeFlag writes the table row of f.
-func writeFlag(b *strings.Builder, f *pflag.Flag) {
-	if f.Hidden {
-		return
-	}
+// flagRow returns the table row of f.
+func flagRow(f *pflag.Flag) string {
 	value, usage := pflag.UnquoteUsage(f)
 	name := strings.TrimSpace("--" + f.Name + " " + strings.ToUpper(value))
 	if f.Shorthand != "" {
@@ -128,7 +167,7 @@ func writeFlag(b *strings.Builder, f *pflag.Flag) {
 	default:
 		usage += " (default `" + f.DefValue + "`)"
 	}
-	fmt.Fprintf(b, "| `%s` | %s |\n", name, strings.ReplaceAll(usage, "|", `\|`))
+	return fmt.Sprintf("| `%s` | %s |\n", name, strings.ReplaceAll(usage, "|", `\|`))
 }
 
 var (

@@ -14,6 +14,7 @@ import (
 	"path"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -282,7 +283,7 @@ func withDefaults(s *jsonschema.Schema, v reflect.Value) {
 
 const settingsIntroduction = "# Configuration\n\n" +
 	"<!-- Generated from the Go types and their comments: UPDATE_GOLDEN=1 go test ./internal/config -run Schema -->\n\n" +
-	"This page lists every setting in the configuration file, which you pass to `idemproxy serve --config FILE`. Omitted settings use their defaults.\n" +
+	"This page lists every setting in the configuration file, which you pass to `idemproxy serve --config FILE`. A setting without a default is empty unless you set it.\n" +
 	"[Routes and rules](rules.md) explains how the route settings work together, and [configs/idemproxy.yaml](../../configs/idemproxy.yaml) is an annotated example.\n\n" +
 	"Durations need a unit, as in `500ms`, `10s`, `24h`, or `7d`. Sizes are in bytes unless they have a unit, as in `64KiB` or `1MiB`.\n" +
 	"You can also [override settings with environment variables](../operations/running.md#configuration).\n\n" +
@@ -292,6 +293,7 @@ const settingsIntroduction = "# Configuration\n\n" +
 func settingsPage(s *jsonschema.Schema) []byte {
 	var b bytes.Buffer
 	b.WriteString(settingsIntroduction)
+	selector := s.Properties.Value("routes").Items.Properties.Value("reference")
 	for p := s.Properties.Oldest(); p != nil; p = p.Next() {
 		if p.Key == "defaults" {
 			fmt.Fprintf(&b, "\n## defaults\n\n%s\n", sectionSummary(p.Key, p.Value))
@@ -302,15 +304,22 @@ func settingsPage(s *jsonschema.Schema) []byte {
 			section, under = section.Items, p.Key+"[]"
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| Setting | Default | Description |\n| --- | --- | --- |\n", under, sectionSummary(p.Key, p.Value))
-		writeRows(&b, section, "")
+		writeRows(&b, section, "", selector)
+	}
+	b.WriteString("\n## Selectors\n\nA selector names one value in a request. Set one of these keys, as in `{json: /order/id}`.\n\n| Key | Description |\n| --- | --- |\n")
+	for p := selector.Properties.Oldest(); p != nil; p = p.Next() {
+		fmt.Fprintf(&b, "| `%s` | %s |\n", p.Key, withoutName(p.Key, oneLine(p.Value.Description)))
 	}
 	b.WriteString("\n## Presets\n\nA preset is a bundle of route settings. Precedence, from lowest to highest, is: built-in defaults, the `defaults` section, the preset, the route.\n" +
 		"`idemproxy explain` shows the source of each setting. See the guides for [webhooks](../guides/webhooks.md) and [forms](../guides/forms.md).\n")
 	for _, preset := range []policy.Preset{policy.PresetWebhook, policy.PresetForm} {
-		fmt.Fprintf(&b, "\n### preset: %s\n\n```yaml untested: generated from the preset\n%s```\n", preset, preset.Settings())
+		fmt.Fprintf(&b, "\n### preset: %s\n\n```yaml untested: generated from the preset\n%s```\n", preset, yamlComment.ReplaceAllString(string(preset.Settings()), ""))
 	}
 	return b.Bytes()
 }
+
+// yamlComment matches a comment line with the empty line before it, or a comment after a value.
+var yamlComment = regexp.MustCompile(`(?m)^\n? *#.*\n| +#.*`)
 
 // sectionSummary returns the description of a top-level section, with its leading name formatted as code.
 func sectionSummary(name string, s *jsonschema.Schema) string {
@@ -321,12 +330,27 @@ func sectionSummary(name string, s *jsonschema.Schema) string {
 	return description
 }
 
-func writeRows(b *bytes.Buffer, s *jsonschema.Schema, path string) {
+// isSelectorKey reports whether s has the property name, with the same meaning as in selector.
+func isSelectorKey(s *jsonschema.Schema, name string, selector *jsonschema.Schema) bool {
+	if s.Properties == nil {
+		return false
+	}
+	own, common := s.Properties.Value(name), selector.Properties.Value(name)
+	return own != nil && common != nil && own.Description == common.Description
+}
+
+// writeRows writes a row for each setting below s. The keys of a selector are replaced by a link.
+func writeRows(b *bytes.Buffer, s *jsonschema.Schema, path string, selector *jsonschema.Schema) {
 	for p := s.Properties.Oldest(); p != nil; p = p.Next() {
+		if isSelectorKey(s, p.Key, selector) {
+			continue
+		}
 		at, value := join(path, p.Key), ""
 		if p.Value.Default != nil {
 			text, _ := json.Marshal(p.Value.Default)
-			value = "`" + string(text) + "`"
+			if !slices.Contains([]string{`""`, "[]", "{}"}, string(text)) {
+				value = "`" + string(text) + "`"
+			}
 		}
 		meaning := withoutName(p.Key, oneLine(p.Value.Description))
 		for _, one := range p.Value.AnyOf {
@@ -334,12 +358,16 @@ func writeRows(b *bytes.Buffer, s *jsonschema.Schema, path string) {
 				meaning += " One of `" + strings.Trim(strings.ReplaceAll(fmt.Sprint(one.Enum), " ", "`, `"), "[]") + "`."
 			}
 		}
+		inner, under := p.Value, at
+		if inner.Items != nil {
+			inner, under = inner.Items, at+"[]"
+		}
+		if isSelectorKey(inner, "cookie", selector) {
+			meaning += " See [Selectors](#selectors)."
+		}
 		fmt.Fprintf(b, "| `%s` | %s | %s |\n", at, value, strings.ReplaceAll(strings.TrimSpace(meaning), "|", `\|`))
-		switch {
-		case p.Value.Properties != nil && p.Value.Properties.Len() > 0:
-			writeRows(b, p.Value, at)
-		case p.Value.Items != nil && p.Value.Items.Properties != nil && p.Value.Items.Properties.Len() > 0:
-			writeRows(b, p.Value.Items, at+"[]")
+		if inner.Properties != nil {
+			writeRows(b, inner, under, selector)
 		}
 	}
 }
