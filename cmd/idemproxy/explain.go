@@ -58,8 +58,7 @@ match, the effective settings and their sources, and the request's fingerprint a
 store key.
 
 The command sends no request, does not connect to the store, and never prints header values.`,
-		Example: `  # Explain a payment request with a body
-  idemproxy explain -c idemproxy.yaml POST /api/payments -H 'Idempotency-Key: k1' -H 'X-Account: a' --body payment.json`,
+		Example: `  idemproxy explain -c idemproxy.yaml POST /api/payments -H 'Idempotency-Key: k1' -H 'X-Account: a' --body payment.json`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 {
 				return errNoRequest

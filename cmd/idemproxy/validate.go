@@ -40,7 +40,7 @@ report each error with its line and column.
 
 For a valid file, it prints the guarantee of each route and each setting that weakens it.
 Settings that are probably unintended also produce warnings, which affect the exit code
-only with --strict. The command does not connect to the upstream.
+only with --strict.
 
 With --check-store, it also queries the store for its persistence, eviction, and
 replication, and for the key settings that instances keep there. It fails if a route
@@ -50,13 +50,9 @@ store or an unacknowledged data loss is only a warning. With migrate.from, it al
 unless the old store is reachable, has been used, and shows that step 1 has run.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
-		Example: `  # Validate a file
-  idemproxy validate configs/payments.yaml
-
-  # Print the effective configuration, with secrets redacted
-  idemproxy validate --print configs/payments.yaml`,
-		Args: cobra.MaximumNArgs(1),
-		RunE: o.run,
+		Example: `  idemproxy validate configs/payments.yaml`,
+		Args:    cobra.MaximumNArgs(1),
+		RunE:    o.run,
 	}
 	o.Register(cmd)
 	cmd.Flags().BoolVar(&o.asJSON, "json", false, "print output as JSON")

@@ -42,14 +42,11 @@ type Config struct {
 	Log LogConfig `yaml:"log"`
 	// Tracing exports OpenTelemetry spans over OTLP.
 	Tracing tracing.Config `yaml:"tracing"`
-	// Defaults are the settings that every route inherits. Any route setting is allowed except
-	// name, methods, host, path, query, headers, preset, and release_redirects. Values are validated
-	// in the routes that inherit them. A route's own setting also overrides inherited settings that
-	// conflict with it; for example, identity.headers overrides identity_header.
+	// Defaults are the settings that every route inherits. Any route setting is allowed except name, methods,
+	// host, path, query, headers, preset, and release_redirects. A route's own setting also overrides inherited
+	// settings that conflict with it.
 	Defaults policy.Rule `yaml:"defaults"`
-	// Routes match requests and define their idempotency policy. Omitted settings are inherited
-	// from the "defaults" section. The most specific path wins, and requests that match no route
-	// pass through unguarded.
+	// Routes match requests and define their idempotency policy.
 	Routes []policy.Rule `yaml:"routes"`
 	// Migrate changes the store or the key settings of a live service without duplicates. Paths are
 	// relative to this file. See docs/operations/migrate.md.

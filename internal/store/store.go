@@ -29,8 +29,8 @@ type Config struct {
 	// KeyPrefix is prepended to every key. Services that share a Redis or PostgreSQL server need
 	// different prefixes, and all instances in front of one service need the same prefix.
 	KeyPrefix string `yaml:"key_prefix"`
-	// Timeout limits the duration of each store operation, including time spent waiting for a
-	// connection, dialing, and retrying. An operation may slightly exceed the timeout.
+	// Timeout limits the duration of each store operation, including time spent waiting for a connection,
+	// dialing, and retrying.
 	Timeout time.Duration `yaml:"timeout"`
 	// CompressAbove is the size above which claims and records are compressed. 0 disables
 	// compression.

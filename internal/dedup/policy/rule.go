@@ -17,13 +17,11 @@ import (
 type Rule struct {
 	// Name identifies the route in metrics, logs, and `explain` output.
 	Name string `yaml:"name"`
-	// Methods lists the request methods that the route matches. GET requires a selector in key_from, and
-	// either record_response: status or an identity from a header or cookie.
+	// Methods lists the request methods that the route matches.
 	Methods []string `yaml:"methods"`
 	// Host restricts the route to one host name. If empty, the route matches every host.
 	Host string `yaml:"host"`
-	// Path is a Go net/http ServeMux pattern, such as /orders/{id}. It is matched against the
-	// normalized path.
+	// Path is a Go net/http ServeMux pattern, such as /orders/{id}.
 	Path string `yaml:"path"`
 	// Query restricts the route to requests with these query parameters or form fields.
 	Query map[string]string `yaml:"query"`
@@ -34,28 +32,23 @@ type Rule struct {
 	// Preset applies a bundle of settings, which the route's own settings override. See Presets below.
 	Preset Preset `yaml:"preset"`
 
-	// HeaderName lists the request headers that can carry the idempotency key. It may be empty if
-	// all keys are derived.
+	// HeaderName lists the request headers that can carry the idempotency key.
 	HeaderName Names `yaml:"header_name"`
 	// TTL is how long a response is kept after the request completes.
 	TTL time.Duration `yaml:"ttl"`
 	// UnknownTTL is how long a key is held after its outcome becomes unknown, also after a crash. 0 means
 	// the longer of 30 days and ttl. A key derived from a fingerprint is held for 10 minutes instead.
 	UnknownTTL time.Duration `yaml:"unknown_ttl"`
-	// Lease is how long a claim lasts without renewal. If the lease expires, the outcome becomes
-	// unknown. While the request runs, the proxy renews the lease three times per lease period. If
+	// Lease is how long a claim lasts without renewal. If the lease expires, the outcome becomes unknown. If
 	// ttl is less than 1m, the default lease is half of ttl.
 	Lease time.Duration `yaml:"lease"`
 	// ResponseTimeout overrides upstream.response_timeout for this route; 0 means no override.
 	ResponseTimeout time.Duration `yaml:"response_timeout"`
 	// MissingHeader selects how to handle a request without an idempotency key.
 	MissingHeader MissingHeader `yaml:"missing_header"`
-	// KeyFrom lists the sources from which a key is derived if the client sends none. They are
-	// tried in order. If none has a value, the request is rejected when missing_header is "derive",
-	// and forwarded unguarded when it is "pass-through".
+	// KeyFrom lists the sources from which a key is derived if the client sends none. They are tried in order.
 	KeyFrom []KeySource `yaml:"key_from"`
-	// MaxKeyLength is the maximum length of a key in a header_name header, in bytes. It does not
-	// apply to derived keys.
+	// MaxKeyLength is the maximum length of a key in a header_name header, in bytes.
 	MaxKeyLength int `yaml:"max_key_length"`
 	// MaxScopeLength is the maximum length of a tenant header, identity header, or JWT claim, in
 	// bytes. It does not apply to the Authorization header or to identity.from.
@@ -64,15 +57,14 @@ type Rule struct {
 	// Version is a label that is included in every store key. Changing it makes the route's earlier
 	// keys unreachable, so retries of earlier requests execute again.
 	Version string `yaml:"version"`
-	// TenantHeader is the request header that identifies the tenant. If empty, keys are not scoped
-	// by tenant.
+	// TenantHeader is the request header that identifies the tenant.
 	TenantHeader string `yaml:"tenant_header"`
 	// RequireTenant rejects requests without the tenant header. It defaults to true if
 	// tenant_header is set.
 	RequireTenant *bool `yaml:"require_tenant"`
 	// IdentityHeader is shorthand for identity.headers with a single header.
 	IdentityHeader string `yaml:"identity_header"`
-	// Identity configures how clients are identified. Each client has its own key namespace.
+	// Identity configures how clients are identified.
 	Identity Identity `yaml:"identity"`
 	// ScopeByRoute gives the route its own key namespace instead of sharing one with other routes.
 	ScopeByRoute bool `yaml:"scope_by_route"`
@@ -95,8 +87,7 @@ type Rule struct {
 	ReplayAuth ReplayAuth `yaml:"replay_auth"`
 	// InFlight selects how to handle a request whose key is already in progress.
 	InFlight InFlight `yaml:"in_flight"`
-	// InFlightStatus is the status code (409, 429, or 503) of in_progress rejections. Use 429 or 503
-	// for clients that do not retry a 409.
+	// InFlightStatus is the status code (409, 429, or 503) of in_progress rejections.
 	InFlightStatus int `yaml:"in_flight_status"`
 	// WaitTimeout is how long a duplicate request waits for the original's response when in_flight
 	// is set to "wait".
@@ -114,20 +105,15 @@ type Rule struct {
 	// ReleaseStatuses lists the response statuses that mean the request was not processed. A
 	// response with one of these statuses releases the key.
 	ReleaseStatuses []StatusSet `yaml:"release_statuses"`
-	// ReleaseRedirects lists redirect paths, such as /login, that mean the request was not
-	// processed. A redirect to one of these paths releases the key. The path must match exactly;
-	// the host and query are ignored. Don't list a path that the upstream also redirects to after a
-	// successful action, such as a registration, password reset, or guest checkout, because that
-	// action could then run twice.
+	// ReleaseRedirects lists redirect paths, such as /login, that mean the request was not processed. A
+	// redirect to one of these paths releases the key. The path must match exactly; the host and query are
+	// ignored.
 	ReleaseRedirects []string `yaml:"release_redirects"`
-	// ReleaseIf lists values in a response's JSON body, headers, or trailers that mean the request
-	// was not processed. A buffered response that has any of them releases the key. Don't list a
-	// value that the upstream can also send after it has acted, because the action could then run
-	// twice.
+	// ReleaseIf lists values in a response's JSON body, headers, or trailers that mean the request was not
+	// processed. A buffered response that has any of them releases the key.
 	ReleaseIf []ReleaseCondition `yaml:"release_if"`
-	// UnknownStatuses lists the statuses that a gateway returns when its backend does not respond.
-	// A response with one of these statuses is delivered to the client and leaves the outcome
-	// unknown.
+	// UnknownStatuses lists the statuses that a gateway returns when its backend does not respond. They leave
+	// the outcome unknown.
 	UnknownStatuses []StatusSet `yaml:"unknown_statuses"`
 	// OnStoreFailure selects how to handle a request while the store is unavailable.
 	OnStoreFailure StoreFailure `yaml:"on_store_failure"`
@@ -152,11 +138,9 @@ type Rule struct {
 	// MaxRequestBody is the maximum body size of a guarded request.
 	MaxRequestBody setting.Size `yaml:"max_request_body"`
 	// RecordResponse selects whether the full response or only its status is stored and replayed.
-	// The original request always gets the full response.
 	RecordResponse RecordResponse `yaml:"record_response"`
-	// MaxResponseBody is the maximum size of a recorded response body. A larger response is
-	// delivered but not stored. Responses over 1MiB are recorded as they are delivered, so they use
-	// little memory.
+	// MaxResponseBody is the maximum size of a recorded response body. A larger response is delivered but not
+	// stored.
 	MaxResponseBody setting.Size `yaml:"max_response_body"`
 	// DropResponseHeaders lists response headers that are sent in the original response but are not
 	// recorded or replayed.

@@ -27,8 +27,7 @@ type Identity struct {
 // JWT configures the verification of a JSON Web Token (RFC 7519) sent as a bearer token (RFC 6750)
 // in the Authorization header. Exactly one source of verification keys must be set.
 type JWT struct {
-	// Claim is the name of the JWT claim that identifies the client, such as "sub". If empty,
-	// tokens are not read.
+	// Claim is the name of the JWT claim that identifies the client, such as "sub".
 	Claim string `yaml:"claim"`
 	// JWKSURL is the URL of a JWK Set (RFC 7517) that contains the issuer's public keys.
 	JWKSURL URL `yaml:"jwks_url"`
@@ -77,8 +76,7 @@ type ReplayAuth struct {
 type Errors struct {
 	// Format selects the format of the response body.
 	Format ErrorFormat `yaml:"format"`
-	// Codes maps built-in error codes to custom ones. For example, key_reuse can be mapped to
-	// IDEMPOTENCY_CONFLICT.
+	// Codes maps built-in error codes to custom ones.
 	Codes map[Reason]string `yaml:"codes"`
 	// PageFile is the path of a Go html/template that replaces the built-in error page for browsers.
 	// In the "defaults" section, it also applies to requests that match no route. See
@@ -100,9 +98,7 @@ type FingerprintRule struct {
 	// Enabled turns on fingerprint comparison. If false, all requests with the same key count as
 	// the same request, and the other settings apply only to a fingerprint in key_from.
 	Enabled bool `yaml:"enabled"`
-	// Parts lists the request parts to compare: method, path, query, and body. Headers that change
-	// the meaning of a request, such as Content-Range and X-HTTP-Method-Override, are always
-	// compared; see docs/reference/rules.md for the full list.
+	// Parts lists the request parts to compare: method, path, query, and body.
 	Parts []Part `yaml:"parts"`
 	// Body selects how bodies are compared. "auto" compares forms by their fields and files, and
 	// other bodies byte by byte. "json" is like "auto" but compares JSON by value. "exact" compares

@@ -25,12 +25,10 @@ type Config struct {
 	// KeepAlive reuses connections to the upstream. If it is off, each request gets a new
 	// connection, except with connection-based authentication (NTLM, Negotiate).
 	KeepAlive bool `yaml:"keep_alive"`
-	// MaxIdleConns is the maximum number of idle keep-alive connections in each pool. HTTP/1.1 has
-	// one pool, and HTTP/2 has one for guarded and one for unguarded requests.
+	// MaxIdleConns is the maximum number of idle keep-alive connections in each pool.
 	MaxIdleConns int `yaml:"max_idle_conns"`
-	// MaxConnectionAge is the age after which a connection gets no new requests, so that traffic
-	// leaves an upstream instance that was removed from a load balancer or Kubernetes Service.
-	// Running requests and NTLM or Negotiate sessions are not affected. 0 means no limit.
+	// MaxConnectionAge is the age after which a connection gets no new requests, so that traffic leaves an
+	// upstream instance that was removed from a load balancer or Kubernetes Service. 0 means no limit.
 	MaxConnectionAge time.Duration `yaml:"max_connection_age"`
 	// PreserveHost forwards the client's Host header. If it is off, the host of upstream.url is
 	// sent.

@@ -21,44 +21,37 @@ type Config struct {
 	// master_name is set, it lists the Sentinel addresses instead.
 	Addresses []string `yaml:"addresses"`
 	// MasterName is the name of the master to look up through the Sentinels listed in addresses.
-	// Setting it enables Sentinel mode.
 	MasterName string `yaml:"master_name"`
-	// DB is the database number. It applies only if addresses is set. If you use url, put the
-	// number in the URL instead.
+	// DB is the database number. It applies only if addresses is set.
 	DB int `yaml:"db"`
-	// Cluster specifies whether a single address is the endpoint of a Redis Cluster, as is common
-	// with managed services. Valid values are auto, true, and false. With auto, the proxy asks the
-	// server. Multiple addresses are always treated as a Cluster unless master_name is set.
+	// Cluster specifies whether a single address is the endpoint of a Redis Cluster, as is common with managed
+	// services. Valid values are auto, true, and false. With auto, the proxy asks the server.
 	Cluster string `yaml:"cluster"`
 	// Sentinel overrides the credentials and TLS mode for connections to Sentinels. By default,
 	// these connections use the same settings as connections to Redis.
 	Sentinel SentinelConfig `yaml:"sentinel"`
-	// Username is the ACL user. It cannot be set if url includes a user.
+	// Username is the ACL user.
 	Username string `yaml:"username"`
-	// Password is the user's password. Alternatively, set password_file or include the password in url.
+	// Password is the user's password.
 	Password setting.Secret `yaml:"password"`
-	// PasswordFile is a file that contains the password. The file is reread for every new
-	// connection, so you can rotate the password without a restart.
+	// PasswordFile is a file that contains the password. It is reread for every new connection.
 	PasswordFile string `yaml:"password_file"`
 	// TLS configures TLS, which is enabled by a rediss:// URL or by any setting in this section.
 	TLS TLSConfig `yaml:"tls"`
-	// ConnectTimeout limits the time to establish a connection, including the TLS handshake and
-	// authentication. If a store operation times out sooner, the connection attempt continues in
-	// the background for use by a later operation.
+	// ConnectTimeout limits the time to establish a connection, including the TLS handshake and authentication.
 	ConnectTimeout time.Duration `yaml:"connect_timeout"`
 	// PoolSize is the maximum number of connections per server. 0 means 64.
 	PoolSize int `yaml:"pool_size"`
-	// WaitReplicas is the number of Redis replicas that must acknowledge each claim, record, and
-	// release. Waiting makes it less likely, but not impossible, that a failover loses one of them.
+	// WaitReplicas is the number of Redis replicas that must acknowledge each claim, record, and release. A
+	// failover can still lose one of them.
 	WaitReplicas int `yaml:"wait_replicas"`
 	// RequireNoeviction guards against claim eviction, which causes duplicate executions. If this
 	// setting is enabled, the proxy refuses to start when Redis may evict keys. Once running, the
 	// proxy rejects new keys with 503 unless the master reports the noeviction policy or
 	// eviction_policy is set to noeviction.
 	RequireNoeviction bool `yaml:"require_noeviction"`
-	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report its
-	// policy. Set it to noeviction after confirming the policy in the provider's console. If Redis
-	// does report a policy, this setting is ignored.
+	// EvictionPolicy declares the maxmemory-policy of a managed service that does not report its policy. Set it
+	// to noeviction after confirming the policy in the provider's console.
 	EvictionPolicy string `yaml:"eviction_policy"`
 }
 

@@ -48,8 +48,7 @@ using control.listen and control.token_file from the configuration, or --control
 --token-file. Without a control listener, they use the proxy's local socket, which
 requires Linux and running as root or as the proxy's user, in the proxy's container.
 
-Every change is written to the store's audit log. Each running instance also logs the
-change and counts it in its metrics.`,
+Every change is written to the store's audit log.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

@@ -24,13 +24,9 @@ const listHelp = `List keys, oldest first.
 
 Keys are shown as hashes, because the keys themselves are never stored. Keys that are in
 progress or unknown also have their request's method, path, request ID, and reference.
-The store is read in pages, so listing does not block requests.
 
 With --json, each line of output is a JSON object. With --csv, the output is a file that
-you can fill in and pass to "idemproxy keys resolve --from-file FILE".
-
-The --route filter also excludes keys whose route is unknown. A key's age is based on the
-clock of the instance that claimed the key or recorded its response.`
+you can fill in and pass to "idemproxy keys resolve --from-file FILE".`
 
 // listFlags holds the flags of the list command.
 type listFlags struct {
@@ -48,9 +44,6 @@ func newListCommand() *cobra.Command {
 		Long:  listHelp,
 		Example: `  # List unknown outcomes that are more than an hour old
   idemproxy keys list -c idemproxy.yaml --state unknown --older-than 1h
-
-  # Find an unresolved operation by its reference
-  idemproxy keys list -c idemproxy.yaml --reference order-17
 
   # Export all unknown outcomes
   idemproxy keys list -c idemproxy.yaml --state unknown --csv >unknown.csv`,

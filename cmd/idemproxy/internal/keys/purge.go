@@ -15,7 +15,7 @@ import (
 const purgeHelp = `Remove the recorded response or unknown outcome of one key, or of all matching keys.
 
 The next request with a purged key is executed again. Keys that are in progress are
-not removed, and expired keys are removed automatically.
+not removed.
 
 The command prompts for confirmation. Without a terminal, --yes is required.`
 

@@ -28,23 +28,19 @@ const resolveHelp = `Resolve unknown outcomes after checking whether the upstrea
 
 If the request was not executed, use --not-executed to release the key for the next retry.
 If it was executed, use --as STATUS to record the response the client should have received.
-Retries then get that response until the route's TTL expires. If it was executed but you
-do not have the response, use --executed. Retries then get 409 response_not_stored.
+If it was executed but you do not have the response, use --executed. Retries then get
+409 response_not_stored.
 
 Select one key with --key or --hash.
 
 To resolve several keys, export them with "idemproxy keys list --csv", set each
 row's outcome to not-executed or executed, and pass the file to --from-file. An executed
 row can have a response_status, response_headers (one per line), and a response_body.
-The command prints one result per row and does not prompt. An invalid file changes nothing.
+The command does not prompt. An invalid file changes nothing.
 Rows without an outcome are ignored, and keys that changed since the export are skipped.
 
 Resolving a key that is still in progress requires confirmation on a terminal, and is not
-possible with --yes. The instance running the request loses its claim. However, if you
-release the key with --not-executed and the request finishes before a retry claims the key,
-its response is still recorded.
-
-Completed keys cannot be resolved; use "idemproxy keys purge" to remove them.
+possible with --yes. The instance running the request loses its claim.
 
 Exit codes: 0 all keys resolved, 1 some keys not resolved, 2 invalid usage or configuration.`
 
@@ -59,10 +55,7 @@ func newResolveCommand() *cobra.Command {
 
   # Record the response of a request that was executed
   idemproxy keys resolve -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU \
-    --as 201 --response-header 'Content-Type: application/json' --body-file payment.json
-
-  # Check a file of decisions without applying it
-  idemproxy keys resolve -c idemproxy.yaml --from-file unknown.csv --dry-run`,
+    --as 201 --response-header 'Content-Type: application/json' --body-file payment.json`,
 		Args: noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd) },
 	}

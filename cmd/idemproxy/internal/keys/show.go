@@ -28,15 +28,9 @@ and the status and size of its recorded response. A key that is in progress or u
 also has its request's method, path, request ID, and reference.
 
 If the route derives keys, --key searches the key header and each key_from source, except
-for "all" and "fingerprint". If several keys match, the command lists them and fails.
-
-The response headers and body are printed only with --body.`,
-		Example: `  # Show a key by the value that the client sent
-  idemproxy keys show -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'
-
-  # Show a key by the key_hash from a log entry
-  idemproxy keys show -c idemproxy.yaml --hash 47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU`,
-		Args: noEmptyFlags,
+for "all" and "fingerprint". If several keys match, the command lists them and fails.`,
+		Example: `  idemproxy keys show -c idemproxy.yaml --route payments --key order-17 -H 'X-Account: a'`,
+		Args:    noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return k.withKey(cmd, readKey, func(api keysAPI, id driver.ID) error {
 				key, err := api.Show(cmd.Context(), id, body)
