@@ -167,7 +167,7 @@ func flagRow(f *pflag.Flag) string {
 	default:
 		usage += " (default `" + f.DefValue + "`)"
 	}
-	return fmt.Sprintf("| `%s` | %s |\n", name, strings.ReplaceAll(usage, "|", `\|`))
+	return fmt.Sprintf("| %#q | %s |\n", name, strings.ReplaceAll(usage, "|", `\|`))
 }
 
 var (
