@@ -3,6 +3,7 @@ package keyadmin
 import (
 	"encoding/base64"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,9 +34,6 @@ type KeyDetails struct {
 	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored
 	Size      int       `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
 	Response  *Response `json:"response,omitempty"`            // set only if the caller asked for the response
-
-	// Source describes where the request had its key. Only Find sets it.
-	Source string `json:"key_source,omitempty"`
 }
 
 // A Response holds the header, trailer, and body of a recorded response.
@@ -88,4 +86,21 @@ func ParseKeyHash(s string) (driver.ID, error) {
 		return "", errors.New("invalid key_hash: must be 43 base64url characters (A-Z a-z 0-9 - _)")
 	}
 	return driver.ID(s), nil
+}
+
+// SortByAge sorts keys oldest first, with keys of unknown age last. It also removes
+// duplicates, which a scan can return while the store is rehashing.
+func SortByAge(keys []KeyDetails) []KeyDetails {
+	slices.SortStableFunc(keys, func(a, b KeyDetails) int {
+		if a.Since.IsZero() != b.Since.IsZero() {
+			return b.Since.Compare(a.Since)
+		}
+		return a.Since.Compare(b.Since)
+	})
+	seen := make(map[driver.ID]bool, len(keys))
+	return slices.DeleteFunc(keys, func(k KeyDetails) bool {
+		duplicate := seen[k.ID]
+		seen[k.ID] = true
+		return duplicate
+	})
 }

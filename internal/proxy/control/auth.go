@@ -52,7 +52,7 @@ func (s *Server) authorize(r *http.Request) error {
 		return problemCode("cross_origin")
 	case s.token != nil && !isPage(r) && !s.hasToken(r):
 		return problemCode("unauthorized")
-	case s.token == nil && !isReadOnly(r):
+	case s.token == nil && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		return problemCode("read_only")
 	default:
 		return nil
@@ -84,11 +84,6 @@ func (s *Server) authorizeLocal(r *http.Request, peer localPeer) error {
 	default:
 		return nil
 	}
-}
-
-// isReadOnly reports whether r cannot change any state.
-func isReadOnly(r *http.Request) bool {
-	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodPost && r.URL.Path == lookupPath
 }
 
 func (s *Server) isOwnHost(host string) bool {

@@ -45,7 +45,7 @@ type Program interface {
 // A Route is a rule with its effective settings. Settings and Guarantee are encoded as JSON and must
 // not contain secrets.
 type Route struct {
-	Rules     []*policy.Rule // the rule, followed during a migration by the other file's rule of the same name, if any
+	Rule      *policy.Rule
 	Settings  any
 	Guarantee any
 }
@@ -164,7 +164,6 @@ func newServer(o Options) (*Server, error) {
 	s.handle("GET /api/keys/{hash}", s.showKey, "body")
 	s.handle("DELETE /api/keys/{hash}", s.removeKey, "since")
 	s.handle("POST /api/keys/resolve", s.resolveKeys)
-	s.handle("POST "+lookupPath, s.lookup)
 	s.handle("POST /api/acknowledge-loss", s.acknowledgeLoss)
 	s.handle("POST /drain", s.drain)
 	s.mux.HandleFunc("POST /pause", s.pause)

@@ -31,7 +31,7 @@ type fakeProgram struct {
 func (p *fakeProgram) Routes() []Route {
 	rule := policy.DefaultRule()
 	rule.Name, rule.Path = "payments", "/pay"
-	return []Route{{Rules: []*policy.Rule{&rule}, Settings: p.settings}}
+	return []Route{{Rule: &rule, Settings: p.settings}}
 }
 
 func (p *fakeProgram) Conditions() (bool, []health.Condition) {
@@ -193,38 +193,6 @@ func TestWithToken(t *testing.T) {
 	renewed := "Authorization: Bearer another-0123456789abcdef"
 	testenv.Eventually(t, "the new token is accepted", func() bool { return c.do("GET /api/status", "", renewed).Code == 200 })
 	c.wantResponse(t, 401, "unauthorized", "GET /api/status", "", token)
-}
-
-// Looking up a key by its raw value is read-only, so it also works when no token is configured.
-// Responses never echo the raw values in the request.
-func TestLookup(t *testing.T) {
-	open, err := start(t, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed, err := start(t, withToken(t, testToken))
-	if err != nil {
-		t.Fatal(err)
-	}
-	const call = "POST " + lookupPath
-	closed.wantResponse(t, 401, "unauthorized", call, `{"route": "payments", "key": "abc"}`)
-	for _, c := range []*Server{open, closed} {
-		token := "Authorization: Bearer " + testToken
-		c.wantResponse(t, 403, "cross_origin", call, `{"route": "payments", "key": "abc"}`, token, "Sec-Fetch-Site: same-site")
-		w := c.do(call, `{"route": "payments", "key": "abc"}`, token)
-		quoted := c.do(call, `{"route": "payments", "key": "\"abc\"", "headers": {"X-Other": "x"}}`, token)
-		if w.Code != 200 || !strings.Contains(w.Body.String(), `"state":"free"`) || w.Body.String() != quoted.Body.String() {
-			t.Errorf("got %d %s, and %s for the quoted key, want the same free key for both", w.Code, w.Body, quoted.Body)
-		}
-		for _, body := range []string{"", "x", `{"key": "secret-key"}`, `{"route": "secret-route", "key": "secret-key"}`, `{"route": "payments"}`, `{"route": "payments", "key": "secret key"}`, `{"route": "payments", "key": "a", "secret-x": 1}`} {
-			c.wantResponse(t, 400, "bad_request", call, body, token)
-			if w := c.do(call, body, token); strings.Contains(w.Body.String(), "secret") {
-				t.Errorf("%s: response echoes the request: %s", body, w.Body)
-			}
-		}
-		c.wantResponse(t, 400, "bad_request", call+"?key=abc", `{"route": "payments", "key": "abc"}`, token)
-		c.wantResponse(t, 404, "no_such_call", "GET "+lookupPath, "", token)
-	}
 }
 
 // The page's static files need no token, but the API does. The page loads no external resources.

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"encoding/json/v2"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/keyadmin"
-	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 )
 
@@ -79,8 +77,11 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
 	var resolution keyadmin.Resolution
-	if err := readBody(r, &resolution, `The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}. If the requests were executed, replace "not_executed" with "executed", or, to record a response for a single key, with "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`); err != nil {
-		return nil, err
+	err := json.UnmarshalRead(r.Body, &resolution, json.RejectUnknownMembers(true)) // also rejects duplicate fields and trailing data
+	if _, large := errors.AsType[*http.MaxBytesError](err); large {
+		return nil, badRequest("The body is larger than 2 MiB.")
+	} else if err != nil {
+		return nil, badRequest(`The body must be {"keys": [{"key_hash": "…", "since": "…"}, …], "not_executed": true}. If the requests were executed, replace "not_executed" with "executed", or, to record a response for a single key, with "response": {"status": 201, "header": {"NAME": ["VALUE"]}, "body": "BASE64"}.`)
 	}
 	if len(resolution.Keys) > maxLimit {
 		return nil, badRequest(fmt.Sprintf("keys: must have at most %d entries", maxLimit))
@@ -153,19 +154,6 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	return f, q.Get("cursor"), limit, nil
 }
 
-// readBody decodes r's JSON body, rejecting unknown fields, duplicate fields, and trailing data. If
-// the body is invalid, readBody returns usage as the error.
-func readBody(r *http.Request, into any, usage badRequest) error {
-	err := json.UnmarshalRead(r.Body, into, json.RejectUnknownMembers(true))
-	if _, large := errors.AsType[*http.MaxBytesError](err); large {
-		return badRequest("The body is larger than 2 MiB.")
-	}
-	if err != nil {
-		return usage
-	}
-	return nil
-}
-
 // checkQuery rejects unknown, repeated, and empty query parameters. It also rejects DELETE requests
 // that have a body. These checks keep a purge with a misspelled or misplaced filter from removing
 // every key.
@@ -188,76 +176,4 @@ func checkQuery(r *http.Request, known []string) error {
 		}
 	}
 	return nil
-}
-
-// lookupPath is the path of the only POST endpoint that is read-only.
-const lookupPath = "/api/lookup"
-
-// A lookupRequest identifies a key by the raw values that a client sends. The values are passed in
-// the request body because paths and query strings end up in logs.
-type lookupRequest struct {
-	Route   string            `json:"route"`
-	Key     string            `json:"key"`
-	Headers map[string]string `json:"headers"` // tenant and identity headers
-}
-
-// keyHeaders lists the request headers that identify a key under a rule.
-type keyHeaders struct {
-	KeyHeader string   `json:"key_header"`
-	Headers   []string `json:"identity_headers"` // the tenant header comes first
-	ByToken   bool     `json:"identity_by_token,omitempty"`
-}
-
-func keyHeadersOf(rules []*policy.Rule) keyHeaders {
-	n := keyHeaders{Headers: []string{}, ByToken: true}
-	add := func(names ...string) {
-		for _, name := range names {
-			if name != "" && !slices.Contains(n.Headers, name) {
-				n.Headers = append(n.Headers, name)
-			}
-		}
-	}
-	for _, rule := range rules {
-		n.ByToken = n.ByToken && rule.Identity.JWT.Claim != ""
-		if len(rule.HeaderName) > 0 {
-			n.KeyHeader = cmp.Or(n.KeyHeader, rule.HeaderName[0])
-		}
-		add(rule.TenantHeader)
-		add(rule.IdentityHeaders()...)
-		for _, from := range rule.Identity.From {
-			if from.InHeader() {
-				add(cmp.Or(from.Header, "Cookie"))
-			}
-		}
-	}
-	return n
-}
-
-// lookup returns the details of the key that a lookupRequest identifies.
-func (s *Server) lookup(r *http.Request) (any, error) {
-	var l lookupRequest
-	if err := readBody(r, &l, `The body must be {"route": "…", "key": "…", "headers": {"NAME": "VALUE"}}.`); err != nil {
-		return nil, err
-	}
-	routes := s.Program.Routes()
-	i := slices.IndexFunc(routes, func(rt Route) bool { return rt.Rules[0].Name == l.Route })
-	if i < 0 {
-		return nil, badRequest("route: must be the name of a configured route")
-	}
-	header := http.Header{}
-	for name, value := range l.Headers {
-		header.Set(name, value)
-	}
-	candidates, rejection := policy.LookupIDs(routes[i].Rules, l.Key, policy.Header(header))
-	if rejection != nil {
-		return nil, badRequest(rejection.Detail)
-	}
-	found, err := keyadmin.Find(r.Context(), s.keys(r).Show, candidates)
-	switch {
-	case errors.Is(err, keyadmin.ErrKeyAmbiguous):
-		return keyadmin.KeyPage{Keys: found}, err
-	case err != nil:
-		return nil, err
-	}
-	return found[0], nil
 }

@@ -28,7 +28,6 @@ var problems = []struct {
 	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was rejected. The previous configuration remains active.", nil},
 	{"audit_failed", http.StatusInternalServerError, "The operation succeeded, but the audit log could not be written.", keyadmin.ErrNotAudited},
 	{"key_free", http.StatusNotFound, "There is no entry for this key.", keyadmin.ErrKeyFree},
-	{"key_ambiguous", http.StatusConflict, "This value matches several keys, from different sources. Select one by its key_hash.", keyadmin.ErrKeyAmbiguous},
 	{"key_live", http.StatusConflict, "A request with this key is in progress. To resolve it anyway, call POST /api/keys/resolve with \"force\": true.", keyadmin.ErrKeyLive},
 	{"key_completed", http.StatusConflict, "The key has a recorded response. Use DELETE to remove it.", keyadmin.ErrKeyCompleted},
 	{"key_changed", http.StatusConflict, "The operation was not applied because the key has changed since it was read. Read the key again.", keyadmin.ErrKeyChanged},

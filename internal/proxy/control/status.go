@@ -39,7 +39,6 @@ type routeStatus struct {
 	Methods []string `json:"methods"`
 	Host    string   `json:"host,omitempty"`
 	Path    string   `json:"path"`
-	keyHeaders
 	metrics.Counts
 	Settings  any `json:"settings"`
 	Guarantee any `json:"guarantee"`
@@ -63,10 +62,10 @@ func (s *Server) status(*http.Request) (any, error) {
 		Passed: totals.Routes[""].Requests["passed_through"], Unguarded: totals.UnmatchedKeys, Routes: []routeStatus{},
 	}
 	for _, rt := range s.Program.Routes() {
-		rule := rt.Rules[0]
+		rule := rt.Rule
 		status.Routes = append(status.Routes, routeStatus{
 			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path,
-			keyHeaders: keyHeadersOf(rt.Rules), Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
+			Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}
 	return status, nil

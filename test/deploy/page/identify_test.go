@@ -149,30 +149,15 @@ func TestRecoveryWarnings(t *testing.T) {
 	b.screenshot("reconcile")
 }
 
-// A lookup promises nothing after a miss, and lists the matches of an ambiguous value. A resolution
-// names the cause that the operator saw.
-func TestLookUpDerivedKey(t *testing.T) {
+// A resolution names the cause that the operator saw.
+func TestResolutionNamesCause(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
 	p := start(t, setup{upstream: u.URL, routes: `[{name: payments, path: /api/payments, missing_header: derive, key_from: [{json: /id}]}]`})
 	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")
-	res, err := http.Post(p.url+"/api/payments", "application/json", strings.NewReader(`{"id": "drop-1"}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	res.Body.Close()
 	b := open(t, p.control, "/", unauthorized+`|.* 409 \(Conflict\)`)
 	b.signIn()
 	b.waitRows(1)
-	b.fill("#key", "typo")
-	b.click("#by-key button")
-	b.waitState("no entry")
-	b.until(`document.querySelector('#found .description').textContent === 'The store has no entry for this key and identity.'`)
-	b.fill("#key", "drop-1")
-	b.click("#by-key button")
-	b.waitText("#found", js[string](b, "document.querySelector('#keys .hash').textContent")+" from the header Idempotency-Key")
-	b.waitText("#found", " from the JSON body field /id")
-
 	b.click("#keys input")
 	b.until(`document.querySelector('#keys li').key.cause = "", true`) // as if it was listed before the cause was recorded
 	b.click("#release")

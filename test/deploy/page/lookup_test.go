@@ -15,7 +15,7 @@ func (b *tab) waitState(state string) {
 	b.waitText("#found .pill", state)
 }
 
-// A key can be looked up by its raw value or its hash. Freeing a key with an unknown outcome
+// A key can be looked up by its hash. Freeing a key with an unknown outcome
 // requires the control token. Once the key is freed, the next request is executed exactly once.
 func TestLookUpAndFree(t *testing.T) {
 	t.Parallel()
@@ -24,29 +24,13 @@ func TestLookUpAndFree(t *testing.T) {
 	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: the server responded with a status of 400 \(Bad Request\)`)
 	p.mustSend(t, 502, "/api/payments", "drop-9", "{}")
 	p.mustSend(t, 409, "/api/payments", "drop-9", "{}")
-	p.mustSend(t, 201, "/api/payments", "pay-9", "{}")
 	b.signIn()
 	b.waitRows(1)
 	hash := js[string](b, "document.querySelector('#keys .hash').textContent")
 
-	b.do(selectOption("#route", "payments"))
-	b.fill("#key", "pay-9")
-	b.click("#by-key button")
-	b.waitText("#found .error", "X-Account") // the lookup fails without the identity header, which is part of the key's scope
-	b.fill("input[name=X-Account]", "acme")
-	b.click("#by-key button")
-	b.waitState("completed")
-	b.waitText("#found", "Its response has status 201")
-	b.fill("input[name=X-Account]", "somebody")
-	b.click("#by-key button")
+	b.fill("#hash", strings.Repeat("A", 43))
+	b.click("#by-hash button")
 	b.waitState("no entry")
-	b.fill("input[name=X-Account]", "acme")
-	b.fill("#key", "drop-9")
-	b.click("#by-key button")
-	b.waitState("unknown")
-	if got := js[string](b, "document.querySelector('#found .hash').textContent"); got != hash {
-		t.Errorf("lookup returned hash %s, want %s from the list", got, hash)
-	}
 	b.fill("#hash", strings.Repeat("x", 42))
 	b.click("#by-hash button")
 	b.waitText("#found .error", "invalid key_hash")
@@ -66,10 +50,8 @@ func TestLookUpAndFree(t *testing.T) {
 	b.resize(1280, 900)
 	b.press("Escape")
 	b.until("!document.querySelector('#confirm').open && document.activeElement === document.querySelector('#found button.danger')")
-	for _, a := range b.nonGETRequests() {
-		if a != "POST /api/lookup" {
-			t.Errorf("got request %s, want only read-only requests", a)
-		}
+	if got := b.nonGETRequests(); len(got) > 0 {
+		t.Errorf("got requests %v, want only read-only requests", got)
 	}
 
 	// After the token is rotated, the page prompts for the new token and rejects an incorrect one.
@@ -118,12 +100,7 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 		p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
 	}
 	p.sendHanging(t, u, "/api/payments", "hang-9")
-	b.fill("#key", "hang-9")
-	b.fill("input[name=X-Account]", "acme")
-	b.click("#by-key button")
-	b.waitState("in flight")
-	hash := js[string](b, "document.querySelector('#found .hash').textContent")
-	b.waitText("#in-flight", hash)
+	b.until("document.querySelector('#in-flight li') !== null")
 	b.until("document.querySelectorAll('#in-flight li').length === 1") // the list may still show earlier requests
 	b.click("#in-flight button")
 	b.until("document.querySelector('#hash').value !== ''")
@@ -132,8 +109,8 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 	b.waitText("#confirm-text", "twice")
 	b.click("#confirm-no")
 	b.until("!document.querySelector('#confirm').open")
-	if got := b.nonGETRequests(); !slices.Equal(got, []string{"POST /api/lookup"}) {
-		t.Errorf("got requests %v, want only the lookup", got)
+	if got := b.nonGETRequests(); len(got) > 0 {
+		t.Errorf("got requests %v, want only read-only requests", got)
 	}
 
 	p = start(t, setup{upstream: u.URL, routes: routes, readOnly: true})
@@ -148,10 +125,6 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 	if n := js[int](b, "document.querySelectorAll('#found button').length"); n != 0 {
 		t.Errorf("got %d buttons, want none", n)
 	}
-	b.fill("#key", "drop-8")
-	b.do(selectOption("#route", "orders"))
-	b.click("#by-key button")
-	b.waitState("unknown") // lookup by raw value also works in read-only mode
 	b.screenshot("read-only")
 }
 
@@ -201,7 +174,7 @@ func TestCrossOriginRequestsAreBlocked(t *testing.T) {
 				{method: "POST", headers: {Authorization: "Bearer %[3]s"}},
 				{method: "DELETE", credentials: "include"},
 				{method: "GET", credentials: "include"},
-			]) for (const path of ["/api/keys/resolve", "/api/keys/%[2]s", "/api/status", "/drain", "/api/lookup"]) {
+			]) for (const path of ["/api/keys/resolve", "/api/keys/%[2]s", "/api/status", "/drain"]) {
 				try {
 					const response = await fetch("%[1]s" + path, options);
 					if (response.type !== "opaque") readable.push(options.method + " " + path + " " + response.status);

@@ -151,7 +151,8 @@ func start(t *testing.T, s setup) *proxy {
 	if err := os.WriteFile(p.config, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := testenv.Command(suite.binary, "serve", "--config", p.config)
+	cmd := testenv.Command(suite.binary, "serve", "--config", filepath.Base(p.config))
+	cmd.Dir = dir // the page shows the file's path, and the screenshot must not have a temporary one
 	cmd.Env = append(cmd.Env, "HOSTNAME=replica-1")
 	p.Process = testenv.StartProcess(t, cmd, testenv.Responds(p.admin+"/readyz", http.StatusOK))
 	return p

@@ -75,21 +75,18 @@ func TestKeyboardAndNames(t *testing.T) {
 		order = append(order, at)
 	}
 	// Each route card has one tab stop, for its settings. The list of keys is a single tab stop.
-	want := []string{"undefined button", "undefined button", "undefined button", "undefined button", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "route", "key", "identity-0", "identity-1", "by-key button", "hash", "by-hash button"}
+	want := []string{"undefined button", "undefined button", "undefined button", "undefined button", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "hash", "by-hash button"}
 	if !slices.Equal(order, want) {
 		t.Errorf("tab order:\n%q, want\n%q", order, want)
 	}
 
 	// Look up and free a key using only the keyboard.
-	js[bool](b, "document.querySelector('#route').focus() || true")
-	b.typeText("orders")
-	b.until("document.querySelectorAll('#identity input').length === 0")
-	b.press("Tab")
-	b.typeText("drop-5")
+	js[bool](b, "document.querySelector('#hash').focus() || true")
+	b.typeText(js[string](b, "document.querySelector('#keys .hash').textContent"))
 	b.press("Enter")
 	b.waitState("unknown")
-	b.until("document.activeElement.id === 'key'")
-	for range 4 {
+	b.until("document.activeElement.id === 'hash'")
+	for range 2 {
 		b.press("Tab")
 	}
 	b.until("document.activeElement.textContent === 'Not executed: release the key…'")
@@ -129,7 +126,7 @@ func (b *tab) checkNames(t *testing.T) {
 	}
 	for _, want := range []string{
 		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Unknown outcomes", "region In flight", "region Summary",
-		"combobox Route", "textbox Key, as sent in Idempotency-Key", "textbox Or the key_hash from a log line", "button Sign out",
+		"textbox The key_hash from an error response or a log line", "button Sign out",
 		"rowheader executed", "columnheader Per sec.",
 	} {
 		if !seen[want] {

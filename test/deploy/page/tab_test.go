@@ -223,11 +223,6 @@ func quote(text string) string {
 	return string(raw)
 }
 
-// selectOption selects an option by typing its name.
-func selectOption(selector, value string) chromedp.Action[chromedp.Void] {
-	return chromedp.SendKeys(chromedp.CSS(selector), value)
-}
-
 // typeText types text into the focused element.
 func (b *tab) typeText(text string) {
 	b.t.Helper()

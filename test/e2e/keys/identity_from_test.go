@@ -65,17 +65,19 @@ func TestIdentityFromWithClientKeys(t *testing.T) {
 	p.Send(t, harness.Request{Target: "/cookie", Key: key}).WantRejected(t, 400, "missing_identity")
 	p.Send(t, harness.Request{Target: "/body", Key: key, Body: `{"token":"a","token":"b"}`}).WantRejected(t, 400, "invalid_identity")
 	p.SendAndReplay(t, harness.Request{Target: "/cookie", Key: key, Header: []string{"Cookie: session=alice"}}, 201)
-	lookup := func(route, session string) *harness.Response {
-		return p.Call(t, "POST", "/api/lookup", fmt.Sprintf(`{"route": %q, "key": %q, "headers": {"Cookie": "session=%s"}}`, route, key, session))
+	show := func(route, session string) (exit int, stdout, stderr string) {
+		return harness.Run(t, "keys", "show", "-c", p.ConfigFile, "--json", "--route", route, "--key", key, "-H", "Cookie: session="+session)
 	}
 	for session, state := range map[string]string{"alice": "completed", "bob": "free"} {
-		if got := harness.DecodeControl[harness.KeyInfo](t, lookup("cookie", session), 200, ""); got.State != state {
-			t.Errorf("%s: got %+v, want the state %q", session, got, state)
+		if _, stdout, stderr := show("cookie", session); !strings.Contains(stdout, `"state": "`+state+`"`) {
+			t.Errorf("%s: got %s%s, want the state %q", session, stdout, stderr, state)
 		}
 	}
 	// A lookup lacks the original body and path, so reporting "free" would be wrong.
 	for _, route := range []string{"body", "paths"} {
-		harness.DecodeControl[harness.Object](t, lookup(route, "alice"), 400, "bad_request")
+		if exit, stdout, _ := show(route, "alice"); exit == 0 {
+			t.Errorf("%s: got %s, want an error", route, stdout)
+		}
 	}
 	up.WantExecutions(t, 1)
 }

@@ -2,7 +2,6 @@ package migrate
 
 import (
 	"encoding/json"
-	"fmt"
 	"runtime"
 	"strings"
 	"testing"
@@ -134,8 +133,7 @@ func TestPageAndExplainCoverBothStores(t *testing.T) {
 		t.Errorf("got %d keys, want 6: %v", len(keys), keys)
 	}
 	for i, k := range &o.keys {
-		body := fmt.Sprintf(`{"route": "payments", "key": %q, "headers": {"X-Account": "alice"}}`, k.completed.Key)
-		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "POST", "/api/lookup", body), 200, ""); got.Hash != k.completed.hash || got.Status != 201 {
+		if got := harness.DecodeControl[harness.KeyInfo](t, p.Call(t, "GET", "/api/keys/"+k.completed.hash, ""), 200, ""); got.Hash != k.completed.hash || got.Status != 201 {
 			t.Errorf("lookup: got %+v, want the record %s", got, k.completed.hash)
 		}
 		explain := []string{"explain", "-c", p.ConfigFile, "POST", "/pay", "-H", "X-Account: alice", "-H", "Idempotency-Key: " + k.completed.Key}

@@ -137,27 +137,20 @@ func TestResolveFromLargeFile(t *testing.T) {
 	})
 }
 
-// The control API finds derived keys and references, and resolves a key whose response is lost.
-func TestLookUpDerivedKey(t *testing.T) {
+// The control API finds a derived key by its reference, and resolves a key whose response is lost.
+func TestResolveDerivedKey(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.DropConnection())
 	p := harness.StartWithControl(t, harness.Config{
 		UpstreamURL: up.URL,
 		Routes:      `  - {name: payments, path: /payments, reference: {header: X-Order}, missing_header: derive, key_from: [{header: X-Order}]}`,
 	})
-	const lookup = `{"route": "payments", "key": "17"}`
 	derived := harness.Request{Target: "/payments", Body: "derived", Header: []string{"X-Order: 17"}}
 	p.Send(t, derived).WantRejected(t, 502, "upstream_failed")
-	key := harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/lookup", lookup), 200, "")
-	if key["key_source"] != "the header X-Order" || key["reference"] != "17" || key["path"] != "/payments" {
-		t.Errorf("got %v, want the key derived from X-Order", key)
-	}
 	p.Send(t, harness.Request{Target: "/payments", Key: "17"}).WantRejected(t, 502, "upstream_failed")
-	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/lookup", lookup), 409, "key_ambiguous")
-
 	found := p.ListKeys(t, "reference=17")
-	if len(found) != 1 || found[0].Hash != key["key_hash"] {
-		t.Fatalf("got %v, want only %v", found, key)
+	if len(found) != 1 {
+		t.Fatalf("got %v, want one key", found)
 	}
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/api/keys/resolve", `{"executed": true, "keys": [{"key_hash": "`+found[0].Hash+`"}]}`), 200, "")
 	p.Send(t, derived).WantRejected(t, 409, "response_not_stored")

@@ -144,13 +144,13 @@ func TestResolveBatch(t *testing.T) {
 	})
 }
 
-// keyHash looks up the key_hash of r's key through the control API.
+// keyHash looks up the key_hash of r's key with the keys command.
 func keyHash(t *testing.T, c *harness.ControlledProxy, r harness.Request) string {
 	t.Helper()
-	_, account, _ := strings.Cut(r.Header[0], ": ")
-	body, err := json.Marshal(map[string]any{"route": "payments", "key": r.Key, "headers": map[string]string{"X-Account": account}})
-	if err != nil {
-		t.Fatal(err)
+	exit, stdout, stderr := harness.Run(t, "keys", "show", "-c", c.ConfigFile, "--json", "--route", "payments", "--key", r.Key, "-H", r.Header[0])
+	var k harness.KeyInfo
+	if err := json.Unmarshal([]byte(stdout), &k); exit != 0 || err != nil {
+		t.Fatalf("keys show: exit status %d, error %v: %s", exit, err, stderr)
 	}
-	return harness.DecodeControl[harness.KeyInfo](t, c.Call(t, "POST", "/api/lookup", string(body)), 200, "").Hash
+	return k.Hash
 }

@@ -190,11 +190,9 @@ func (r *reloader) Routes() []control.Route {
 	for _, cfg := range r.files() {
 		for i := range cfg.Routes {
 			rule := &cfg.Routes[i]
-			if same := slices.IndexFunc(routes, func(rt control.Route) bool { return rt.Rules[0].Name == rule.Name }); same >= 0 {
-				routes[same].Rules = append(routes[same].Rules, rule)
-				continue
+			if !slices.ContainsFunc(routes, func(rt control.Route) bool { return rt.Rule.Name == rule.Name }) {
+				routes = append(routes, control.Route{Rule: rule, Settings: cfg.RouteSettings(i), Guarantee: cfg.RouteGuarantee(i)})
 			}
-			routes = append(routes, control.Route{Rules: []*policy.Rule{rule}, Settings: cfg.RouteSettings(i), Guarantee: cfg.RouteGuarantee(i)})
 		}
 	}
 	return routes

@@ -150,26 +150,28 @@ func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Ca
 	if len(candidates) == 1 {
 		return candidates[0].ID, nil
 	}
-	found, err := keyadmin.Find(cmd.Context(), api.Show, candidates)
-	if errors.Is(err, keyadmin.ErrKeyAmbiguous) {
-		err = fmt.Errorf("%w; select one with --hash", err)
-		for _, key := range found {
-			fmt.Fprintf(cmd.ErrOrStderr(), "  %s from %s\n", summary(key, "currently"), key.Source)
+	match, summaries := candidates[0], []string(nil)
+	for _, c := range candidates {
+		key, err := api.Show(cmd.Context(), c.ID, false)
+		if err != nil {
+			return "", err
+		}
+		if key.State != dedup.KeyFree {
+			match, summaries = c, append(summaries, fmt.Sprintf("  %s from %s", summary(key, "currently"), c.Source))
 		}
 	}
-	if err != nil {
-		return "", err
-	}
-	key := found[0]
 	switch {
-	case mode == changeKey && key.State == dedup.KeyFree:
+	case len(summaries) > 1:
+		fmt.Fprintln(cmd.ErrOrStderr(), strings.Join(summaries, "\n"))
+		return "", errors.New("this value matches several keys; select one with --hash")
+	case mode == changeKey && len(summaries) == 0:
 		return "", keyadmin.ErrKeyFree
 	case mode == changeKey:
-		return "", fmt.Errorf("the value could be one of several keys, and it matches a key from %s; if that is the key you mean, pass --hash %s instead of --key and --header", key.Source, key.ID)
-	case key.State != dedup.KeyFree:
-		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", key.Source)
+		return "", fmt.Errorf("the value could be one of several keys, and it matches a key from %s; if that is the key you mean, pass --hash %s instead of --key and --header", match.Source, match.ID)
+	case len(summaries) == 1:
+		fmt.Fprintf(cmd.ErrOrStderr(), "Found a key from %s.\n", match.Source)
 	}
-	return key.ID, nil
+	return match.ID, nil
 }
 
 // withAPI connects to the store or the control listener and calls fn.

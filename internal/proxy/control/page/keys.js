@@ -6,12 +6,10 @@ import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys,
 import { confirmExecuted, confirmRelease, initResolve } from "./resolve.js";
 import { find, initLookup } from "./lookup.js";
 
-export { setRouteOptions } from "./lookup.js";
-
 const maxInFlight = 20;
 const maxTotals = 5;
 
-let proxy; // {call, now, readOnly, routes, refresh}
+let proxy; // {call, now, readOnly, refresh}
 
 // unknownRow returns the list item for an unknown outcome.
 function unknownRow(k) {
@@ -166,7 +164,7 @@ function moveFocus(event) {
   all[to]?.focus();
 }
 
-// initKeys registers the event handlers of the lists, the lookup forms and the confirmation dialog.
+// initKeys registers the event handlers of the lists, the lookup form and the confirmation dialog.
 export function initKeys(p) {
   proxy = p;
   initLookup(p);

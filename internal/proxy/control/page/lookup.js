@@ -6,7 +6,7 @@ import { confirmExecuted, confirmRelease, record } from "./resolve.js";
 const labels = { free: "no entry", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
 const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
 
-let proxy; // {call, now, readOnly, routes, refresh}
+let proxy; // {call, now, readOnly, refresh}
 
 // describe returns a paragraph that explains the key's state.
 function describe(k) {
@@ -16,7 +16,7 @@ function describe(k) {
   const left = k.ttl_left_seconds ? " for another " + formatDuration(k.ttl_left_seconds) : "";
   switch (k.state) {
     case "free":
-      p.append("The store has no entry for this key and identity.");
+      p.append("The store has no entry for this key_hash.");
       break;
     case "in-progress":
       p.append("Being executed" + by);
@@ -113,14 +113,13 @@ async function showResolved(k, note) {
   byId("found").focus();
 }
 
-async function lookUp(fetchKey) {
+async function lookUp(hash) {
   const box = byId("found");
   box.setAttribute("aria-busy", "true");
   try {
-    showFound(await fetchKey());
+    showFound(await get(hash));
   } catch (error) {
-    const matches = (error.result?.keys || []).map((k) => element("p", k.key_hash + " from " + k.key_source, "hash"));
-    box.replaceChildren(element("p", error.message, "error"), ...matches);
+    box.replaceChildren(element("p", error.message, "error"));
   }
   box.removeAttribute("aria-busy");
 }
@@ -128,51 +127,15 @@ async function lookUp(fetchKey) {
 // find looks up a key by its hash and focuses the result.
 export async function find(hash) {
   byId("hash").value = hash;
-  await lookUp(() => get(hash));
+  await lookUp(hash);
   byId("found").focus();
 }
 
-// showKeyFields shows the inputs that identify a key on the selected route.
-function showKeyFields() {
-  const route = proxy.routes().find((r) => r.name === byId("route").value);
-  byId("by-key").hidden = !route;
-  if (!route) return;
-  setText(byId("key-header"), route.key_header);
-  byId("identity").replaceChildren(...route.identity_headers.flatMap((name, i) => {
-    const label = element("label", "Value of " + name);
-    const input = element("input");
-    input.id = label.htmlFor = "identity-" + i;
-    input.name = name;
-    input.autocomplete = "off";
-    input.spellcheck = false;
-    return [label, input];
-  }), ...(route.identity_by_token ? [element("p", "This route identifies clients by JWT. Look up the key by its key_hash instead.", "note")] : []));
-}
-
-// setRouteOptions updates the route selector if the routes have changed.
-export function setRouteOptions(routes) {
-  const select = byId("route");
-  const text = JSON.stringify(routes.map((r) => [r.name, r.key_header, r.identity_headers, r.identity_by_token]));
-  if (select.dataset.routes === text) return;
-  select.dataset.routes = text;
-  const selected = select.value;
-  select.replaceChildren(...routes.map((r) => element("option", r.name)));
-  if (routes.some((r) => r.name === selected)) select.value = selected;
-  showKeyFields();
-}
-
-// initLookup registers the event handlers of the lookup forms.
+// initLookup registers the event handler of the lookup form.
 export function initLookup(p) {
   proxy = p;
-  byId("route").addEventListener("change", showKeyFields);
-  byId("by-key").addEventListener("submit", (event) => {
-    event.preventDefault();
-    const headers = {};
-    for (const input of byId("identity").querySelectorAll("input")) if (input.value) headers[input.name] = input.value;
-    lookUp(() => proxy.call("POST", "/api/lookup", { route: byId("route").value, key: byId("key").value.trim(), headers }));
-  });
   byId("by-hash").addEventListener("submit", (event) => {
     event.preventDefault();
-    lookUp(() => get(byId("hash").value.trim()));
+    lookUp(byId("hash").value.trim());
   });
 }

@@ -5,7 +5,7 @@ import { byId, count, element, setText, rate, formatDuration } from "./format.js
 import { pollInterval, meanLatency } from "./plot.js";
 import { formatGuarantee, gap, redraw, showRoutes } from "./routes.js";
 import { confirmLoss } from "./resolve.js";
-import { listKeys, setRouteOptions, initKeys } from "./keys.js";
+import { listKeys, initKeys } from "./keys.js";
 
 let token = "";
 let status; // the latest response of GET /api/status
@@ -31,7 +31,6 @@ async function call(method, path, body) {
   if (response.status === 401) lock(token ? "The token was rejected. It does not match the current contents of control.token_file." : "");
   const error = new Error(result.detail || "The proxy responded with status " + response.status + ".");
   error.status = response.status;
-  error.result = result.result;
   throw error;
 }
 
@@ -196,7 +195,6 @@ async function poll() {
   byId("open").hidden = false;
   byId("lock").hidden = status.read_only;
   setText(byId("durability"), "Store " + formatGuarantee(status.store.guarantee));
-  setRouteOptions(status.routes);
   const all = showRoutes(byId("routes"), status.routes, performance.now());
   show(all);
   try {
@@ -230,7 +228,6 @@ initKeys({
   call,
   now,
   readOnly: () => status.read_only,
-  routes: () => status.routes,
   refresh: () => { polls = 0; return poll(); },
 });
 addEventListener("resize", redraw);
