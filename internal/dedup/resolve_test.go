@@ -24,7 +24,7 @@ func TestResolveWithResponse(t *testing.T) {
 		}
 
 		keys := keyadmin.Admin{Store: store}
-		known, err := keys.Show(t.Context(), op.ID, false)
+		known, err := keys.Show(t.Context(), op.ID)
 		must(t, err)
 		resolution := keyadmin.Resolution{
 			Keys:     []keyadmin.KeyRef{{ID: op.ID, Since: known.Since}},

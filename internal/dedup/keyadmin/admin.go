@@ -95,14 +95,13 @@ type PurgeResult struct {
 	Next    string `json:"next,omitempty"`
 }
 
-// Show returns the details of a key, including the recorded response if withResponse is set. A free
-// key is not an error.
-func (k Admin) Show(ctx context.Context, id driver.ID, withResponse bool) (KeyDetails, error) {
+// Show returns the details of a key. A free key is not an error.
+func (k Admin) Show(ctx context.Context, id driver.ID) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.keys(), id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("show key: %w", err)
 	}
-	return details(e, withResponse), nil
+	return details(e), nil
 }
 
 // List returns a page of the keys that match f, starting at cursor. See driver.Store.List for the
@@ -127,7 +126,7 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 		if e.State == driver.Free {
 			continue // expired or removed since it was listed
 		}
-		if current := details(e, false); f.matches(&current) {
+		if current := details(e); f.matches(&current) {
 			page.Keys, entries = append(page.Keys, current), append(entries, listed)
 		}
 	}
@@ -231,7 +230,7 @@ func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)
 	}
-	current := details(e, false)
+	current := details(e)
 	if e.State == driver.Free {
 		return current, ErrKeyFree
 	}
@@ -294,7 +293,7 @@ func (k Admin) purgeChain(ctx context.Context, f Filter, first driver.Entry, rem
 		return err
 	}
 	for _, e := range slices.Backward(chain) {
-		if current := details(e, false); e.State == driver.Claimed || removed[e.ID] || !f.matches(&current) {
+		if current := details(e); e.State == driver.Claimed || removed[e.ID] || !f.matches(&current) {
 			return nil
 		}
 		if _, swapped, err := k.keys().Swap(ctx, e.ID, e.Version(), driver.Entry{}); err != nil || !swapped {

@@ -67,10 +67,10 @@ func TestShowResolveRemove(t *testing.T) {
 			unknown:  {State: dedup.KeyUnknown, Cause: "timeout"},
 			recorded: {State: dedup.KeyCompleted, Status: 201},
 		} {
-			got, err := keys.Show(t.Context(), id, true)
+			got, err := keys.Show(t.Context(), id)
 			must(t, err)
 			if got.State != want.State || got.Cause != want.Cause || got.Status != want.Status || got.ID != id ||
-				(got.Instance == "replica-1" && got.Route == "payments") != (id != free) || (got.Response != nil) != (id == recorded) {
+				(got.Instance == "replica-1" && got.Route == "payments") != (id != free) {
 				t.Errorf("Show = %+v, want %+v", got, want)
 			}
 		}
@@ -246,7 +246,7 @@ func TestRemoveSkipsChangedKey(t *testing.T) {
 		ledger, r, keys := dedup.NewLedger(store, "a"), newRule("payments"), keyadmin.Admin{Store: store}
 		op := newOperation(r, "key")
 		must(t, ledger.Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), "reset"))
-		known, err := keys.Show(t.Context(), op.ID, false)
+		known, err := keys.Show(t.Context(), op.ID)
 		must(t, err)
 		seen := keyadmin.KeyRef{ID: op.ID, Since: known.Since}
 		time.Sleep(time.Second)
@@ -268,7 +268,7 @@ func TestResolveSkipsResumedClaim(t *testing.T) {
 		r, keys := newRule("payments"), keyadmin.Admin{Store: store}
 		op := newOperation(r, "key")
 		must(t, dedup.NewLedger(store, "a").Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), "reset"))
-		current, err := keys.Show(t.Context(), op.ID, false)
+		current, err := keys.Show(t.Context(), op.ID)
 		must(t, err)
 		lapsed := current // the key as it appeared while its holder was stalled
 		lapsed.Cause = ""
@@ -296,7 +296,7 @@ func TestResolveCrashedClaim(t *testing.T) {
 		for _, seen := range []string{"crash", ""} {
 			op := newOperation(r, "key-"+seen)
 			must(t, dedup.NewLedger(store, "a").Claim(t.Context(), r, op).Claim.MarkUnknown(t.Context(), ""))
-			if k, err := keys.Show(t.Context(), op.ID, false); err != nil || k.Cause != "crash" {
+			if k, err := keys.Show(t.Context(), op.ID); err != nil || k.Cause != "crash" {
 				t.Errorf("Show: got cause %q, %v; want crash", k.Cause, err)
 			}
 			_, err := keys.Resolve(t.Context(), keyadmin.Resolution{Keys: []keyadmin.KeyRef{{ID: op.ID, Cause: &seen}}, NotExecuted: true})

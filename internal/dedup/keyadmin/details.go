@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// KeyDetails describes a key to operators. Response and the fields that identify the request
-// can contain client-controlled data.
+// KeyDetails describes a key to operators. The fields that identify the request can contain
+// client-controlled data.
 type KeyDetails struct {
 	ID       driver.ID      `json:"key_hash"`
 	State    dedup.KeyState `json:"state"`
@@ -28,26 +28,15 @@ type KeyDetails struct {
 	Reference        string `json:"reference,omitempty"`
 	ReferenceInexact bool   `json:"reference_inexact,omitempty"`
 
-	LeaseLeft float64   `json:"lease_left_seconds,omitempty"`
-	TTLLeft   float64   `json:"ttl_left_seconds,omitempty"`
-	Status    int       `json:"status,omitempty"`              // status code of the recorded response
-	NotStored bool      `json:"response_not_stored,omitempty"` // the response was not stored
-	Size      int       `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
-	Response  *Response `json:"response,omitempty"`            // set only if the caller asked for the response
+	LeaseLeft float64 `json:"lease_left_seconds,omitempty"`
+	TTLLeft   float64 `json:"ttl_left_seconds,omitempty"`
+	Status    int     `json:"status,omitempty"`              // status code of the recorded response
+	NotStored bool    `json:"response_not_stored,omitempty"` // the response was not stored
+	Size      int     `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
 }
 
-// A Response holds the header, trailer, and body of a recorded response.
-type Response struct {
-	Header  dedup.Fields `json:"header,omitempty"`
-	Trailer dedup.Fields `json:"trailer,omitempty"`
-	Body    []byte       `json:"body"` // base64 in JSON
-	// NotShown is the length of a body that is stored in parts. Such a body is replayed to clients
-	// but omitted here.
-	NotShown int64 `json:"not_shown_bytes,omitempty"`
-}
-
-// details decodes e. It includes the recorded response if withResponse is set.
-func details(e driver.Entry, withResponse bool) KeyDetails {
+// details decodes e.
+func details(e driver.Entry) KeyDetails {
 	k := KeyDetails{ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: seconds(e.Lease), TTLLeft: seconds(e.TTL)}
 	if e.State == driver.Free {
 		return k
@@ -70,9 +59,6 @@ func details(e driver.Entry, withResponse bool) KeyDetails {
 	// The record's strings point into e.Data, and would keep the whole response in memory.
 	for _, s := range []*string{&k.Route, &k.Instance, &k.Cause, &k.Method, &k.Path, &k.RequestID, &k.Reference} {
 		*s = strings.Clone(*s)
-	}
-	if withResponse && e.State == driver.Recorded && !r.NotStored {
-		k.Response = &Response{Header: r.Header, Trailer: r.Trailer, Body: r.Body, NotShown: r.Parts.Length}
 	}
 	return k
 }

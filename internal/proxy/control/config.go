@@ -13,8 +13,7 @@ type Config struct {
 	// token_file is set. Empty disables the listener.
 	Listen string `yaml:"listen"`
 	// TokenFile contains the bearer token, at least 16 characters long, that every API request must
-	// send. Without it, the API is read-only and does not show recorded responses. A new token
-	// takes effect without a restart.
+	// send. Without it, the API is read-only. A new token takes effect without a restart.
 	TokenFile string `yaml:"token_file"`
 	// PProf serves Go's runtime profiles under /debug/pprof/.
 	PProf bool `yaml:"pprof"`

@@ -161,7 +161,7 @@ func newServer(o Options) (*Server, error) {
 	s.handle("GET /api/status", s.status)
 	s.handle("GET /api/keys", s.listKeys, filterParameters...)
 	s.handle("DELETE /api/keys", s.purgeKeys, filterParameters...)
-	s.handle("GET /api/keys/{hash}", s.showKey, "body")
+	s.handle("GET /api/keys/{hash}", s.showKey)
 	s.handle("DELETE /api/keys/{hash}", s.removeKey, "since")
 	s.handle("POST /api/keys/resolve", s.resolveKeys)
 	s.handle("POST /api/acknowledge-loss", s.acknowledgeLoss)

@@ -134,7 +134,7 @@ func TestWithoutToken(t *testing.T) {
 	}
 	for _, call := range []string{
 		"POST /drain", "POST /reload", "DELETE /api/keys", "DELETE /api/keys/" + testHash,
-		"POST /api/keys/resolve", "GET /api/keys/" + testHash + "?body=1", "POST /nothing", "OPTIONS /drain",
+		"POST /api/keys/resolve", "POST /nothing", "OPTIONS /drain",
 	} {
 		c.wantResponse(t, 403, "read_only", call, "")
 		c.wantResponse(t, 403, "read_only", call, "", "Authorization: Bearer "+testToken)
@@ -158,7 +158,7 @@ func TestWithToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	token := "Authorization: Bearer " + testToken
-	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys/" + testHash + "?body=1", "DELETE /api/keys", "POST /drain"} {
+	for _, call := range []string{"GET /api/status", "GET /api/keys", "GET /api/keys/" + testHash, "DELETE /api/keys", "POST /drain"} {
 		for _, wrong := range []string{"X-Nothing: x", "Authorization: Bearer ", "Authorization: Bearer " + testToken + "x", "Authorization: Basic " + testToken, "Authorization: " + testToken, "Cookie: token=" + testToken} {
 			c.wantResponse(t, 401, "unauthorized", call, "", wrong)
 		}
@@ -246,7 +246,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 		}
 	}
 	for _, call := range []string{
-		"GET /api/keys/x", "GET /api/keys/" + testHash + "=", "GET /api/keys/" + testHash + "?body=0", "GET /api/keys/" + testHash + "?force=1",
+		"GET /api/keys/x", "GET /api/keys/" + testHash + "=", "GET /api/keys/" + testHash + "?body=1", "GET /api/keys/" + testHash + "?force=1",
 		"DELETE /api/keys/" + testHash + "?force=1", "POST /api/keys/resolve?force=1", "POST /drain?x=1", "GET /api/status?x", "POST /reload?x",
 	} {
 		c.wantResponse(t, 400, "bad_request", call, "", "Authorization: Bearer "+testToken)

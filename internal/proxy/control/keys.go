@@ -64,15 +64,7 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, local := r.Context().Value(http.LocalAddrContextKey).(localPeer)
-	body := r.URL.Query().Get("body")
-	switch {
-	case body != "" && body != "1":
-		return nil, badRequest(`The "body" query parameter must be 1 or omitted.`)
-	case body != "" && s.token == nil && !local:
-		return nil, problemCode("read_only")
-	}
-	return keyResult(s.keys(r).Show(r.Context(), id, body != ""))
+	return keyResult(s.keys(r).Show(r.Context(), id))
 }
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {

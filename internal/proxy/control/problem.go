@@ -24,7 +24,7 @@ var problems = []struct {
 	{"wrong_host", http.StatusForbidden, "Without control.token_file, the Host header must be a loopback address or the host of control.listen.", nil},
 	{"cross_origin", http.StatusForbidden, "Cross-origin requests are not allowed.", nil},
 	{"unauthorized", http.StatusUnauthorized, "The bearer token is missing or does not match control.token_file.", nil},
-	{"read_only", http.StatusForbidden, "Without control.token_file, the API is read-only and does not show recorded responses.", nil},
+	{"read_only", http.StatusForbidden, "Without control.token_file, the API is read-only.", nil},
 	{"config_refused", http.StatusUnprocessableEntity, "The new configuration was rejected. The previous configuration remains active.", nil},
 	{"audit_failed", http.StatusInternalServerError, "The operation succeeded, but the audit log could not be written.", keyadmin.ErrNotAudited},
 	{"key_free", http.StatusNotFound, "There is no entry for this key.", keyadmin.ErrKeyFree},

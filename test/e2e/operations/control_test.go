@@ -1,7 +1,6 @@
 package operations
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 	"testing"
@@ -40,11 +39,7 @@ func TestControlResolvesUnknownOutcome(t *testing.T) {
 		up.WantExecutions(t, 2)
 		harness.DecodeControl[harness.Object](t, p.ResolveNotExecuted(t, keys[0], `, "force": true`), 409, "key_completed")
 		if res := p.Call(t, "GET", key, ""); strings.Contains(string(res.Body), "response") {
-			t.Errorf("the recorded response was included without ?body=1:\n%s", res)
-		}
-		shown := harness.DecodeControl[struct{ Response struct{ Body []byte } }](t, p.Call(t, "GET", key+"?body=1", ""), 200, "")
-		if !bytes.Equal(shown.Response.Body, first.Body) {
-			t.Errorf("got recorded body %q, want %q", shown.Response.Body, first.Body)
+			t.Errorf("the recorded response was included:\n%s", res)
 		}
 		harness.DecodeControl[harness.Object](t, p.Call(t, "DELETE", key, ""), 200, "")
 		p.Send(t, req).WantFresh(t, 201)

@@ -138,7 +138,7 @@ func responseError(res *http.Response, result any) error {
 	case status == http.StatusUnauthorized:
 		return errors.New("the control listener rejected the token; check that the proxy's control.token_file exists, and pass the same token with --token-file")
 	case status == http.StatusForbidden && (problem.Code == "" || problem.Code == "read_only"):
-		return errors.New("the control listener requires a token to make changes or show recorded responses; set control.token_file and pass --token-file")
+		return errors.New("the control listener requires a token to make changes; set control.token_file and pass --token-file")
 	case problem.Code != "":
 		return fmt.Errorf("the proxy rejected the request: %s: %s", Sanitize(problem.Code), Sanitize(problem.Detail))
 	default:

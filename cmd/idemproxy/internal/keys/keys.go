@@ -28,7 +28,7 @@ import (
 // keysAPI inspects and modifies keys. keyadmin.Admin implements it by accessing the store directly,
 // and remoteAPI implements it by calling the control API.
 type keysAPI interface {
-	Show(ctx context.Context, id driver.ID, response bool) (keyadmin.KeyDetails, error)
+	Show(ctx context.Context, id driver.ID) (keyadmin.KeyDetails, error)
 	List(ctx context.Context, f keyadmin.Filter, cursor string, limit int) (keyadmin.KeyPage, error)
 	Resolve(ctx context.Context, r keyadmin.Resolution) (keyadmin.ResolveResult, error)
 	Remove(ctx context.Context, seen keyadmin.KeyRef) (keyadmin.KeyDetails, error)
@@ -152,7 +152,7 @@ func choose(cmd *cobra.Command, mode access, api keysAPI, candidates []policy.Ca
 	}
 	match, summaries := candidates[0], []string(nil)
 	for _, c := range candidates {
-		key, err := api.Show(cmd.Context(), c.ID, false)
+		key, err := api.Show(cmd.Context(), c.ID)
 		if err != nil {
 			return "", err
 		}

@@ -97,7 +97,7 @@ func (k *keyFlags) purge(cmd *cobra.Command, api keysAPI, f keyadmin.Filter, yes
 func (k *keyFlags) remove(cmd *cobra.Command, api keysAPI, id driver.ID, yes bool) error {
 	ref := keyadmin.KeyRef{ID: id}
 	if !yes {
-		key, err := api.Show(cmd.Context(), id, false)
+		key, err := api.Show(cmd.Context(), id)
 		if err != nil {
 			return err
 		}

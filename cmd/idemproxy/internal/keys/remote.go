@@ -19,12 +19,8 @@ type remoteAPI struct{ *cli.Client }
 
 const keysPath = "/api/keys"
 
-func (c remoteAPI) Show(ctx context.Context, id driver.ID, response bool) (k keyadmin.KeyDetails, err error) {
-	query := url.Values{}
-	if response {
-		query.Set("body", "1")
-	}
-	err = c.Call(ctx, http.MethodGet, keysPath+"/"+string(id), query, nil, &k)
+func (c remoteAPI) Show(ctx context.Context, id driver.ID) (k keyadmin.KeyDetails, err error) {
+	err = c.Call(ctx, http.MethodGet, keysPath+"/"+string(id), nil, nil, &k)
 	return k, err
 }
 

@@ -130,7 +130,7 @@ func (f *resolveFlags) response() (*keyadmin.ManualResponse, error) {
 
 // resolve resolves a single key.
 func (f *resolveFlags) resolve(cmd *cobra.Command, api keysAPI, id driver.ID, r keyadmin.Resolution) error {
-	key, err := api.Show(cmd.Context(), id, false)
+	key, err := api.Show(cmd.Context(), id)
 	if err != nil {
 		return err
 	}

@@ -3,8 +3,6 @@ package keys
 import (
 	"fmt"
 	"io"
-	"maps"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -19,7 +17,6 @@ import (
 
 func newShowCommand() *cobra.Command {
 	var k keyFlags
-	var body bool
 	cmd := &cobra.Command{
 		Use:   "show",
 		Short: "Show the details of a key",
@@ -33,7 +30,7 @@ for "all" and "fingerprint". If several keys match, the command lists them and f
 		Args:    noEmptyFlags,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return k.withKey(cmd, readKey, func(api keysAPI, id driver.ID) error {
-				key, err := api.Show(cmd.Context(), id, body)
+				key, err := api.Show(cmd.Context(), id)
 				if err != nil {
 					return err
 				}
@@ -50,7 +47,6 @@ for "all" and "fingerprint". If several keys match, the command lists them and f
 	}
 	k.addCommon(cmd, "`name` of the key's route")
 	k.addKey(cmd)
-	cmd.Flags().BoolVar(&body, "body", false, "also print the headers and body of the recorded response")
 	return cmd
 }
 
@@ -87,37 +83,7 @@ func printDetails(w io.Writer, k keyadmin.KeyDetails) error {
 	if k.State != dedup.KeyInProgress && k.State != dedup.KeyUnknown { // keys that are in progress or have an unknown outcome have no response
 		row("size", fmt.Sprintf("%d bytes", k.Size))
 	}
-	if err := out.Flush(); err != nil || k.Response == nil {
-		return err
-	}
-	return printResponse(w, k.Response)
-}
-
-// printResponse writes a recorded response, sanitizing it if w is a terminal.
-func printResponse(w io.Writer, r *keyadmin.Response) error {
-	text := "\n" + fieldLines(r.Header) + "\n" + string(r.Body)
-	if r.NotShown > 0 {
-		text += fmt.Sprintf("(%d-byte body not shown; retry the request to retrieve it)", r.NotShown)
-	}
-	if !strings.HasSuffix(text, "\n") {
-		text += "\n"
-	}
-	text += fieldLines(r.Trailer)
-	if isTerminal(w) {
-		text = cli.Sanitize(text)
-	}
-	_, err := io.WriteString(w, text)
-	return err
-}
-
-func fieldLines(fields dedup.Fields) string {
-	var lines strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		for _, value := range fields[name] {
-			fmt.Fprintf(&lines, "%s: %s\n", name, value)
-		}
-	}
-	return lines.String()
+	return out.Flush()
 }
 
 // age formats the time since k was claimed or completed. It returns "" if that time is not known.

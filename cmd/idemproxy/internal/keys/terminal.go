@@ -10,14 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
 	"idemproxy/cmd/idemproxy/internal/cli"
 )
-
-// isTerminal reports whether stream is a file connected to a terminal.
-func isTerminal(stream any) bool {
-	f, ok := stream.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
-}
 
 var (
 	errCanceled   = errors.New("canceled; nothing was changed")
@@ -25,7 +20,10 @@ var (
 )
 
 // canPrompt reports whether standard input is a terminal.
-func canPrompt(cmd *cobra.Command) bool { return isTerminal(cmd.InOrStdin()) }
+func canPrompt(cmd *cobra.Command) bool {
+	f, ok := cmd.InOrStdin().(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
 
 // confirm prints a question to standard error and reports whether the user
 // answered "y" or "yes".
