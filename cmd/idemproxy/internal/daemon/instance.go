@@ -25,23 +25,22 @@ import (
 // passes their addresses to the ready callback.
 func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.Writer, ready func(addr, adminAddr net.Addr)) error {
 	log, _ := newLogger(cfg.Log, logOutput)
-	inst, err := newInstance(ctx, cfg, version, log, metrics.New(version))
-	if err != nil {
+	inst := &instance{log: log, metrics: metrics.New(version)}
+	defer inst.close()
+	if err := inst.start(ctx, cfg, version); err != nil {
 		return err
 	}
-	defer inst.close(log)
-	if err := inst.proxy.Listen(); err != nil {
-		return err
-	}
-	ready(inst.proxy.Addr(), inst.proxy.AdminAddr())
-	return inst.proxy.Serve(ctx)
+	ready(inst.Addr(), inst.AdminAddr())
+	return inst.Serve(ctx)
 }
 
 // An instance is a proxy together with its store, or its two stores during a migration.
 type instance struct {
+	*proxy.Proxy
+	log       *zap.Logger
+	metrics   *metrics.Metrics
 	stores    []*watchedStore    // the running file's store comes first
 	migration *migrate.Migration // nil unless migrate is set
-	proxy     *proxy.Proxy
 }
 
 // A watchedStore is a store together with the state of the tasks that watch it.
@@ -55,9 +54,9 @@ type watchedStore struct {
 }
 
 // openStores opens and checks the stores, and starts the migration if there is one.
-func (inst *instance) openStores(ctx context.Context, cfg *config.Config, log *zap.Logger, m *metrics.Metrics) error {
+func (inst *instance) openStores(ctx context.Context, cfg *config.Config) error {
 	for _, file := range cfg.Files() {
-		s, log := &watchedStore{cfg: file}, log
+		s, log := &watchedStore{cfg: file}, inst.log
 		if cfg.Other() != nil {
 			s.prefix, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
 		}
@@ -65,11 +64,11 @@ func (inst *instance) openStores(ctx context.Context, cfg *config.Config, log *z
 		if err != nil {
 			return fmt.Errorf("%s%w", s.prefix, err)
 		}
-		s.Store = store.Instrument(opened, m)
+		s.Store = store.Instrument(opened, inst.metrics)
 		inst.stores = append(inst.stores, s)
 		// Check the store before any other step can fail. Only the process that creates the store file
 		// warns that the file is new, so exiting before this check would lose the warning.
-		if s.check, err = checkStore(ctx, s.Store, file == cfg, m, log); err != nil {
+		if s.check, err = checkStore(ctx, s.Store, file == cfg, inst.metrics, log); err != nil {
 			return fmt.Errorf("%s%w", s.prefix, err)
 		}
 	}
@@ -77,25 +76,23 @@ func (inst *instance) openStores(ctx context.Context, cfg *config.Config, log *z
 		return nil
 	}
 	inst.migration = cfg.Migration(inst.stores[0].Store, inst.stores[1].Store)
-	if err := inst.migration.Start(ctx, log); err != nil {
+	if err := inst.migration.Start(ctx, inst.log); err != nil {
 		return cfg.Errors("migrate.from", err.Error())
 	}
 	return nil
 }
 
-// newInstance opens the stores and creates the proxy. It does not start listening.
-func newInstance(ctx context.Context, cfg *config.Config, version string, log *zap.Logger, m *metrics.Metrics) (*instance, error) {
-	inst := &instance{}
-	err := inst.openStores(ctx, cfg, log, m)
-	if err != nil {
-		inst.close(log)
-		return nil, err
+// start opens the stores, creates the proxy, and binds its listeners. The caller must call close, even if
+// start fails.
+func (inst *instance) start(ctx context.Context, cfg *config.Config, version string) (err error) {
+	if err := inst.openStores(ctx, cfg); err != nil {
+		return err
 	}
 	var storeMemory int64
 	for _, s := range inst.stores {
 		storeMemory += s.cfg.Store.MaxMemory()
 	}
-	inst.proxy, err = proxy.New(proxy.Options{
+	inst.Proxy, err = proxy.New(proxy.Options{
 		Reloadable:  reloadable(cfg),
 		Server:      cfg.Server,
 		Admin:       cfg.Admin,
@@ -105,15 +102,14 @@ func newInstance(ctx context.Context, cfg *config.Config, version string, log *z
 		Store:       inst.stores[0].Store,
 		StoreMemory: storeMemory,
 		Migration:   inst.migration,
-		Metrics:     m,
-		Log:         log,
+		Metrics:     inst.metrics,
+		Log:         inst.log,
 		Instance:    instanceName(),
 	})
 	if err != nil {
-		inst.close(log)
-		return nil, fmt.Errorf("create proxy: %w", err)
+		return fmt.Errorf("create proxy: %w", err)
 	}
-	return inst, nil
+	return inst.Listen()
 }
 
 func reloadable(cfg *config.Config) proxy.Reloadable {
@@ -125,12 +121,12 @@ func reloadable(cfg *config.Config) proxy.Reloadable {
 func (inst *instance) logFields(cfg *config.Config, version string, controlAddr net.Addr) []zap.Field {
 	fields := []zap.Field{
 		zap.String("version", version),
-		zap.Stringer("listen", inst.proxy.Addr()),
+		zap.Stringer("listen", inst.Addr()),
 		zap.String("upstream", cfg.Upstream.URL),
 		zap.String("store", cfg.Store.Type),
 		zap.Int("routes", len(cfg.Routes)),
 	}
-	if admin := inst.proxy.AdminAddr(); admin != nil {
+	if admin := inst.AdminAddr(); admin != nil {
 		fields = append(fields, zap.Stringer("admin", admin))
 	}
 	if controlAddr != nil {
@@ -139,10 +135,10 @@ func (inst *instance) logFields(cfg *config.Config, version string, controlAddr 
 	return fields
 }
 
-func (inst *instance) close(log *zap.Logger) {
+func (inst *instance) close() {
 	for _, s := range inst.stores {
 		if err := s.Close(); err != nil {
-			log.Warn("failed to close store", zap.Error(err))
+			inst.log.Warn("failed to close store", zap.Error(err))
 		}
 	}
 }

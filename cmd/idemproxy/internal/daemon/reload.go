@@ -17,7 +17,6 @@ import (
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
-	"idemproxy/internal/proxy"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
 )
@@ -27,11 +26,8 @@ import (
 type reloader struct {
 	flags   *cli.ConfigFlags
 	level   zap.AtomicLevel
-	log     *zap.Logger
-	metrics *metrics.Metrics
 	started time.Time
-	*proxy.Proxy
-	*instance
+	instance
 
 	hangups chan os.Signal
 	changes <-chan struct{} // receives a value when the configuration file changes

@@ -82,25 +82,20 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	log := r.log
 	logConfigWarnings(log, cfg)
 	logGuarantees(log, cfg.Guarantees())
-	inst, err := newInstance(ctx, cfg, version, log, r.metrics)
-	if err != nil {
+	defer r.close()
+	if err := r.start(ctx, cfg, version); err != nil {
 		return err
 	}
-	defer inst.close(log)
-	r.Proxy, r.instance = inst.proxy, inst
-	own := inst.stores[0].Store
+	own := r.stores[0].Store
 	var other driver.Store
-	if inst.migration != nil {
-		other = inst.stores[1].Store
+	if r.migration != nil {
+		other = r.stores[1].Store
 		checking, stop := context.WithCancel(context.WithoutCancel(ctx)) // requests still need the checks during the drain
 		defer stop()
-		go inst.migration.Run(checking, inst.proxy.WatchStore)
-	}
-	if err := inst.proxy.Listen(); err != nil {
-		return err
+		go r.migration.Run(checking, r.WatchStore)
 	}
 	controlServer, err := control.Start(control.Options{
-		Config: cfg.Control, Requests: inst.proxy.Addr(), Program: r, Metrics: r.metrics,
+		Config: cfg.Control, Requests: r.Addr(), Program: r, Metrics: r.metrics,
 		Store: own, OtherStore: other, StoreType: cfg.Store.Type, InProcess: cfg.StoreInProcess(),
 		Log: log, LogLevel: r.level, Version: version, Instance: instanceName(), StoreGuarantee: cfg.StoreGuarantee(cfg.Store.Durability()),
 	})
@@ -108,11 +103,11 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 		return err
 	}
 	defer controlServer.Close()
-	log.Info("serving", inst.logFields(cfg, version, controlServer.Addr())...)
-	inst.proxy.WatchStore() // connect to the store even if /readyz is never polled
-	for i, s := range inst.stores {
-		go s.check.run(ctx, inst.proxy)
-		go followAudit(ctx, keyadmin.Admin{Store: s.Store}, inst.proxy, r.metrics, log)
+	log.Info("serving", r.logFields(cfg, version, controlServer.Addr())...)
+	r.WatchStore() // connect to the store even if /readyz is never polled
+	for i, s := range r.stores {
+		go s.check.run(ctx, r.Proxy)
+		go followAudit(ctx, keyadmin.Admin{Store: s.Store}, r.Proxy, r.metrics, log)
 		go countKeys(ctx, s, i > 0, r)
 		if s.cfg.Store.IsShared() {
 			go watchDataLoss(ctx, s, r)
@@ -128,7 +123,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 		r.run(ctx)
 	}()
 	tuneGC()
-	if err := inst.proxy.Serve(ctx); err != nil {
+	if err := r.Serve(ctx); err != nil {
 		return err
 	}
 	<-notified
