@@ -8,7 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/dedup/policy"
-	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/health"
 	"idemproxy/internal/proxy/keysettings"
 	"idemproxy/internal/store/driver"
@@ -33,22 +32,21 @@ func watchDataLoss(ctx context.Context, s *watchedStore, r *reloader) {
 }
 
 // watchKeySettings keeps the active routes' key settings in the store, and reports the routes
-// that build keys differently from earlier configurations, until ctx is canceled. The reloaded
-// channel delivers the new routes after each configuration reload.
-func watchKeySettings(ctx context.Context, s driver.Store, routes []policy.Rule, reloaded <-chan []policy.Rule, m *metrics.Metrics, log *zap.Logger) {
+// that build keys differently from earlier configurations, until ctx is canceled.
+func watchKeySettings(ctx context.Context, s driver.Store, routes []policy.Rule, r *reloader) {
 	checker := keysettings.NewChecker(s, routes)
 	var reported []keysettings.Mismatch
 	for {
 		if found, err := checker.Sync(ctx); err == nil { // the health monitor logs store errors
-			logMismatches(log, reported, found)
-			m.KeySettingsMismatches.Set(float64(len(found)))
+			logMismatches(r.log, reported, found)
+			r.metrics.KeySettingsMismatches.Set(float64(len(found)))
 			reported = found
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case routes := <-reloaded:
-			checker = keysettings.NewChecker(s, routes)
+		case <-r.reloaded:
+			checker = keysettings.NewChecker(s, r.files()[0].Routes)
 		case <-time.After(keysettings.SyncInterval):
 		}
 	}

@@ -15,10 +15,10 @@ import (
 
 	"idemproxy/cmd/idemproxy/internal/cli"
 	"idemproxy/internal/config"
-	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/control"
 	"idemproxy/internal/proxy/health"
+	"idemproxy/internal/proxy/task"
 )
 
 // A reloader reloads the configuration at run time and applies the settings that
@@ -29,10 +29,9 @@ type reloader struct {
 	started time.Time
 	instance
 
-	hangups chan os.Signal
-	changes <-chan struct{} // receives a value when the configuration file changes
-	// reloaded holds the routes of the latest reload until they are received.
-	reloaded chan []policy.Rule
+	hangups  chan os.Signal
+	changes  <-chan struct{} // receives a value when the configuration file changes
+	reloaded chan struct{}   // receives a value when a configuration has been accepted
 
 	mu       sync.Mutex
 	initial  *config.Config    // configuration at startup; its non-reloadable settings stay active
@@ -43,7 +42,7 @@ type reloader struct {
 // newReloader returns a reloader. It starts watching for SIGHUP and file changes immediately, so
 // that no reload request is missed during startup.
 func newReloader(ctx context.Context, flags *cli.ConfigFlags) *reloader {
-	r := &reloader{flags: flags, started: time.Now(), hangups: make(chan os.Signal, 1), reloaded: make(chan []policy.Rule, 1)}
+	r := &reloader{flags: flags, started: time.Now(), hangups: make(chan os.Signal, 1), reloaded: make(chan struct{}, 1)}
 	signal.Notify(r.hangups, syscall.SIGHUP)
 	if file := flags.Path(); file != "" && !isPipe(file) {
 		r.changes = config.Watch(ctx, file)
@@ -121,18 +120,13 @@ func (r *reloader) apply(trigger string) (result string, err error) {
 	}
 	r.level.SetLevel(logLevel(next.Log))
 	r.current = next
-	select {
-	case <-r.reloaded: // superseded
-	default:
-	}
-	r.reloaded <- next.Routes
+	task.Signal(r.reloaded, struct{}{})
 	result = metrics.ReloadUnchanged
 	if len(changed) > 0 {
 		result = metrics.ReloadOK
 	}
 	r.log.Info("configuration reloaded", zap.String("trigger", trigger), zap.String("result", result), zap.Strings("changed", changed), zap.Int("routes", len(next.Routes)))
-	logConfigWarnings(r.log, next)
-	logGuarantees(r.log, next.Guarantees()[:len(next.Routes)]) // a reload does not change the store
+	logConfig(r.log, next, next.Guarantees()[:len(next.Routes)]) // a reload does not change the store
 	if restart := slices.DeleteFunc(r.initial.Changes(next), config.Reloadable); len(restart) > 0 {
 		r.log.Warn("changed settings require a restart", zap.Strings("settings", restart))
 	}

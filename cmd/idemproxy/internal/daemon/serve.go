@@ -80,8 +80,7 @@ records their responses, and exits with status 0. A second signal terminates it 
 // ctx is canceled.
 func serve(ctx context.Context, cfg *config.Config, version string, r *reloader) error {
 	log := r.log
-	logConfigWarnings(log, cfg)
-	logGuarantees(log, cfg.Guarantees())
+	logConfig(log, cfg, cfg.Guarantees())
 	defer r.close()
 	if err := r.start(ctx, cfg, version); err != nil {
 		return err
@@ -114,7 +113,7 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 		}
 	}
 	if cfg.Store.Type != "memory" {
-		go watchKeySettings(ctx, own, cfg.Routes, r.reloaded, r.metrics, log)
+		go watchKeySettings(ctx, own, cfg.Routes, r)
 	}
 	notified := make(chan struct{})
 	context.AfterFunc(ctx, func() { notifySystemd(log, stateStopping); close(notified) })
@@ -131,14 +130,12 @@ func serve(ctx context.Context, cfg *config.Config, version string, r *reloader)
 	return nil
 }
 
-func logGuarantees(log *zap.Logger, guarantees []config.Guarantee) {
-	for _, g := range guarantees {
-		log.Info("guarantee", zap.String("name", g.Name), zap.String("guarantee", g.Level), zap.String("terms", g.Terms), zap.Stringers("exceptions", g.Exceptions))
-	}
-}
-
-func logConfigWarnings(log *zap.Logger, cfg *config.Config) {
+// logConfig logs the warnings of cfg and the given guarantees.
+func logConfig(log *zap.Logger, cfg *config.Config, guarantees []config.Guarantee) {
 	for _, w := range cfg.Warnings(os.Environ()) {
 		log.Warn("configuration warning", zap.String("detail", w.Message), zap.String("setting", w.Path), zap.Stringer("at", w.Origin))
+	}
+	for _, g := range guarantees {
+		log.Info("guarantee", zap.String("name", g.Name), zap.String("guarantee", g.Level), zap.String("terms", g.Terms), zap.Stringers("exceptions", g.Exceptions))
 	}
 }
