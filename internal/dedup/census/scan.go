@@ -80,17 +80,10 @@ func (t tally) add(page []driver.Entry) {
 			continue
 		}
 		t.seen[hash] = struct{}{}
-		route, age := describe(e)
-		t.Routes[route] = t.Routes[route].Plus(Count{Keys: 1, Oldest: now.Add(-age)})
+		route, since := "", now // if the claim is unreadable
+		if claim, err := dedup.DecodeRecord(e.Data); err == nil {
+			route, since = claim.Route, now.Add(-claim.UnknownFor(e))
+		}
+		t.Routes[route] = t.Routes[route].Plus(Count{Keys: 1, Oldest: since})
 	}
-}
-
-// describe returns the route of an unresolved key and how long its outcome has been unknown. Both
-// are zero if the claim is unreadable.
-func describe(e driver.Entry) (route string, age time.Duration) {
-	claim, err := dedup.DecodeRecord(e.Data)
-	if err != nil {
-		return "", 0
-	}
-	return claim.Route, claim.UnknownFor(e)
 }

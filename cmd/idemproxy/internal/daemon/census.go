@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"maps"
 	"time"
 
 	"go.uber.org/zap"
@@ -44,9 +45,13 @@ func countKeys(ctx context.Context, s *watchedStore, isOther bool, r *reloader) 
 	c.Run(ctx)
 }
 
-// reportUnresolved updates the gauges of unresolved keys, once every store has been counted.
+// reportUnresolved updates the gauges of unresolved keys, once every store has been counted. Keys of a route
+// that is not configured are counted under the empty name.
 func (r *reloader) reportUnresolved() {
-	finished, counts := time.Now(), map[string]metrics.Unresolved{}
+	finished, counts := time.Now(), map[string]metrics.Unresolved{"": {}}
+	add := func(route string, count census.Count) {
+		counts[route] = metrics.Unresolved(count.Plus(census.Count(counts[route])))
+	}
 	for i, file := range r.files() {
 		summary := r.stores[i].census.Load()
 		if summary == nil {
@@ -55,8 +60,17 @@ func (r *reloader) reportUnresolved() {
 		if summary.Finished.Before(finished) {
 			finished = summary.Finished
 		}
-		for name, count := range unresolvedByRoute(summary, file.Routes) {
-			counts[name] = metrics.Unresolved(count.Plus(census.Count(counts[name])))
+		others := maps.Clone(summary.Routes)
+		for _, rule := range file.Routes {
+			var count census.Count // a route that does not hold keys has nothing to resolve
+			if rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease {
+				count = others[rule.Name]
+			}
+			add(rule.Name, count)
+			delete(others, rule.Name)
+		}
+		for _, count := range others {
+			add("", count)
 		}
 	}
 	r.metrics.UnresolvedKeys(finished, counts)
@@ -74,25 +88,4 @@ func (r *reloader) migrationCondition(other *watchedStore) health.Condition {
 		detail = fmt.Sprintf("%d keys, of which %d are unknown outcomes", summary.All, summary.Unresolved())
 	}
 	return health.Condition{Code: "migration", Since: r.started, Detail: other.prefix + detail}
-}
-
-// unresolvedByRoute returns a count for each configured route. Keys of any other route are counted
-// under the empty name. A route that does not hold keys has nothing to resolve, so its count is 0.
-func unresolvedByRoute(summary *census.Summary, rules []policy.Rule) map[string]census.Count {
-	counts := map[string]census.Count{}
-	for i := range rules {
-		var count census.Count
-		if rule := &rules[i]; rule.Mode == policy.ModeEnforce && rule.OnUnknownOutcome != policy.UnknownRelease {
-			count = summary.Routes[rule.Name]
-		}
-		counts[rules[i].Name] = count
-	}
-	var others census.Count
-	for name, count := range summary.Routes {
-		if _, configured := counts[name]; !configured {
-			others = others.Plus(count)
-		}
-	}
-	counts[""] = others
-	return counts
 }
