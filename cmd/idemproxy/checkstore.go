@@ -36,7 +36,7 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 	inspecting.Go(func() { *g = cfg.StoreGuarantee(store.Durability(ctx, s)) })
 	warnings, err := compareKeySettings(ctx, cfg, s)
 	if early := census.CheckDrained(ctx, s); err == nil && early != nil && cfg.Other() == nil {
-		err = cfg.Errors("migrate", early.Error())
+		err = config.NewError(cfg.Diagnostic("migrate", early.Error()))
 	}
 	if loss, err := marker.ReadIncident(ctx, s); err == nil && loss.Open() { // an unreachable store already has a warning
 		warnings = append(warnings, cfg.Diagnostic("store", loss.String()+"; run `idemproxy keys restore`, then acknowledge the loss"))
@@ -49,30 +49,30 @@ func checkStore(ctx context.Context, cfg *config.Config, g *config.Guarantee) ([
 
 // checkMigration returns a *config.Error if cfg is step 2 of a migration and is not safe to roll out.
 func checkMigration(ctx context.Context, cfg *config.Config) ([]config.Diagnostic, error) {
-	notChecked := func(file *config.Config, err error) ([]config.Diagnostic, error) {
-		return []config.Diagnostic{cfg.Diagnostic("migrate.from", "was not checked: "+file.StoreName()+": "+oneLine(err))}, nil
+	var stores [2]driver.Store
+	for i, file := range []*config.Config{cfg.Other(), cfg} {
+		s, err := store.OpenForReading(file.Store)
+		if file != cfg && !file.Store.IsShared() && errors.Is(err, fs.ErrNotExist) {
+			return nil, config.NewError(cfg.Diagnostic("migrate.from", file.StoreName()+": "+migrate.ErrNoTrace.Error()))
+		} else if err != nil {
+			return []config.Diagnostic{cfg.Diagnostic("migrate.from", "was not checked: "+file.StoreName()+": "+oneLine(err))}, nil
+		}
+		defer func() { go s.Close() }() //nolint:gocritic // Verify uses both stores
+		stores[i] = s
 	}
-	old, err := store.OpenForReading(cfg.Other().Store)
-	if errors.Is(err, fs.ErrNotExist) && !cfg.Other().Store.IsShared() {
-		return nil, cfg.Errors("migrate.from", cfg.Other().StoreName()+": "+migrate.ErrNoTrace.Error())
-	} else if err != nil {
-		return notChecked(cfg.Other(), err)
-	}
-	defer func() { go old.Close() }()
-	own, err := store.OpenForReading(cfg.Store)
-	if err != nil {
-		return notChecked(cfg, err)
-	}
-	defer func() { go own.Close() }()
 	ctx, cancel := context.WithTimeout(ctx, checkStoreTimeout)
 	defer cancel()
 	for {
-		problems, err := cfg.Migration(own, old).Verify(ctx)
+		problems, err := cfg.Migration(stores[1], stores[0]).Verify(ctx)
 		switch {
 		case err == nil:
-			return nil, cfg.Errors("migrate.from", problems...)
+			var errs []config.Diagnostic
+			for _, problem := range problems {
+				errs = append(errs, cfg.Diagnostic("migrate.from", problem))
+			}
+			return nil, config.NewError(errs...)
 		case errors.Is(err, migrate.ErrNoTrace), !driver.Sleep(ctx, 500*time.Millisecond):
-			return nil, cfg.Errors("migrate.from", oneLine(err))
+			return nil, config.NewError(cfg.Diagnostic("migrate.from", oneLine(err)))
 		}
 	}
 }
@@ -91,7 +91,11 @@ func compareKeySettings(ctx context.Context, cfg *config.Config, s driver.Store)
 		mismatches, err := checker.Check(ctx)
 		switch {
 		case err == nil:
-			return nil, mismatchError(cfg, mismatches)
+			var errs []config.Diagnostic
+			for _, m := range mismatches {
+				errs = append(errs, cfg.Diagnostic(fmt.Sprintf("routes[%d].%s", m.Index, m.Setting), m.Message()))
+			}
+			return nil, config.NewError(errs...)
 		case errors.Is(err, keysettings.ErrNoSettings):
 			return warn("nothing to compare: %v; this is expected before the first start", err)
 		case errors.Is(err, driver.ErrUnreadable):
@@ -101,16 +105,4 @@ func compareKeySettings(ctx context.Context, cfg *config.Config, s driver.Store)
 		}
 	}
 	return warn("key settings were not checked, because the store is unreachable or, as expected before the first start, not set up: %s", oneLine(failure))
-}
-
-// mismatchError returns a *config.Error that lists the mismatches, or nil if there are none.
-func mismatchError(cfg *config.Config, mismatches []keysettings.Mismatch) error {
-	if len(mismatches) == 0 {
-		return nil
-	}
-	err := &config.Error{}
-	for _, m := range mismatches {
-		err.Diagnostics = append(err.Diagnostics, cfg.Diagnostic(fmt.Sprintf("routes[%d].%s", m.Index, m.Setting), m.Message()))
-	}
-	return err
 }

@@ -29,8 +29,5 @@ func (c *Config) CheckPages() error {
 	for i := range c.Routes {
 		check(fmt.Sprintf("routes[%d].errors.page_file", i), c.Routes[i].Errors.PageFile)
 	}
-	if len(diags) > 0 {
-		return &Error{Diagnostics: sortDiagnostics(diags)}
-	}
-	return nil
+	return NewError(diags...)
 }

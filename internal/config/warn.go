@@ -44,16 +44,12 @@ func (c *Config) Diagnostic(path, message string) Diagnostic {
 	return Diagnostic{nearestOrigin(c.origins, path), path, message}
 }
 
-// Errors returns an *Error with a diagnostic for each message, or nil if there is none.
-func (c *Config) Errors(path string, messages ...string) error {
-	if len(messages) == 0 {
+// NewError returns an *Error with the diagnostics in file order, or nil if there are none.
+func NewError(diags ...Diagnostic) error {
+	if len(diags) == 0 {
 		return nil
 	}
-	err := &Error{}
-	for _, message := range messages {
-		err.Diagnostics = append(err.Diagnostics, c.Diagnostic(path, message))
-	}
-	return err
+	return &Error{Diagnostics: sortDiagnostics(diags)}
 }
 
 // routesWithoutIdentity returns the names of enforcing routes that take keys from clients but are

@@ -77,7 +77,7 @@ func (inst *instance) openStores(ctx context.Context, cfg *config.Config) error 
 	}
 	inst.migration = cfg.Migration(inst.stores[0].Store, inst.stores[1].Store)
 	if err := inst.migration.Start(ctx, inst.log); err != nil {
-		return cfg.Errors("migrate.from", err.Error())
+		return config.NewError(cfg.Diagnostic("migrate.from", err.Error()))
 	}
 	return nil
 }
