@@ -88,7 +88,7 @@ func compareKeySettings(ctx context.Context, cfg *config.Config, s driver.Store)
 	checker := keysettings.NewChecker(s, cfg.Routes)
 	var failure error
 	for ok := true; ok; ok = driver.Sleep(ctx, 500*time.Millisecond) {
-		mismatches, err := checker.Check(ctx)
+		mismatches, _, err := checker.Check(ctx)
 		switch {
 		case err == nil:
 			var errs []config.Diagnostic

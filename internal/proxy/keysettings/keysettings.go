@@ -90,32 +90,22 @@ func Digest(rules []policy.Rule) string { return NewChecker(nil, rules).own.ID }
 // ErrNoSettings means that no instance has stored its settings, or that all of them have expired.
 var ErrNoSettings = errors.New("the store has no key settings")
 
-// Check returns the mismatches without writing to the store. If there is nothing to compare, the
-// error wraps ErrNoSettings or driver.ErrUnreadable.
-func (c *Checker) Check(ctx context.Context) ([]Mismatch, error) {
-	tables, err := c.read(ctx)
-	return c.compare(tables), err
-}
-
-// HasRun reports whether an instance has used the store with exactly these routes. Its errors are those of Check.
-func (c *Checker) HasRun(ctx context.Context) (bool, error) {
-	tables, err := c.read(ctx)
-	return slices.ContainsFunc(tables, c.isOwn), err
-}
-
-func (c *Checker) read(ctx context.Context) ([]table, error) {
+// Check returns the mismatches without writing to the store, and reports whether an instance has used the
+// store with exactly these routes. If there is nothing to compare, the error wraps ErrNoSettings or
+// driver.ErrUnreadable.
+func (c *Checker) Check(ctx context.Context) (mismatches []Mismatch, hasRun bool, err error) {
 	e, err := c.store.Get(ctx, entryID)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if e.State == driver.Free {
-		return nil, ErrNoSettings
+		return nil, false, ErrNoSettings
 	}
 	tables, ok := decode(e)
 	if !ok {
-		return nil, fmt.Errorf("%w; check store.encryption", driver.ErrUnreadable)
+		return nil, false, fmt.Errorf("%w; check store.encryption", driver.ErrUnreadable)
 	}
-	return tables, nil
+	return c.compare(tables), slices.ContainsFunc(tables, c.isOwn), nil
 }
 
 // Sync returns the mismatches, and records in the store that the rules are in use. It replaces an

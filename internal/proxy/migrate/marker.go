@@ -50,7 +50,7 @@ func (m *Migration) inspectOld(ctx context.Context) (source driver.Entry, proble
 	if source, err = m.Other.Store.Get(ctx, sourceID); err != nil {
 		return source, nil, err
 	}
-	hasRun, err := keysettings.NewChecker(m.Other.Store, m.Other.Routes).HasRun(ctx)
+	_, hasRun, err := keysettings.NewChecker(m.Other.Store, m.Other.Routes).Check(ctx)
 	if err == nil && !hasRun {
 		problems = append(problems, m.Other.Name+": no instance has used it with that file's routes, so its keys may not be found; restore the routes that were running")
 	}
