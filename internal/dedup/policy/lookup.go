@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"encoding/json/jsontext"
 	"slices"
 	"strings"
@@ -15,35 +14,14 @@ type Candidate struct {
 	Source string // human-readable description of where a request with this ID has the key
 }
 
-// LookupIDs combines the results of Rule.lookupIDs for the rules that a route has under the two files of a
-// migration, without duplicates. It returns the first rejection only if no rule has a candidate.
-func LookupIDs(rules []*Rule, key string, header Header) (all []Candidate, rejection *Rejection) {
-	for i, r := range rules {
-		candidates, rejected := r.lookupIDs(key, header)
-		rejection = cmp.Or(rejection, rejected)
-		for _, c := range candidates {
-			if i > 0 {
-				c.Source += " under the other file"
-			}
-			if !slices.ContainsFunc(all, func(seen Candidate) bool { return seen.ID == c.ID }) {
-				all = append(all, c)
-			}
-		}
-	}
-	if len(all) == 0 {
-		return nil, rejection
-	}
-	return all, nil
-}
-
-// lookupIDs returns the store IDs that a key may have, given its value and the identity headers as
+// LookupIDs returns the store IDs that a key may have, given its value and the identity headers as
 // the client sent them. It lets operators look up a key. There is one candidate for the key header
 // and one for each key_from source that selects a single value, because equal values from different
 // sources are different keys.
 //
-// lookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
+// LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
 // by JWT, and rules whose scope depends on the request's URL or body.
-func (r *Rule) lookupIDs(key string, header Header) ([]Candidate, *Rejection) {
+func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 	if r.Identity.JWT.Claim != "" {
 		return nil, Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}

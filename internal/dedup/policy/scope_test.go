@@ -277,7 +277,7 @@ func TestObserveModeUsesSeparateIDs(t *testing.T) {
 		r := newRule(t, func(r *policy.Rule) { r.Mode = mode })
 		for _, key := range []policy.Key{"a", "b"} {
 			op, _ := r.Operation(policy.Scope{}, key, policy.Request{})
-			found, _ := policy.LookupIDs([]*policy.Rule{r}, string(key), nil)
+			found, _ := r.LookupIDs(string(key), nil)
 			id := op.ID
 			if seen[id] || len(id) != 43 || len(found) != 1 || found[0].ID != id {
 				t.Errorf("ID %s of key %s is duplicated, malformed or not found by a lookup", id, key)

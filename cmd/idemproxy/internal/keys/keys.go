@@ -275,8 +275,21 @@ func (k *keyFlags) candidates() ([]policy.Candidate, error) {
 	if err != nil {
 		return nil, err
 	}
-	candidates, rejection := policy.LookupIDs(rules, k.key, policy.Header(header))
-	if rejection != nil {
+	var candidates []policy.Candidate
+	var rejection *policy.Rejection
+	for i, rule := range rules {
+		found, rejected := rule.LookupIDs(k.key, policy.Header(header))
+		rejection = cmp.Or(rejection, rejected)
+		for _, c := range found {
+			if i > 0 {
+				c.Source += " under the other file"
+			}
+			if !slices.ContainsFunc(candidates, func(seen policy.Candidate) bool { return seen.ID == c.ID }) {
+				candidates = append(candidates, c)
+			}
+		}
+	}
+	if len(candidates) == 0 {
 		return nil, cli.Usagef("route %s: %s", rules[0].Name, rejection.Detail)
 	}
 	return candidates, nil
