@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -50,8 +51,8 @@ func Load(from Sources) (*Config, error) {
 		return nil, &Error{Diagnostics: sortDiagnostics(d.diags)}
 	}
 	d.validate(&cfg)
-	if cfg.Migrate.File() != "" {
-		d.loadOther(&cfg, from.File)
+	if file := cmp.Or(cfg.Migrate.From, cfg.Migrate.To); file != "" {
+		d.loadOther(&cfg, file, from.File)
 	}
 	d.checkEnvironment(cfg, os.Environ())
 	if len(d.diags) > 0 {

@@ -48,9 +48,8 @@ func (c *Config) Migration(own, other driver.Store) *migrate.Migration {
 	return &migrate.Migration{Own: side(c, own), Other: side(c.other, other), FromOther: c.Migrate.From != ""}
 }
 
-// loadOther loads and checks the file that cfg.Migrate names, relative to the file that cfg came from.
-func (d *decoder) loadOther(cfg *Config, from string) {
-	file := cfg.Migrate.File()
+// loadOther loads and checks the other file of a migration, whose name is relative to the file that cfg came from.
+func (d *decoder) loadOther(cfg *Config, file, from string) {
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(filepath.Dir(from), file)
 	}

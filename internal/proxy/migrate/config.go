@@ -6,11 +6,7 @@
 // other's claim and backs off.
 package migrate
 
-import (
-	"cmp"
-
-	"idemproxy/internal/config/setting"
-)
+import "idemproxy/internal/config/setting"
 
 // Config is the `migrate` section of the configuration. Paths are relative to the file that contains
 // them. Only the store, defaults, and routes of the other file are used.
@@ -21,9 +17,6 @@ type Config struct {
 	// store has no keys left.
 	From string `yaml:"from"`
 }
-
-// File returns the name of the other file, or "" if there is no migration.
-func (c Config) File() string { return cmp.Or(c.From, c.To) }
 
 // Validate returns all validation errors, with paths relative to the section.
 func (c Config) Validate() setting.Errors {
