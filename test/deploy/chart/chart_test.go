@@ -143,7 +143,7 @@ func TestShop(t *testing.T) {
 // TestShippedValuesAreStrict checks that the default values and every example are free of warnings, unless
 // their file says that it "fails `validate --strict`" and why.
 func TestShippedValuesAreStrict(t *testing.T) {
-	example := regexp.MustCompile(`(?ms)^(image: \{.*?)^(?:EOF|` + "```)")
+	example := regexp.MustCompile("(?ms)^(image: \\{.*?\n)(?:EOF|```)")
 	for name, extract := range map[string]*regexp.Regexp{
 		"deploy/helm/idemproxy/values.yaml":     regexp.MustCompile(`(?s)(.+)`),
 		"deploy/helm/examples/shop/values.yaml": regexp.MustCompile(`(?ms)^idemproxy:\n(.+)`),
