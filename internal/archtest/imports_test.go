@@ -38,7 +38,7 @@ func rows() map[string]row {
 	return map[string]row{
 		"cmd/idemproxy":              {imports: cmd + "cli " + cmd + "daemon " + cmd + "keys " + cmd + "sampleapi config dedup/census dedup/policy proxy proxy/keysettings proxy/migrate proxy/router store store/driver store/marker store/pgstore"},
 		cmd + "cli":                  {imports: "config proxy/control"},
-		cmd + "daemon":               {imports: cmd + "cli config dedup/census dedup/keyadmin dedup/policy metrics proxy proxy/control proxy/health proxy/keysettings proxy/migrate store store/driver store/marker store/memstore", tests: "store/redisstore"},
+		cmd + "daemon":               {imports: cmd + "cli config dedup/census dedup/keyadmin dedup/policy metrics proxy proxy/control proxy/health proxy/keysettings proxy/migrate proxy/task store store/driver store/marker store/memstore", tests: "store/redisstore"},
 		cmd + "keys":                 {imports: cmd + "cli config dedup dedup/keyadmin dedup/policy store store/driver", tests: "proxy/control store/memstore"},
 		cmd + "sampleapi":            {forbids: commandLine},
 		"internal/config":            {imports: "proxy proxy/control proxy/health proxy/limits proxy/migrate proxy/problem proxy/router proxy/tracing proxy/upstream store store/driver dedup/policy", forbids: "flag github.com/spf13/cobra"},
