@@ -176,11 +176,14 @@ func (a *Account) add(n int64) {
 func (a *Account) Reserve() Reservation { return Reservation{limits: a.limits, account: a} }
 
 // ensureCapacity reports whether n more bytes fit within share. It does not wait for disconnected clients
-// to free their memory, so the total may briefly exceed the share by a quarter. l.mu must be held.
+// to free their memory, so the total may briefly exceed the share by up to a quarter. l.mu must be held.
 func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	limit := l.limit(share)
-	excess := l.clientBytes + n - limit
-	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= limit/4
+	excess, tolerance := l.clientBytes+n-limit, limit/4
+	if share == ShareConnection { // a connection can wait, which slows a flood to the pace of the garbage collector
+		tolerance = limit / 32
+	}
+	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= tolerance
 	// Always try to free the memory that is shared with bodies, but reject only unguarded requests if that fails.
 	if !fits || !l.borrow(n, share) && share == ShareUnguarded {
 		return false
