@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -167,4 +168,27 @@ func TestOtherStoreIsCheckedWhileDraining(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.SendUntilFinal(t, payment("/pay")).WantFresh(t, 201)
+}
+
+// If the old store forgets a key, its retry follows the new file, and the service cannot recognize it.
+func TestLostKeyGetsAnotherOperationID(t *testing.T) {
+	t.Parallel()
+	const route = "  - {name: payments, path: /pay, on_unknown_outcome: resend"
+	m := newMigration(t, harness.RedisStore(t), harness.RedisStore(t), route+"}", route+", identity_header: X-Account}")
+	ids := make(chan string, 2)
+	m.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		ids <- r.Header.Get("Idempotency-Operation")
+		harness.Created(w, r)
+	})
+	first, second := m.startSteps(t)
+	req := payment("/pay")
+	first.Send(t, req).WantFresh(t, 201)
+	original := <-ids
+	harness.SharedRedis(t).Client(t).Del(t.Context(), m.old.Store.Prefix+original)
+
+	second.Send(t, req).WantFresh(t, 201)
+	if retried := <-ids; retried == original {
+		t.Errorf("the retry kept the operation ID %s, so the exception is no longer needed", original)
+	}
+	run(t, []string{"validate", write(t, "idemproxy.yaml", m.step2(t))}, 0, "except if a store forgets a key whose operation ID differs")
 }
