@@ -149,7 +149,7 @@ func TestDetachedExecution(t *testing.T) {
 			if _, body := f.send(post("/pay", "k")); !strings.Contains(body, tc.retry) || served.Load() != 1 {
 				t.Errorf("retry: got %.200q after %d executions, want %.200q after 1", body, served.Load(), tc.retry)
 			}
-			if len(headerAtReturn) > 0 {
+			if <-returned; len(headerAtReturn) > 0 {
 				t.Errorf("net/http's header map was modified after the handler had returned: %v", headerAtReturn)
 			}
 		})
