@@ -8,7 +8,7 @@ import (
 )
 
 // release is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
-const release = "0.2.0"
+const release = "0.3.0"
 
 // version is set at build time to the output of scripts/version.sh, with -ldflags "-X main.version=1.2.3".
 var version = release + "+unknown"
