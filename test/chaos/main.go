@@ -50,8 +50,8 @@ func command(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five of them run concurrently, as do all defaults (see test/chaos/README.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
-	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each at-most-once store; extends -time")
-	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each at-most-once store; extends -time")
+	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each store; extends -time")
+	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each store; extends -time")
 	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "determines the order and duration of faults, but not which requests they hit; random by default")
 	flags.IntVar(&o.clients, "clients", 256, "number of concurrent clients for each store; they spend most of their time waiting")
 	flags.StringVar(&o.storeFault, "store-fault", "", "inject only the store faults whose names contain this text, such as failover")
@@ -123,10 +123,7 @@ func (o options) runAll(ctx context.Context, stores []storage, limit int, write 
 	var writing sync.Mutex
 	return concurrently(limit, stores, func(s storage) error {
 		o := o
-		if o.storage = s; !s.atMostOnce() && o.keys+o.faults > 0 {
-			fmt.Printf("%s doesn't guarantee at-most-once execution; ignoring -keys and -faults\n", s.name)
-			o.keys, o.faults = 0, 0
-		}
+		o.storage = s
 		fmt.Printf("%s: running for at least %v\n", s.name, o.time)
 		v, err := o.run(ctx)
 		if err != nil && ctx.Err() != nil {
