@@ -4,13 +4,16 @@ import (
 	"bufio"
 	"errors"
 	"net/http"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
+	"idemproxy/test/testenv"
 )
 
 func guardsGET(r *policy.Rule) {
@@ -77,22 +80,26 @@ func TestKeyedGETIsNeverResent(t *testing.T) {
 	failOpen := func(r *policy.Rule) { r.OnStoreFailure = policy.StorePassThrough }
 	for name, tc := range map[string]struct {
 		change     func(*policy.Rule)
-		target     string
+		target     string // followed by the number of the attempt
 		executions int64
 		warns      bool // the error page says that the request may have taken effect
 	}{
-		"guarded":          {withMode(policy.ModeEnforce), "/cb?id=1", 1, true},
-		"store failure":    {failOpen, "/cb?id=1", 1, false},
-		"observed":         {withMode(policy.ModeObserve), "/cb?id=1", 1, false},
-		"no key":           {withMode(policy.ModeEnforce), "/cb", 2, false},
-		"observed, no key": {withMode(policy.ModeObserve), "/cb", 2, false},
+		"guarded":          {withMode(policy.ModeEnforce), "/cb?id=", 1, true},
+		"store failure":    {failOpen, "/cb?id=", 1, false},
+		"observed":         {withMode(policy.ModeObserve), "/cb?id=", 1, false},
+		"no key":           {withMode(policy.ModeEnforce), "/cb?other=", 2, false},
+		"observed, no key": {withMode(policy.ModeObserve), "/cb?other=", 2, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var executed atomic.Int64
+			var executed, onReused atomic.Int64
+			var addresses sync.Map
 			o := options(serve(t, func(w http.ResponseWriter, r *http.Request) {
+				_, reused := addresses.LoadOrStore(r.RemoteAddr, true)
 				if r.URL.Path == "/cb" {
-					executed.Add(1)
+					if executed.Add(1); reused {
+						onReused.Add(1)
+					}
 					panic(http.ErrAbortHandler)
 				}
 				_, _ = w.Write([]byte(r.RemoteAddr))
@@ -103,14 +110,20 @@ func TestKeyedGETIsNeverResent(t *testing.T) {
 				}}
 			}
 			f := newTestProxy(t, o)
-			// Wait until the transport trusts the upstream enough to reuse connections.
-			for previous, address := "none", ""; address != previous; time.Sleep(10 * time.Millisecond) {
-				previous = address
-				_, address = f.send("GET /address HTTP/1.1\r\nHost: x\r\n\r\n")
-			}
-			_, page := f.send("GET " + tc.target + " HTTP/1.1\r\nHost: x\r\nAccept: text/html\r\nSec-Fetch-Mode: navigate\r\n\r\n")
-			if got := executed.Load(); got != tc.executions {
-				t.Errorf("got %d executions, want %d", got, tc.executions)
+			attempts, page := 0, ""
+			// The idle connection may expire before the request is sent. On a new one, each attempt executes once.
+			testenv.Eventually(t, "a request is sent on a keep-alive connection", func() bool {
+				// Wait until the transport trusts the upstream enough to reuse connections.
+				for previous, address := "none", ""; address != previous; time.Sleep(10 * time.Millisecond) {
+					previous = address
+					_, address = f.send("GET /address HTTP/1.1\r\nHost: x\r\n\r\n")
+				}
+				attempts++
+				_, page = f.send("GET " + tc.target + strconv.Itoa(attempts) + " HTTP/1.1\r\nHost: x\r\nAccept: text/html\r\nSec-Fetch-Mode: navigate\r\n\r\n")
+				return onReused.Load() > 0
+			})
+			if got, want := executed.Load(), int64(attempts-1)+tc.executions; got != want {
+				t.Errorf("got %d executions of %d requests, want %d", got, attempts, want)
 			}
 			if tc.warns && !strings.Contains(page, "may have") {
 				t.Errorf("the page does not warn of an unknown outcome: %s", page)
