@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -92,6 +93,24 @@ func (m *migration) hold(t *testing.T, p *harness.Proxy, req harness.Request) (f
 	return func() *harness.Response {
 		g.Open()
 		return pending.Wait(t).WantFresh(t, 201)
+	}
+}
+
+// newShim returns a shim that is not listening yet. Its port is not ephemeral, so no other socket gets it
+// while the shim refuses connections.
+func newShim(t *testing.T, target string) *testenv.Shim {
+	shim := testenv.NewShim(testenv.FreeAddr(), target)
+	t.Cleanup(shim.Close)
+	return shim
+}
+
+// listen makes shim accept connections. It retries, because a child process holds a copy of a closed
+// listener until it calls exec.
+func listen(t *testing.T, shim *testenv.Shim) {
+	t.Helper()
+	var err error
+	if !harness.Poll(func() bool { err = shim.Listen(); return err == nil }) {
+		t.Fatal(err)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
-	"idemproxy/test/testenv"
 )
 
 // Each route has one kind of change, except for the first.
@@ -110,17 +109,14 @@ func TestClaimBacksOffIfKeyAppearsInOtherStore(t *testing.T) {
 			t.Parallel()
 			m, g := addIdentity(t, harness.RedisStore(t), harness.RedisStore(t)), harness.NewGate(t)
 			var armed atomic.Bool
-			shim := testenv.NewShim(testenv.FreeAddr(), m.old.Store.Addr)
+			shim := newShim(t, m.old.Store.Addr)
 			shim.OnRequest = func(data []byte) bool {
 				if harness.IsClaimSwap(data) && armed.Swap(false) {
 					g.Wait()
 				}
 				return true
 			}
-			if err := shim.Listen(); err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(shim.Close)
+			listen(t, shim)
 			steps := []harness.Config{m.step1(t), m.step2(t)}
 			steps[delayed].Store = steps[delayed].Store.Via(shim.Addr(), harness.Timeout)
 			instances := []*harness.Proxy{harness.Start(t, steps[0]), harness.Start(t, steps[1])}
@@ -198,17 +194,14 @@ func TestMistypedOldFileIsAnError(t *testing.T) {
 func TestMistypedOldStoreIsUnreachableAtStartup(t *testing.T) {
 	t.Parallel()
 	unused := harness.RedisStore(t)
-	shim := testenv.StartShim(t, unused.Addr)
-	shim.Refuse()
+	shim := newShim(t, unused.Addr)
 	m := addIdentity(t, unused.Via(shim.Addr(), harness.StoreTimeout), harness.RedisStore(t))
 	cfg := m.step2(t)
 	cfg.SkipReadyWait = true
 	p := harness.StartWithControl(t, cfg)
 	p.Send(t, payment("/pay")).WantRejected(t, 503, "store_unavailable")
 
-	if err := shim.Listen(); err != nil {
-		t.Fatal(err)
-	}
+	listen(t, shim)
 	client := harness.SharedRedis(t).Client(t)
 	harness.Eventually(t, "a count of the empty store", func() bool {
 		return strings.HasSuffix(client.Get(t.Context(), m.next.Store.Prefix+".census.total").Val(), "{}")

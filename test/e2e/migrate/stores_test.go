@@ -27,7 +27,8 @@ func TestEitherStoreIsDown(t *testing.T) {
 				routes(", on_unknown_outcome: resend", "")+"\n  - {name: removed, path: /removed}", routes("", ", identity_header: X-Account")+"\n  - {name: added, path: /added, methods: [POST], on_store_failure: pass-through, on_unknown_outcome: resend}")
 			first := harness.Start(t, m.step1(t))
 			store := []*harness.Store{&m.old.Store, &m.next.Store}[down]
-			shim := testenv.StartShim(t, store.Addr)
+			shim := newShim(t, store.Addr)
+			listen(t, shim)
 			*store = store.Via(shim.Addr(), harness.StoreTimeout)
 			p := harness.StartWithControl(t, m.step2(t))
 			writers := []*harness.Proxy{first, p.Proxy}
@@ -61,9 +62,7 @@ func TestEitherStoreIsDown(t *testing.T) {
 				p.Send(t, payment("/added")).WantRejected(t, 503, "store_unavailable")
 			}
 
-			if err := shim.Listen(); err != nil {
-				t.Fatal(err)
-			}
+			listen(t, shim)
 			p.SendUntilFinal(t, lost).WantReplayOf(t, lostResponse)
 			p.SendUntilFinal(t, fresh).WantFresh(t, 201)
 			p.AwaitStore()
@@ -155,7 +154,8 @@ func TestDataLossInOtherStore(t *testing.T) {
 func TestOtherStoreIsCheckedWhileDraining(t *testing.T) {
 	t.Parallel()
 	m := addIdentity(t, harness.RedisStore(t), harness.RedisStore(t))
-	shim := testenv.StartShim(t, m.next.Store.Addr)
+	shim := newShim(t, m.next.Store.Addr)
+	listen(t, shim)
 	m.next.Store, m.old.Server = m.next.Store.Via(shim.Addr(), harness.StoreTimeout), "drain_delay: 5m"
 	p := harness.StartWithControl(t, m.step1(t))
 	defer p.Kill()
@@ -164,9 +164,7 @@ func TestOtherStoreIsCheckedWhileDraining(t *testing.T) {
 	awaitCondition(t, p, "store", "new.yaml")
 	p.Terminate()
 	awaitCondition(t, p, "draining", "")
-	if err := shim.Listen(); err != nil {
-		t.Fatal(err)
-	}
+	listen(t, shim)
 	p.SendUntilFinal(t, payment("/pay")).WantFresh(t, 201)
 }
 
