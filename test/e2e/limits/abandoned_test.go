@@ -82,7 +82,7 @@ func TestPauseWaitsForAbandonedExecution(t *testing.T) {
 	if res := p.Call(t, "POST", "/pause?for=1m", ""); res.Status != 200 {
 		t.Fatalf("pause after the execution: got %s, want 200", res)
 	}
-	wantReplay(t, p.Send(t, req), 201)
+	wantReplay(t, p.SendUntilFinal(t, req), 201) // a pause waits for the upstream's response, but not for its record
 	up.WantExecutions(t, 1)
 }
 
