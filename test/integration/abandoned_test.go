@@ -91,7 +91,7 @@ func checkAbandonedForm(t *testing.T, o otherProxy) {
 	up.SetHandler(harness.Created)
 	awaitWindow() // gives both proxies time to notice the disconnect
 	g.Open()
-	p.AwaitInFlight(t, 0)
+	p.AwaitMetrics(t, map[string]float64{`in_flight{route="checkout"}`: 0})
 	awaitWindow()
 
 	if status := submit(t.Context(), order); status != 201 {
