@@ -66,13 +66,14 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 		db, err := bbolt.Open(filepath.Join(filepath.Dir(p.ConfigFile), "store", "idemproxy.db"), 0o600, &bbolt.Options{Timeout: harness.Timeout})
 		if err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error {
+				magic := []byte("IDR\x03") // with the version, because a random token or ID can contain the letters
 				entries := tx.Bucket([]byte("entries 1"))
 				cursor := entries.Cursor()
 				k, v := cursor.First()
-				for k != nil && !bytes.Contains(v, []byte("IDR")) { // skip the key settings
+				for k != nil && !bytes.Contains(v, magic) { // skip the key settings
 					k, v = cursor.Next()
 				}
-				offset := bytes.Index(v, []byte("IDR")) // the record follows the entry's header
+				offset := bytes.Index(v, magic) // the record follows the entry's header
 				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:offset]), damage(bytes.Clone(v[offset:]))...))
 			})
 		}
