@@ -153,6 +153,15 @@ func fileStore(t *testing.T) harness.Store {
 	return harness.FileStoreAt(filepath.Join(t.TempDir(), "keys.db"))
 }
 
+// unusedPostgresStore returns an empty store whose table exists. validate does not create the table, and
+// another test may not have yet.
+func unusedPostgresStore(t *testing.T) harness.Store {
+	t.Helper()
+	_, p := harness.StartWithUpstream(t, harness.PostgresStore(t), harness.Created, harness.PaymentsRoute)
+	p.Stop()
+	return harness.PostgresStore(t)
+}
+
 func TestFileStoreSkipsStep1(t *testing.T) {
 	t.Parallel()
 	m := newMigration(t, fileStore(t), harness.PostgresStore(t), routesBefore, routesAfter)
@@ -179,7 +188,7 @@ const noTrace = "no trace of earlier use"
 
 func TestMistypedOldFileIsAnError(t *testing.T) {
 	t.Parallel()
-	for name, unused := range map[string]func(*testing.T) harness.Store{"file": fileStore, "redis": harness.RedisStore, "postgres": harness.PostgresStore} {
+	for name, unused := range map[string]func(*testing.T) harness.Store{"file": fileStore, "redis": harness.RedisStore, "postgres": unusedPostgresStore} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cfg := addIdentity(t, unused(t), harness.RedisStore(t)).step2(t)
@@ -276,7 +285,7 @@ func (m *migration) awaitKeySettings(t *testing.T) {
 
 func TestSkippedStep1IsReported(t *testing.T) {
 	t.Parallel()
-	m := addIdentity(t, harness.RedisStore(t), harness.PostgresStore(t))
+	m := addIdentity(t, harness.RedisStore(t), unusedPostgresStore(t))
 	req := payment("/pay")
 	res := harness.Start(t, m.old).Send(t, req).WantFresh(t, 201)
 	m.awaitKeySettings(t)
