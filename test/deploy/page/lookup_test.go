@@ -99,9 +99,9 @@ func TestFreeInFlightAndReadOnly(t *testing.T) {
 	for i := range 1100 { // enough keys to fill more than one page of API results
 		p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
 	}
-	p.sendHanging(t, u, "/api/payments", "hang-9")
-	b.until("document.querySelector('#in-flight li') !== null")
-	b.until("document.querySelectorAll('#in-flight li').length === 1") // the list may still show earlier requests
+	p.sendHanging(t, u, "/api/orders/9", "hang-9")
+	// Until the next scan, the list may still show one of the payments.
+	b.until("[...document.querySelectorAll('#in-flight li > strong')].map((route) => route.textContent).join() === 'orders'")
 	b.click("#in-flight button")
 	b.until("document.querySelector('#hash').value !== ''")
 	b.waitState("in flight")
