@@ -79,6 +79,16 @@ func (n *namespace) requireFlawlessUpgrades(values ...string) {
 	}
 }
 
+// awaitKeySettings waits until a standalone proxy has stored its key settings. A proxy that started before
+// its store does that up to five seconds after it has become ready.
+func (n *namespace) awaitKeySettings() {
+	n.t.Helper()
+	n.await("the key settings to be stored", func() bool {
+		out := n.kubectl("exec", "deployment/idemproxy", "--container", "idemproxy", "--", "/idemproxy", "validate", "--check-store")
+		return !strings.Contains(out, "nothing to compare") && !strings.Contains(out, "were not checked")
+	})
+}
+
 // awaitEmptyOtherStore waits until a standalone proxy reports that step 3 of its migration is safe.
 func (n *namespace) awaitEmptyOtherStore() {
 	n.t.Helper()
@@ -101,6 +111,7 @@ func TestStandaloneRollouts(t *testing.T) {
 	n.run("", "helm", "test", "idemproxy")
 
 	n.step("step 2 without step 1 is stopped", func(n *namespace) {
+		n.awaitKeySettings()
 		n.requirePreflightFailure("idemproxy", chart, step2, proxies, "step 1 has not run")
 	})
 	n.step("migration steps 1 and 2", func(n *namespace) { n.requireFlawlessUpgrades(step1, step2) })
