@@ -35,6 +35,10 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// Cached pages are charged to the cgroup that reads them first, and the kernel may have evicted the binary's.
+	if _, err := os.ReadFile(binary); err != nil {
+		t.Fatal(err)
+	}
 	s.Binary = filepath.Join(t.TempDir(), "contained")
 	if err := os.WriteFile(s.Binary, fmt.Appendf(nil, "#!/bin/sh\necho $$ >%s/cgroup.procs && exec %s \"$@\"\n", group.dir, binary), 0o700); err != nil {
 		t.Fatal(err)
@@ -45,7 +49,7 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 // Peak returns the most memory in bytes that the cgroup has used, or 0 without a cgroup.
 //
 // That includes kernel memory and the cached pages of files that the proxy was the first to read or
-// write. It excludes the binary, which the build has already cached, and the log, which is a pipe.
+// write. It excludes the binary, which is already cached, and the log, which is a pipe.
 func (c *Container) Peak(t *testing.T) int {
 	if c.cgroup == nil {
 		return 0
