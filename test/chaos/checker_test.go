@@ -103,3 +103,19 @@ func TestOnlyStalledStreamsMayGoUnrecorded(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyInterruptedStreamsMayBecomeUnknown(t *testing.T) {
+	for stage, want := range map[string][]anomaly{stageStream: nil, stageDone: {contradictory}} {
+		h := history{
+			attempts: []attempt{
+				{end: 10},
+				{number: 1, begin: 20, end: 30, status: 409, code: "response_not_stored"},
+				{number: 2, begin: 40, end: 50, status: 409, code: "outcome_unknown"},
+			},
+			executions: []execution{{at: 5, stage: stage}},
+		}
+		if got := h.anomalies(); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", stage, got, want)
+		}
+	}
+}

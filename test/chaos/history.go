@@ -129,6 +129,12 @@ func (h *history) mayHaveStalled(a attempt) bool {
 	return stream && (a.status == 0 || time.Duration(a.end-a.begin) >= responseTimeout)
 }
 
+// mayBeReopened reports whether the key may have changed from response_not_stored to outcome_unknown. The proxy
+// stops recording a stalled stream, and marks the outcome as unknown if it later cuts that stream off.
+func (h *history) mayBeReopened() bool {
+	return h.last().code == "outcome_unknown" && slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.status == 0 && h.mayHaveStalled(a) })
+}
+
 // recordedBeforeDelivery reports whether an attempt was executed and nothing prevented its response
 // from being recorded before delivery. It returns false if the response took storeTimeout/2 or
 // longer, because a store can time out on a busy machine without any injected fault.

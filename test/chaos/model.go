@@ -78,6 +78,8 @@ func (h *history) operations() (all []porcupine.Operation) {
 		case executed:
 			add(stepUnexpected, a.begin, a.end)
 		case a.code == "store_unavailable": // this response reveals nothing about the key's state
+		case a.code == "response_not_stored" && h.mayBeReopened():
+			add(stepRejected, a.begin, a.end)
 		default:
 			add(a.step(), a.begin, a.end)
 		}
