@@ -24,7 +24,7 @@ func TestMutantsApplyToSource(t *testing.T) {
 }
 
 // This test fails if a table in the documentation has no row for a store. It catches the problem
-// immediately, rather than at the end of an hour-long `make soak`.
+// immediately, rather than at the end of a long `make soak`.
 func TestDocsHaveRowsForEachStore(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir+"/docs", os.DirFS("../../docs")); err != nil {
