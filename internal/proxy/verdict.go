@@ -15,8 +15,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/problem"
-	"idemproxy/internal/proxy/router"
-	"idemproxy/internal/proxy/upstream"
+	"idemproxy/internal/router"
+	"idemproxy/internal/upstream"
 )
 
 // A verdict says how the result of a forwarded request ends its claim. Enforce mode and observe mode
