@@ -12,6 +12,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -122,8 +123,8 @@ func TestMissingPartInvalidatesResponse(t *testing.T) {
 		part := func(n string) driver.ID { return "." + driver.ID(c.Token()) + "." + driver.ID(n) }
 		s.unreadable = part("1")
 		began := time.Now()
-		if rejection := ledger.Claim(t.Context(), r, op).Reader.Begin(t.Context()); rejection == nil || rejection.Reason != policy.ReasonRecordUnreadable || time.Since(began) > 0 {
-			t.Errorf("unreadable part: got %v after %v, want record_unreadable immediately", rejection, time.Since(began))
+		if rej := ledger.Claim(t.Context(), r, op).Reader.Begin(t.Context()); rej == nil || rej.Reason != rejection.RecordUnreadable || time.Since(began) > 0 {
+			t.Errorf("unreadable part: got %v after %v, want record_unreadable immediately", rej, time.Since(began))
 		}
 		s.unreadable = ""
 		if _, _, err := store.Swap(t.Context(), part("2"), driver.Version{Token: c.Token(), State: driver.Recorded}, driver.Entry{}); err != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -161,7 +162,7 @@ func (w *quotaWriter) flush(quota driver.ID) {
 
 // acquireSlot counts a new claim against its scope's quota, if any. It runs only after the key has
 // been claimed, so that replays do not need an extra round trip.
-func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
+func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 	if c.slot.quota == "" || c.takenOver { // a claim that takes over a key inherits the previous claim's slot
 		return nil
 	}
@@ -184,7 +185,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *policy.Rejection {
 		return StoreFailure(err).Rejection
 	}
 	c.inDoubt = c.Release(ctx) != nil
-	r := policy.Reject(policy.ReasonTooManyKeys, "You have reached the limit of %d unexpired idempotency keys. The request was not forwarded. Retry with the same key after one of your earlier keys expires.", change.limit)
+	r := rejection.New(rejection.TooManyKeys, "You have reached the limit of %d unexpired idempotency keys. The request was not forwarded. Retry with the same key after one of your earlier keys expires.", change.limit)
 	r.RetryAfter = change.retryAfter
 	return r
 }

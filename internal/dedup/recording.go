@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -175,7 +175,7 @@ func (l *Ledger) newPartReader(id driver.ID, token driver.Token, r *Record) *Par
 
 // Begin fetches the first part of a completed response. If that part is unavailable, it
 // returns a rejection, which the caller can still send because the replay has not started.
-func (r *PartReader) Begin(ctx context.Context) *policy.Rejection {
+func (r *PartReader) Begin(ctx context.Context) *rejection.Rejection {
 	if r.Live {
 		return nil
 	}

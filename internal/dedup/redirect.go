@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -169,15 +170,15 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *Opera
 			return Decision{Rejection: rejectUnknown(rule, *op, last)}
 		}
 	case len(chain) > maxHops:
-		return Decision{Rejection: policy.Reject(policy.ReasonKeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}
+		return Decision{Rejection: rejection.New(rejection.KeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}
 	}
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {
 		return StoreFailure(err)
 	}
 	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
-		if rejection := l.requireChallenge(ctx, root, parent); rejection != nil {
-			return Decision{Rejection: rejection}
+		if rej := l.requireChallenge(ctx, root, parent); rej != nil {
+			return Decision{Rejection: rej}
 		}
 	}
 	return Decision{Operation: op.hop(id, chain)}
@@ -301,7 +302,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 
 // requireChallenge checks whether a request may follow a redirect that was recorded for other
 // credentials. It returns a rejection unless the upstream has since rejected those credentials.
-func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *policy.Rejection {
+func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
 	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
 		return StoreFailure(err).Rejection
@@ -316,15 +317,15 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 // with its cookies and body removed.
 func (l *Ledger) replayRedirect(ctx context.Context, op *Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
-	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonReplayScope || record.NotStored {
+	if d.Rejection == nil || d.Rejection.Reason != rejection.ReplayScope || record.NotStored {
 		return d
 	}
 	root := found
 	if op.isHop() {
 		root = op.ancestors[0]
 	}
-	if rejection := l.requireChallenge(ctx, root, record); rejection != nil {
-		return Decision{Rejection: rejection}
+	if rej := l.requireChallenge(ctx, root, record); rej != nil {
+		return Decision{Rejection: rej}
 	}
 	bare := &Record{Time: record.Time, Status: record.Status, Header: Fields{}}
 	for name, values := range record.Header {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -52,7 +53,7 @@ func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 // rejectUnknown returns the rejection for op, which found the unknown outcome in e. If a resend can resolve that
 // outcome, a request with a different fingerprint is told to retry, because it may be following a redirect that
 // the resend will record.
-func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *policy.Rejection {
+func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *rejection.Rejection {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Fingerprint == op.Fingerprint || rule.OnUnknownOutcome != policy.UnknownResend {
 		return outcomeUnknown()
@@ -64,9 +65,9 @@ func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *policy.Reje
 }
 
 // RetryableUnknown returns the rejection for an unknown outcome that a later retry may resolve.
-func RetryableUnknown(retryAfter time.Duration, err error) *policy.Rejection {
-	return &policy.Rejection{
-		Reason: policy.ReasonOutcomeUnknown, RetryAfter: max(retryAfter, time.Second), Err: err,
+func RetryableUnknown(retryAfter time.Duration, err error) *rejection.Rejection {
+	return &rejection.Rejection{
+		Reason: rejection.OutcomeUnknown, RetryAfter: max(retryAfter, time.Second), Err: err,
 		Detail: "A request with this idempotency key was forwarded, and its outcome is not known yet. Retry later with the same key, not a new one.",
 	}
 }

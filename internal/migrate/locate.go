@@ -7,6 +7,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -84,19 +85,19 @@ func (l *Location) Confirm(d dedup.Decision) dedup.Decision {
 	e, err := l.rival.get()
 	// A redirect hop, or a takeover on a route that releases keys, continues an entry that has won the ranking.
 	continues := d.Operation.ID != l.key.op.ID || d.TakenOver && !d.Claim.Resends()
-	var rejection *policy.Rejection
+	var rej *rejection.Rejection
 	switch {
 	case err != nil:
-		rejection = dedup.StoreFailure(err).Rejection
+		rej = dedup.StoreFailure(err).Rejection
 	case e.State == driver.Free, continues && e.State != driver.Claimed:
 		return d
 	case e.Token == d.Claim.Token(): // both files name the same store, by different addresses
 		return d
 	case d.Claim.Resends(): // the first attempt may have had the other file's operation ID
-		rejection = dedup.RetryableUnknown(0, nil)
+		rej = dedup.RetryableUnknown(0, nil)
 	default:
-		rejection = dedup.InProgress(time.Second).Rejection
+		rej = dedup.InProgress(time.Second).Rejection
 	}
 	d.Claim.RollBack(context.Background())
-	return dedup.Decision{Operation: d.Operation, Rejection: rejection}
+	return dedup.Decision{Operation: d.Operation, Rejection: rej}
 }

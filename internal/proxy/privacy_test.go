@@ -13,13 +13,14 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/proxy/chained"
 	"idemproxy/internal/store/driver"
 )
 
 // statuses returns the documented HTTP status for each reason.
-func statuses() map[policy.Reason]int {
-	return map[policy.Reason]int{
+func statuses() map[rejection.Reason]int {
+	return map[rejection.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
 		"invalid_token": 401, "identity_unavailable": 503,
 		"request_too_large": 413, "request_timeout": 408,
@@ -91,8 +92,8 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 	noMemory := options(url, ruleFor("/", redactPath))
 	noMemory.Limits.MaxBufferedBytes = 1
 
-	seen := map[policy.Reason]bool{}
-	wantRejected := func(f *testProxy, reason policy.Reason, request string) {
+	seen := map[rejection.Reason]bool{}
+	wantRejected := func(f *testProxy, reason rejection.Reason, request string) {
 		t.Helper()
 		res, body := f.send(request)
 		seen[reason] = true
@@ -155,7 +156,7 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 	wantRejected(f, "record_unreadable", marked("x", "SEKRIT", markedKey+"-unreadable"))
 	down.Store(true)
 	wantRejected(f, "store_unavailable", marked("x", "SEKRIT", markedKey))
-	if len(seen) != len(policy.Reasons()) {
-		t.Errorf("triggered %d reasons, want %d", len(seen), len(policy.Reasons()))
+	if len(seen) != len(rejection.Reasons()) {
+		t.Errorf("triggered %d reasons, want %d", len(seen), len(rejection.Reasons()))
 	}
 }

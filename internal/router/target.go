@@ -5,28 +5,28 @@ import (
 	"net/netip"
 	"strings"
 
-	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 // Normalize prepares r for matching. It removes protocol upgrades that would bypass the rules and
 // returns a rejection if the request target or Host is invalid or ambiguous.
-func Normalize(r *http.Request) *policy.Rejection {
+func Normalize(r *http.Request) *rejection.Rejection {
 	removeHTTPUpgrades(r.Header)
 	return checkTarget(r)
 }
 
 // checkTarget rejects a request whose target or Host is so ambiguous that the router cannot predict
 // how the upstream would interpret it.
-func checkTarget(r *http.Request) *policy.Rejection {
+func checkTarget(r *http.Request) *rejection.Rejection {
 	t := Target(r)
 	path, _, _ := strings.Cut(t, "?")
 	invalid := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }
 	origin := strings.HasPrefix(t, "/") && !strings.ContainsFunc(t, invalid) && !strings.Contains(path, `\`) && !strings.Contains(r.URL.Path, "\x00")
 	switch {
 	case r.Method == http.MethodConnect, !origin && (t != "*" || r.Method != http.MethodOptions):
-		return policy.Reject(policy.ReasonBadRequest, "The request target is invalid or ambiguous. The request was not forwarded.")
+		return rejection.New(rejection.BadRequest, "The request target is invalid or ambiguous. The request was not forwarded.")
 	case !validHost(r.Host):
-		return policy.Reject(policy.ReasonBadRequest, "The Host header must be a host name or an IP address, with an optional port. The request was not forwarded.")
+		return rejection.New(rejection.BadRequest, "The Host header must be a host name or an IP address, with an optional port. The request was not forwarded.")
 	}
 	return nil
 }

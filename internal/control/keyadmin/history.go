@@ -14,6 +14,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -140,9 +141,9 @@ func (l *logLine) finding() (state dedup.KeyState, caused bool) {
 		return dedup.KeyUnknown, true
 	case l.Outcome == "executed", l.Reconcile == "found":
 		return dedup.KeyCompleted, true
-	case l.Code == string(policy.ReasonOutcomeUnknown):
+	case l.Code == string(rejection.OutcomeUnknown):
 		return dedup.KeyUnknown, false
-	case l.Outcome == "replayed", l.Code == string(policy.ReasonResponseNotStored):
+	case l.Outcome == "replayed", l.Code == string(rejection.ResponseNotStored):
 		return dedup.KeyCompleted, false
 	}
 	return "", false

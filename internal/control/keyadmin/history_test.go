@@ -11,6 +11,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
@@ -112,7 +113,7 @@ func TestRestoredKeysAreNeverReplayed(t *testing.T) {
 	rule := loggedRoutes()[0]
 	rule.RecordResponse = policy.RecordStatus
 	d := dedup.NewLedger(admin.Store, "").Claim(ctx, &rule, dedup.Operation{Operation: policy.Operation{ID: loggedID}})
-	if d.Rejection == nil || d.Rejection.Reason != policy.ReasonResponseNotStored {
+	if d.Rejection == nil || d.Rejection.Reason != rejection.ResponseNotStored {
 		t.Errorf("got %+v, want response_not_stored", d)
 	}
 }

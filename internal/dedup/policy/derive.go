@@ -5,12 +5,14 @@ import (
 	"encoding/json/jsontext"
 	"slices"
 	"strings"
+
+	"idemproxy/internal/dedup/rejection"
 )
 
 // derive tries the key_from sources in order and returns the first key it finds. If it returns a
 // zero keyMatch and no rejection, the request has no key. fingerprint is zero if the rule does not
 // compare fingerprints.
-func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *Rejection) {
+func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *rejection.Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass {
@@ -25,7 +27,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *Rejectio
 		found := source.find(r.Path, req)
 		switch {
 		case found.ambiguous:
-			return keyMatch{}, Reject(ReasonInvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
+			return keyMatch{}, rejection.New(rejection.InvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
 		case found.present:
 			return found, nil
 		}
@@ -37,7 +39,7 @@ func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *Rejectio
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
 	}
-	return keyMatch{}, Reject(ReasonMissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
+	return keyMatch{}, rejection.New(rejection.MissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
 }
 
 // HasKey reports whether req has a key in its URL or headers.
@@ -48,14 +50,14 @@ func (r *Rule) HasKey(req Request) bool {
 
 // withoutKey lets a request without a key pass unguarded. If its body may hide a key, the request is
 // rejected instead, unless the rule prefers a duplicate to a lost request.
-func (r *Rule) withoutKey(req Request) (Operation, *Rejection) {
+func (r *Rule) withoutKey(req Request) (Operation, *rejection.Rejection) {
 	switch {
 	case !r.KeyInBody() || !hasOpaqueBody(req):
 		return Operation{Unguarded: "no key_from source matched"}, nil
 	case r.forwardsOpaqueBodies():
 		return Operation{Unguarded: UnguardedUnreadable}, nil
 	default:
-		return Operation{}, Reject(ReasonInvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON, uncompressed or in gzip, within the size limit.")
+		return Operation{}, rejection.New(rejection.InvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON, uncompressed or in gzip, within the size limit.")
 	}
 }
 

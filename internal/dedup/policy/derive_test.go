@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -41,7 +42,7 @@ func TestDerive(t *testing.T) {
 	for name, tc := range map[string]struct {
 		source policy.KeySource
 		req    policy.Request
-		want   policy.Reason // empty if a key is expected
+		want   rejection.Reason // empty if a key is expected
 	}{
 		"header":                                 {byHeader, post("/x", "", "x-event: a b"), ""},
 		"header with any bytes":                  {byHeader, post("/x", "", "x-event: \xff\"ä"), ""},
@@ -102,13 +103,13 @@ func TestDerive(t *testing.T) {
 		"fingerprint":                            {byWindow, post("/x", "", "Cookie: session=a"), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			op, rejection := derivingRule(t, tc.source).Operation(policy.Scope{}, "", tc.req)
-			wantRejection(t, rejection, tc.want, "")
+			op, rej := derivingRule(t, tc.source).Operation(policy.Scope{}, "", tc.req)
+			wantRejection(t, rej, tc.want, "")
 			if (op.ID == "") != (tc.want != "") {
 				t.Errorf("got ID %q, want an ID only without a rejection", op.ID)
 			}
-			if rejection != nil && strings.Contains(rejection.Error(), "123456789") {
-				t.Errorf("the rejection echoes the key: %v", rejection)
+			if rej != nil && strings.Contains(rej.Error(), "123456789") {
+				t.Errorf("the rejection echoes the key: %v", rej)
 			}
 		})
 	}
@@ -137,9 +138,9 @@ func TestDerivedKeysAreDistinct(t *testing.T) {
 		"fingerprint":            {byWindow, post("/x", "1", "Cookie: session=a")},
 		"another fingerprint":    {byWindow, post("/x", "2", "Cookie: session=a")},
 	} {
-		op, rejection := derivingRule(t, tc.source).Operation(scope, "", tc.req)
-		if rejection != nil {
-			t.Errorf("%s: %v", name, rejection)
+		op, rej := derivingRule(t, tc.source).Operation(scope, "", tc.req)
+		if rej != nil {
+			t.Errorf("%s: %v", name, rej)
 		}
 		if first, ok := seen[op.ID]; ok {
 			t.Errorf("%s and %s have the same ID", first, name)
@@ -177,8 +178,8 @@ func TestDeriveTriesSourcesInOrder(t *testing.T) {
 	first := func(source policy.KeySource, req policy.Request) {
 		t.Helper()
 		want, _ := derivingRule(t, source).Operation(policy.Scope{}, "", req)
-		if got, rejection := all.Operation(policy.Scope{}, "", req); rejection != nil || got.ID != want.ID || got.TTL != all.TTL {
-			t.Errorf("got %v %v, want %v", got, rejection, want.ID)
+		if got, rej := all.Operation(policy.Scope{}, "", req); rej != nil || got.ID != want.ID || got.TTL != all.TTL {
+			t.Errorf("got %v %v, want %v", got, rej, want.ID)
 		}
 	}
 	json := `{"event":{"id":"2"}}`
@@ -187,18 +188,18 @@ func TestDeriveTriesSourcesInOrder(t *testing.T) {
 	first(byQuery, post("/x?id=3", "id=4", "Content-Type: "+urlencoded))
 	first(byForm, post("/x?id=", "id=4", "Content-Type: "+urlencoded))
 
-	_, rejection := all.Operation(policy.Scope{}, "", post("/x?id=3", json, "X-Event: 1", "X-Event: 2"))
-	wantRejection(t, rejection, policy.ReasonInvalidKey, "the header X-Event")
-	_, rejection = all.Operation(policy.Scope{}, "", post("/x", ""))
-	wantRejection(t, rejection, policy.ReasonMissingKey, `Idempotency-Key or the header X-Event or the JSON body field /event/id or the query parameter "id" or the form field "id"`)
+	_, rej := all.Operation(policy.Scope{}, "", post("/x?id=3", json, "X-Event: 1", "X-Event: 2"))
+	wantRejection(t, rej, rejection.InvalidKey, "the header X-Event")
+	_, rej = all.Operation(policy.Scope{}, "", post("/x", ""))
+	wantRejection(t, rej, rejection.MissingKey, `Idempotency-Key or the header X-Event or the JSON body field /event/id or the query parameter "id" or the form field "id"`)
 
 	sent, _ := all.Operation(policy.Scope{}, "1", post("/x", "", "X-Event: 2"))
 	if want := (policy.Scope{}).ID("1"); sent.ID != want {
 		t.Errorf("client-supplied key: got ID %v, want %v", sent.ID, want)
 	}
-	last, rejection := derivingRule(t, byHeader, byWindow).Operation(policy.Scope{}, "", post("/x", "", "Cookie: session=a"))
-	if rejection != nil || last.TTL != 10*time.Second {
-		t.Errorf("got %v, %v; want a TTL of 10s", last, rejection)
+	last, rej := derivingRule(t, byHeader, byWindow).Operation(policy.Scope{}, "", post("/x", "", "Cookie: session=a"))
+	if rej != nil || last.TTL != 10*time.Second {
+		t.Errorf("got %v, %v; want a TTL of 10s", last, rej)
 	}
 }
 
@@ -207,9 +208,9 @@ func TestDeriveTriesSourcesInOrder(t *testing.T) {
 func TestPassRejectsMalformedJSON(t *testing.T) {
 	r := derivingRule(t, byJSON, policy.KeySource{Pass: true})
 	for contentType, passes := range map[string]bool{"application/json": false, "application/cloudevents+json": false, "application/x-ndjson": true, "text/plain": true} {
-		op, rejection := r.Operation(policy.Scope{}, "", post("/x", "{}\n{}", "Content-Type: "+contentType))
-		if op.ID != "" || (rejection == nil) != passes {
-			t.Errorf("%s: got ID %q, rejection %v; want no ID and pass-through = %v", contentType, op.ID, rejection, passes)
+		op, rej := r.Operation(policy.Scope{}, "", post("/x", "{}\n{}", "Content-Type: "+contentType))
+		if op.ID != "" || (rej == nil) != passes {
+			t.Errorf("%s: got ID %q, rejection %v; want no ID and pass-through = %v", contentType, op.ID, rej, passes)
 		}
 	}
 }
@@ -234,9 +235,9 @@ func TestFingerprintKeyRequiresIdentifiedClient(t *testing.T) {
 		{policy.Scope{}, []string{"Cookie: consent=yes", "Cookie: a=b;session=c"}, true},
 		{policy.Scope{}, []string{"X-Event: 1"}, true},
 	} {
-		op, rejection := r.Operation(tc.scope, "", post("/x", "", tc.lines...))
-		if rejection != nil || (op.ID != "") != tc.guarded {
-			t.Errorf("%q: got ID %q, rejection %v; want guarded = %v", tc.lines, op.ID, rejection, tc.guarded)
+		op, rej := r.Operation(tc.scope, "", post("/x", "", tc.lines...))
+		if rej != nil || (op.ID != "") != tc.guarded {
+			t.Errorf("%q: got ID %q, rejection %v; want guarded = %v", tc.lines, op.ID, rej, tc.guarded)
 		}
 	}
 }
@@ -244,8 +245,8 @@ func TestFingerprintKeyRequiresIdentifiedClient(t *testing.T) {
 // If derived IDs changed, retries would be executed again after an upgrade. The expected value
 // comes from an independent implementation.
 func TestDerivedIDIsGolden(t *testing.T) {
-	op, rejection := derivingRule(t, policy.KeySource{Header: "X-GitHub-Delivery"}).Operation(policy.Scope{}, "", post("/x", "", "X-GitHub-Delivery: 72d3162e"))
-	if want := driver.ID("d1HGGuxXvvgv0SXXy6OYpdMkEMlwSOUbSZd437p5oBc"); rejection != nil || op.ID != want {
-		t.Errorf("got ID %v, rejection %v; want %v", op.ID, rejection, want)
+	op, rej := derivingRule(t, policy.KeySource{Header: "X-GitHub-Delivery"}).Operation(policy.Scope{}, "", post("/x", "", "X-GitHub-Delivery: 72d3162e"))
+	if want := driver.ID("d1HGGuxXvvgv0SXXy6OYpdMkEMlwSOUbSZd437p5oBc"); rej != nil || op.ID != want {
+		t.Errorf("got ID %v, rejection %v; want %v", op.ID, rej, want)
 	}
 }

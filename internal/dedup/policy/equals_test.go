@@ -38,11 +38,11 @@ func TestEquals(t *testing.T) {
 		unread := tc.req
 		unread.Body = nil
 		got := "guarded"
-		switch op, rejection := r.Operation(policy.Scope{}, "", tc.req); {
+		switch op, rej := r.Operation(policy.Scope{}, "", tc.req); {
 		case r.UnguardedReason(policy.Scope{}, unread) != "", op.Unguarded != "":
 			got = "passed"
-		case rejection != nil:
-			got = string(rejection.Reason)
+		case rej != nil:
+			got = string(rej.Reason)
 		}
 		if got != tc.want {
 			t.Errorf("%s: got %s, want %s", name, got, tc.want)

@@ -17,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 // FuzzFingerprint checks that two requests have the same fingerprint if and only if sameRequest
@@ -395,9 +396,9 @@ func FuzzDerivedKey(f *testing.F) {
 		for _, source := range []policy.KeySource{byHeader, byJSON, byQuery, byForm, byWindow} {
 			req := post("/x?"+text, text, "Content-Type: "+urlencoded, "X-Event: "+text, "Cookie: session=a")
 			r := derivingRule(t, source)
-			op, rejection := r.Operation(policy.Scope{}, "", req)
-			if (op.ID == "") != (rejection != nil) || rejection != nil && rejection.Reason != policy.ReasonMissingKey && rejection.Reason != policy.ReasonInvalidKey {
-				t.Errorf("source %+v, input %q: got ID %q and rejection %v, want either an ID or a key rejection", source, text, op.ID, rejection)
+			op, rej := r.Operation(policy.Scope{}, "", req)
+			if (op.ID == "") != (rej != nil) || rej != nil && rej.Reason != rejection.MissingKey && rej.Reason != rejection.InvalidKey {
+				t.Errorf("source %+v, input %q: got ID %q and rejection %v, want either an ID or a key rejection", source, text, op.ID, rej)
 			}
 			if again, _ := r.Operation(policy.Scope{}, "", req); !reflect.DeepEqual(again, op) {
 				t.Errorf("source %+v, input %q: got %v, then %v; want equal results", source, text, op, again)
@@ -416,15 +417,15 @@ func FuzzDerivedKey(f *testing.F) {
 		case json.Number:
 			key = id.String()
 		}
-		var want policy.Reason
+		var want rejection.Reason
 		switch {
 		case key == "":
-			want = policy.ReasonMissingKey
+			want = rejection.MissingKey
 		case len(key) > 8:
-			want = policy.ReasonInvalidKey
+			want = rejection.InvalidKey
 		}
-		op, rejection := derivingRule(t, byJSON).Operation(policy.Scope{}, "", post("/x", text))
-		wantRejection(t, rejection, want, "")
+		op, rej := derivingRule(t, byJSON).Operation(policy.Scope{}, "", post("/x", text))
+		wantRejection(t, rej, want, "")
 		if want != "" {
 			return
 		}

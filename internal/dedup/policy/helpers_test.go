@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 // headers builds a policy.Header from "Name: value" lines. As in net/http, names are
@@ -35,7 +36,7 @@ func newRule(t testing.TB, change func(*policy.Rule)) *policy.Rule {
 
 // wantRejection checks that the rejection has the given reason and that its detail contains
 // fragment. If reason is empty, wantRejection expects no rejection.
-func wantRejection(t testing.TB, got *policy.Rejection, reason policy.Reason, fragment string) {
+func wantRejection(t testing.TB, got *rejection.Rejection, reason rejection.Reason, fragment string) {
 	t.Helper()
 	switch {
 	case got == nil && reason == "":

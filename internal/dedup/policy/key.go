@@ -4,6 +4,8 @@ import (
 	"net/textproto"
 	"strconv"
 	"strings"
+
+	"idemproxy/internal/dedup/rejection"
 )
 
 // A Key is a client-supplied idempotency key: an opaque string of printable ASCII without spaces
@@ -19,7 +21,7 @@ type Header = textproto.MIMEHeader
 //
 // A value in double quotes is parsed as a Structured Field String (RFC 9651, section 3.3.3), as
 // specified by draft-ietf-httpapi-idempotency-key-header-09, section 2.1.
-func (r *Rule) Key(header Header) (Key, *Rejection) {
+func (r *Rule) Key(header Header) (Key, *rejection.Rejection) {
 	found := make([]string, 0, 4) // constant capacity avoids a heap allocation
 	for _, name := range r.HeaderName {
 		found = append(found, header.Values(name)...)
@@ -30,27 +32,27 @@ func (r *Rule) Key(header Header) (Key, *Rejection) {
 	case 1:
 		return parseKey(found[0], r.MaxKeyLength)
 	default:
-		return "", Reject(ReasonInvalidKey, "The idempotency key was sent %d times. Send it once, in one header.", len(found))
+		return "", rejection.New(rejection.InvalidKey, "The idempotency key was sent %d times. Send it once, in one header.", len(found))
 	}
 }
 
-func parseKey(value string, maxLength int) (Key, *Rejection) {
+func parseKey(value string, maxLength int) (Key, *rejection.Rejection) {
 	if strings.HasPrefix(value, `"`) {
 		// For printable ASCII, strconv.Quote escapes exactly what RFC 9651 does: quotes and backslashes.
 		inner, err := strconv.Unquote(value)
 		if err != nil || strconv.Quote(inner) != value || strings.ContainsFunc(inner, notPrintable) {
-			return "", Reject(ReasonInvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651) of printable ASCII without spaces.")
+			return "", rejection.New(rejection.InvalidKey, "The idempotency key starts with a double quote but is not a valid quoted string (RFC 9651) of printable ASCII without spaces.")
 		}
 		value = inner
 	}
 	if value == "" {
-		return "", Reject(ReasonInvalidKey, "The idempotency key is empty.")
+		return "", rejection.New(rejection.InvalidKey, "The idempotency key is empty.")
 	}
 	if len(value) > maxLength {
-		return "", Reject(ReasonInvalidKey, "The idempotency key is longer than %d characters (max_key_length).", maxLength)
+		return "", rejection.New(rejection.InvalidKey, "The idempotency key is longer than %d characters (max_key_length).", maxLength)
 	}
 	if at := strings.IndexFunc(value, notPrintable); at >= 0 {
-		return "", Reject(ReasonInvalidKey, "The idempotency key contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
+		return "", rejection.New(rejection.InvalidKey, "The idempotency key contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", at)
 	}
 	return Key(value), nil
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 func TestKey(t *testing.T) {
@@ -17,7 +18,7 @@ func TestKey(t *testing.T) {
 		rule   func(*policy.Rule)
 		lines  []string
 		want   policy.Key
-		reason policy.Reason
+		reason rejection.Reason
 		detail string
 	}{
 		"absent":                      {lines: []string{"Other: a"}},
@@ -60,8 +61,8 @@ func TestKey(t *testing.T) {
 		"length is checked first":    {rule: short, lines: []string{"Idempotency-Key: a bcd"}, reason: "invalid_key", detail: "longer than 4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, rejection := newRule(t, tc.rule).Key(headers(tc.lines...))
-			wantRejection(t, rejection, tc.reason, tc.detail)
+			got, rej := newRule(t, tc.rule).Key(headers(tc.lines...))
+			wantRejection(t, rej, tc.reason, tc.detail)
 			if got != tc.want {
 				t.Errorf("got key %q, want %q", got, tc.want)
 			}
@@ -107,12 +108,12 @@ func TestQuotedKey(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRule(t, func(r *policy.Rule) { r.MaxKeyLength = 8 })
-			got, rejection := r.Key(headers("Idempotency-Key: " + tc.value))
-			var reason policy.Reason
+			got, rej := r.Key(headers("Idempotency-Key: " + tc.value))
+			var reason rejection.Reason
 			if tc.detail != "" {
-				reason = policy.ReasonInvalidKey
+				reason = rejection.InvalidKey
 			}
-			wantRejection(t, rejection, reason, tc.detail)
+			wantRejection(t, rej, reason, tc.detail)
 			if got != tc.want {
 				t.Errorf("got key %q, want %q", got, tc.want)
 			}
@@ -129,13 +130,13 @@ func TestRejectionDoesNotEchoKey(t *testing.T) {
 		`"` + marker + `\x"`, "\"" + marker + "\x01\"", `"a b` + marker + `"`, strings.Repeat(marker, 50),
 	} {
 		for _, lines := range [][]string{{value}, {value, value}} {
-			_, rejection := newRule(t, nil).Key(policy.Header{"Idempotency-Key": lines})
-			if rejection == nil {
+			_, rej := newRule(t, nil).Key(policy.Header{"Idempotency-Key": lines})
+			if rej == nil {
 				t.Errorf("%q was accepted, want a rejection", lines)
 				continue
 			}
-			if strings.Contains(rejection.Detail, marker) || strings.Contains(rejection.Error(), marker) {
-				t.Errorf("the rejection of %q echoes the key: %v", lines, rejection)
+			if strings.Contains(rej.Detail, marker) || strings.Contains(rej.Error(), marker) {
+				t.Errorf("the rejection of %q echoes the key: %v", lines, rej)
 			}
 		}
 	}
@@ -152,15 +153,15 @@ func FuzzKey(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value string) {
 		r := newRule(t, func(r *policy.Rule) { r.MaxKeyLength = 16 })
-		key, rejection := r.Key(headers("Idempotency-Key: " + value))
+		key, rej := r.Key(headers("Idempotency-Key: " + value))
 		want, ok := referenceKey(value, 16)
-		if (rejection == nil) != ok || string(key) != want {
-			t.Errorf("Key(%q) = %q, %v; want %q, %v", value, key, rejection, want, ok)
+		if (rej == nil) != ok || string(key) != want {
+			t.Errorf("Key(%q) = %q, %v; want %q, %v", value, key, rej, want, ok)
 		}
-		if rejection != nil && (rejection.Reason != policy.ReasonInvalidKey || rejection.Detail == "" || rejection.RetryAfter != 0) {
-			t.Errorf("Key(%q) rejected with %#v, want invalid_key with a detail and no RetryAfter", value, rejection)
+		if rej != nil && (rej.Reason != rejection.InvalidKey || rej.Detail == "" || rej.RetryAfter != 0) {
+			t.Errorf("Key(%q) rejected with %#v, want invalid_key with a detail and no RetryAfter", value, rej)
 		}
-		if rejection == nil {
+		if rej == nil {
 			if again, _ := r.Key(headers("Idempotency-Key: " + quote(string(key)))); again != key {
 				t.Errorf("quoting key %q changed it to %q", key, again)
 			}

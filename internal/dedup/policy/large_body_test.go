@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 // No limit accounts for the memory used while parsing, so a body of the size that the presets allow
@@ -25,23 +26,23 @@ func TestLargeBodiesParseInBoundedMemory(t *testing.T) {
 	})
 	for name, tc := range map[string]struct {
 		media, body string
-		want        policy.Reason
+		want        rejection.Reason
 	}{
 		"upload":         {multipart, field + "\r\n1\r\n--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\n" + fill("x") + end, ""},
-		"part headers":   {multipart, field + fill("a:\r\n") + "\r\n1" + end, policy.ReasonInvalidKey},
-		"parts":          {multipart, fill("--b\r\nContent-Disposition: form-data; name=a\r\n\r\n\r\n") + field + "\r\n1" + end, policy.ReasonInvalidKey},
-		"long part":      {multipart, field + "\r\n" + fill("x") + end, policy.ReasonInvalidKey},
-		"repeated field": {urlEncoded, fill("k=1&"), policy.ReasonInvalidKey},
-		"long field":     {urlEncoded, "k=" + fill("x"), policy.ReasonInvalidKey},
-		"long string":    {"application/json", `{"k":"` + fill("x") + `"}`, policy.ReasonInvalidKey},
+		"part headers":   {multipart, field + fill("a:\r\n") + "\r\n1" + end, rejection.InvalidKey},
+		"parts":          {multipart, fill("--b\r\nContent-Disposition: form-data; name=a\r\n\r\n\r\n") + field + "\r\n1" + end, rejection.InvalidKey},
+		"long part":      {multipart, field + "\r\n" + fill("x") + end, rejection.InvalidKey},
+		"repeated field": {urlEncoded, fill("k=1&"), rejection.InvalidKey},
+		"long field":     {urlEncoded, "k=" + fill("x"), rejection.InvalidKey},
+		"long string":    {"application/json", `{"k":"` + fill("x") + `"}`, rejection.InvalidKey},
 	} {
 		t.Run(name, func(t *testing.T) {
 			req := policy.Request{Method: "POST", Target: "/payments", Header: headers("Content-Type: " + tc.media), Body: []byte(tc.body)}
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			op, rejection := r.Operation(policy.Scope{}, "", req)
+			op, rej := r.Operation(policy.Scope{}, "", req)
 			runtime.ReadMemStats(&after)
-			wantRejection(t, rejection, tc.want, "")
+			wantRejection(t, rej, tc.want, "")
 			if op.Unguarded != "" {
 				t.Errorf("the request is unguarded: %s", op.Unguarded)
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -21,12 +22,12 @@ type Candidate struct {
 //
 // LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
 // by JWT, and rules whose scope depends on the request's URL or body.
-func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
+func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *rejection.Rejection) {
 	if r.Identity.JWT.Claim != "" {
-		return nil, Reject(ReasonInvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
+		return nil, rejection.New(rejection.InvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}
 	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s Selector) bool { return !s.InHeader() }) {
-		return nil, Reject(ReasonInvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
+		return nil, rejection.New(rejection.InvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
 	}
 	scope, rejected := r.Scope(header, nil)
 	if rejected == nil {
@@ -49,7 +50,7 @@ func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *Rejection) {
 	case rejected != nil:
 		return nil, rejected
 	}
-	return nil, Reject(ReasonInvalidKey, "This route derives its keys from fingerprints or from several values, so a key can be looked up only by its key_hash or reference.")
+	return nil, rejection.New(rejection.InvalidKey, "This route derives its keys from fingerprints or from several values, so a key can be looked up only by its key_hash or reference.")
 }
 
 // derivations returns every key that a key_from source could derive from a single value.

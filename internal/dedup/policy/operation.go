@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -93,13 +94,13 @@ func (r *Rule) KeyLifetime() time.Duration {
 //
 // A gzip body is decompressed, up to max_request_body, unless the request already has a key that 0.2.0
 // would have used.
-func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
-	op, rejection := r.operation(scope, key, req)
+func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *rejection.Rejection) {
+	op, rej := r.operation(scope, key, req)
 	if hasKey := op.ID != "" && (!op.FromFingerprint || r.Fingerprint.Enabled); hasKey || !r.MayDecompress(req.Header) {
-		return op, rejection
+		return op, rej
 	}
 	if req.Body = gunzip(req.Body, min(int64(r.MaxRequestBody), maxExpansion*int64(len(req.Body)))); req.Body == nil {
-		return op, rejection
+		return op, rej
 	}
 	req.Header = maps.Clone(req.Header)
 	req.Header.Del("Content-Encoding")
@@ -116,10 +117,10 @@ func (r *Rule) MayDecompress(header Header) bool {
 }
 
 // operation is like Operation, but never decompresses the body.
-func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *Rejection) {
-	scope, rejection := r.completeScope(scope, req)
-	if rejection != nil {
-		return Operation{}, rejection
+func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *rejection.Rejection) {
+	scope, rej := r.completeScope(scope, req)
+	if rej != nil {
+		return Operation{}, rej
 	}
 	op := Operation{TTL: r.TTL, UnknownTTL: r.EffectiveUnknownTTL(), UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
 	if r.Fingerprint.Enabled {
@@ -129,10 +130,10 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *Rejecti
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
-		derived, rejection := r.derive(req, op.Fingerprint)
+		derived, rej := r.derive(req, op.Fingerprint)
 		switch {
-		case rejection != nil:
-			return Operation{}, rejection
+		case rej != nil:
+			return Operation{}, rej
 		case derived.kind == "":
 			return r.withoutKey(req)
 		case derived.kind == "fingerprint" && !r.knowsClient(scope, req.Header):

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -49,9 +50,9 @@ func (s *Subject) principal() *string {
 // invalid_identity if a value is repeated, too long, or not printable ASCII.
 //
 // The scope lacks the parts that may need the path or body; Operation and LookupIDs add them.
-func (r *Rule) Scope(header Header, subject *Subject) (Scope, *Rejection) {
+func (r *Rule) Scope(header Header, subject *Subject) (Scope, *rejection.Rejection) {
 	s := Scope{Version: r.Version, Route: r.routeScope()}
-	var rejected *Rejection
+	var rejected *rejection.Rejection
 	if r.TenantHeader != "" {
 		if s.Tenant, rejected = r.principal(header, r.TenantHeader, r.TenantRequired()); rejected != nil {
 			return Scope{}, rejected
@@ -83,7 +84,7 @@ func (r *Rule) routeScope() string {
 }
 
 // completeScope adds the values of scope_by_path and identity.from to s.
-func (r *Rule) completeScope(s Scope, req Request) (Scope, *Rejection) {
+func (r *Rule) completeScope(s Scope, req Request) (Scope, *rejection.Rejection) {
 	if r.scopesByPath() {
 		s.Segments = variableSegments(r.Path, req.Target)
 	}
@@ -96,7 +97,7 @@ func (r *Rule) completeScope(s Scope, req Request) (Scope, *Rejection) {
 		values := found.repeated // browsers repeat a cookie that was set for several paths or domains
 		switch {
 		case found.ambiguous && values == nil:
-			return Scope{}, Reject(ReasonInvalidIdentity, "The client is identified by %s, which is malformed or too large.", found.location)
+			return Scope{}, rejection.New(rejection.InvalidIdentity, "The client is identified by %s, which is malformed or too large.", found.location)
 		case found.present:
 			values = []string{found.value}
 		case strings.Join(values, "") == "":
@@ -109,7 +110,7 @@ func (r *Rule) completeScope(s Scope, req Request) (Scope, *Rejection) {
 		return s, nil
 	}
 	if r.Identity.OnMissing == IdentityReject {
-		return Scope{}, Reject(ReasonMissingIdentity, "This request requires %s to identify the client.", strings.Join(tried, " or "))
+		return Scope{}, rejection.New(rejection.MissingIdentity, "This request requires %s to identify the client.", strings.Join(tried, " or "))
 	}
 	s.Principals = append(slices.Clip(s.Principals), nil)
 	return s, nil
@@ -148,14 +149,14 @@ func variableSegments(pattern, target string) (segments []string) {
 }
 
 // subject returns the encoding of s for Scope.Principals, or nil if the request has no token.
-func (r *Rule) subject(s *Subject) (*string, *Rejection) {
+func (r *Rule) subject(s *Subject) (*string, *rejection.Rejection) {
 	switch {
 	case s == nil && r.Identity.OnMissing == IdentityReject:
-		return nil, Reject(ReasonMissingIdentity, "This request requires a valid bearer token in the Authorization header to identify the client.")
+		return nil, rejection.New(rejection.MissingIdentity, "This request requires a valid bearer token in the Authorization header to identify the client.")
 	case s == nil:
 		return nil, nil
 	case len(s.Value) > r.MaxScopeLength:
-		return nil, Reject(ReasonInvalidIdentity, "The bearer token's %q claim is longer than %d bytes (max_scope_length).", s.Claim, r.MaxScopeLength)
+		return nil, rejection.New(rejection.InvalidIdentity, "The bearer token's %q claim is longer than %d bytes (max_scope_length).", s.Claim, r.MaxScopeLength)
 	}
 	return s.principal(), nil
 }
@@ -163,18 +164,18 @@ func (r *Rule) subject(s *Subject) (*string, *Rejection) {
 // principal reads one identity header. It returns nil if the header is optional and missing.
 // Rejections include the header's name, which comes from the configuration, but never the header's
 // value.
-func (r *Rule) principal(header Header, name string, required bool) (*string, *Rejection) {
+func (r *Rule) principal(header Header, name string, required bool) (*string, *rejection.Rejection) {
 	values, isAuthorization := header.Values(name), strings.EqualFold(name, "Authorization")
 	switch {
 	case len(values) == 0 || len(values) == 1 && values[0] == "":
 		if required {
-			return nil, Reject(ReasonMissingIdentity, "The header %s is required to identify the client.", name)
+			return nil, rejection.New(rejection.MissingIdentity, "The header %s is required to identify the client.", name)
 		}
 		return nil, nil
 	case len(values) > 1:
-		return nil, Reject(ReasonInvalidIdentity, "The header %s was sent %d times. Send it once.", name, len(values))
+		return nil, rejection.New(rejection.InvalidIdentity, "The header %s was sent %d times. Send it once.", name, len(values))
 	case len(values[0]) > r.MaxScopeLength && !isAuthorization: // tokens are often longer
-		return nil, Reject(ReasonInvalidIdentity, "The header %s is longer than %d characters (max_scope_length).", name, r.MaxScopeLength)
+		return nil, rejection.New(rejection.InvalidIdentity, "The header %s is longer than %d characters (max_scope_length).", name, r.MaxScopeLength)
 	}
 	bad := notPrintable
 	// Allow spaces in Authorization, where a space separates the scheme from the credentials (RFC
@@ -183,7 +184,7 @@ func (r *Rule) principal(header Header, name string, required bool) (*string, *R
 		bad = func(c rune) bool { return c != ' ' && notPrintable(c) }
 	}
 	if at := strings.IndexFunc(values[0], bad); at >= 0 {
-		return nil, Reject(ReasonInvalidIdentity, "The header %s contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", name, at)
+		return nil, rejection.New(rejection.InvalidIdentity, "The header %s contains a byte outside printable ASCII (0x21 to 0x7E) at index %d.", name, at)
 	}
 	return &values[0], nil
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -104,7 +105,7 @@ func TestScope(t *testing.T) {
 		rule   func(*policy.Rule)
 		lines  []string
 		want   policy.Scope
-		reason policy.Reason
+		reason rejection.Reason
 		detail string
 	}{
 		"no identity configured":         {lines: []string{"X-Account: a"}, want: policy.Scope{}},
@@ -143,8 +144,8 @@ func TestScope(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, rejection := newRule(t, tc.rule).Scope(headers(tc.lines...), nil)
-			wantRejection(t, rejection, tc.reason, tc.detail)
+			got, rej := newRule(t, tc.rule).Scope(headers(tc.lines...), nil)
+			wantRejection(t, rej, tc.reason, tc.detail)
 			if !equalScopes(got, tc.want) {
 				t.Errorf("got scope %s, want %s", got.ID("k"), tc.want.ID("k"))
 			}
@@ -182,9 +183,9 @@ func TestScopeOfSubjects(t *testing.T) {
 		{both, subject("i", "sub", "x"), []string{"X-Account: y"}},
 		{token, subject("i", "sub", "x y\x00é"), nil},
 	} {
-		scope, rejection := newRule(t, tc.rule).Scope(headers(tc.lines...), tc.subject)
-		if rejection != nil {
-			t.Fatalf("client %d: %v", i, rejection)
+		scope, rej := newRule(t, tc.rule).Scope(headers(tc.lines...), tc.subject)
+		if rej != nil {
+			t.Fatalf("client %d: %v", i, rej)
 		}
 		id := scope.ID("k")
 		if first, ok := seen[id]; ok {
@@ -195,20 +196,20 @@ func TestScopeOfSubjects(t *testing.T) {
 	// With 40-byte fields, even the length prefixes are printable, so only the leading NUL byte
 	// prevents a client from impersonating this subject through an identity header.
 	long := strings.Repeat("x", 40)
-	scope, rejection := newRule(t, token).Scope(headers(), subject(long, long, long))
-	if rejection != nil {
-		t.Fatal(rejection)
+	scope, rej := newRule(t, token).Scope(headers(), subject(long, long, long))
+	if rej != nil {
+		t.Fatal(rej)
 	}
-	_, rejection = newRule(t, account).Scope(headers("X-Account: "+*scope.Principals[0]), nil)
-	wantRejection(t, rejection, "invalid_identity", "at index 0")
-	_, rejection = newRule(t, token).Scope(headers("X-Account: x"), nil)
-	wantRejection(t, rejection, "missing_identity", "bearer token")
-	_, rejection = newRule(t, both).Scope(headers(), subject("i", "sub", "x"))
-	wantRejection(t, rejection, "missing_identity", "X-Account")
-	_, rejection = newRule(t, token).Scope(headers(), subject("i", "sub", strings.Repeat("x", 256)))
-	wantRejection(t, rejection, "invalid_identity", "longer than 255")
-	if _, rejection := newRule(t, nil).Scope(headers(), subject("i", "sub", "x")); rejection != nil {
-		t.Errorf("rule without identity.jwt: got %v, want no rejection", rejection)
+	_, rej = newRule(t, account).Scope(headers("X-Account: "+*scope.Principals[0]), nil)
+	wantRejection(t, rej, "invalid_identity", "at index 0")
+	_, rej = newRule(t, token).Scope(headers("X-Account: x"), nil)
+	wantRejection(t, rej, "missing_identity", "bearer token")
+	_, rej = newRule(t, both).Scope(headers(), subject("i", "sub", "x"))
+	wantRejection(t, rej, "missing_identity", "X-Account")
+	_, rej = newRule(t, token).Scope(headers(), subject("i", "sub", strings.Repeat("x", 256)))
+	wantRejection(t, rej, "invalid_identity", "longer than 255")
+	if _, rej := newRule(t, nil).Scope(headers(), subject("i", "sub", "x")); rej != nil {
+		t.Errorf("rule without identity.jwt: got %v, want no rejection", rej)
 	}
 }
 
@@ -225,11 +226,11 @@ func TestRejectionDoesNotEchoIdentity(t *testing.T) {
 			{"X-Tenant: " + value},
 			{"X-Tenant: " + value, "X-Tenant: " + value},
 		} {
-			_, rejection := r.Scope(headers(lines...), nil)
-			if rejection == nil {
+			_, rej := r.Scope(headers(lines...), nil)
+			if rej == nil {
 				t.Errorf("%q was accepted, want a rejection", lines)
-			} else if strings.Contains(rejection.Error()+rejection.Detail, "SEKRIT") {
-				t.Errorf("the rejection of %q echoes the value: %v", lines, rejection)
+			} else if strings.Contains(rej.Error()+rej.Detail, "SEKRIT") {
+				t.Errorf("the rejection of %q echoes the value: %v", lines, rej)
 			}
 		}
 	}
@@ -253,20 +254,20 @@ func TestNewToken(t *testing.T) {
 func TestScopeOfCredentials(t *testing.T) {
 	r := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "authorization" })
 	id := func(value string) driver.ID {
-		s, rejection := r.Scope(headers("Authorization: "+value), nil)
-		if rejection != nil {
-			t.Fatalf("%q: %v", value, rejection)
+		s, rej := r.Scope(headers("Authorization: "+value), nil)
+		if rej != nil {
+			t.Fatalf("%q: %v", value, rej)
 		}
 		return s.ID("k")
 	}
 	if id("Bearer abc") == id("Bearer abd") || id("Bearer a") == id("Basic a") {
 		t.Error("different credentials share a scope")
 	}
-	if _, rejection := r.Scope(headers("Authorization: Bearer\tabc"), nil); rejection == nil {
+	if _, rej := r.Scope(headers("Authorization: Bearer\tabc"), nil); rej == nil {
 		t.Error("credentials with a tab were accepted")
 	}
 	other := newRule(t, func(r *policy.Rule) { r.IdentityHeader = "X-Account" })
-	if _, rejection := other.Scope(headers("X-Account: a b"), nil); rejection == nil {
+	if _, rej := other.Scope(headers("X-Account: a b"), nil); rej == nil {
 		t.Error("a space was accepted in an identity header other than Authorization")
 	}
 }

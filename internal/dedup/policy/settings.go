@@ -3,6 +3,8 @@ package policy
 import (
 	"strings"
 	"time"
+
+	"idemproxy/internal/dedup/rejection"
 )
 
 // Identity configures how clients are identified: by headers, by a verified token, by a value such as
@@ -77,7 +79,7 @@ type Errors struct {
 	// Format selects the format of the response body.
 	Format ErrorFormat `yaml:"format"`
 	// Codes maps built-in error codes to custom ones.
-	Codes map[Reason]string `yaml:"codes"`
+	Codes map[rejection.Reason]string `yaml:"codes"`
 	// PageFile is the path of a Go html/template that replaces the built-in error page for browsers.
 	// In the "defaults" section, it also applies to requests that match no route. See
 	// docs/guides/error-pages.md.

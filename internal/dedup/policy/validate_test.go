@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 // A ruleCheck introduces one error into a valid rule.
@@ -233,8 +234,8 @@ func TestValidateNestedSettings(t *testing.T) {
 			change(&r.Identity.JWT)
 		}
 	}
-	codes := func(reason policy.Reason, code string) func(*policy.Rule) {
-		return func(r *policy.Rule) { r.Errors.Codes = map[policy.Reason]string{reason: code} }
+	codes := func(reason rejection.Reason, code string) func(*policy.Rule) {
+		return func(r *policy.Rule) { r.Errors.Codes = map[rejection.Reason]string{reason: code} }
 	}
 	header, window := policy.KeySource{Header: "X-Event"}, policy.KeySource{Fingerprint: time.Second}
 	clicks := func(change func(*policy.Rule)) func(*policy.Rule) {
@@ -281,10 +282,10 @@ func TestValidateNestedSettings(t *testing.T) {
 		{func(r *policy.Rule) { token(func(*policy.JWT) {})(r); r.Identity.Headers = []string{"authorization"} }, "identity.headers"},
 		{func(r *policy.Rule) { token(func(*policy.JWT) {})(r); r.HeaderName = policy.Names{"Authorization"} }, "header_name"},
 
-		{codes(policy.ReasonKeyReuse, "IDEMPOTENCY_CONFLICT"), ""},
+		{codes(rejection.KeyReuse, "IDEMPOTENCY_CONFLICT"), ""},
 		{codes("key_resue", "X"), "errors.codes.key_resue"},
-		{codes(policy.ReasonKeyReuse, ""), "errors.codes.key_reuse"},
-		{codes(policy.ReasonKeyReuse, "A B"), "errors.codes.key_reuse"},
+		{codes(rejection.KeyReuse, ""), "errors.codes.key_reuse"},
+		{codes(rejection.KeyReuse, "A B"), "errors.codes.key_reuse"},
 		{func(r *policy.Rule) { r.Errors.Format = "xml" }, "errors.format"},
 
 		{compares(policy.BodyJSON, "/a/0", "/x~1y", "x", "*.x"), ""},

@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/grpc/codes"
+	"idemproxy/internal/dedup/rejection"
 
-	"idemproxy/internal/dedup/policy"
+	"google.golang.org/grpc/codes"
 )
 
 // Metadata keys in the proxy's own gRPC errors.
@@ -33,30 +33,30 @@ func grpcMediaType(r *http.Request) string {
 }
 
 // writeGRPC writes a rejection as a trailers-only response, the only kind that gRPC clients retry.
-func (tmpl template) writeGRPC(w http.ResponseWriter, media, code string, rejection *policy.Rejection) {
+func (tmpl template) writeGRPC(w http.ResponseWriter, media, code string, rej *rejection.Rejection) {
 	h := w.Header()
 	h.Set("Content-Type", media)
-	h.Set("Grpc-Status", strconv.Itoa(int(tmpl.grpcCode(rejection.Reason))))
-	h.Set("Grpc-Message", strings.ReplaceAll(url.PathEscape(code+": "+rejection.Detail), "%20", " "))
+	h.Set("Grpc-Status", strconv.Itoa(int(tmpl.grpcCode(rej.Reason))))
+	h.Set("Grpc-Message", strings.ReplaceAll(url.PathEscape(code+": "+rej.Detail), "%20", " "))
 	h.Set(grpcCodeHeader, code)
-	if rejection.KeyHash != "" {
-		h.Set(grpcKeyHashHeader, string(rejection.KeyHash))
+	if rej.KeyHash != "" {
+		h.Set(grpcKeyHashHeader, string(rej.KeyHash))
 	}
 	h.Set(grpcHTTPStatusHeader, strconv.Itoa(tmpl.status))
 	switch {
 	case tmpl.retry == "false":
 		h.Set("Grpc-Retry-Pushback-Ms", "-1") // do not retry
-	case rejection.RetryAfter > 0:
-		h.Set("Grpc-Retry-Pushback-Ms", strconv.FormatInt(max(1, rejection.RetryAfter.Milliseconds()), 10))
+	case rej.RetryAfter > 0:
+		h.Set("Grpc-Retry-Pushback-Ms", strconv.FormatInt(max(1, rej.RetryAfter.Milliseconds()), 10))
 	}
 	w.WriteHeader(http.StatusOK)
 }
 
-func (tmpl template) grpcCode(reason policy.Reason) codes.Code {
+func (tmpl template) grpcCode(reason rejection.Reason) codes.Code {
 	switch {
 	case tmpl.retry == "true", tmpl.status >= 500, tmpl.status == http.StatusRequestTimeout:
 		return codes.Unavailable
-	case tmpl.status == http.StatusBadRequest, reason == policy.ReasonKeyReuse:
+	case tmpl.status == http.StatusBadRequest, reason == rejection.KeyReuse:
 		return codes.InvalidArgument
 	case tmpl.status == http.StatusUnauthorized:
 		return codes.Unauthenticated

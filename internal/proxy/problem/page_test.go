@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 )
 
 func TestCheckPage(t *testing.T) {
@@ -42,13 +42,13 @@ func TestCheckPage(t *testing.T) {
 
 // TestSituations checks that no page invites a new submission of a request that may have been executed.
 func TestSituations(t *testing.T) {
-	want := map[policy.Reason]string{
-		policy.ReasonInProgress: "pending", policy.ReasonKeyReuse: "submitted", policy.ReasonReplayScope: "submitted",
-		policy.ReasonResponseNotStored: "submitted", policy.ReasonOutcomeUnknown: "unknown", policy.ReasonUpstreamFailed: "unknown",
-		policy.ReasonUpstreamTimeout: "unknown", policy.ReasonNestedProxy: "unknown",
+	want := map[rejection.Reason]string{
+		rejection.InProgress: "pending", rejection.KeyReuse: "submitted", rejection.ReplayScope: "submitted",
+		rejection.ResponseNotStored: "submitted", rejection.OutcomeUnknown: "unknown", rejection.UpstreamFailed: "unknown",
+		rejection.UpstreamTimeout: "unknown", rejection.NestedProxy: "unknown",
 	}
 	for reason, tmpl := range defaultTemplates() {
-		got := newPageData(tmpl, "POST", &policy.Rejection{Reason: reason}).Situation
+		got := newPageData(tmpl, "POST", &rejection.Rejection{Reason: reason}).Situation
 		if want[reason] != got && (want[reason] != "" || got == "unknown") {
 			t.Errorf("%s: got situation %q, want %q", reason, got, want[reason])
 		}

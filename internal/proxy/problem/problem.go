@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
 )
 
@@ -40,31 +41,31 @@ var (
 
 // defaultTemplates returns the template for each reason. The first three titles come from
 // draft-ietf-httpapi-idempotency-key-header-09, section 2.7.
-func defaultTemplates() map[policy.Reason]template {
-	return map[policy.Reason]template{
-		policy.ReasonMissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},
-		policy.ReasonKeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", page{"submitted", "This request has already been submitted with different details. Only the first submission is processed. To submit a new request, please open the form again."}},
-		policy.ReasonInProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", page{"pending", "Your request is being processed. Please wait a moment and reload this page."}},
-		policy.ReasonInvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageRetry},
-		policy.ReasonBadRequest:          {400, "Request is malformed", "request malformed", "", pageRetry},
-		policy.ReasonMissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
-		policy.ReasonInvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
-		policy.ReasonInvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
-		policy.ReasonIdentityUnavailable: {503, "Client identity cannot be verified", "client identity cannot be verified; retry shortly", "true", pageLater},
-		policy.ReasonRequestTooLarge:     {413, "Request body is too large", "request body too large", "", page{"too_large", "Your submission is too large. Please go back and reduce its size, for example by choosing a smaller image."}},
-		policy.ReasonRequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", page{"invalid", "We didn't receive your complete request. Please go back and try again."}},
-		policy.ReasonNestedProxy:         {421, "Chained proxies use the same key prefix", "chained proxies use the same key prefix; request not executed", "false", page{"unknown", "This site has a configuration problem. Please contact us instead of submitting your request again."}},
-		policy.ReasonOutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
-		policy.ReasonReplayScope:         {409, "Idempotency-Key was used with different credentials", "idempotency-key used with different credentials", "false", page{"submitted", "This request has already been submitted from a different login session. Please check your account before submitting it again."}},
-		policy.ReasonResponseNotStored:   {409, "The response for this Idempotency-Key was not stored", "request already executed; its response was not stored", "false", page{"submitted", "This request has already been submitted. We can't show the result again, so please check your account or email instead of resubmitting it."}},
-		policy.ReasonTooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", page{"unavailable", "You have made too many requests. Please try again later."}},
-		policy.ReasonReplayAuth:          {503, "Replay authorization is unavailable", "replay authorization unavailable; retry shortly", "true", pageLater},
-		policy.ReasonRecordUnreadable:    {503, "The record for this Idempotency-Key cannot be read", "idempotency record unreadable; retry later", "true", pageLater},
-		policy.ReasonOverloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
-		policy.ReasonStoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
-		policy.ReasonUpstreamUnreachable: {502, "Upstream is unreachable", "upstream unreachable", "", pageLater},
-		policy.ReasonUpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
-		policy.ReasonUpstreamFailed:      {502, "Upstream did not send a complete response", "upstream failed", "", pageUnknown},
+func defaultTemplates() map[rejection.Reason]template {
+	return map[rejection.Reason]template{
+		rejection.MissingKey:          {400, "Idempotency-Key is missing", "idempotency-key missing", "", pageRetry},
+		rejection.KeyReuse:            {422, "Idempotency-Key is already used", "idempotency-key reused with a different request", "false", page{"submitted", "This request has already been submitted with different details. Only the first submission is processed. To submit a new request, please open the form again."}},
+		rejection.InProgress:          {409, "A request is outstanding for this Idempotency-Key", "idempotency-key in-flight; retry shortly", "true", page{"pending", "Your request is being processed. Please wait a moment and reload this page."}},
+		rejection.InvalidKey:          {400, "Idempotency-Key is invalid", "idempotency-key invalid", "", pageRetry},
+		rejection.BadRequest:          {400, "Request is malformed", "request malformed", "", pageRetry},
+		rejection.MissingIdentity:     {400, "Client identity is missing", "client identity missing", "", pageLogin},
+		rejection.InvalidIdentity:     {400, "Client identity is invalid", "client identity invalid", "", pageLogin},
+		rejection.InvalidToken:        {401, "Bearer token is invalid", "bearer token invalid", "", pageLogin},
+		rejection.IdentityUnavailable: {503, "Client identity cannot be verified", "client identity cannot be verified; retry shortly", "true", pageLater},
+		rejection.RequestTooLarge:     {413, "Request body is too large", "request body too large", "", page{"too_large", "Your submission is too large. Please go back and reduce its size, for example by choosing a smaller image."}},
+		rejection.RequestTimeout:      {408, "Request body did not arrive in time", "request body did not arrive in time", "", page{"invalid", "We didn't receive your complete request. Please go back and try again."}},
+		rejection.NestedProxy:         {421, "Chained proxies use the same key prefix", "chained proxies use the same key prefix; request not executed", "false", page{"unknown", "This site has a configuration problem. Please contact us instead of submitting your request again."}},
+		rejection.OutcomeUnknown:      {409, "The outcome of the request with this Idempotency-Key is unknown", "idempotency-key outcome unknown; not executed again", "false", pageUnknown},
+		rejection.ReplayScope:         {409, "Idempotency-Key was used with different credentials", "idempotency-key used with different credentials", "false", page{"submitted", "This request has already been submitted from a different login session. Please check your account before submitting it again."}},
+		rejection.ResponseNotStored:   {409, "The response for this Idempotency-Key was not stored", "request already executed; its response was not stored", "false", page{"submitted", "This request has already been submitted. We can't show the result again, so please check your account or email instead of resubmitting it."}},
+		rejection.TooManyKeys:         {429, "Too many idempotency keys", "too many idempotency keys in use; retry later", "true", page{"unavailable", "You have made too many requests. Please try again later."}},
+		rejection.ReplayAuth:          {503, "Replay authorization is unavailable", "replay authorization unavailable; retry shortly", "true", pageLater},
+		rejection.RecordUnreadable:    {503, "The record for this Idempotency-Key cannot be read", "idempotency record unreadable; retry later", "true", pageLater},
+		rejection.Overloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
+		rejection.StoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
+		rejection.UpstreamUnreachable: {502, "Upstream is unreachable", "upstream unreachable", "", pageLater},
+		rejection.UpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
+		rejection.UpstreamFailed:      {502, "Upstream did not send a complete response", "upstream failed", "", pageUnknown},
 	}
 }
 
@@ -90,8 +91,8 @@ type simpleError struct {
 // A Writer writes error responses in the format configured for a rule. It is safe for concurrent
 // use.
 type Writer struct {
-	byReason map[policy.Reason]template
-	codes    map[policy.Reason]string
+	byReason map[rejection.Reason]template
+	codes    map[rejection.Reason]string
 	simple   bool
 	link     string      // value of the Link header; "" for none
 	page     *customPage // nil for the built-in page
@@ -105,7 +106,7 @@ func NewWriter(rule *policy.Rule) *Writer {
 		return pw
 	}
 	pw.codes, pw.simple = rule.Errors.Codes, rule.Errors.Format == policy.ErrorsSimple
-	for reason, status := range map[policy.Reason]int{policy.ReasonKeyReuse: rule.MismatchStatus, policy.ReasonInProgress: rule.InFlightStatus} {
+	for reason, status := range map[rejection.Reason]int{rejection.KeyReuse: rule.MismatchStatus, rejection.InProgress: rule.InFlightStatus} {
 		tmpl := pw.byReason[reason]
 		tmpl.status = cmp.Or(status, tmpl.status)
 		pw.byReason[reason] = tmpl
@@ -118,24 +119,24 @@ func NewWriter(rule *policy.Rule) *Writer {
 
 // Write sends a rejection as a gRPC status, an HTML page, or JSON. The response never includes data
 // sent by the client.
-func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *policy.Rejection) {
-	tmpl := pw.templateFor(rejection)
+func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rej *rejection.Rejection) {
+	tmpl := pw.templateFor(rej)
 	h := w.Header()
-	if rejection.Reason == policy.ReasonInvalidToken {
+	if rej.Reason == rejection.InvalidToken {
 		h.Set("WWW-Authenticate", `Bearer error="invalid_token"`) // RFC 6750, section 3
 	}
 	if pw.link != "" {
 		h.Set("Link", pw.link)
 	}
-	if rejection.RetryAfter > 0 {
-		setRetryAfter(h, rejection.RetryAfter)
+	if rej.RetryAfter > 0 {
+		setRetryAfter(h, rej.RetryAfter)
 	}
 	if tmpl.retry != "" {
 		h.Set("X-Should-Retry", tmpl.retry)
 	}
-	code := cmp.Or(pw.codes[rejection.Reason], string(rejection.Reason))
+	code := cmp.Or(pw.codes[rej.Reason], string(rej.Reason))
 	if media := grpcMediaType(r); media != "" {
-		tmpl.writeGRPC(w, media, code, rejection)
+		tmpl.writeGRPC(w, media, code, rej)
 		return
 	}
 	// Marshaling errors are ignored below, because the values contain only strings and numbers.
@@ -143,15 +144,15 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 	switch {
 	case isNavigation(r):
 		h.Set("Content-Type", "text/html; charset=utf-8")
-		body = pw.page.render(newPageData(tmpl, r.Method, rejection))
+		body = pw.page.render(newPageData(tmpl, r.Method, rej))
 	case pw.simple:
 		h.Set("Content-Type", "application/json")
-		body, _ = json.Marshal(simpleError{Error: tmpl.summary, Code: code, KeyHash: rejection.KeyHash})
+		body, _ = json.Marshal(simpleError{Error: tmpl.summary, Code: code, KeyHash: rej.KeyHash})
 	default:
 		h.Set("Content-Type", "application/problem+json")
 		body, _ = json.Marshal(details{
-			Type: "urn:idemproxy:problem:" + string(rejection.Reason), Title: tmpl.title, Status: tmpl.status,
-			Detail: rejection.Detail, Code: code, Error: tmpl.summary, KeyHash: rejection.KeyHash,
+			Type: "urn:idemproxy:problem:" + string(rej.Reason), Title: tmpl.title, Status: tmpl.status,
+			Detail: rej.Detail, Code: code, Error: tmpl.summary, KeyHash: rej.KeyHash,
 		})
 	}
 	h.Set("Vary", "Accept, Sec-Fetch-Mode")
@@ -161,9 +162,9 @@ func (pw *Writer) Write(w http.ResponseWriter, r *http.Request, rejection *polic
 	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }
 
-func (pw *Writer) templateFor(rejection *policy.Rejection) template {
-	tmpl := pw.byReason[rejection.Reason]
-	if rejection.Reason == policy.ReasonOutcomeUnknown && rejection.RetryAfter > 0 { // a later retry can reconcile it
+func (pw *Writer) templateFor(rej *rejection.Rejection) template {
+	tmpl := pw.byReason[rej.Reason]
+	if rej.Reason == rejection.OutcomeUnknown && rej.RetryAfter > 0 { // a later retry can reconcile it
 		tmpl.retry, tmpl.page = "true", pageReconciling
 	}
 	return tmpl

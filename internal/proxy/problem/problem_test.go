@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/metrics"
 )
 
@@ -18,13 +18,13 @@ import (
 // metrics.Reasons.
 func TestEveryReason(t *testing.T) {
 	table, seen := defaultTemplates(), map[string]bool{}
-	if want := slices.Sorted(slices.Values(policy.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
+	if want := slices.Sorted(slices.Values(rejection.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
 		t.Errorf("got templates for %v, want templates and statuses for %v", slices.Sorted(maps.Keys(table)), want)
 	}
 	conflicts, rejects := metrics.Reasons()
 	for reason, tmpl := range table {
 		w := httptest.NewRecorder()
-		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: reason, Detail: "Some detail.", Err: errors.New("SEKRIT")})
+		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &rejection.Rejection{Reason: reason, Detail: "Some detail.", Err: errors.New("SEKRIT")})
 		var body map[string]any
 		if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil {
 			t.Fatal(err)
@@ -57,7 +57,7 @@ func TestRetryAfter(t *testing.T) {
 		5*time.Second - time.Microsecond: {"5", "5000"}, 90 * time.Second: {"90", "90000"},
 	} {
 		w := httptest.NewRecorder()
-		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &policy.Rejection{Reason: policy.ReasonInProgress, RetryAfter: after})
+		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &rejection.Rejection{Reason: rejection.InProgress, RetryAfter: after})
 		if got := []string{w.Header().Get("Retry-After"), w.Header().Get("Retry-After-Ms")}; !slices.Equal(got, want) {
 			t.Errorf("RetryAfter %v: got headers %q, want %q", after, got, want)
 		}
@@ -65,8 +65,8 @@ func TestRetryAfter(t *testing.T) {
 }
 
 // statuses returns the documented HTTP status for each reason.
-func statuses() map[policy.Reason]int {
-	return map[policy.Reason]int{
+func statuses() map[rejection.Reason]int {
+	return map[rejection.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
 		"invalid_token": 401, "identity_unavailable": 503,
 		"request_too_large": 413, "request_timeout": 408,
