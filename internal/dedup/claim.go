@@ -18,7 +18,7 @@ import (
 type Claim struct {
 	ledger    *Ledger
 	rule      *policy.Rule
-	op        Operation
+	op        policy.Operation
 	token     driver.Token
 	began     time.Time
 	takenOver bool
@@ -94,7 +94,7 @@ func (c *Claim) lease() driver.Entry {
 
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
-func (c *Claim) encodeClaim(cause string) []byte {
+func (c *Claim) encodeClaim(cause Cause) []byte {
 	m := metadata{Request: c.op.Request, hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL, evidence: c.op.Evidence}
 	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: m})
 }
@@ -126,7 +126,7 @@ func (c *Claim) finish(d Decision) Decision {
 func (c *Claim) RollBack(ctx context.Context) {
 	c.stopRenewing()
 	c.inDoubt = true
-	c.releaseSlot(ctx)
+	c.freeSlot(ctx)
 	c.rollBackIfInDoubt()
 }
 
@@ -176,11 +176,12 @@ func (c *Claim) Complete(ctx context.Context, r *Record, steps ...func(context.C
 	if err == nil {
 		err = c.writeRecord(ctx, r)
 	}
-	if errors.Is(err, driver.ErrFull) && !r.NotStored && (len(r.Body) > maxRetriedBody || r.Parts.Count > 0) {
+	large := len(r.Body) > maxRetriedBody || r.Parts.Count > 0
+	if errors.Is(err, driver.ErrFull) && !r.NotStored && large {
 		err = c.end(ctx, driver.Entry{State: driver.Recorded, TTL: c.TTL(), Data: c.encode(r.notStored(CauseStoreFull))})
 		r.NotStored = err == nil
 	}
-	if r.Parts.Count > 0 && (r.NotStored || errors.Is(err, ErrFenced)) {
+	if unused := r.NotStored || errors.Is(err, ErrFenced); unused && r.Parts.Count > 0 {
 		go c.RemoveParts(context.WithoutCancel(ctx), r.Parts.Count) // a slow client may still need them
 	}
 	if err == nil && !PreservesRequest(r.Status) { // after a redirect, the next hop may already rely on the long TTL
@@ -214,7 +215,7 @@ func (c *Claim) writeRecord(ctx context.Context, r *Record) error {
 // MarkUnknown ends the claim of an operation that may have been executed but produced no response.
 // Depending on the rule's on_unknown_outcome, the key is either released or held. The cause
 // argument is shown to operators as the reason for the hold.
-func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
+func (c *Claim) MarkUnknown(ctx context.Context, cause Cause) error {
 	if c.rule.OnUnknownOutcome == policy.UnknownRelease {
 		return c.Release(ctx)
 	}
@@ -225,9 +226,10 @@ func (c *Claim) MarkUnknown(ctx context.Context, cause string) error {
 // Ledger.Resend restores the unknown outcome instead.
 func (c *Claim) Release(ctx context.Context) error {
 	err := c.end(ctx, c.released())
-	if err == nil || c.mayBeFree && errors.Is(err, ErrFenced) {
-		c.releaseSlot(ctx)
-		return nil // if the key is taken, a retry claimed it after an earlier attempt had freed it
+	freedEarlier := c.mayBeFree && errors.Is(err, ErrFenced) // a retry has claimed the key since
+	if err == nil || freedEarlier {
+		c.freeSlot(ctx)
+		return nil
 	}
 	if !errors.Is(err, driver.ErrNotApplied) && !errors.Is(err, ErrFenced) {
 		c.mayBeFree = true
@@ -262,6 +264,9 @@ func (c *Claim) end(ctx context.Context, next driver.Entry) error {
 
 // Token returns the claim's fencing token.
 func (c *Claim) Token() driver.Token { return c.token }
+
+// TookOver reports whether the claim replaced an unknown outcome on a route that releases them.
+func (c *Claim) TookOver() bool { return c.takenOver && !c.Resends() }
 
 // TTL returns how long the operation's record lives after its completion.
 func (c *Claim) TTL() time.Duration {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
 )
 
@@ -35,17 +36,18 @@ func (c *Claim) MarkDelivered(ctx context.Context) error {
 }
 
 // AwaitsDelivery reports whether the caller must call Ledger.MarkDelivered after sending all of
-// d.Replay. Call AwaitsDelivery before reading from d.Reader, because reading can change the
+// d.Replay. Call AwaitsDelivery before reading from d.Replay.Reader, because reading can change the
 // result.
 func (d *Decision) AwaitsDelivery() bool {
 	op := d.Operation
-	return op.UndeliveredTTL > op.TTL && (d.TTL > op.TTL || d.IsLive())
+	mayBeExtended := d.Replay.TTL > op.TTL || d.Replay.IsLive()
+	return op.UndeliveredTTL > op.TTL && mayBeExtended
 }
 
 // MarkDelivered lowers the TTL of a delivered record to op.TTL, provided that the record was
 // written with the given token. It never raises the TTL. The record keeps its token, because the IDs
 // of its parts contain the token.
-func (l *Ledger) MarkDelivered(ctx context.Context, op Operation, token driver.Token) error {
+func (l *Ledger) MarkDelivered(ctx context.Context, op policy.Operation, token driver.Token) error {
 	// If the record is a redirect that the client has followed, it must keep its TTL. In that case,
 	// LastHop returns a later hop, whose token differs.
 	e, err := LastHop(ctx, l.store, op.ID)

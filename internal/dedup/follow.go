@@ -17,27 +17,28 @@ import (
 const pollInterval = 200 * time.Millisecond
 
 // follow decides whether op can receive a running request's response while that response is being
-// recorded. The decision is empty if no part has been recorded yet. If op is not entitled to a
+// recorded. The replay is nil if no part has been recorded yet. If op is not entitled to a
 // replay of the response, cannotFollow is true.
-func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op *Operation, running driver.Entry) (d Decision, cannotFollow bool) {
+func (l *Ledger) follow(ctx context.Context, rule *policy.Rule, op *policy.Operation, running driver.Entry) (_ *Replay, cannotFollow bool) {
 	if rule.InFlight != policy.InFlightWait || rule.RecordResponse == policy.RecordStatus {
-		return Decision{}, false
+		return nil, false
 	}
 	first := l.firstPart(ctx, running.Token)
 	if first.State != driver.Recorded {
-		return Decision{}, false
+		return nil, false
 	}
 	record, err := DecodeRecord(first.Data)
 	// Do not replay a 307 or 308, because op may be the request that the client sent to the
 	// redirect's target, rather than a retry.
 	if err != nil || PreservesRequest(record.Status) {
-		return Decision{}, true
+		return nil, true
 	}
-	if d = l.replay(op, first, record); d.Replay == nil {
-		return Decision{}, true
+	replay := l.replay(op, first, record).Replay
+	if replay == nil {
+		return nil, true
 	}
-	d.Reader = l.newPartReader(op.ID, running.Token, d.Replay)
-	return d, false
+	replay.Reader = l.newPartReader(op.ID, running.Token, record)
+	return replay, false
 }
 
 // firstPart returns part 0 of a running request's response. The entry's state is Recorded only if

@@ -79,11 +79,11 @@ func TestFollowersSharePolls(t *testing.T) {
 		for range 100 {
 			wg.Go(func() {
 				d := ledger.Claim(t.Context(), r, op)
-				if d.Reader == nil {
+				if d.Replay == nil {
 					t.Errorf("follower: got %s, want a live replay", outcome(d))
 					return
 				}
-				if body, err := readAll(t.Context(), d.Reader); body != "one, two, three" || err != nil {
+				if body, err := readAll(t.Context(), d.Replay.Reader); body != "one, two, three" || err != nil {
 					t.Errorf("follower: got body %q, error %v; want the whole body", body, err)
 				}
 			})
@@ -123,14 +123,14 @@ func TestMissingPartInvalidatesResponse(t *testing.T) {
 		part := func(n string) driver.ID { return "." + driver.ID(c.Token()) + "." + driver.ID(n) }
 		s.unreadable = part("1")
 		began := time.Now()
-		if rej := ledger.Claim(t.Context(), r, op).Reader.Begin(t.Context()); rej == nil || rej.Reason != rejection.RecordUnreadable || time.Since(began) > 0 {
+		if rej := ledger.Claim(t.Context(), r, op).Replay.Reader.Begin(t.Context()); rej == nil || rej.Reason != rejection.RecordUnreadable || time.Since(began) > 0 {
 			t.Errorf("unreadable part: got %v after %v, want record_unreadable immediately", rej, time.Since(began))
 		}
 		s.unreadable = ""
 		if _, _, err := store.Swap(t.Context(), part("2"), driver.Version{Token: c.Token(), State: driver.Recorded}, driver.Entry{}); err != nil {
 			t.Fatal(err)
 		}
-		if body, err := readAll(t.Context(), ledger.Claim(t.Context(), r, op).Reader); body != "one" || !errors.Is(err, dedup.ErrTruncated) {
+		if body, err := readAll(t.Context(), ledger.Claim(t.Context(), r, op).Replay.Reader); body != "one" || !errors.Is(err, dedup.ErrTruncated) {
 			t.Errorf("missing part: got %q, %v; want the first part and ErrTruncated", body, err)
 		}
 		if d := ledger.Claim(t.Context(), r, op); outcome(d) != "response_not_stored" {

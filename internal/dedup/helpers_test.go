@@ -59,7 +59,7 @@ func shortRule(t testing.TB) *policy.Rule {
 }
 
 // newOperation returns the operation of a POST request with the given key and body.
-func newOperation(t testing.TB, r *policy.Rule, key, body string) dedup.Operation {
+func newOperation(t testing.TB, r *policy.Rule, key, body string) policy.Operation {
 	t.Helper()
 	scope, rejection := r.Scope(nil, nil)
 	if rejection != nil {
@@ -69,7 +69,7 @@ func newOperation(t testing.TB, r *policy.Rule, key, body string) dedup.Operatio
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	return dedup.Operation{Operation: op}
+	return op
 }
 
 // withStore runs a test with an in-memory store and the fake clock of testing/synctest.
@@ -84,7 +84,7 @@ func withStore(t *testing.T, run func(t *testing.T, store driver.Store)) {
 // outcome summarizes a decision as a short string.
 func outcome(d dedup.Decision) string {
 	switch {
-	case d.Claim != nil && d.TakenOver:
+	case d.Claim != nil && d.Claim.TookOver():
 		return "taken over"
 	case d.Claim != nil:
 		return "claimed"

@@ -28,7 +28,7 @@ const (
 type keyModel struct {
 	ledgers [2]*dedup.Ledger
 	rule    *policy.Rule
-	op      dedup.Operation
+	op      policy.Operation
 	claims  [2]*dedup.Claim
 
 	state   string    // "free", "claimed", "unknown", or "recorded"
@@ -255,7 +255,7 @@ func TestClaimsInDoubtAreRolledBack(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		f := &faultyStore{Store: store}
 		ledger, other, r := dedup.NewLedger(f, "a"), dedup.NewLedger(store, "b"), shortRule(t)
-		op := func(i int) dedup.Operation { return dedup.Operation{ID: driver.ID(fmt.Sprint("key-", i)), TTL: ttl} }
+		op := func(i int) policy.Operation { return policy.Operation{ID: driver.ID(fmt.Sprint("key-", i)), TTL: ttl} }
 		ledger.SetRollbackCapacity(capacity)
 		f.hang(true)
 		for i := range keys {
@@ -646,7 +646,7 @@ func TestReplayConditions(t *testing.T) {
 		other.ReplayScope[0]++
 		observing.Mode = policy.ModeObserve
 		for _, tc := range []struct {
-			op   dedup.Operation
+			op   policy.Operation
 			want string
 		}{{op, "response_not_stored"}, {newOperation(t, r, "key", "pay more"), "key_reuse"}, {other, "replay_scope"}, {newOperation(t, &observing, "key", "pay"), "claimed"}} {
 			if d := ledger.Claim(t.Context(), r, tc.op); outcome(d) != tc.want {

@@ -7,18 +7,12 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// causeLost is the Cause of the records that LostResponse returns. It is part of the stored format.
-const causeLost = "resolved by an operator; the actual status is unknown"
-
 // LostResponse returns the record of a request that an operator found to be executed, but whose
 // response is lost. Retries are rejected with response_not_stored.
 func LostResponse(now time.Time) *Record {
 	// The status is a placeholder, because a record without one is read as a claim.
 	return &Record{Time: now, Status: 200, NotStored: true, Cause: causeLost}
 }
-
-// causeRestored is the Cause of the entries that RestoredEntry returns. It is part of the stored format.
-const causeRestored = "restored"
 
 // RestoredEntry returns an entry, without ID and TTL, for a completed or unknown key that the store has
 // forgotten. r holds what the log says about the request, and op its retention. The entry has no fingerprint or
@@ -33,7 +27,7 @@ func RestoredEntry(r Record, state KeyState, op policy.Operation) driver.Entry {
 
 // KnownStatus returns the status code of the response, or 0 if it is not known.
 func (r *Record) KnownStatus() int {
-	if r.NotStored && (r.Cause == causeLost || r.Cause == causeRestored) {
+	if placeholder := r.Cause == causeLost || r.Cause == causeRestored; placeholder && r.NotStored {
 		return 0
 	}
 	return r.Status

@@ -37,8 +37,8 @@ type quotaSlot struct {
 }
 
 // newSlot returns the slot for a key that is claimed now.
-func newSlot(op *Operation) quotaSlot {
-	if op.QuotaID == "" || op.isHop() { // only the first request of a redirect chain counts against the quota
+func newSlot(op *policy.Operation) quotaSlot {
+	if op.QuotaID == "" || op.IsHop() { // only the first request of a redirect chain counts against the quota
 		return quotaSlot{}
 	}
 	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)
@@ -190,9 +190,9 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 	return r
 }
 
-// releaseSlot stops counting the key against the quota. If the store fails, the key is still
+// freeSlot stops counting the key against the quota. If the store fails, the key is still
 // counted until its original expiration time.
-func (c *Claim) releaseSlot(ctx context.Context) {
+func (c *Claim) freeSlot(ctx context.Context) {
 	if c.slot.quota != "" && c.replaces == nil { // a restored unknown outcome keeps its slot
 		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})
 		c.slot = quotaSlot{}

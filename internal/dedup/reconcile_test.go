@@ -14,7 +14,7 @@ import (
 type reconcileFixture struct {
 	ledger     *dedup.Ledger
 	rule       *policy.Rule
-	op         dedup.Operation
+	op         policy.Operation
 	unresolved *dedup.Unresolved
 }
 
@@ -26,7 +26,7 @@ func newReconcileFixture(t *testing.T, store driver.Store) reconcileFixture {
 	req := policy.Request{Method: "POST", Target: "/payments", Header: headers(), Body: []byte(`{"ref":"a"}`)}
 	op, _ := r.Operation(policy.Scope{}, "key", req)
 	op.Request = r.Describe(req)
-	f := reconcileFixture{ledger: dedup.NewLedger(store, "a"), rule: &r, op: dedup.Operation{Operation: op}}
+	f := reconcileFixture{ledger: dedup.NewLedger(store, "a"), rule: &r, op: op}
 	must(t, f.retry(t).Claim.MarkUnknown(t.Context(), "reset"))
 	time.Sleep(time.Hour)
 	f.unresolved = f.retry(t).Unresolved

@@ -26,7 +26,7 @@ type Record struct {
 	// comes from the executing instance's clock and has millisecond precision.
 	Time  time.Time
 	Lease time.Duration // lease duration; set only in claims, and read only by version 0.2.0
-	Cause string        // why the outcome is unknown or the response was not stored
+	Cause Cause
 	metadata
 
 	// The remaining fields describe the response. Status is 0 in a claim.
@@ -39,6 +39,16 @@ type Record struct {
 	Body      []byte // empty if the body is stored in parts
 	Parts     Parts
 }
+
+// A Cause says why an outcome is unknown or a response was not stored. Its value is stored and shown to
+// operators. Callers define their own causes, which are opaque to the ledger.
+type Cause string
+
+// Causes that change how the ledger treats a record. Their values are part of the stored format.
+const (
+	causeLost     Cause = "resolved by an operator; the actual status is unknown" // see LostResponse
+	causeRestored Cause = "restored"                                              // see RestoredEntry
+)
 
 // Fields maps header field names to their values, like http.Header. The order of values is
 // preserved, but the order of names is not.
@@ -86,7 +96,7 @@ func (r *Record) Encode() []byte {
 	b = binary.AppendUvarint(b, uint64(r.Lease.Milliseconds()))
 	b = appendPart(b, r.Route)
 	b = appendPart(b, r.Instance)
-	b = appendPart(b, r.Cause)
+	b = appendPart(b, string(r.Cause))
 	b = binary.AppendUvarint(b, uint64(r.Status))
 	b = r.Header.appendTo(b, r.appendNames(make([]string, 0, 16)))
 	b = r.Trailer.appendTo(b, nil)
@@ -123,7 +133,7 @@ func DecodeRecord(b []byte) (*Record, error) {
 	copy(r.ReplayScope[:], d.take(uint64(len(r.ReplayScope))))
 	r.Time = time.UnixMilli(int64(min(d.number(), math.MaxInt64))).UTC()
 	r.Lease = milliseconds(d.number())
-	r.Route, r.Instance, r.Cause = d.text(), d.text(), d.text()
+	r.Route, r.Instance, r.Cause = d.text(), d.text(), Cause(d.text())
 	status := d.number()
 	if b[5]&flagTraced != 0 {
 		d.take(24)
@@ -244,7 +254,7 @@ func updateChecksum(sum uint32, b []byte) uint32 {
 }
 
 // notStored returns a copy of r that is marked as not stored and has no headers, trailers, or body.
-func (r *Record) notStored(cause string) *Record {
+func (r *Record) notStored(cause Cause) *Record {
 	small := *r
 	small.NotStored, small.Cause = true, cause
 	small.Header, small.Trailer, small.Body, small.Parts = nil, nil, nil, Parts{}

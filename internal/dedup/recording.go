@@ -160,10 +160,10 @@ type PartReader struct {
 	ready    []byte       // the next part, if it has been fetched
 }
 
-// Reasons why a response was not stored; see Record.Cause.
+// Causes of a response that was not stored.
 const (
-	CauseStoreFull = "store full"
-	causeMissing   = "part missing from the store"
+	CauseStoreFull Cause = "store full"
+	causeMissing   Cause = "part missing from the store"
 )
 
 // ErrTruncated reports that a response was truncated or cannot be replayed in full.
@@ -201,7 +201,8 @@ func (r *PartReader) Next(ctx context.Context) ([]byte, error) {
 		if !r.Live && r.read == r.complete {
 			return nil, io.EOF
 		}
-		if err := r.fetch(ctx); err != nil || r.Live && len(r.ready) == 0 {
+		err := r.fetch(ctx)
+		if caughtUp := r.Live && len(r.ready) == 0; err != nil || caughtUp {
 			return nil, err
 		}
 	}

@@ -74,13 +74,15 @@ func hopID(root driver.ID, target string) driver.ID {
 // SetRedirect marks the response as a 307 or 308 redirect to target, a path and query. It must be
 // called before Complete.
 func (c *Claim) SetRedirect(target string) {
-	root := c.op.root().ID
+	root := rootOf(c.op).ID
 	c.redirect = redirectLink{from: hopID(root, c.op.Target)}
 	to := hopID(root, target)
 	// The first request may be redirected to a different encoding of the same target, such as from
 	// /%7Euser to /~user. Such a redirect does not count as a loop.
-	respelled := !c.op.isHop() && target != c.op.Target
-	if (to != c.redirect.from || respelled) && !slices.ContainsFunc(c.op.ancestors, func(e driver.Entry) bool { return e.ID == to }) {
+	respelled := !c.op.IsHop() && target != c.op.Target
+	toSelf := to == c.redirect.from && !respelled
+	toAncestor := slices.ContainsFunc(c.op.Ancestors, func(e driver.Entry) bool { return e.ID == to })
+	if !toSelf && !toAncestor {
 		c.redirect.to = to
 	}
 }
@@ -141,20 +143,20 @@ func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entr
 	return chain[len(chain)-1], nil
 }
 
-// decideInChain returns the decision for an operation whose key holds a recorded redirect. The
+// decideInChain is like decideExisting, for an operation whose key holds a recorded redirect. The
 // request is either a retry of the original request, a retry of a hop, or the start of a new hop.
-func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *Operation, root driver.Entry, record *Record) Decision {
+func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *policy.Operation, root driver.Entry, record *Record) (_ Decision, claimable *policy.Operation) {
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
 	if record.isOriginalRequest(id, op) {
-		return l.replayRedirect(ctx, op, root, record)
+		return l.replayRedirect(ctx, op, root, record), nil
 	}
 	chain, err := ReadChain(ctx, l.store, root)
 	if err != nil {
-		return StoreFailure(err)
+		return StoreFailure(err), nil
 	}
 	if i := slices.IndexFunc(chain, func(e driver.Entry) bool { return e.ID == id }); i >= 0 {
-		return l.decideExisting(ctx, rule, op.hop(id, chain[:i]), chain[i])
+		return l.decideExisting(ctx, rule, hop(*op, id, chain[:i]), chain[i])
 	}
 	last := chain[len(chain)-1]
 	switch {
@@ -163,72 +165,60 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *Opera
 		// to be the next hop.
 		switch state := l.stateOf(last); {
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
-			return l.replayRedirect(ctx, op, root, record)
+			return l.replayRedirect(ctx, op, root, record), nil
 		case state == driver.Claimed:
-			return InProgress(last.Lease)
+			return InProgress(last.Lease), nil
 		default:
-			return Decision{Rejection: rejectUnknown(rule, *op, last)}
+			return Decision{Rejection: rejectUnknown(rule, *op, last)}, nil
 		}
 	case len(chain) > maxHops:
-		return Decision{Rejection: rejection.New(rejection.KeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}
+		return Decision{Rejection: rejection.New(rejection.KeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}, nil
 	}
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {
-		return StoreFailure(err)
+		return StoreFailure(err), nil
 	}
 	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
 		if rej := l.requireChallenge(ctx, root, parent); rej != nil {
-			return Decision{Rejection: rej}
+			return Decision{Rejection: rej}, nil
 		}
 	}
-	return Decision{Operation: op.hop(id, chain)}
+	return Decision{}, hop(*op, id, chain)
 }
 
 // isOriginalRequest reports whether op, whose target has the given hopID, is a retry of the request
 // that received the redirect r.
-func (r *Record) isOriginalRequest(id driver.ID, op *Operation) bool {
+func (r *Record) isOriginalRequest(id driver.ID, op *policy.Operation) bool {
 	// The target alone cannot distinguish the original request from the first hop if the record has
 	// no link or if the redirect leads to the same target. In that case, compare fingerprints.
-	if link := r.redirect; link.from == "" || link.from == id && link.to == id {
+	toSelf := r.redirect == redirectLink{from: id, to: id}
+	if r.redirect.from == "" || toSelf {
 		return r.Matches(op.Fingerprint)
 	}
 	return r.redirect.from == id
 }
 
-// An Operation is a policy.Operation together with its position in a redirect chain.
-type Operation struct {
-	policy.Operation
-	// Evidence is stored with the claim. If it is not 0, the upstream is known to deduplicate by operation ID,
-	// so that an unknown outcome may be resent. Its value is opaque to the ledger.
-	Evidence int64
-
-	ancestors   []driver.Entry // for a hop, the redirects that led to it, root first and without Data
-	redirectTTL time.Duration  // for a hop, the longest TTL that any ancestor would have without the hop
-}
-
 // hop returns a copy of op that is positioned in a redirect chain, with the given ID and ancestors.
-func (op Operation) hop(id driver.ID, ancestors []driver.Entry) *Operation {
-	op.ID, op.ancestors = id, slices.Clone(ancestors)
+func hop(op policy.Operation, id driver.ID, ancestors []driver.Entry) *policy.Operation {
+	op.ID, op.Ancestors = id, slices.Clone(ancestors)
 	for i, e := range ancestors {
 		if r, err := DecodeRecord(e.Data); err == nil && r.ttl > 0 {
 			e.TTL = r.ttl // the entry's TTL may have been extended for a hop
 		}
-		op.redirectTTL = max(op.redirectTTL, e.TTL)
-		op.ancestors[i].Data = nil
+		op.RedirectTTL = max(op.RedirectTTL, e.TTL)
+		op.Ancestors[i].Data = nil
 	}
 	return &op
 }
 
-// root returns a copy of op that is positioned at the start of its redirect chain and has the key's
+// rootOf returns a copy of op that is positioned at the start of its redirect chain and has the key's
 // ID.
-func (op Operation) root() Operation {
-	if op.isHop() {
-		op.ID, op.ancestors = op.ancestors[0].ID, nil
+func rootOf(op policy.Operation) policy.Operation {
+	if op.IsHop() {
+		op.ID, op.Ancestors = op.Ancestors[0].ID, nil
 	}
 	return op
 }
-
-func (op Operation) isHop() bool { return len(op.ancestors) > 0 }
 
 // ancestorTTL returns the TTL that a hop's ancestors need in order to outlive the hop. In the worst
 // case, the hop's lease expires, its key is held for UnknownTTL, and an operator records a
@@ -240,7 +230,7 @@ func (c *Claim) ancestorTTL() time.Duration {
 // extendAncestors raises the TTL of a hop's ancestors to ancestorTTL, unless this
 // claim has done so recently.
 func (c *Claim) extendAncestors(ctx context.Context) error {
-	if !c.op.isHop() || time.Since(c.extended) < chainMargin/2 {
+	if !c.op.IsHop() || time.Since(c.extended) < chainMargin/2 {
 		return nil
 	}
 	err := c.forceExtendAncestors(ctx)
@@ -251,7 +241,7 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 }
 
 func (c *Claim) forceExtendAncestors(ctx context.Context) error {
-	for _, e := range slices.Backward(c.op.ancestors) { // extend the root last so that it expires last
+	for _, e := range slices.Backward(c.op.Ancestors) { // extend the root last so that it expires last
 		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: max(e.TTL, c.ancestorTTL())})
 		if err != nil {
 			return fmt.Errorf("extend redirect chain: %w", err)
@@ -267,18 +257,18 @@ func (c *Claim) forceExtendAncestors(ctx context.Context) error {
 // because an ancestor that lives too long does no harm. It must not follow a release, because a retry may already
 // have extended the ancestors for its own claim.
 func (c *Claim) shortenAncestors(ctx context.Context) {
-	if !c.op.isHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
+	if !c.op.IsHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
 		return
 	}
-	ttl := chainMargin + c.rule.Lease + c.op.UndeliveredTTL + max(c.op.UndeliveredTTL, c.op.redirectTTL)
-	for _, e := range slices.Backward(c.op.ancestors) {
+	ttl := chainMargin + c.rule.Lease + c.op.UndeliveredTTL + max(c.op.UndeliveredTTL, c.op.RedirectTTL)
+	for _, e := range slices.Backward(c.op.Ancestors) {
 		if _, _, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: ttl}); err != nil {
 			return
 		}
 	}
 }
 
-// challengeID returns the ID of the marker that is stored when the upstream rejects credentials on
+// challengeID returns the ID of the entry that is stored when the upstream rejects credentials on
 // a hop in root's chain.
 func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 	sum := sha256.Sum256(append([]byte(root.Token), credentials[:]...))
@@ -290,10 +280,10 @@ func challengeID(root driver.Entry, credentials policy.ReplayScope) driver.ID {
 // with the rejected credentials. ReleaseUnauthenticated allows those redirects to be replayed to
 // requests with other credentials, so that the client can retry with a refreshed token.
 func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
-	if c.op.isHop() {
-		root := c.op.ancestors[0]
-		marker := driver.Entry{State: driver.Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), driver.Version{}, marker); err != nil && !errors.Is(err, driver.ErrFull) {
+	if c.op.IsHop() {
+		root := c.op.Ancestors[0]
+		challenge := driver.Entry{State: driver.Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), driver.Version{}, challenge); err != nil && !errors.Is(err, driver.ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}
@@ -303,10 +293,10 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 // requireChallenge checks whether a request may follow a redirect that was recorded for other
 // credentials. It returns a rejection unless the upstream has since rejected those credentials.
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
-	switch marker, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
+	switch challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
 		return StoreFailure(err).Rejection
-	case marker.State == driver.Free:
+	case challenge.State == driver.Free:
 		return otherCredentials()
 	}
 	return nil
@@ -315,14 +305,14 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 // replayRedirect is like Ledger.replay, but for a recorded redirect. If the upstream has rejected
 // the original credentials, the redirect is also replayed to requests with different credentials,
 // with its cookies and body removed.
-func (l *Ledger) replayRedirect(ctx context.Context, op *Operation, found driver.Entry, record *Record) Decision {
+func (l *Ledger) replayRedirect(ctx context.Context, op *policy.Operation, found driver.Entry, record *Record) Decision {
 	d := l.replay(op, found, record)
 	if d.Rejection == nil || d.Rejection.Reason != rejection.ReplayScope || record.NotStored {
 		return d
 	}
 	root := found
-	if op.isHop() {
-		root = op.ancestors[0]
+	if op.IsHop() {
+		root = op.Ancestors[0]
 	}
 	if rej := l.requireChallenge(ctx, root, record); rej != nil {
 		return Decision{Rejection: rej}
@@ -333,5 +323,5 @@ func (l *Ledger) replayRedirect(ctx context.Context, op *Operation, found driver
 			bare.Header[name] = values
 		}
 	}
-	return Decision{Replay: bare, TTL: found.TTL}
+	return Decision{Replay: &Replay{Record: bare, TTL: found.TTL}}
 }

@@ -26,7 +26,8 @@ func (r *Record) reduceFor(rule *policy.Rule) *Record {
 	bare := *r
 	bare.Header, bare.Trailer, bare.Body, bare.Parts, bare.NotStored, bare.Cause = Fields{}, nil, nil, Parts{}, false, ""
 	for name, values := range r.Header {
-		if name == ReconciledHeader || name == "Location" && PreservesRequest(r.Status) {
+		redirects := name == "Location" && PreservesRequest(r.Status)
+		if name == ReconciledHeader || redirects {
 			bare.Header[name] = values
 		}
 	}

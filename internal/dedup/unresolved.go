@@ -32,9 +32,12 @@ func (r *Record) UnknownFor(e driver.Entry) time.Duration {
 
 // unresolved returns the unknown outcome in e if op may reconcile or resend it, and nil otherwise. Either
 // runs with op's credentials, so op must repeat the original request on the same route with the same credentials.
-func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
+func unresolved(rule *policy.Rule, op policy.Operation, e driver.Entry) *Unresolved {
 	claim, err := DecodeRecord(e.Data)
-	if err != nil || claim.Cause == causeRestored || claim.Route != rule.Name || claim.Fingerprint != op.Fingerprint || claim.ReplayScope != op.ReplayScope {
+	if err != nil || claim.Cause == causeRestored {
+		return nil
+	}
+	if repeats := claim.Route == rule.Name && claim.Fingerprint == op.Fingerprint && claim.ReplayScope == op.ReplayScope; !repeats {
 		return nil
 	}
 	u := &Unresolved{Reference: claim.Request.Reference, Evidence: claim.evidence, Age: claim.UnknownFor(e), entry: e, claim: claim}
@@ -53,7 +56,7 @@ func unresolved(rule *policy.Rule, op Operation, e driver.Entry) *Unresolved {
 // rejectUnknown returns the rejection for op, which found the unknown outcome in e. If a resend can resolve that
 // outcome, a request with a different fingerprint is told to retry, because it may be following a redirect that
 // the resend will record.
-func rejectUnknown(rule *policy.Rule, op Operation, e driver.Entry) *rejection.Rejection {
+func rejectUnknown(rule *policy.Rule, op policy.Operation, e driver.Entry) *rejection.Rejection {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Fingerprint == op.Fingerprint || rule.OnUnknownOutcome != policy.UnknownResend {
 		return outcomeUnknown()
@@ -78,7 +81,7 @@ func RetryableUnknown(retryAfter time.Duration, err error) *rejection.Rejection 
 // If another claim or record has replaced u in the meantime, Recover decides from that entry instead. It
 // never returns a claim or a store_unavailable rejection, either of which could execute the operation again.
 // If the store fails, the decision is still valid, and the key stays unknown until the next retry.
-func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved, response *Record) (Decision, error) {
+func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op policy.Operation, u *Unresolved, response *Record) (Decision, error) {
 	response = response.reduceFor(rule)
 	next := resolvedEntry(u.entry, u.claim, response)
 	found, swapped, err := l.store.Swap(ctx, op.ID, u.entry.Version(), next)
@@ -90,7 +93,7 @@ func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op Operation, u
 	}
 	if swapped {
 		go removeUnfinishedParts(context.WithoutCancel(ctx), l.store, u.entry.Token)
-	} else if d := l.decideExisting(ctx, rule, &op, found); !d.claimable() && d.Err() == nil {
+	} else if d, claimable := l.decideExisting(ctx, rule, &op, found); claimable == nil && d.Err() == nil {
 		return d, nil
 	}
 	return l.replay(&op, next, response), nil
@@ -101,7 +104,7 @@ var errEntryGone = errors.New("the unknown outcome no longer exists")
 
 // Resend is like Claim, but replaces the unknown outcome u. The caller must know that the upstream
 // deduplicates by operation ID. If the entry has changed since u was read, Resend claims nothing.
-func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op Operation, u *Unresolved) Decision {
+func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op policy.Operation, u *Unresolved) Decision {
 	op.Evidence = u.Evidence
 	c := l.newClaim(rule, op)
 	c.replaces = u

@@ -13,7 +13,7 @@ func TestClaimWithoutReferenceIsNotReconcilable(t *testing.T) {
 	rule.Name, rule.Path, rule.OnUnknownOutcome = "payments", "/pay", policy.UnknownReconcile
 	rule.Reference, rule.Reconcile.URL = policy.Selector{JSON: "/ref"}, "/pay?ref={reference}"
 	request := policy.RequestInfo{Method: "POST", Reference: "order-1", ReferenceSource: "json:/ref"}
-	op := Operation{Operation: policy.Operation{Target: "/pay", Request: request}}
+	op := policy.Operation{Target: "/pay", Request: request}
 	for name, stored := range map[string]metadata{
 		"complete":     {hold: time.Hour, Request: request},
 		"no reference": {hold: time.Hour},
@@ -34,7 +34,7 @@ func TestRetryCanShowThatClaimIsNotReconcilable(t *testing.T) {
 	stored := policy.RequestInfo{Method: "POST", Reference: "order-1.json", ReferenceSource: "path:id"}
 	claim := Record{Time: time.Now(), metadata: metadata{Request: stored}}
 	for retry, want := range map[policy.RequestInfo]bool{{Method: "POST"}: true, {Method: "OTHER"}: false, {Method: "POST", ReferenceInexact: true}: false} {
-		op := Operation{Operation: policy.Operation{Target: "/pay", Request: retry}}
+		op := policy.Operation{Target: "/pay", Request: retry}
 		if got := unresolved(&rule, op, driver.Entry{State: driver.Unknown, Data: claim.Encode()}) != nil; got != want {
 			t.Errorf("%+v: reconcilable is %v, want %v", retry, got, want)
 		}

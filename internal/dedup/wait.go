@@ -39,7 +39,7 @@ type waitQueue struct {
 // finishes or starts streaming a response that can be replayed to op. Wait then replays the
 // response, claims the key if it is free, or rejects the request. If ctx is done first, Wait
 // returns an in_progress rejection.
-func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Decision {
+func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op policy.Operation) Decision {
 	for queueID := op.ID; ; {
 		q, c := l.waiters.join(queueID), l.newClaim(rule, op)
 		d := c.finish(l.wait(ctx, c, q, queueID))
@@ -52,7 +52,7 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op Operation) Deci
 		}
 		// If this request may not read the response while it is being recorded, wait for the
 		// recording to finish.
-		if d.cannotFollow {
+		if d.Conflict.cannotFollow {
 			queueID = op.ID + endQueueSuffix
 		}
 	}

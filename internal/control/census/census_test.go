@@ -46,7 +46,7 @@ func newStore(t *testing.T, pages int) *slowStore {
 	t.Cleanup(func() { _ = s.Close() })
 	rule := policy.DefaultRule()
 	rule.Name = "pay"
-	op := dedup.Operation{Operation: policy.Operation{ID: driver.ID(fmt.Sprintf("%043d", 0)), TTL: retention, UnknownTTL: retention}}
+	op := policy.Operation{ID: driver.ID(fmt.Sprintf("%043d", 0)), TTL: retention, UnknownTTL: retention}
 	if err := dedup.NewLedger(s, "a").Claim(t.Context(), &rule, op).Claim.MarkUnknown(t.Context(), "reset"); err != nil {
 		t.Fatal(err)
 	}

@@ -48,7 +48,7 @@ func details(e driver.Entry) KeyDetails {
 		}
 		return k
 	}
-	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, r.Cause
+	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, string(r.Cause)
 	if e.State == driver.Unknown && k.Cause == "" {
 		k.Cause = CauseCrash
 	}

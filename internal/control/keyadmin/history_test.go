@@ -112,7 +112,7 @@ func TestRestoredKeysAreNeverReplayed(t *testing.T) {
 	}
 	rule := loggedRoutes()[0]
 	rule.RecordResponse = policy.RecordStatus
-	d := dedup.NewLedger(admin.Store, "").Claim(ctx, &rule, dedup.Operation{Operation: policy.Operation{ID: loggedID}})
+	d := dedup.NewLedger(admin.Store, "").Claim(ctx, &rule, policy.Operation{ID: loggedID})
 	if d.Rejection == nil || d.Rejection.Reason != rejection.ResponseNotStored {
 		t.Errorf("got %+v, want response_not_stored", d)
 	}

@@ -38,7 +38,18 @@ type Operation struct {
 
 	// IdentityFrom is the selector in identity.from that identified the client, if any.
 	IdentityFrom *Selector
+
+	// Evidence is stored with the claim. If it is not 0, the upstream is known to deduplicate by operation ID,
+	// so that an unknown outcome may be resent. Only package resend interprets its value.
+	Evidence int64
+
+	// The ledger sets these fields for a hop, which is a request that follows a recorded redirect.
+	Ancestors   []driver.Entry // the redirects that led to the hop, root first and without Data
+	RedirectTTL time.Duration  // the longest TTL that any ancestor would have without the hop
 }
+
+// IsHop reports whether op follows a recorded redirect.
+func (op *Operation) IsHop() bool { return len(op.Ancestors) > 0 }
 
 // These values of Operation.Unguarded describe requests that may be real events, so operators are told about them.
 const (

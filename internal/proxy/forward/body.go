@@ -25,7 +25,7 @@ func WithBody(ctx context.Context, r *http.Request, body []byte) (*http.Request,
 // keeps alive, still refers to it.
 type Body struct {
 	mu     sync.Mutex
-	data   []byte      // nil after Release
+	data   []byte      // nil after Free
 	reader *bodyReader // the latest attempt to send the body
 }
 
@@ -39,12 +39,12 @@ func (b *Body) open() (io.ReadCloser, error) {
 	return b.reader, nil
 }
 
-// Bytes returns the body. Only the goroutine that calls Release may call it.
+// Bytes returns the body. Only the goroutine that calls Free may call it.
 func (b *Body) Bytes() []byte { return b.data }
 
-// Release lets the body be freed once it has been sent. It returns the size of the body if the
+// Free lets the body be freed once it has been sent. It returns the size of the body if the
 // transport is still sending it, and otherwise 0.
-func (b *Body) Release() (retained int) {
+func (b *Body) Free() (retained int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.reader != nil && b.reader.rest != nil {

@@ -24,7 +24,9 @@ var (
 	storedInParts = result{calls: "Complete", retry: "parts"}
 )
 
-func abandoned(cause string) result { return result{calls: "Abandon: " + cause, retry: notStored} }
+func abandoned(cause dedup.Cause) result {
+	return result{calls: "Abandon: " + string(cause), retry: notStored}
+}
 
 // afterCatchUp returns r for a client that had to read from the store.
 func afterCatchUp(r result) result {

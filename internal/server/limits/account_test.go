@@ -21,7 +21,7 @@ type testClient struct {
 
 func (c *testClient) Disconnect() {
 	c.disconnected = true
-	c.body.Release()
+	c.body.Free()
 	c.Close()
 }
 

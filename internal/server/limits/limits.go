@@ -73,7 +73,7 @@ func (l *Limits) SetConfig(c Config) {
 	l.grant()
 }
 
-// Done releases the slot acquired by Account.Admit.
+// Done frees the slot acquired by Account.Admit.
 func (l *Limits) Done() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -96,7 +96,7 @@ type Reservation struct {
 func (r *Reservation) Grow(n int64) bool { return r.growWithin(1, n) }
 
 // ResizeForStream resizes the reservation for n bytes of a streamed response and reports whether
-// it succeeded. It releases memory if the reservation is much larger than n. Because a stream may
+// it succeeded. It frees memory if the reservation is much larger than n. Because a stream may
 // last for hours, the reservation can grow only while total usage stays within half of the limit.
 func (r *Reservation) ResizeForStream(n int64) bool {
 	switch {
@@ -292,14 +292,14 @@ func (r *Reservation) Detach() Reservation {
 	return detached
 }
 
-// Release frees all bytes that r has reserved. The reservation remains usable.
-func (r *Reservation) Release() {
+// Free frees all bytes that r has reserved. The reservation remains usable.
+func (r *Reservation) Free() {
 	if r.bytes > 0 {
 		r.shrink(r.bytes)
 	}
 }
 
-// shrink releases n bytes.
+// shrink frees n bytes.
 func (r *Reservation) shrink(n int64) {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()

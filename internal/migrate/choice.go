@@ -11,8 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A Location says which file's route serves a request.
-type Location struct {
+// A Choice says which file's route serves a request.
+type Choice struct {
 	Other bool  // the other file's route serves the request
 	Found bool  // at least one store has an entry for the request
 	Err   error // a store failed and may have the deciding entry, so the key must not be claimed
@@ -49,42 +49,43 @@ func (k *key) rank(e driver.Entry) int {
 	return rank
 }
 
-// Locate decides which file serves a request, given its operation under each. An operation without an ID means
+// Choose decides which file serves a request, given its operation under each. An operation without an ID means
 // that the file rejects the request or does not guard it. A new key costs one read.
-func (m *Migration) Locate(own, other policy.Operation) *Location {
-	l := &Location{key: key{m.Own.Store.Get, own}, rival: key{m.getOther, other}}
-	theirs, otherErr := l.rival.get()
+func (m *Migration) Choose(own, other policy.Operation) *Choice {
+	c := &Choice{key: key{m.Own.Store.Get, own}, rival: key{m.getOther, other}}
+	theirs, otherErr := c.rival.get()
 	if otherErr == nil && theirs.State == driver.Free {
-		return l
+		return c
 	}
-	ours, ownErr := l.key.get()
-	ownRank, otherRank := l.key.rank(ours), l.rival.rank(theirs)
-	l.Found = ownRank+otherRank > 0
+	ours, ownErr := c.key.get()
+	ownRank, otherRank := c.key.rank(ours), c.rival.rank(theirs)
+	c.Found = ownRank+otherRank > 0
 	// Any entry but a matching record may be left over from a request that backed off, while the store that
 	// failed has the record.
 	if max(ownRank, otherRank) < matching+recorded {
-		l.Err = cmp.Or(otherErr, ownErr)
+		c.Err = cmp.Or(otherErr, ownErr)
 	}
 	// All instances must break a tie in the same way, so the new file wins.
-	l.Other = otherRank > ownRank || otherRank == ownRank && l.Found && !m.FromOther
-	if l.Other {
-		l.key, l.rival = l.rival, l.key
+	winsTie := otherRank == ownRank && c.Found && !m.FromOther
+	c.Other = otherRank > ownRank || winsTie
+	if c.Other {
+		c.key, c.rival = c.rival, c.key
 	}
-	return l
+	return c
 }
 
 // Contested reports whether the remaining store has the key now. It leaves store errors to Confirm.
-func (l *Location) Contested() bool {
-	e, _ := l.rival.get()
+func (c *Choice) Contested() bool {
+	e, _ := c.rival.get()
 	return e.State != driver.Free
 }
 
 // Confirm reads the remaining store again after d has claimed the key. It returns d if the request may be
 // forwarded. Otherwise, it rolls the claim back and returns a rejection.
-func (l *Location) Confirm(d dedup.Decision) dedup.Decision {
-	e, err := l.rival.get()
+func (c *Choice) Confirm(d dedup.Decision) dedup.Decision {
+	e, err := c.rival.get()
 	// A redirect hop, or a takeover on a route that releases keys, continues an entry that has won the ranking.
-	continues := d.Operation.ID != l.key.op.ID || d.TakenOver && !d.Claim.Resends()
+	continues := d.Operation.ID != c.key.op.ID || d.Claim.TookOver()
 	var rej *rejection.Rejection
 	switch {
 	case err != nil:

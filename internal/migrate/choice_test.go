@@ -39,7 +39,7 @@ type file struct {
 	store  *faultyStore
 	rule   policy.Rule
 	ledger *dedup.Ledger
-	op     dedup.Operation
+	op     policy.Operation
 	step   *Migration // of the instance that runs this file
 	other  *file
 }
@@ -64,7 +64,7 @@ func newFile(t *testing.T, name string) *file {
 	f := &file{t: t, name: name, store: &faultyStore{memstore.Open(memstore.DefaultConfig()), healthy}, rule: policy.DefaultRule()}
 	t.Cleanup(func() { f.store.Close() })
 	f.rule.Name, f.ledger = name, dedup.NewLedger(f.store, name)
-	f.op.Operation = policy.Operation{
+	f.op = policy.Operation{
 		ID: driver.ID(name + "-key"), Fingerprint: policy.Fingerprint{1}, ReplayScope: policy.ReplayScope{1}, Target: "/pay",
 		TTL: time.Hour, UnknownTTL: time.Hour, UndeliveredTTL: time.Hour,
 	}
@@ -108,7 +108,7 @@ func (f *file) put(e entry) {
 	}
 }
 
-func (f *file) claim(op dedup.Operation) dedup.Decision {
+func (f *file) claim(op policy.Operation) dedup.Decision {
 	d := f.ledger.Claim(f.t.Context(), &f.rule, op)
 	if d.Claim != nil {
 		f.t.Cleanup(func() { _ = d.Claim.Release(context.Background()) }) // stops the renewals
@@ -123,13 +123,13 @@ func (f *file) state() driver.State {
 	return e.State
 }
 
-// locate returns the location on the instance that runs f, and the file that serves the request.
-func (f *file) locate() (*Location, *file) {
-	l := f.step.Locate(f.op.Operation, f.other.op.Operation)
-	if l.Other {
-		return l, f.other
+// locate returns the choice on the instance that runs f, and the file that serves the request.
+func (f *file) locate() (*Choice, *file) {
+	choice := f.step.Choose(f.op, f.other.op)
+	if choice.Other {
+		return choice, f.other
 	}
-	return l, f
+	return choice, f
 }
 
 func outcome(d dedup.Decision) string {
@@ -172,8 +172,8 @@ func TestBothStepsChooseTheBetterEntry(t *testing.T) {
 						} else if i > j {
 							want = old
 						}
-						if l, got := running.locate(); got != want || l.Err != nil {
-							t.Errorf("running the %s file: got the %s file and error %v, want the %s file", running.name, got.name, l.Err, want.name)
+						if choice, got := running.locate(); got != want || choice.Err != nil {
+							t.Errorf("running the %s file: got the %s file and error %v, want the %s file", running.name, got.name, choice.Err, want.name)
 						}
 					}
 				})
@@ -194,9 +194,9 @@ func TestOnlyMatchingRecordDecidesDuringOutage(t *testing.T) {
 				if running == old && !exists {
 					continue // the claim finds the outage
 				}
-				l, got := running.locate()
-				if decides := e == (entry{state: driver.Recorded}); (l.Err == nil) != decides || l.Found != exists || got != next {
-					t.Errorf("running the %s file: got the %s file and %+v", running.name, got.name, l)
+				choice, got := running.locate()
+				if decides := e == (entry{state: driver.Recorded}); (choice.Err == nil) != decides || choice.Found != exists || got != next {
+					t.Errorf("running the %s file: got the %s file and %+v", running.name, got.name, choice)
 				}
 			}
 		})
@@ -206,7 +206,7 @@ func TestOnlyMatchingRecordDecidesDuringOutage(t *testing.T) {
 // An attempt is a request on the instance that runs a file. Each call of advance accesses one store.
 type attempt struct {
 	running, serving *file
-	location         *Location
+	choice         *Choice
 	decision         dedup.Decision
 	phase            int
 }
@@ -216,12 +216,12 @@ const phases = 4
 func (a *attempt) advance(t *testing.T) {
 	switch a.phase++; {
 	case a.phase == 1:
-		a.location, a.serving = a.running.locate()
+		a.choice, a.serving = a.running.locate()
 	case a.phase == 2:
 		a.decision = a.serving.claim(a.serving.op)
 	case a.decision.Claim == nil:
 	case a.phase == 3:
-		a.decision = a.location.Confirm(a.decision)
+		a.decision = a.choice.Confirm(a.decision)
 	default:
 		must(t, a.decision.Claim.Complete(t.Context(), &dedup.Record{Status: 201, Time: time.Now()}))
 	}
@@ -296,9 +296,9 @@ func (s slowRelease) Swap(ctx context.Context, id driver.ID, expected driver.Ver
 
 func TestFailedSecondReadRollsClaimBack(t *testing.T) {
 	withFiles(t, "step 2", func(t *testing.T, old, next *file) {
-		l, _ := next.locate()
+		choice, _ := next.locate()
 		old.store.hook = down
-		wantOutcome(t, l.Confirm(next.claim(next.op)), "store_unavailable")
+		wantOutcome(t, choice.Confirm(next.claim(next.op)), "store_unavailable")
 		if state := next.state(); state != driver.Free {
 			t.Errorf("got state %v, want a free key", state)
 		}
@@ -309,18 +309,18 @@ func TestFailedSecondReadRollsClaimBack(t *testing.T) {
 func TestClaimInOtherStoreIsConfirmedInOwnStore(t *testing.T) {
 	withFiles(t, "step 2", func(t *testing.T, old, next *file) {
 		original := old.claim(old.op)
-		l, serving := next.locate()
+		choice, serving := next.locate()
 		must(t, original.Claim.Release(t.Context()))
 		next.put(entry{state: driver.Recorded})
-		wantOutcome(t, l.Confirm(serving.claim(serving.op)), "in_progress")
+		wantOutcome(t, choice.Confirm(serving.claim(serving.op)), "in_progress")
 	})
 }
 
 func TestSameStoreUnderTwoNames(t *testing.T) {
 	withFiles(t, "step 2", func(t *testing.T, old, next *file) {
 		next.step.Other.Store, old.op = next.store, next.op
-		l, _ := next.locate()
-		wantOutcome(t, l.Confirm(next.claim(next.op)), "executed")
+		choice, _ := next.locate()
+		wantOutcome(t, choice.Confirm(next.claim(next.op)), "executed")
 	})
 }
 
@@ -357,11 +357,11 @@ func TestContinuingClaims(t *testing.T) {
 		{"resend", resend, driver.Unknown, "outcome_unknown"}, // either operation ID may have taken effect
 	} {
 		withFiles(t, fmt.Sprint(c.name, " ", c.inOld), func(t *testing.T, old, next *file) {
-			l, _ := next.locate()
+			choice, _ := next.locate()
 			d := c.claim(next)
 			wantOutcome(t, d, "executed")
 			old.put(entry{state: c.inOld})
-			wantOutcome(t, l.Confirm(d), c.want)
+			wantOutcome(t, choice.Confirm(d), c.want)
 			if c.want == "outcome_unknown" && next.state() != driver.Unknown {
 				t.Error("the rollback of a resend did not restore the unknown outcome")
 			}
