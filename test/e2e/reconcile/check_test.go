@@ -64,6 +64,11 @@ func TestAlarm(t *testing.T) {
 		t.Error("the health condition made the instance unready")
 	}
 
+	// A reload clears only the alarms of the lookups that it changes.
+	reload(t, p, routesNamed("absent", "inconclusive", "healthy", "unrelated")+strings.Replace(routesNamed("not_done"), "status: 201", "status: 200", 1))
+	wantText(t, status(), `route\"absent\"failed`, `route\"inconclusive\"failed`)
+	wantNoText(t, status(), `route \"not_done\"`)
+
 	s.succeed(t, p, "healthy", "paid", truthful)
 	p.AwaitMetrics(t, map[string]float64{checks("healthy", "found"): 1, checks("healthy", "not_done"): 1})
 	pay := s.newPayment() // the alarm does not stop recovery

@@ -43,6 +43,22 @@ func TestConcurrentRetriesGetSameResponse(t *testing.T) {
 	})
 }
 
+func TestWaitingDuplicatesWaitForTheLookup(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route(lookupByQuery, "in_flight: wait, wait_timeout: 60s"))
+	pay := s.newPayment()
+	pay.onPost(pay.execute(harness.Text(504, "")))
+	p.Send(t, pay.Request).WantFresh(t, 504)
+	finish := pay.retrySlowly(t, p, pay.list)
+	duplicates := []harness.Pending{p.SendAsync(pay.Request), p.SendAsync(pay.Request)}
+	p.AwaitInFlight(t, 3)
+	pay.wantRecovered(t, finish())
+	for _, duplicate := range duplicates {
+		pay.wantRecovered(t, duplicate.Wait(t))
+	}
+	pay.wantLookups(t, 1)
+}
+
 func TestOperatorResolvesKeyDuringLookup(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, store harness.Store) {
 		s, p := start(t, store, route(lookupByQuery))

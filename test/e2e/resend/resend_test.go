@@ -50,6 +50,29 @@ func TestCrashedClaimIsResent(t *testing.T) {
 	s.want(t, req, 2, 1)
 }
 
+func TestWaitingDuplicatesWaitForTheResend(t *testing.T) {
+	harness.ForLocalAndSharedStore(t, func(t *testing.T, store harness.Store) {
+		s, p := start(t, store, route("in_flight: wait, wait_timeout: 60s"))
+		req, lost, resent := newPayment(), harness.NewGate(t), harness.NewGate(t)
+		s.SetHandler(harness.Gated(lost, harness.Text(504, "")))
+		first := p.SendAsync(req)
+		lost.AwaitArrival(t)
+		s.SetHandler(harness.Gated(resent, s.pay))
+		duplicates := p.StartWaiters(t, 5, req)
+		lost.Open()
+		first.Wait(t).WantFresh(t, 504)
+		resent.AwaitArrival(t)
+		p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 4})
+		resent.Open()
+		for _, duplicate := range duplicates {
+			if res := duplicate.Wait(t); res.Status != 201 {
+				t.Errorf("want the result of the resend; the response:\n%s", res)
+			}
+		}
+		s.want(t, req, 2, 1)
+	})
+}
+
 func TestConcurrentRetriesGetOneResend(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, store harness.Store) {
 		s, a := start(t, store, route())

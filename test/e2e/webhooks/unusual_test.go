@@ -129,6 +129,14 @@ func TestMethodOverrideCannotUseUpTheKeyOfAGET(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
+func TestObserveModeReportsMethodOverrideOfAGET(t *testing.T) {
+	t.Parallel()
+	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: payments, path: /reward, mode: observe, methods: [GET], missing_header: derive, key_from: [{query: id}], record_response: status}`)
+	p.Send(t, harness.Request{Target: "/reward?id=1", Header: []string{"X-HTTP-Method-Override: GET"}}).WantFresh(t, 200)
+	p.AwaitObserved(t, "bad_request", 1)
+}
+
 func gzipped(target, body string) harness.Request {
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)
