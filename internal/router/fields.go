@@ -191,8 +191,7 @@ func attributes(s, name string, cut func(string) (value, rest string)) iter.Seq[
 				return
 			}
 			s, before = after, strings.TrimRight(before, space)
-			start := len(before) - len(name)
-			if start < 0 || !strings.EqualFold(before[start:], name) || start > 0 && isWordByte(before[start-1]) {
+			if !endsWithWord(before, name) {
 				continue
 			}
 			var value string
@@ -201,6 +200,15 @@ func attributes(s, name string, cut func(string) (value, rest string)) iter.Seq[
 			}
 		}
 	}
+}
+
+// endsWithWord reports whether s ends with word as a whole word, ignoring case.
+func endsWithWord(s, word string) bool {
+	start := len(s) - len(word)
+	if start < 0 || !strings.EqualFold(s[start:], word) {
+		return false
+	}
+	return start == 0 || !isWordByte(s[start-1])
 }
 
 func isWordByte(c byte) bool {

@@ -41,7 +41,7 @@ func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	}
 	req, methods, matches := rs.interpret(r, nil), rs.appendMethods(nil, r), twinResults{}
 	for _, f := range rs.forms {
-		if matches.get(f.rt, func() bool { return f.byPath.lookupMethods(&req, methods) != nil }) {
+		if matches.get(f.rt, func() bool { return f.byPath.matchMethods(&req, methods) != nil }) {
 			s.Limit = max(s.Limit, smallForm, int64(f.rt.Rule.MaxRequestBody))
 			s.Strictest = stricter(s.Strictest, f.rt)
 		}
@@ -138,7 +138,7 @@ func cutEmptyLine(s string) (before, after string, found bool) {
 
 // cutPartName cuts a part's name, which may be in single or double quotes, from the start of s.
 func cutPartName(s string) (name, rest string) {
-	if s != "" && (s[0] == '"' || s[0] == '\'') {
+	if strings.HasPrefix(s, `"`) || strings.HasPrefix(s, "'") {
 		if name, rest, closed := strings.Cut(s[1:], s[:1]); closed {
 			return name, rest
 		}

@@ -175,7 +175,7 @@ func TestValidate(t *testing.T) {
 		_, errs := New(tc.rules)
 		wantError(t, errs, tc.path, tc.message)
 		if text := fmt.Sprint(errs); strings.Contains(text, "\n") || strings.Contains(text, ".go:") {
-			t.Errorf("got %q, want one line without source locations", text)
+			t.Errorf("got %q, want one line without source positions", text)
 		}
 	}
 	if _, errs := New(append(two("/a"), ruleFor("/{"))); len(errs) != 2 {

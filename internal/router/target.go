@@ -21,9 +21,11 @@ func checkTarget(r *http.Request) *rejection.Rejection {
 	t := Target(r)
 	path, _, _ := strings.Cut(t, "?")
 	invalid := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }
-	origin := strings.HasPrefix(t, "/") && !strings.ContainsFunc(t, invalid) && !strings.Contains(path, `\`) && !strings.Contains(r.URL.Path, "\x00")
+	ambiguous := strings.ContainsFunc(t, invalid) || strings.Contains(path, `\`) || strings.Contains(r.URL.Path, "\x00")
+	originForm := strings.HasPrefix(t, "/") && !ambiguous
+	asteriskForm := t == "*" && r.Method == http.MethodOptions
 	switch {
-	case r.Method == http.MethodConnect, !origin && (t != "*" || r.Method != http.MethodOptions):
+	case r.Method == http.MethodConnect, !originForm && !asteriskForm:
 		return rejection.New(rejection.BadRequest, "The request target is invalid or ambiguous. The request was not forwarded.")
 	case !validHost(r.Host):
 		return rejection.New(rejection.BadRequest, "The Host header must be a host name or an IP address, with an optional port. The request was not forwarded.")
@@ -84,7 +86,8 @@ func removeHTTPUpgrades(h http.Header) {
 	for protocol := range strings.SplitSeq(strings.Join(h["Upgrade"], ","), ",") {
 		protocol = strings.TrimSpace(protocol)
 		lower := strings.ToLower(protocol)
-		if protocol != "" && !strings.HasPrefix(lower, "h2") && !strings.HasPrefix(lower, "http") && !strings.HasPrefix(lower, "tls") {
+		carriesHTTP := strings.HasPrefix(lower, "h2") || strings.HasPrefix(lower, "http") || strings.HasPrefix(lower, "tls")
+		if protocol != "" && !carriesHTTP {
 			others = append(others, protocol)
 		}
 	}

@@ -34,7 +34,7 @@ func editDistance(a, b string, limit int) int {
 		return 1
 	}
 	minDist := min(editDistance(a[1:], b, limit-1), editDistance(a, b[1:], limit-1), editDistance(a[1:], b[1:], limit-1))
-	if len(a) > 1 && len(b) > 1 && a[0] == b[1] && a[1] == b[0] {
+	if transposed := min(len(a), len(b)) > 1 && a[0] == b[1] && a[1] == b[0]; transposed {
 		minDist = min(minDist, editDistance(a[2:], b[2:], limit-1))
 	}
 	return 1 + minDist

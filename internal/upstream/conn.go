@@ -17,7 +17,7 @@ import (
 
 const (
 	writeBufferSize = 16 << 10
-	// writeGrace is how long conn.release waits for the request to be fully written after the
+	// writeGrace is how long conn.finish waits for the request to be fully written after the
 	// response is complete.
 	writeGrace = 5 * time.Millisecond
 )
@@ -134,19 +134,20 @@ func (c *conn) roundTrip(req *http.Request) (*http.Response, error) {
 	if err == nil {
 		return res, nil
 	}
-	c.release(false)
+	c.finish(false)
 	if err = c.cause(req, err); errors.Is(err, errIdleClosed) {
 		c.pool.failed()
 	}
-	if c.written.Load() == 0 || !c.reused && isCertificateRejection(err) {
+	handshakeRejected := !c.reused && isCertificateRejection(err)
+	if c.written.Load() == 0 || handshakeRejected {
 		return nil, notSent(err)
 	}
 	return nil, err
 }
 
-// release finishes the current request. It returns the connection to the pool if keep is true and
+// finish ends the current request. It returns the connection to the pool if keep is true and
 // the connection is still healthy, and closes the connection otherwise.
-func (c *conn) release(keep bool) {
+func (c *conn) finish(keep bool) {
 	if !keep {
 		_ = c.Close()
 	}

@@ -54,7 +54,8 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 			return res, nil
 		}
 		c.abort()
-		if retry && req.Context().Err() == nil && (retries == 0 || time.Since(start) < h.upstream.config.ConnectTimeout) {
+		inTime := retries == 0 || time.Since(start) < h.upstream.config.ConnectTimeout
+		if retry && req.Context().Err() == nil && inTime {
 			if out = rewind(out); out != nil {
 				time.Sleep(time.Duration(retries) * http2Backoff)
 				continue
@@ -75,7 +76,7 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 	}
 	res, err = c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	switch {
-	case err == nil && (res.StatusCode < 100 || res.StatusCode > 999): // http.Transport accepts these, but http.ResponseWriter panics on them
+	case err == nil && !isValidStatus(res.StatusCode): // http.Transport accepts these, but http.ResponseWriter panics on them
 		_ = res.Body.Close()
 		return nil, false, fmt.Errorf("unexpected response: HTTP/2, status %d", res.StatusCode)
 	case err == nil:
@@ -106,12 +107,18 @@ func streamRefused(err error) bool {
 		strings.HasPrefix(text, "http2: Transport received GOAWAY from server ErrCode:")
 }
 
+// isValidStatus reports whether status has three digits.
+func isValidStatus(status int) bool { return 100 <= status && status <= 999 }
+
 // reserve returns an idle or new connection on which a stream has been reserved for req.
 func (h *http2) reserve(req *http.Request) (c *http2Conn, err error) {
 	if err := req.Context().Err(); err != nil {
 		return nil, err // don't waste a connection
 	}
-	for c = h.pop(); c != nil && (time.Until(c.retireAt) <= 0 || c.Reserve() != nil); c = h.pop() {
+	for c = h.pop(); c != nil; c = h.pop() {
+		if time.Until(c.retireAt) > 0 && c.Reserve() == nil {
+			break
+		}
 		_ = c.Close()
 	}
 	if c == nil {
@@ -166,7 +173,7 @@ func (h *http2) CloseIdleConnections() {
 	}
 }
 
-// A stream tracks one request, and is the body of its response. Closing it releases the connection.
+// A stream tracks one request, and is the body of its response. Closing it frees the connection.
 type stream struct {
 	pool   *http2
 	conn   *http2Conn

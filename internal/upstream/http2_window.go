@@ -113,6 +113,6 @@ func (c *windowConn) endsWithStreamUpdate(p []byte) bool {
 			c.payload = int(binary.BigEndian.Uint32(c.header) >> 8)
 		}
 	}
-	return c.payload == 0 && len(c.header) == frameHeaderSize &&
-		h2.FrameType(c.header[3]) == h2.FrameWindowUpdate && binary.BigEndian.Uint32(c.header[5:]) != 0
+	atFrameEnd := c.payload == 0 && len(c.header) == frameHeaderSize
+	return atFrameEnd && h2.FrameType(c.header[3]) == h2.FrameWindowUpdate && binary.BigEndian.Uint32(c.header[5:]) != 0
 }

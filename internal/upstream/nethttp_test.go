@@ -12,7 +12,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// The tests in this file check error texts and other undocumented behavior of net/http, which a Go release may change.
+// The tests in this file check error texts and other undocumented behavior of net/http, which a Go version may change.
 
 // firstStreamError returns net/http's error for the first stream of a connection, which the server ends by calling end.
 func firstStreamError(t *testing.T, end func(net.Conn, uint32) bool) error {

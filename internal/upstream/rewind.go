@@ -44,7 +44,9 @@ func (b *rewindableBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	b.reading = false
-	if b.discarded = b.discarded || len(b.buf)+n > maxRewindBytes || err != nil && !errors.Is(err, io.EOF); b.discarded {
+	failed := err != nil && !errors.Is(err, io.EOF)
+	b.discarded = b.discarded || len(b.buf)+n > maxRewindBytes || failed
+	if b.discarded {
 		b.buf = nil
 	} else {
 		b.buf = append(b.buf, p[:n]...)

@@ -46,7 +46,7 @@ func (l tlsListener) Accept() (net.Conn, error) {
 	return tls.Server(&heldConn{Conn: c}, l.config), nil
 }
 
-// A heldConn buffers writes while its hold field is set. Its release method sends the buffered
+// A heldConn buffers writes while its hold field is set. Its flush method sends the buffered
 // bytes in a single write.
 type heldConn struct {
 	net.Conn
@@ -61,7 +61,7 @@ func (c *heldConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func (c *heldConn) release() {
+func (c *heldConn) flush() {
 	c.SetWriteDeadline(time.Time{}) // tls.Conn.CloseWrite leaves an expired deadline
 	c.hold = false
 	c.Conn.Write(c.buffer.Bytes())
@@ -93,13 +93,13 @@ func TestTLSConnections(t *testing.T) {
 			raw.hold = true
 			io.WriteString(c, created)
 			c.CloseWrite()
-			raw.release()
+			raw.flush()
 		}, false, false},
 		{"two responses", func(raw *heldConn, c *tls.Conn) {
 			raw.hold = true
 			io.WriteString(c, created)
 			io.WriteString(c, "HTTP/1.1 299 Stale\r\nContent-Length: 0\r\n\r\n")
-			raw.release()
+			raw.flush()
 		}, false, false},
 		{"close-delimited with close_notify", func(_ *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); c.Close() }, false, false},
 		{"close-delimited without close_notify", func(raw *heldConn, c *tls.Conn) { io.WriteString(c, untilEnd); raw.Close() }, true, false},

@@ -35,7 +35,11 @@ func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if b, ok := res.Body.(*body); ok && (b.conn.writing != nil || res.ContentLength > int64(b.conn.reader.Buffered())) {
+	b, ok := res.Body.(*body)
+	if !ok {
+		return res, nil
+	}
+	if b.conn.writing != nil || res.ContentLength > int64(b.conn.reader.Buffered()) {
 		res.ContentLength = -1 // makes ReverseProxy flush after every write, even while the upload continues
 	}
 	return res, nil
@@ -45,7 +49,12 @@ func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
 // before it uses u.Unguarded. Buffering keeps a slow client from tying up the upstream and allows a retry on a
 // second connection if nothing was written to the first.
 func (u *Upstream) PrefersBufferedBody(req *http.Request) bool {
-	return !u.h2c && u.tls == nil && 0 < req.ContentLength && req.ContentLength <= maxSmallBody && req.Header.Get("Expect") == "" && len(req.Trailer) == 0
+	plainHTTP1 := !u.h2c && u.tls == nil
+	small := 0 < req.ContentLength && req.ContentLength <= maxSmallBody
+	if !plainHTTP1 || !small {
+		return false
+	}
+	return req.Header.Get("Expect") == "" && len(req.Trailer) == 0
 }
 
 // repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override,

@@ -56,7 +56,8 @@ func host(req *http.Request) string   { return cmp.Or(req.Host, req.URL.Host) }
 // isChunked reports whether req needs chunked encoding because it has trailers or an unknown
 // length.
 func isChunked(req *http.Request) bool {
-	return len(req.Trailer) > 0 || !noBody(req) && req.ContentLength <= 0
+	unknownLength := !noBody(req) && req.ContentLength <= 0
+	return len(req.Trailer) > 0 || unknownLength
 }
 
 // isFraming reports whether name is Host or a field that controls message framing. appendHeader
@@ -76,7 +77,8 @@ var errBodyDeclined = errors.New("upstream responded before sending 100 Continue
 // body.
 func (c *conn) startWrite(req *http.Request) {
 	c.writing, c.proceed = nil, nil
-	if noBody(req) || req.GetBody != nil && 0 < req.ContentLength && req.ContentLength <= writeBufferSize {
+	smallAndInMemory := req.GetBody != nil && 0 < req.ContentLength && req.ContentLength <= writeBufferSize
+	if noBody(req) || smallAndInMemory {
 		c.writeErr = c.write(req)
 		return
 	}
@@ -118,7 +120,8 @@ func (c *conn) write(req *http.Request) error {
 	}
 	// If the upstream stopped reading the request, keep the connection open so that its response (a
 	// 413, for example) can still be read.
-	stoppedReading := c.writeFailed.Load() && c.written.Load() > 0 || errors.Is(err, errBodyDeclined)
+	failedMidway := c.writeFailed.Load() && c.written.Load() > 0
+	stoppedReading := failedMidway || errors.Is(err, errBodyDeclined)
 	if err != nil && !stoppedReading {
 		_ = c.Close()
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // Besides the result in its table, every scenario checks the invariants in recording.finish: the
-// bytes are intact, memory and unused parts are released, and no call follows Body.Close.
+// bytes are intact, memory and unused parts are freed, and no call follows Body.Close.
 
 const (
 	notStored = "response_not_stored"

@@ -183,13 +183,20 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	if share == ShareConnection { // a connection can wait, which slows a flood to the pace of the garbage collector
 		tolerance = limit / 32
 	}
-	fits := excess <= 0 || l.reclaim(&l.byBytes, excess, share.patience()) && excess <= tolerance
+	if excess > 0 {
+		reclaimed := l.reclaim(&l.byBytes, excess, share.patience())
+		if !reclaimed || excess > tolerance {
+			return false
+		}
+	}
 	// Always try to free the memory that is shared with bodies, but reject only unguarded requests if that fails.
-	if !fits || !l.borrow(n, share) && share == ShareUnguarded {
+	if !l.borrow(n, share) && share == ShareUnguarded {
 		return false
 	}
 	bodies := l.bodyLimit(0)
-	if l.clientBytes > l.limit(ShareUnguarded)/5*4 || bodies < int64(l.config.MaxBufferedBytes) && l.reserved > bodies/5*4 {
+	clientsNearLimit := l.clientBytes > l.limit(ShareUnguarded)/5*4
+	bodiesSqueezed := bodies < int64(l.config.MaxBufferedBytes) && l.reserved > bodies/5*4
+	if clientsNearLimit || bodiesSqueezed {
 		l.warn(nearlyExhausted)
 	}
 	return true

@@ -121,7 +121,8 @@ func (r *Reservation) staysSmall(n int64) bool {
 func (r *Reservation) growWithin(divisor, n int64) bool {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
-	if r.excess(divisor, n) > 0 || r.limits.queue.Len() > 0 && !r.staysSmall(n) {
+	jumpsQueue := r.limits.queue.Len() > 0 && !r.staysSmall(n)
+	if r.excess(divisor, n) > 0 || jumpsQueue {
 		return false
 	}
 	r.limits.reserved += n
@@ -198,7 +199,8 @@ func (r *Reservation) GrowForReplay(n int64) bool {
 	}
 	others := l.replaying.Add(n) - n
 	defer l.replaying.Add(-n)
-	return (n <= smallReservation || others <= limit/8) && r.acquire(1, n)
+	mayWait := n <= smallReservation || others <= limit/8
+	return mayWait && r.acquire(1, n)
 }
 
 func (l *Limits) maxBuffered() int64 {
@@ -335,7 +337,9 @@ func (r *Reservation) BeginWaiting() (end func()) {
 	l, bytes := r.limits, r.bytes
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.config.MaxConcurrent > 0 && l.waiting >= l.config.MaxConcurrent || l.waitingBytes+bytes > int64(l.config.MaxBufferedBytes)/2 || !l.ensureCapacity(0, ShareCostly) {
+	tooMany := l.config.MaxConcurrent > 0 && l.waiting >= l.config.MaxConcurrent
+	tooLarge := l.waitingBytes+bytes > int64(l.config.MaxBufferedBytes)/2
+	if tooMany || tooLarge || !l.ensureCapacity(0, ShareCostly) {
 		return nil
 	}
 	l.requests--

@@ -87,7 +87,8 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 		if !c.suspect {
 			required = min(minStall, patience)
 		}
-		if (flood || !c.suspect) && c.stall >= required && c.isStalled(now, required) {
+		eligible := flood || !c.suspect
+		if eligible && c.stall >= required && c.isStalled(now, required) {
 			victims, need = append(victims, c), need-c.size
 		}
 	}

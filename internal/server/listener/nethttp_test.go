@@ -16,7 +16,7 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// The tests in this file check undocumented behavior of net/http, which a Go release may change.
+// The tests in this file check undocumented behavior of net/http, which a Go version may change.
 
 // A readLog records the offset at which each read from a connection has ended.
 type readLog struct {

@@ -109,6 +109,11 @@ func (b *Batcher[T]) Len() int {
 	return len(b.queue)
 }
 
+// allConnectionsBusy reports whether every connection has a batch in flight. The caller must hold b.mu.
+func (b *Batcher[T]) allConnectionsBusy() bool {
+	return b.Connections != nil && b.inFlight >= b.Connections()
+}
+
 // dispatch starts a Sender if calls are queued and one is due. The caller must hold b.mu.
 func (b *Batcher[T]) dispatch() {
 	if len(b.queue) == 0 || b.inFlight >= b.maxInFlight {
@@ -116,8 +121,10 @@ func (b *Batcher[T]) dispatch() {
 	}
 	now := time.Now()
 	wait := b.interval() - now.Sub(b.lastStart)
-	due := wait <= 0 || !b.starting && (b.inFlight < eager || len(b.queue) >= MaxSize)
-	if due && b.inFlight >= eager && b.Connections != nil && b.inFlight >= b.Connections() {
+	urgent := b.inFlight < eager || len(b.queue) >= MaxSize
+	startsEarly := urgent && !b.starting
+	due := wait <= 0 || startsEarly
+	if due && b.inFlight >= eager && b.allConnectionsBusy() {
 		due, wait = false, minInterval
 	}
 	switch {

@@ -54,7 +54,8 @@ func openFile(path string, prev *file, now int64) (f *file, err error) {
 	err = recoverPanics(func() error {
 		err := f.loadIndex(path, now)
 		f.isNew = errors.Is(err, fs.ErrNotExist)
-		if err != nil && (prev != nil || !f.isNew) {
+		mayCreate := prev == nil && f.isNew
+		if err != nil && !mayCreate {
 			return err
 		}
 		if prev != nil && f.txID < prev.txID {
@@ -135,7 +136,7 @@ func (f *file) add(k, v []byte, now int64) error {
 	if now >= e.Expiry {
 		f.skipped++
 	} else {
-		f.put(digestOf(e.id), location{f.last, e.Expiry})
+		f.put(digestOf(e.id), position{f.last, e.Expiry})
 	}
 	return nil
 }

@@ -206,7 +206,9 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		for ; k != nil && limit > 0; k, v = c.Next() {
 			limit--
 			after = binary.BigEndian.Uint64(k)
-			if e := listedEntry(after, v, now); e.State != driver.Free && (filter == driver.Free || e.State == filter) {
+			e := listedEntry(after, v, now)
+			matches := filter == driver.Free || e.State == filter
+			if e.State != driver.Free && matches {
 				page = append(page, e)
 			}
 		}

@@ -25,25 +25,25 @@ func digestOf(id driver.ID) digest {
 	return digest(sum[:])
 }
 
-// A location identifies an ID's current entry in the file.
-type location struct {
+// A position identifies an ID's current entry in the file.
+type position struct {
 	number uint64 // entry number in the file, or 0 if the ID has no entry
 	expiry int64
 }
 
-// An index maps IDs to their locations. It reflects only committed transactions.
+// An index maps IDs to their positions. It reflects only committed transactions.
 type index struct {
 	mu     sync.RWMutex
-	shards [256]map[digest]location // sharded so that a full scan holds the lock only briefly
+	shards [256]map[digest]position // sharded so that a full scan holds the lock only briefly
 }
 
-func (x *index) find(d digest) location {
+func (x *index) find(d digest) position {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	return x.shards[d[0]][d]
 }
 
-func (x *index) update(changed map[digest]location) {
+func (x *index) update(changed map[digest]position) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for d, p := range changed {
@@ -51,13 +51,13 @@ func (x *index) update(changed map[digest]location) {
 	}
 }
 
-func (x *index) put(d digest, p location) {
+func (x *index) put(d digest, p position) {
 	shard := &x.shards[d[0]]
 	switch {
 	case p.number == 0:
 		delete(*shard, d)
 	case *shard == nil:
-		*shard = map[digest]location{d: p}
+		*shard = map[digest]position{d: p}
 	default:
 		(*shard)[d] = p
 	}

@@ -36,7 +36,7 @@ type transaction struct {
 	memory  int                 // estimated bytes of memory needed for the commit
 	large   map[uint64]int      // sizes of the large entries that memory includes, by entry number
 	grown   int64               // estimated bytes needed for this transaction's writes so far
-	changed map[digest]location // index updates to apply after the commit
+	changed map[digest]position // index updates to apply after the commit
 	err     error               // accumulated write errors
 }
 
@@ -49,7 +49,7 @@ func (f *file) transact(now int64, fn func(*transaction)) error {
 			return err
 		}
 		defer func() { _ = tx.Rollback() }()
-		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: now, changed: map[digest]location{}, large: map[uint64]int{}}
+		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: now, changed: map[digest]position{}, large: map[uint64]int{}}
 		t.entries.FillPercent = 0.9 // entries are appended, so pages can be nearly full
 		fn(&t)
 		if t.err != nil || !t.dirty {
@@ -75,7 +75,7 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int
 		t.maxSize, t.maxIDs = int64(s.config.MaxSize), s.maxIDs
 		for _, e := range old {
 			if p := t.find(e.digest); p.number == e.number && t.memory < maxTransactionMemory {
-				t.replace(e.digest, p, location{}, nil)
+				t.replace(e.digest, p, position{}, nil)
 			}
 		}
 		for n < len(batch) && t.memory < maxTransactionMemory && t.swap(batch[n]) {
@@ -160,7 +160,7 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 		sw.found.Data = bytes.Clone(sw.found.Data)
 	case driver.Repeated:
 	case driver.Removed:
-		t.replace(sw.digest, old, location{}, nil)
+		t.replace(sw.digest, old, position{}, nil)
 	case driver.Put:
 		number := t.file.last + 1
 		value := encode(number, sw.id, updated)
@@ -176,7 +176,7 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 			return true
 		}
 		t.file.last = number
-		t.replace(sw.digest, old, location{number, updated.Expiry}, value)
+		t.replace(sw.digest, old, position{number, updated.Expiry}, value)
 	}
 	return true
 }
@@ -199,7 +199,7 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	case len(next.Data) > len(old.Data):
 		spare = reservedSpace
 	}
-	// Count pending pages as free. The previous transaction released them, and they became reusable
+	// Count pending pages as free. The previous transaction freed them, and they became reusable
 	// when this transaction began.
 	stats := t.file.db.Stats()
 	if free := int64(stats.FreePageN+stats.PendingPageN) * pageSize; free < 2*(need+spare) {
@@ -217,8 +217,8 @@ func (t *transaction) grow(size int, old *driver.Stored, next driver.Stored) err
 	return nil
 }
 
-// find returns an ID's location, taking this transaction's changes into account.
-func (t *transaction) find(d digest) location {
+// find returns an ID's position, taking this transaction's changes into account.
+func (t *transaction) find(d digest) position {
 	if p, ok := t.changed[d]; ok {
 		return p
 	}
@@ -227,7 +227,7 @@ func (t *transaction) find(d digest) location {
 
 // replace deletes the entry at old and writes value at next. It skips the deletion if old is zero,
 // and the write if next is zero. Errors accumulate in t.err.
-func (t *transaction) replace(d digest, old, next location, value []byte) {
+func (t *transaction) replace(d digest, old, next position, value []byte) {
 	var err error
 	n := t.entries.Sequence()
 	if old.number != 0 {

@@ -93,7 +93,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 // expired entries, so that they do not cause a warning.
 func (s *Store) Usage() []driver.Usage {
 	entries, bytes := s.usage.totals()
-	if (entries > s.usage.maxEntries/2 || bytes > s.usage.maxBytes/2) && s.removeExpired(s.now()) {
+	overHalf := entries > s.usage.maxEntries/2 || bytes > s.usage.maxBytes/2
+	if overHalf && s.removeExpired(s.now()) {
 		entries, bytes = s.usage.totals()
 	}
 	return []driver.Usage{

@@ -67,7 +67,8 @@ func (s *shard) list(page []driver.Entry, filter driver.State) ([]driver.Entry, 
 	for _, it := range s.items {
 		stored := it.stored()
 		e := stored.Entry(driver.ID(it.id()), now)
-		if e.State == driver.Free || filter != driver.Free && e.State != filter || !driver.IsListed(e.ID) {
+		matches := filter == driver.Free || e.State == filter
+		if e.State == driver.Free || !matches || !driver.IsListed(e.ID) {
 			continue
 		}
 		if e.Size > driver.MaxListedData {

@@ -55,16 +55,16 @@ func wantSwapped(t *testing.T, swaps ...*swap) {
 	}
 }
 
-// enqueue starts swaps while all connections are taken. After release is called, they run as one batch.
-func enqueue(t *testing.T, s *pgstore.Store, swaps ...*swap) (release func()) {
+// enqueue starts swaps while all connections are taken. After free is called, they run as one batch.
+func enqueue(t *testing.T, s *pgstore.Store, swaps ...*swap) (free func()) {
 	t.Helper()
 	wantState(t, s, "other", driver.Free) // creates the table
-	release = s.HoldConnections(t)
+	free = s.HoldConnections(t)
 	for _, w := range swaps {
 		w.start(t, s)
 	}
 	testenv.Eventually(t, "the swaps are queued", func() bool { return s.Queued() == len(swaps) })
-	return release
+	return free
 }
 
 func inTable(name string) func(*pgstore.Config) {
@@ -147,10 +147,10 @@ func testLostBatchReply(t *testing.T, server *testenv.PostgresServer) {
 	shim := testenv.StartShim(t, server.Addr())
 	s := open(t, server.URLAt(shim.Addr()), "", inTable("lost_batch"))
 	swaps := claims(20)
-	release := enqueue(t, s, swaps...)
+	free := enqueue(t, s, swaps...)
 	shim.Refuse() // the retries are provably not sent, which says nothing about the first attempt
 	shim.LoseReplies("idemproxy_insert", 1)
-	release()
+	free()
 	for _, w := range swaps {
 		if <-w.done; w.err == nil || errors.Is(w.err, driver.ErrNotApplied) {
 			t.Errorf("Swap(%s) = %v, %v; want an error without ErrNotApplied", w.id, w.swapped, w.err)
@@ -164,12 +164,12 @@ func testQueueTimeout(t *testing.T, server *testenv.PostgresServer) {
 	swaps := claims(10)
 	ctx, cancel := context.WithCancel(t.Context())
 	late := &swap{ctx: ctx, id: "late", next: newClaim()}
-	release := enqueue(t, s, append(swaps, late)...)
+	free := enqueue(t, s, append(swaps, late)...)
 	cancel()
 	if <-late.done; !errors.Is(late.err, driver.ErrNotApplied) {
 		t.Errorf("got %v, want ErrNotApplied", late.err)
 	}
-	release()
+	free()
 	wantSwapped(t, swaps...)
 	wantState(t, s, "late", driver.Free)
 }

@@ -173,7 +173,9 @@ func (s *Store) execute(ctx context.Context, conn *pgx.Conn, calls []*call, shar
 // write then misses its row. A statement can change a row only once, and only one call polls a lock.
 func (s *Store) mustYield(c *call, earlier []*call) bool {
 	poller, ok := s.pollers.Load(c.id)
-	return ok && poller != c && c.kind == insert || len(earlier) > 0 && earlier[len(earlier)-1].id == c.id
+	anotherPolls := ok && poller != c && c.kind == insert
+	rowIsTaken := len(earlier) > 0 && earlier[len(earlier)-1].id == c.id
+	return anotherPolls || rowIsTaken
 }
 
 // withID returns the calls that have the given ID. The calls must be sorted by ID.

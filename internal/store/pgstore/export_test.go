@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// HoldConnections takes every connection of the pool until release is called.
-func (s *Store) HoldConnections(t *testing.T) (release func()) {
+// HoldConnections takes every connection of the pool until free is called.
+func (s *Store) HoldConnections(t *testing.T) (free func()) {
 	var held []*pgxpool.Conn
 	for range s.pool.Config().MaxConns {
 		conn, err := s.pool.Acquire(t.Context())

@@ -92,10 +92,18 @@ func (s *Store) checkServer(ctx context.Context) *[]string {
 	if bidirectional {
 		warnings = append(warnings, "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication")
 	}
-	if s.tableSeen.Load() && (err == nil || sqlState(err) != "" && !isTransient(err)) {
+	if s.tableSeen.Load() && isConclusive(err) {
 		s.health.server.Store(&warnings)
 	}
 	return &warnings
+}
+
+// isConclusive reports whether a query that ended with err succeeded, or got a lasting error from the server.
+func isConclusive(err error) bool {
+	if err == nil {
+		return true
+	}
+	return sqlState(err) != "" && !isTransient(err)
 }
 
 // recordPurge records the result of a purge. It ignores errors caused by an unreachable server or a

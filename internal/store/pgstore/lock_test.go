@@ -103,6 +103,6 @@ func TestOneCallPollsALockedRow(t *testing.T) {
 	unlock()
 	wantSwapped(t, first)
 	if found, _, err := s.Swap(t.Context(), "id", free, newClaim()); err != nil || found.Token != first.next.Token {
-		t.Errorf("Swap after the lock was released = %+v, %v; want a conflict with the first claim", found, err)
+		t.Errorf("Swap after the row was unlocked = %+v, %v; want a conflict with the first claim", found, err)
 	}
 }

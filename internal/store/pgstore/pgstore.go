@@ -84,7 +84,8 @@ func (r *row) stored() (*driver.Stored, error) {
 		return 0
 	}
 	stored := &driver.Stored{State: driver.State(r.State), Token: driver.Token(r.Token), LeaseEnd: left(r.LeaseUntil), Expiry: left(r.ExpiresAt), Data: r.Data}
-	if stored.Alive(0) && (r.State < int16(driver.Claimed) || r.State > int16(driver.Recorded)) {
+	validState := int16(driver.Claimed) <= r.State && r.State <= int16(driver.Recorded)
+	if stored.Alive(0) && !validState {
 		return nil, fmt.Errorf("invalid state %d: %w", r.State, driver.ErrUnreadable)
 	}
 	return stored, nil
@@ -157,7 +158,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		for _, r := range rows {
 			id := driver.ID(strings.TrimPrefix(r.ID, s.prefix))
 			stored, err := r.stored()
-			if err != nil || !stored.Alive(0) || len(id) != idLength || !driver.IsListed(id) {
+			listed := len(id) == idLength && driver.IsListed(id)
+			if err != nil || !stored.Alive(0) || !listed {
 				continue
 			}
 			e := stored.Entry(id, 0)

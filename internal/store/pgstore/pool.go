@@ -140,5 +140,6 @@ func splitURL(address string) (user, password string, ok bool) {
 		user, password, _ = strings.Cut(rest[:at], ":")
 		rest = rest[at+1:]
 	}
-	return user, password, (scheme == "postgres" || scheme == "postgresql") && !strings.Contains(rest, "@")
+	validScheme := scheme == "postgres" || scheme == "postgresql"
+	return user, password, validScheme && !strings.Contains(rest, "@")
 }

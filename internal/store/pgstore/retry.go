@@ -49,10 +49,13 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 		if s.awaitRepeat(ctx, err, &blocked, time.Since(start)) {
 			continue
 		}
-		maybeApplied = maybeApplied || sent && !isNotApplied(err)
+		if sent && !isNotApplied(err) {
+			maybeApplied = true
+		}
 		retry := failures < maxRetries
 		failures++
-		if retry && s.autoMigrate && !existed && isMissing(err) {
+		mayCreateTable := s.autoMigrate && !existed
+		if retry && mayCreateTable && isMissing(err) {
 			err = s.migrate(ctx)
 			retry = err == nil
 		} else {
@@ -72,8 +75,11 @@ func (s *Store) awaitRepeat(ctx context.Context, err error, blocked *int, elapse
 		return errors.Is(err, errRepeat)
 	}
 	*blocked++
+	if *blocked == 1 {
+		return true // the first miss is usually a lost race
+	}
 	pause := min(firstBackoff+elapsed, s.timeout*3/4-elapsed)
-	return *blocked == 1 || pause > 0 && driver.Sleep(ctx, pause) // the first miss is usually a lost race
+	return pause > 0 && driver.Sleep(ctx, pause)
 }
 
 // migrate creates the table. If ctx is done first, migrate returns but the migration continues in
@@ -145,7 +151,10 @@ func isStale(err error) bool {
 // statement may have been applied.
 func isDisconnect(err error) bool {
 	var reply *pgconn.PgError
-	return errors.As(err, &reply) && (cmp.Or(reply.SeverityUnlocalized, reply.Severity) != "ERROR" || strings.HasPrefix(reply.Code, "08"))
+	if !errors.As(err, &reply) {
+		return false
+	}
+	return cmp.Or(reply.SeverityUnlocalized, reply.Severity) != "ERROR" || strings.HasPrefix(reply.Code, "08")
 }
 
 // isNotApplied reports whether the statement was provably not applied: the server rolled it back,
@@ -165,7 +174,8 @@ func isTransient(err error) bool {
 	}
 	switch sqlState(err) {
 	case "":
-		return !errors.Is(err, errBlocked) && !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) && !pgconn.Timeout(err)
+		gaveUp := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) || pgconn.Timeout(err)
+		return !gaveUp && !errors.Is(err, errBlocked)
 	case "25006", "40001", "40P01":
 		return true
 	default:

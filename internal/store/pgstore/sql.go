@@ -56,7 +56,7 @@ const (
 	// (ms), TTLs (ms), data, and a lock timeout (ms). It locks no row that is alive in its snapshot, but
 	// it cannot skip a locked expired row or an uncommitted insert. It sets the timeout itself, after it
 	// has locked the table, because VACUUM yields a table only to a transaction that keeps waiting.
-	// OFFSET 0 keeps the planner from turning the lookup into a join.
+	// OFFSET 0 keeps the planner from turning the subquery into a join.
 	sqlInsert = `INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
 SELECT id, state, token, clock_timestamp() + lease * interval '1 ms', clock_timestamp() + ttl * interval '1 ms', coalesce(data, '')
 FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6)) AS op (id, state, token, lease, ttl, data)

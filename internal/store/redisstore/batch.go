@@ -125,7 +125,9 @@ func (*batchHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proc
 // isLarge reports whether cmd has a large argument or requests a large reply.
 func isLarge(cmd redis.Cmder) bool {
 	return slices.ContainsFunc(cmd.Args(), func(arg any) bool {
-		b, ok := arg.([]byte)
-		return ok && len(b) >= largeArgument || arg == noSizeLimit
+		if b, ok := arg.([]byte); ok {
+			return len(b) >= largeArgument
+		}
+		return arg == noSizeLimit
 	})
 }

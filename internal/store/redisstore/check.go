@@ -62,7 +62,10 @@ func (s *Store) Usage() (usage []driver.Usage) {
 	defer s.observed.mu.Unlock()
 	for _, m := range s.observed.masters {
 		u := driver.Usage{Limit: "maxmemory", Used: m.used, Max: m.maxMemory, Remedy: "raise maxmemory in Redis"}
-		if u.Max > 0 && time.Since(m.checkedAt) < time.Minute && (len(usage) == 0 || u.Ratio() > usage[0].Ratio()) {
+		if u.Max <= 0 || time.Since(m.checkedAt) >= time.Minute {
+			continue
+		}
+		if len(usage) == 0 || u.Ratio() > usage[0].Ratio() {
 			usage = []driver.Usage{u}
 		}
 	}
@@ -100,7 +103,8 @@ func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings
 	checkedAt, opened := time.Now(), s.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)
-	if err != nil && (reply == "" || hasCode(reply, "BUSY", "LOADING")) { // the check was inconclusive, so keep the previous result
+	unavailable := reply == "" || hasCode(reply, "BUSY", "LOADING")
+	if err != nil && unavailable { // the check was inconclusive, so keep the previous result
 		if s.requireNoeviction {
 			return nil, fmt.Errorf("query Redis for its maxmemory-policy: %w", err)
 		}

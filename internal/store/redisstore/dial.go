@@ -127,7 +127,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 		return nil, fmt.Errorf("send HELLO: %w", err)
 	case strings.HasPrefix(text, "-DENIED"), strings.HasPrefix(text, "-ERR max number of clients"):
 		return nil, errors.New(strings.TrimSpace(text[1:])) // the server closes the connection after these errors
-	case d.sentinel && (strings.HasPrefix(text, "-NOAUTH") || strings.HasPrefix(text, "-WRONGPASS")):
+	case d.sentinel && isAuthFailure(text):
 		return nil, errors.New("authentication with a Sentinel failed; set redis.sentinel.password and, if the Sentinel uses ACLs, redis.sentinel.username")
 	case d.onHello != nil:
 		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // the value follows as a bulk string, such as "$7\r\ncluster"
@@ -223,3 +223,8 @@ type dialError struct{ error }
 
 // Unwrap returns the underlying error.
 func (e dialError) Unwrap() error { return e.error }
+
+// isAuthFailure reports whether a raw reply says that credentials are missing or wrong.
+func isAuthFailure(reply string) bool {
+	return strings.HasPrefix(reply, "-NOAUTH") || strings.HasPrefix(reply, "-WRONGPASS")
+}

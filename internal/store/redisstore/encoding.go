@@ -38,7 +38,9 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 	written := encodeVersion(version)
 	args := append(make([]any, 0, 6), encodeVersion(expected), written)
 	claims := version.State == driver.Claimed
-	if expected.State != driver.Free && (next.TTL == 0 || next.Data == nil || claims && next.Lease == 0) {
+	keepsLease := claims && next.Lease == 0
+	partial := next.TTL == 0 || next.Data == nil || keepsLease
+	if expected.State != driver.Free && partial {
 		args = append(args, driver.Millis(next.TTL), append([]byte{}, next.Data...), driver.Millis(next.Lease))
 		if next.Data == nil {
 			args = append(args, 1)

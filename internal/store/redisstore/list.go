@@ -33,7 +33,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 		return nil, "", storeError(err, false)
 	}
 	return slices.DeleteFunc(page, func(e driver.Entry) bool {
-		return e.State == driver.Free || filter != driver.Free && e.State != filter
+		matches := filter == driver.Free || e.State == filter
+		return e.State == driver.Free || !matches
 	}), next, nil
 }
 

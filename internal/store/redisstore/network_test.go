@@ -82,10 +82,10 @@ func TestLargeRecordsDoNotBlockClaims(t *testing.T) {
 	mustSwap(t, s, large, driver.Version{}, first)
 	mustSwap(t, s, large, first.Version(), newRecord(strings.Repeat("x", 100<<10)))
 
-	release := shim.HoldLarge()
+	resume := shim.HoldLarge()
 	var replays sync.WaitGroup
 	defer replays.Wait()
-	defer release()
+	defer resume()
 	for range 8 {
 		replays.Go(func() { _, _, _ = s.Swap(t.Context(), large, driver.Version{}, newClaim()) })
 	}

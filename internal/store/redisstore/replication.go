@@ -112,7 +112,8 @@ func (s *Store) confirmRemoval(ctx context.Context, id driver.ID, removed driver
 		return err
 	}
 	expiredClaim := driver.Version{Token: removed.Token, State: driver.Claimed}
-	if version == encodeVersion(removed) || removed.State == driver.Unknown && version == encodeVersion(expiredClaim) {
+	isExpiredClaim := removed.State == driver.Unknown && version == encodeVersion(expiredClaim)
+	if version == encodeVersion(removed) || isExpiredClaim {
 		return errNotReplicated
 	}
 	return nil
