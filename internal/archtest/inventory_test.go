@@ -17,10 +17,14 @@ func TestInventoryNamesExistingTests(t *testing.T) {
 		t.Fatal(err)
 	}
 	named := regexp.MustCompile("`([\\w./]+_test\\.go):(Test\\w+)`")
-	claims := 0
+	claims, inClaimTable := 0, false
 	for line := range strings.Lines(string(page)) {
 		tests := named.FindAllStringSubmatch(line, -1)
-		switch isRow := strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasPrefix(line, "| Claim |"); {
+		switch isRow := inClaimTable && !strings.HasPrefix(line, "| ---"); {
+		case !strings.HasPrefix(line, "| "):
+			inClaimTable = false
+		case strings.HasPrefix(line, "| Claim |"):
+			inClaimTable = true
 		case isRow && len(tests) == 0:
 			t.Errorf("claim names no test: %.100s", line)
 		case isRow:
