@@ -8,7 +8,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-release=$(sed -n 's/^const release = "\(.*\)"$/\1/p' cmd/idemproxy/version.go)
+release=$(sed -n 's/^const sourceVersion = "\(.*\)"$/\1/p' cmd/idemproxy/version.go)
 # Without the first test, git could describe another project's repository above this directory.
 if [ ! -e .git ] || ! commit=$(git rev-parse --verify HEAD 2>/dev/null); then
 	echo "$release+unknown"

@@ -7,11 +7,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// release is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
-const release = "0.3.0"
+// sourceVersion is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
+const sourceVersion = "0.3.0"
 
 // version is set at build time to the output of scripts/version.sh, with -ldflags "-X main.version=1.2.3".
-var version = release + "+unknown"
+var version = sourceVersion + "+unknown"
 
 func newVersion() *cobra.Command {
 	return &cobra.Command{

@@ -14,7 +14,8 @@ import (
 func (c *Config) Changes(next *Config) []string {
 	var paths []string
 	diff(reflect.ValueOf(*c), reflect.ValueOf(*next), "", func(path string) { paths = append(paths, path) })
-	if c.other != nil && next.other != nil && c.Migrate == next.Migrate && slices.ContainsFunc(c.other.Changes(next.other), isShared) {
+	sameMigration := c.other != nil && next.other != nil && c.Migrate == next.Migrate
+	if sameMigration && slices.ContainsFunc(c.other.Changes(next.other), isShared) {
 		paths = append(paths, "migrate")
 	}
 	return slices.DeleteFunc(paths, func(path string) bool { return within("defaults", path) && path != defaultPageFile })
@@ -28,7 +29,10 @@ func Reloadable(path string) bool {
 // within reports whether path refers to the given section or to a setting nested in it.
 func within(section, path string) bool {
 	rest, ok := strings.CutPrefix(path, section)
-	return ok && (rest == "" || rest[0] == '.' || rest[0] == '[')
+	if !ok {
+		return false
+	}
+	return rest == "" || rest[0] == '.' || rest[0] == '['
 }
 
 // diff calls visit for each setting at or under path that differs between x and y.

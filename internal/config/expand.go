@@ -13,7 +13,7 @@ var references = regexp.MustCompile(`\$\$\{|\$\{(?:([A-Za-z_][A-Za-z0-9_]*)(:-[^
 
 // expand replaces ${VAR} and ${VAR:-default} in text. The escape "$${" produces a literal "${".
 // Expansion is not recursive. Errors include variable names but never their values.
-func expand(text string, lookup func(string) (string, bool)) (string, error) {
+func expand(text string, getenv func(string) (string, bool)) (string, error) {
 	var err error
 	expanded := references.ReplaceAllStringFunc(text, func(reference string) string {
 		if reference == "$${" {
@@ -21,7 +21,7 @@ func expand(text string, lookup func(string) (string, bool)) (string, error) {
 		}
 		parts := references.FindStringSubmatch(reference)
 		name, fallback := parts[1], parts[2]
-		value, set := lookup(name)
+		value, set := getenv(name)
 		switch {
 		case name == "":
 			err = errors.New("malformed variable reference; use ${NAME} or ${NAME:-default}, or escape a literal ${ as $${")

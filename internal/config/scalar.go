@@ -84,7 +84,15 @@ func isScalar(t reflect.Type) bool {
 		return isScalar(t.Elem())
 	}
 	text := reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
-	return text || t.Kind() != reflect.Struct && t.Kind() != reflect.Slice && t.Kind() != reflect.Map
+	composite := t.Kind() == reflect.Struct || t.Kind() == reflect.Slice || t.Kind() == reflect.Map
+	return text || !composite
+}
+
+// mayBeEmpty reports whether a key of type t needs no value, because t is a section or a list of
+// sections.
+func mayBeEmpty(t reflect.Type) bool {
+	isSection := t.Kind() == reflect.Struct && !isScalar(t)
+	return isSection || isSections(t)
 }
 
 // isSections reports whether t is a list of sections, such as routes.

@@ -37,7 +37,8 @@ func pageFile(url string) string {
 
 // isPage reports whether r requests one of the page's static files, which need no token.
 func isPage(r *http.Request) bool {
-	return pageFile(r.URL.Path) != "" && (r.Method == http.MethodGet || r.Method == http.MethodHead)
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	return isRead && pageFile(r.URL.Path) != ""
 }
 
 func writePage(w http.ResponseWriter, r *http.Request) {

@@ -74,7 +74,7 @@ func (s instrumented) List(ctx context.Context, filter driver.State, cursor stri
 }
 
 // Check implements driver.Checker.
-func (s instrumented) Check(ctx context.Context) ([]string, error) { return Check(ctx, s) }
+func (s instrumented) Check(ctx context.Context) ([]driver.Warning, error) { return Check(ctx, s) }
 
 func (s instrumented) report(op string, start time.Time, err error) {
 	failed := err != nil && !errors.Is(err, driver.ErrClosed) && !errors.Is(err, context.Canceled)

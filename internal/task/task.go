@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Group runs tasks that outlive their request, such as retries of a failed store write.
+// A Group runs tasks in the background, such as retries of a failed store write.
 // It is safe for concurrent use.
 type Group struct {
 	log     *zap.Logger
@@ -28,8 +28,8 @@ func NewGroup(log *zap.Logger) *Group {
 	return &Group{log: log, ctx: ctx, cancel: cancel}
 }
 
-// Go runs f in a new goroutine, with a context that Shutdown cancels. A panic in f is logged and does
-// not crash the process.
+// Go runs f in a new goroutine, with a context that Cancel and Shutdown cancel. A panic in f is logged
+// and does not crash the process.
 func (g *Group) Go(f func(context.Context)) {
 	g.running.Add(1)
 	go func() {
@@ -41,6 +41,9 @@ func (g *Group) Go(f func(context.Context)) {
 
 // Wait blocks until all tasks have returned or ctx is done.
 func (g *Group) Wait(ctx context.Context) { g.running.Wait(ctx) }
+
+// Cancel cancels the context of all tasks, including those that start later.
+func (g *Group) Cancel() { g.cancel() }
 
 // Shutdown waits until all tasks have returned or ctx is done. It then cancels the remaining tasks and
 // gives them one second to log their unfinished work.

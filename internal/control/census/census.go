@@ -68,7 +68,8 @@ type Count struct {
 
 // Plus returns the count of the keys in both c and other.
 func (c Count) Plus(other Count) Count {
-	if c.Keys == 0 || other.Keys > 0 && other.Oldest.Before(c.Oldest) {
+	otherIsOlder := other.Keys > 0 && other.Oldest.Before(c.Oldest)
+	if c.Keys == 0 || otherIsOlder {
 		c.Oldest = other.Oldest
 	}
 	c.Keys += other.Keys

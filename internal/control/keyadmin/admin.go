@@ -71,10 +71,23 @@ type Filter struct {
 const CauseCrash = "crash"
 
 func (f Filter) matches(k *KeyDetails) bool {
-	return zeroOr(f.State, k.State) && zeroOr(f.Route, k.Route) && zeroOr(f.Reference, k.Reference) && zeroOr(f.Status, k.Status) &&
-		(zeroOr(f.Cause, k.Cause) || f.Cause == "none" && k.Cause == CauseCrash) &&
-		(f.OlderThan == 0 || !k.Since.IsZero() && time.Since(k.Since) > f.OlderThan) &&
-		(f.Since == 0 || time.Since(k.Since) <= f.Since)
+	sameOperation := zeroOr(f.Route, k.Route) && zeroOr(f.Reference, k.Reference)
+	sameOutcome := zeroOr(f.State, k.State) && zeroOr(f.Status, k.Status) && f.matchesCause(k.Cause)
+	return sameOperation && sameOutcome && f.matchesAge(k.Since)
+}
+
+func (f Filter) matchesCause(cause string) bool {
+	legacyCrash := f.Cause == "none" && cause == CauseCrash
+	return zeroOr(f.Cause, cause) || legacyCrash
+}
+
+func (f Filter) matchesAge(since time.Time) bool {
+	age := time.Since(since)
+	if f.Since != 0 && age > f.Since {
+		return false
+	}
+	oldEnough := !since.IsZero() && age > f.OlderThan
+	return f.OlderThan == 0 || oldEnough
 }
 
 // zeroOr reports whether a filter's field is unset or equal to value.

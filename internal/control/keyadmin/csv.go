@@ -195,8 +195,8 @@ func parseResponse(status, headers, body string) (*ManualResponse, error) {
 		}
 		r.Header[name] = append(r.Header[name], strings.TrimSpace(value))
 	}
-	if err := r.Validate(); err != nil {
-		return nil, errors.New(strings.NewReplacer("status:", "response_status:", "header:", "response_headers:", "body:", "response_body:").Replace(err.Error()))
+	if err := r.Validate(map[string]string{"status": "response_status", "header": "response_headers", "body": "response_body"}); err != nil {
+		return nil, err
 	}
 	return r, nil
 }

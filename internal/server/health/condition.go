@@ -20,6 +20,9 @@ type Condition struct {
 	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration
 }
 
+// ErrUnusedStore means that a store that should already hold keys has never been used.
+var ErrUnusedStore = errors.New("no trace of earlier use")
+
 // A StoreError is an error of one of the two stores of a migration.
 type StoreError struct {
 	Store string // the store's name; contains no secrets or addresses
@@ -38,7 +41,6 @@ var knownStoreErrors = []struct{ text, description string }{
 	{"SQLSTATE 42501", "the store user lacks required permissions"},
 	{"READONLY", "the store is read-only"},
 	{"SQLSTATE 25006", "the store is read-only"},
-	{"no trace of earlier use", "the store has no trace of earlier use; check its settings"},
 	{"LOADING", "the store is still starting"},
 	{"SQLSTATE 57P03", "the store is still starting"},
 }
@@ -54,6 +56,9 @@ func describeStoreError(err error) string {
 	}
 	if errors.Is(err, driver.ErrUnsafe) {
 		return "the store may lose claims; see the proxy's log for details"
+	}
+	if errors.Is(err, ErrUnusedStore) {
+		return "the store has no trace of earlier use; check its settings"
 	}
 	for _, known := range knownStoreErrors {
 		if strings.Contains(err.Error(), known.text) {

@@ -61,7 +61,7 @@ type Store interface {
 	// internal IDs and omits Data larger than MaxListedData; use Get to read those.
 	List(ctx context.Context, filter State, cursor string, limit int) (entries []Entry, next string, err error)
 
-	// Close releases the store's resources in this process. It may be called more than once.
+	// Close frees the store's resources in this process. It may be called more than once.
 	// After Close, the other methods return ErrClosed.
 	Close() error
 }
@@ -70,7 +70,14 @@ type Store interface {
 // is configured to evict entries.
 type Checker interface {
 	// Check returns warnings for the operator. An error means that the store cannot be relied on.
-	Check(ctx context.Context) (warnings []string, err error)
+	Check(ctx context.Context) (warnings []Warning, err error)
+}
+
+// A Warning describes a problem that a Checker found.
+type Warning struct {
+	Text string
+	// Advisory reports that the setup may be deliberate, so the warning should be logged only once.
+	Advisory bool
 }
 
 // An Inspector is a Checker that can describe its server's durability.

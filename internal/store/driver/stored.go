@@ -69,7 +69,11 @@ func (e Entry) IsDelete() bool {
 
 // matches reports whether s has the expected version.
 func (s *Stored) matches(now int64, expected Version) bool {
-	return s.Token == expected.Token && (s.State == expected.State || expected.State == Unknown && s.state(now) == Unknown)
+	if s.Token != expected.Token {
+		return false
+	}
+	bothUnknown := expected.State == Unknown && s.state(now) == Unknown
+	return s.State == expected.State || bothUnknown
 }
 
 // Alive reports whether s is non-nil and has not expired at time now.

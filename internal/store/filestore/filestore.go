@@ -239,12 +239,12 @@ func listedEntry(number uint64, value []byte, now int64) driver.Entry {
 
 // Check implements driver.Checker. The first call warns if the file was just created. Every call
 // warns if the system clock was set back since the previous run.
-func (s *Store) Check(context.Context) (warnings []string, err error) {
+func (s *Store) Check(context.Context) (warnings []driver.Warning, err error) {
 	if s.isNew.Swap(false) {
-		warnings = append(warnings, fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore the file, or completed requests may be executed again", s.config.Path))
+		warnings = append(warnings, driver.Warning{Text: fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore the file, or completed requests may be executed again", s.config.Path)})
 	}
 	if s.clockBehind >= time.Second {
-		warnings = append(warnings, fmt.Sprintf("the system clock is %v behind the modification time of %s; correct the clock and restart the proxy. Records written before the correction will expire early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path))
+		warnings = append(warnings, driver.Warning{Text: fmt.Sprintf("the system clock is %v behind the modification time of %s; correct the clock and restart the proxy. Records written before the correction will expire early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path)})
 	}
 	return warnings, nil
 }

@@ -44,21 +44,25 @@ func (s *Store) OnPurge(report func(took time.Duration, err error)) {
 // Check implements driver.Checker. It returns only warnings, never an error. Even bidirectional
 // replication of the table gets only a warning, because it is safe as long as all instances connect
 // to the same server.
-func (s *Store) Check(ctx context.Context) ([]string, error) {
+func (s *Store) Check(ctx context.Context) (warnings []driver.Warning, _ error) {
 	h := &s.health
-	warnings := h.server.Load()
-	if warnings == nil {
-		warnings = s.checkServer(ctx)
+	texts := h.server.Load()
+	if texts == nil {
+		texts = s.checkServer(ctx)
+	}
+	for _, text := range *texts {
+		warnings = append(warnings, driver.Warning{Text: text})
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.purgeErr == nil {
-		return *warnings, nil
+		return warnings, nil
 	}
 	// The caller suppresses repeats of an identical warning. Including the elapsed hours changes
 	// the text, so that this warning is logged once an hour.
 	hours := time.Since(h.since).Truncate(time.Hour)
-	return append(slices.Clip(*warnings), fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)), nil
+	text := fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)
+	return append(warnings, driver.Warning{Text: text}), nil
 }
 
 // Inspect implements driver.Inspector. It cannot see replication at the storage level, which some

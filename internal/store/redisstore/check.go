@@ -29,8 +29,8 @@ const (
 	msgWritableReplica = "the Redis server is a replica that accepts writes. The next synchronization with its master deletes all claims, which causes duplicate executions; connect to the master instead"
 )
 
-// WarningNoAOF is the warning that Check returns if a master has no append-only file.
-const WarningNoAOF = "Redis forgets keys in a restart: it has AOF persistence turned off. The retries of all requests since the last snapshot, if any, are then executed again; set appendonly to yes and keep the data on a persistent volume. On a managed service without AOF, use replication with automatic failover instead"
+// msgNoAOF is the warning that Check returns if a master has no append-only file.
+const msgNoAOF = "Redis forgets keys in a restart: it has AOF persistence turned off. The retries of all requests since the last snapshot, if any, are then executed again; set appendonly to yes and keep the data on a persistent volume. On a managed service without AOF, use replication with automatic failover instead"
 
 // masterInfo is the most recently observed state of a master.
 type masterInfo struct {
@@ -74,7 +74,7 @@ func (s *Store) Usage() (usage []driver.Usage) {
 
 // Check implements driver.Checker. It checks each master's eviction policy, persistence, and role.
 // With Redis Cluster, it also verifies that each master accepts claims.
-func (s *Store) Check(ctx context.Context) ([]string, error) {
+func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout)
 	defer cancel()
 	masters, err := s.masters(ctx)
@@ -82,7 +82,7 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 		return nil, fmt.Errorf("find masters: %w", err)
 	}
 	failure := s.probeMasters(ctx, len(masters))
-	var warnings []string
+	var warnings []driver.Warning
 	for _, client := range masters { // check every master even after a failure, so that no result goes stale
 		found, err := s.checkMaster(ctx, client)
 		if failure == nil || errors.Is(err, driver.ErrUnsafe) {
@@ -93,13 +93,13 @@ func (s *Store) Check(ctx context.Context) ([]string, error) {
 	if failure != nil {
 		return nil, failure
 	}
-	slices.Sort(warnings)
+	slices.SortFunc(warnings, func(a, b driver.Warning) int { return strings.Compare(a.Text, b.Text) })
 	return slices.Compact(warnings), nil
 }
 
 // checkMaster checks a master's configuration and stores the result, which determines whether new
 // claims are allowed on that master. It uses INFO because managed services often disable CONFIG.
-func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings []string, err error) {
+func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings []driver.Warning, err error) {
 	checkedAt, opened := time.Now(), s.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)
@@ -116,17 +116,17 @@ func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings
 		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])
 	}
 	if info["role"] == "slave" && info["slave_read_only"] == "0" {
-		warnings = append(warnings, msgWritableReplica)
+		warnings = append(warnings, driver.Warning{Text: msgWritableReplica})
 	}
 	if info["aof_enabled"] == "0" {
-		warnings = append(warnings, WarningNoAOF)
+		warnings = append(warnings, driver.Warning{Text: msgNoAOF, Advisory: true})
 	}
 	if err == nil {
 		s.observe(client.Options().Addr, info, checkedAt)
 	}
 	evicts, err := s.checkEviction(info["maxmemory_policy"], err)
 	if evicts != "" {
-		warnings = append(warnings, evicts)
+		warnings = append(warnings, driver.Warning{Text: evicts})
 	}
 	return warnings, err
 }
@@ -153,7 +153,10 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 			return nil, nil, err
 		}
 		found, err := s.checkMaster(ctx, client)
-		if warnings = append(warnings, found...); err != nil {
+		for _, w := range found {
+			warnings = append(warnings, w.Text)
+		}
+		if err != nil {
 			warnings = append(warnings, err.Error())
 		}
 		info := parseInfo(text)

@@ -2,6 +2,7 @@ package redisstore_test
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -67,8 +68,8 @@ func TestCluster(t *testing.T) {
 	})
 	t.Run("every master is checked", func(t *testing.T) {
 		must(t, nodes[2].Client().ConfigSet(t.Context(), "maxmemory-policy", "allkeys-lru").Err())
-		if warnings, err := open(t, c, prefix, longTimeout).Check(t.Context()); err != nil || !strings.Contains(strings.Join(warnings, "\n"), "allkeys-lru") {
-			t.Fatalf("Check = %q, %v; want a warning about allkeys-lru", warnings, err)
+		if warnings, err := open(t, c, prefix, longTimeout).Check(t.Context()); err != nil || !strings.Contains(fmt.Sprint(warnings), "allkeys-lru") {
+			t.Fatalf("Check = %v, %v; want a warning about allkeys-lru", warnings, err)
 		}
 	})
 	t.Run("a claim without replicas is rolled back", func(t *testing.T) {

@@ -112,11 +112,11 @@ func TestCheck(t *testing.T) {
 		warnings, err := open(t, c, prefix, longTimeout).Check(t.Context())
 		must(t, err)
 		if len(warnings) != len(want) {
-			t.Fatalf("%s: got warnings %q, want %q", what, warnings, want)
+			t.Fatalf("%s: got warnings %v, want %q", what, warnings, want)
 		}
 		for i, w := range want {
-			if !strings.Contains(warnings[i], w) {
-				t.Errorf("%s: got warning %q, want %q", what, warnings[i], w)
+			if !strings.Contains(warnings[i].Text, w) {
+				t.Errorf("%s: got warning %q, want %q", what, warnings[i].Text, w)
 			}
 		}
 		for c, ok := range map[*redisstore.Config]bool{&strict: strictOK, &declared: declaredOK} {

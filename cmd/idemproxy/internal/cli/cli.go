@@ -72,7 +72,10 @@ func PrintJSON(w io.Writer, v any) error {
 // characters with '?' but keeps newlines and tabs.
 func Sanitize(s string) string {
 	return strings.Map(func(c rune) rune {
-		if c == utf8.RuneError || unicode.IsControl(c) && c != '\n' && c != '\t' {
+		if c == '\n' || c == '\t' {
+			return c
+		}
+		if c == utf8.RuneError || unicode.IsControl(c) {
 			return '?'
 		}
 		return c

@@ -25,9 +25,9 @@ type storeCheck struct {
 	store    driver.Store
 	metrics  *metrics.Metrics
 	log      *zap.Logger
-	warned   map[string]time.Time // when each active warning was last logged
-	evicted  int64                // evictions reported so far
-	capacity *capacityWatch       // nil for the other store of a migration, which gets no new keys
+	warned   map[driver.Warning]time.Time // when each active warning was last logged
+	evicted  int64                        // evictions reported so far
+	capacity *capacityWatch               // nil for the other store of a migration, which gets no new keys
 }
 
 // checkStore checks the store's configuration at startup. It returns an error only if it finds that
@@ -58,7 +58,7 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 			p.WatchStore()
 		}
 		if errors.Is(err, driver.ErrUnsafe) {
-			warnings = append(warnings, err.Error())
+			warnings = append(warnings, driver.Warning{Text: err.Error()})
 		}
 		c.report(warnings)
 	}
@@ -66,23 +66,24 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 
 // report logs new evictions and warnings, and updates the store's usage. It repeats persistent warnings
 // daily, except for advisory ones.
-func (c *storeCheck) report(warnings []string) {
+func (c *storeCheck) report(warnings []driver.Warning) {
 	if n := store.Evicted(c.store) - c.evicted; n > 0 {
 		c.log.Error("Redis evicted keys", zap.Int64("keys", n),
 			zap.String("hint", "retries of the affected requests will execute again; set maxmemory-policy to noeviction"))
 		c.metrics.EvictedKeys.Add(float64(n))
 		c.evicted += n
 	}
-	active := map[string]time.Time{}
+	active := map[driver.Warning]time.Time{}
 	for w, last := range c.warned {
-		if store.IsAdvisory(w) {
+		if w.Advisory {
 			active[w] = last // remember it across outages, during which Check returns no warnings
 		}
 	}
 	for _, w := range warnings {
 		last, logged := c.warned[w]
-		if !logged || time.Since(last) >= repeatInterval && !store.IsAdvisory(w) {
-			c.log.Warn("store warning", zap.String("detail", w))
+		repeat := !w.Advisory && time.Since(last) >= repeatInterval
+		if !logged || repeat {
+			c.log.Warn("store warning", zap.String("detail", w.Text))
 			last = time.Now()
 		}
 		active[w] = last

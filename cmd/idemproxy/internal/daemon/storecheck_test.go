@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"idemproxy/internal/store/redisstore"
+	"idemproxy/internal/store/driver"
 )
 
 func TestWarningsAreRepeatedDaily(t *testing.T) {
@@ -16,7 +16,7 @@ func TestWarningsAreRepeatedDaily(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		check := storeCheck{log: zap.New(core)}
 		for range 49 {
-			check.report([]string{"it may evict claims"})
+			check.report([]driver.Warning{{Text: "it may evict claims"}})
 			time.Sleep(time.Hour)
 		}
 		if n := logs.Len(); n != 3 {
@@ -31,7 +31,7 @@ func TestAdvisoryWarningIsLoggedOnce(t *testing.T) {
 		check := storeCheck{log: zap.New(core)}
 		for range 3 {
 			check.report(nil) // the store is unreachable
-			check.report([]string{redisstore.WarningNoAOF})
+			check.report([]driver.Warning{{Text: "it forgets keys in a restart", Advisory: true}})
 			time.Sleep(2 * repeatInterval)
 		}
 		if n := logs.Len(); n != 1 {

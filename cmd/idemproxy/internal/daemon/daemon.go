@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"sync/atomic"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -18,34 +19,56 @@ import (
 	"idemproxy/internal/server/health"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // Run runs the proxy with a fixed configuration until ctx is canceled. It does not reload the
 // configuration or start a control listener. Once the proxy and admin listeners are bound, Run
 // passes their addresses to the ready callback.
 func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.Writer, ready func(addr, adminAddr net.Addr)) error {
-	log, _ := newLogger(cfg.Log, logOutput)
-	inst := &instance{log: log, metrics: metrics.New(version)}
-	defer inst.close()
-	if err := inst.start(ctx, cfg, version); err != nil {
+	d := newDaemon(cfg, version, metrics.New(version), logOutput)
+	defer d.close()
+	if err := d.start(ctx); err != nil {
 		return err
 	}
-	ready(inst.Addr(), inst.AdminAddr())
-	return inst.Serve(ctx)
+	ready(d.proxy.Addr(), d.proxy.AdminAddr())
+	return d.proxy.Serve(ctx)
 }
 
-// An instance is a proxy together with its store, or its two stores during a migration.
-type instance struct {
-	*proxy.Proxy
-	log       *zap.Logger
-	metrics   *metrics.Metrics
+// A Daemon is a proxy together with its stores, its configuration, and the background tasks that
+// watch them. It implements control.Program.
+type Daemon struct {
+	version string
+	started time.Time
+	log     *zap.Logger
+	level   zap.AtomicLevel
+	metrics *metrics.Metrics
+	config  configState
+	tasks   *task.Group
+
+	// These fields are set by start.
+	proxy     *proxy.Proxy
 	stores    []*watchedStore    // the running file's store comes first
 	migration *migrate.Migration // nil unless migrate is set
 }
 
+// newDaemon returns a Daemon that has not been started.
+func newDaemon(cfg *config.Config, version string, m *metrics.Metrics, logOutput io.Writer) *Daemon {
+	log, level := newLogger(cfg.Log, logOutput)
+	return &Daemon{
+		version: version,
+		started: time.Now(),
+		log:     log,
+		level:   level,
+		metrics: m,
+		config:  configState{initial: cfg, current: cfg, reloaded: make(chan struct{}, 1)},
+		tasks:   task.NewGroup(log),
+	}
+}
+
 // A watchedStore is a store together with the state of the tasks that watch it.
 type watchedStore struct {
-	driver.Store
+	store    driver.Store
 	cfg      *config.Config
 	prefix   string // names the store in messages; empty unless a migration is in progress
 	check    *storeCheck
@@ -54,9 +77,10 @@ type watchedStore struct {
 }
 
 // openStores opens and checks the stores, and starts the migration if there is one.
-func (inst *instance) openStores(ctx context.Context, cfg *config.Config) error {
+func (d *Daemon) openStores(ctx context.Context) error {
+	cfg := d.config.initial
 	for _, file := range cfg.Files() {
-		s, log := &watchedStore{cfg: file}, inst.log
+		s, log := &watchedStore{cfg: file}, d.log
 		if cfg.Other() != nil {
 			s.prefix, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
 		}
@@ -64,19 +88,19 @@ func (inst *instance) openStores(ctx context.Context, cfg *config.Config) error 
 		if err != nil {
 			return fmt.Errorf("%s%w", s.prefix, err)
 		}
-		s.Store = store.Instrument(opened, inst.metrics)
-		inst.stores = append(inst.stores, s)
+		s.store = store.Instrument(opened, d.metrics)
+		d.stores = append(d.stores, s)
 		// Check the store before any other step can fail. Only the process that creates the store file
 		// warns that the file is new, so exiting before this check would lose the warning.
-		if s.check, err = checkStore(ctx, s.Store, file == cfg, inst.metrics, log); err != nil {
+		if s.check, err = checkStore(ctx, s.store, file == cfg, d.metrics, log); err != nil {
 			return fmt.Errorf("%s%w", s.prefix, err)
 		}
 	}
 	if cfg.Other() == nil {
 		return nil
 	}
-	inst.migration = cfg.Migration(inst.stores[0].Store, inst.stores[1].Store)
-	if err := inst.migration.Start(ctx, inst.log); err != nil {
+	d.migration = cfg.Migration(d.stores[0].store, d.stores[1].store)
+	if err := d.migration.Start(ctx, d.log); err != nil {
 		return config.NewError(cfg.Diagnostic("migrate.from", err.Error()))
 	}
 	return nil
@@ -84,32 +108,33 @@ func (inst *instance) openStores(ctx context.Context, cfg *config.Config) error 
 
 // start opens the stores, creates the proxy, and binds its listeners. The caller must call close, even if
 // start fails.
-func (inst *instance) start(ctx context.Context, cfg *config.Config, version string) (err error) {
-	if err := inst.openStores(ctx, cfg); err != nil {
+func (d *Daemon) start(ctx context.Context) (err error) {
+	cfg := d.config.initial
+	if err := d.openStores(ctx); err != nil {
 		return err
 	}
 	var storeMemory int64
-	for _, s := range inst.stores {
+	for _, s := range d.stores {
 		storeMemory += s.cfg.Store.MaxMemory()
 	}
-	inst.Proxy, err = proxy.New(proxy.Options{
+	d.proxy, err = proxy.New(proxy.Options{
 		Reloadable:  reloadable(cfg),
 		Server:      cfg.Server,
 		Admin:       cfg.Admin,
 		Upstream:    cfg.Upstream,
 		Tracing:     cfg.Tracing,
-		Version:     version,
-		Store:       inst.stores[0].Store,
+		Version:     d.version,
+		Store:       d.stores[0].store,
 		StoreMemory: storeMemory,
-		Migration:   inst.migration,
-		Metrics:     inst.metrics,
-		Log:         inst.log,
+		Migration:   d.migration,
+		Metrics:     d.metrics,
+		Log:         d.log,
 		Instance:    instanceName(),
 	})
 	if err != nil {
 		return fmt.Errorf("create proxy: %w", err)
 	}
-	return inst.Listen()
+	return d.proxy.Listen()
 }
 
 func reloadable(cfg *config.Config) proxy.Reloadable {
@@ -118,15 +143,16 @@ func reloadable(cfg *config.Config) proxy.Reloadable {
 
 // logFields returns the fields of the startup log entry. controlAddr is nil if
 // the control listener is disabled.
-func (inst *instance) logFields(cfg *config.Config, version string, controlAddr net.Addr) []zap.Field {
+func (d *Daemon) logFields(controlAddr net.Addr) []zap.Field {
+	cfg := d.config.initial
 	fields := []zap.Field{
-		zap.String("version", version),
-		zap.Stringer("listen", inst.Addr()),
+		zap.String("version", d.version),
+		zap.Stringer("listen", d.proxy.Addr()),
 		zap.String("upstream", cfg.Upstream.URL),
 		zap.String("store", cfg.Store.Type),
 		zap.Int("routes", len(cfg.Routes)),
 	}
-	if admin := inst.AdminAddr(); admin != nil {
+	if admin := d.proxy.AdminAddr(); admin != nil {
 		fields = append(fields, zap.Stringer("admin", admin))
 	}
 	if controlAddr != nil {
@@ -135,10 +161,30 @@ func (inst *instance) logFields(cfg *config.Config, version string, controlAddr 
 	return fields
 }
 
-func (inst *instance) close() {
-	for _, s := range inst.stores {
-		if err := s.Close(); err != nil {
-			inst.log.Warn("failed to close store", zap.Error(err))
+// Drain implements control.Program.
+func (d *Daemon) Drain(requester string) { d.proxy.Drain(requester) }
+
+// Pause implements control.Program.
+func (d *Daemon) Pause(ctx context.Context, limit time.Duration, requester string) (end func(), err error) {
+	return d.proxy.Pause(ctx, limit, requester)
+}
+
+// Resume implements control.Program.
+func (d *Daemon) Resume(path string) error { return d.proxy.Resume(path) }
+
+// taskStopTimeout limits how long close waits for the canceled tasks. A call to a store that hangs
+// may ignore the cancellation, and then ends when the store is closed.
+const taskStopTimeout = 250 * time.Millisecond
+
+// close cancels the background tasks, waits for them, and closes the stores.
+func (d *Daemon) close() {
+	d.tasks.Cancel()
+	ctx, cancel := context.WithTimeout(context.Background(), taskStopTimeout)
+	defer cancel()
+	d.tasks.Wait(ctx)
+	for _, s := range d.stores {
+		if err := s.store.Close(); err != nil {
+			d.log.Warn("failed to close store", zap.Error(err))
 		}
 	}
 }
