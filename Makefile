@@ -119,17 +119,17 @@ check-deploy: ## check the alerts and dashboard queries with promtool
 	$(PROMTOOL) test rules deploy/prometheus/rules_test.yaml
 
 docker-e2e: ## build the image and run the Compose files under load (needs root; FULL=1 adds longer scenarios)
-	scripts/docker-e2e.sh
+	test/rigs/docker-e2e.sh
 
 chart-sync: ## regenerate the chart's README, schema and copied files
 	cd test/deploy && UPDATE_GOLDEN=1 go test -count=1 -run 'TestCopies|TestSchemaEmbeds|TestReadme' ./chart
 
 kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FULL=1 adds long scenarios (needs root)
-	scripts/kube-e2e.sh
+	test/rigs/kube-e2e.sh
 
 check-release: ## check the GitHub workflows with actionlint, and .ci/run and the release scripts with ShellCheck
 	scripts/release-tools.sh actionlint .github/workflows/*.yaml
-	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh scripts/version.sh .ci/run
+	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh test/rigs/release-e2e.sh scripts/version.sh .ci/run
 
 release-snapshot: ## build archives, packages and SBOMs in dist/release (needs micromamba, or GoReleaser and Syft)
 	VERSION=$(VERSION) scripts/release-tools.sh scripts/release.sh build
@@ -138,7 +138,7 @@ release: ## build a tagged commit, push its image and chart to REPOSITORY, and s
 	VERSION=$(VERSION) REPOSITORY='$(REPOSITORY)' scripts/release-tools.sh scripts/release.sh publish
 
 release-e2e: ## publish a release to a temporary registry, then verify, install and run it (needs root)
-	scripts/release-e2e.sh
+	test/rigs/release-e2e.sh
 
 dist: build ## write shell completions and third-party licenses to dist/
 	mkdir -p dist/completions

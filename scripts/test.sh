@@ -116,7 +116,7 @@ integration)
 	summarize integration_suite
 	;;
 servers)
-	scripts/test-servers.sh "${@:2}"
+	test/rigs/test-servers.sh "${@:2}"
 	;;
 differential)
 	prefer_race
@@ -125,7 +125,7 @@ differential)
 	;;
 compat)
 	make --no-print-directory build
-	scripts/test-compat.sh "${@:2}"
+	test/rigs/test-compat.sh "${@:2}"
 	;;
 legacy)
 	prefer_race

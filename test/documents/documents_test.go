@@ -336,7 +336,7 @@ var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
 
 var (
 	makeTargetRE = regexp.MustCompile(`(?m)^make ([a-z0-9-]+(?: SUITE=\w+)?)`)
-	filePathRE   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|\.ci/)[\w./-]+)`)
+	filePathRE   = regexp.MustCompile(`(?m)(?:^| )((?:\./|scripts/|test/rigs/|\.ci/)[\w./-]+)`)
 )
 
 // checkReferences verifies that every make target and file mentioned in an untested block exists.

@@ -3,10 +3,10 @@
 # with the Redis of `make test`, and the newest PostgreSQL with the newest Redis. The servers
 # come from conda-forge and are kept in .cache.
 #
-#   scripts/test-servers.sh              all of these tests
-#   scripts/test-servers.sh ARGUMENTS    go test with these arguments, on each pair
+#   test/rigs/test-servers.sh              all of these tests
+#   test/rigs/test-servers.sh ARGUMENTS    go test with these arguments, on each pair
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 if ! command -v micromamba >/dev/null; then
 	echo "test-servers: install micromamba, which fetches the servers" >&2

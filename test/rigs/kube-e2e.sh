@@ -9,7 +9,7 @@
 #                  named sidecar ports in Services)
 #   HELM_VERSION   Helm version to install from conda-forge (default 4.2.0)
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 cannot() { echo "kube-e2e: cannot run: $*" >&2; exit 1; }
 [ "$(uname)" = Linux ] && [ "$(id -u)" = 0 ] || cannot 'Linux and root are required to create containers'
@@ -33,17 +33,17 @@ mkdir "$work"/{images,crds,shop,redis}
 make --no-print-directory build
 cp -R deploy/image "$work/idemproxy"
 cp bin/idemproxy "$work/idemproxy/"
-scripts/cluster/image.sh "$work/images/idemproxy.tar" "idemproxy:$(sed -n 's/^appVersion: //p' deploy/helm/idemproxy/Chart.yaml)" "$work/idemproxy" \
+test/rigs/cluster/image.sh "$work/images/idemproxy.tar" "idemproxy:$(sed -n 's/^appVersion: //p' deploy/helm/idemproxy/Chart.yaml)" "$work/idemproxy" \
 	'{"User": "65532:65532", "Env": ["IDEMPROXY_CONFIG=/etc/idemproxy/idemproxy.yaml"], "Entrypoint": ["/idemproxy"], "Cmd": ["serve"]}'
 for program in /usr/bin/redis-server /usr/bin/redis-cli; do
 	# shellcheck disable=SC2046 # one argument per library
 	cp --dereference --parents "$program" $(ldd "$program" | grep -o '/[^ ]*') "$work/redis/"
 done
-scripts/cluster/image.sh "$work/images/redis.tar" redis:7-alpine "$work/redis" '{"Env": ["PATH=/usr/bin"]}'
+test/rigs/cluster/image.sh "$work/images/redis.tar" redis:7-alpine "$work/redis" '{"Env": ["PATH=/usr/bin"]}'
 CGO_ENABLED=0 go -C test/deploy build -o "$work/shop/shop" ./shop
-scripts/cluster/image.sh "$work/images/shop.tar" shop:test "$work/shop" '{"Entrypoint": ["/shop"]}'
+test/rigs/cluster/image.sh "$work/images/shop.tar" shop:test "$work/shop" '{"Entrypoint": ["/shop"]}'
 # A pod's sandbox container only has to sleep, which the shop does while it boots.
-scripts/cluster/image.sh "$work/images/pause.tar" localhost/pause:1 "$work/shop" '{"Entrypoint": ["/shop"], "Env": ["BOOT_DELAY=1000h"]}'
+test/rigs/cluster/image.sh "$work/images/pause.tar" localhost/pause:1 "$work/shop" '{"Entrypoint": ["/shop"], "Env": ["BOOT_DELAY=1000h"]}'
 
 # Collect the definitions of the custom resources that the chart can create.
 module_dir() { go -C test/deploy mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)",/\1/p'; }
@@ -53,5 +53,5 @@ cp "$(module_dir github.com/prometheus-operator/prometheus-operator@v0.94.0)"/ex
 go -C test/deploy test -c -o "$work/kube.test" ./kube
 echo "kube-e2e: Kubernetes $kube, Helm $helm"
 cd test/deploy/kube
-PATH=$programs/bin:$PATH:/usr/sbin ../../../scripts/sandbox.sh ../../../scripts/cluster/up.sh "$work/images" \
+PATH=$programs/bin:$PATH:/usr/sbin ../../rigs/sandbox.sh ../../rigs/cluster/up.sh "$work/images" \
 	"$work/kube.test" -test.v -test.parallel 100 -test.timeout 40m -crds "$work/crds" "$@"

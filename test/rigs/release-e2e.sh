@@ -3,12 +3,12 @@
 #
 # Tags a copy of the working tree and runs `make release` against a local registry that requires TLS
 # and a password. Then verifies every checksum and signature, and installs and runs the artifacts
-# for this machine's architecture. Everything runs in the sandbox of scripts/with-docker.sh.
+# for this machine's architecture. Everything runs in the sandbox of test/rigs/with-docker.sh.
 #
 # A real release signs without a key. That needs Sigstore's services, so this test uses a key.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-[ -n "${SANDBOX:-}" ] || exec scripts/services.sh release scripts/release-tools.sh scripts/with-docker.sh scripts/release-e2e.sh
+cd "$(dirname "$0")/../.."
+[ -n "${SANDBOX:-}" ] || exec scripts/services.sh release scripts/release-tools.sh test/rigs/with-docker.sh test/rigs/release-e2e.sh
 trap 'echo "release-e2e: line $LINENO failed: $BASH_COMMAND" >&2' ERR
 
 version=$(scripts/version.sh) version=${version%%+*} arch=$(go env GOARCH)
@@ -62,7 +62,7 @@ check_binary() {
 	wait $demo
 }
 
-ARCHITECTURES='amd64 arm64' scripts/standins.sh golang
+ARCHITECTURES='amd64 arm64' test/rigs/standins.sh golang
 mkdir -p "$SANDBOX/source/.cache"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --no-same-owner -C "$SANDBOX/source"
 ln -s "$PWD/.cache/release-tools" "$SANDBOX/source/.cache/"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command that starts containers, without changing the machine. Needs Linux and root.
 #
-#   scripts/sandbox.sh COMMAND...
+#   test/rigs/sandbox.sh COMMAND...
 #
 # The command gets private network, mount and PID namespaces, so its processes, mounts, bridges and
 # firewall rules disappear when it exits. It has no access to the outside network, and its writes
@@ -9,7 +9,7 @@
 set -euo pipefail
 
 if [ $$ != 1 ]; then
-	[ $# -gt 0 ] || { echo 'usage: scripts/sandbox.sh COMMAND...' >&2; exit 2; }
+	[ $# -gt 0 ] || { echo 'usage: test/rigs/sandbox.sh COMMAND...' >&2; exit 2; }
 	[ "$(uname)" = Linux ] && [ "$(id -u)" = 0 ] || { echo 'sandbox: creating namespaces requires Linux and root' >&2; exit 1; }
 
 	# Cgroups are shared with the host. Remove the empty ones that the container runtimes created.

@@ -4,9 +4,9 @@
 # what the Compose files use: programs, users, directories, and busybox for health checks.
 # They take the real images' names, so point DOCKER_HOST at a disposable engine.
 #
-#   scripts/standins.sh golang redis haproxy postgres prometheus nginx php
+#   test/rigs/standins.sh golang redis haproxy postgres prometheus nginx php
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 export GOTOOLCHAIN=${GOTOOLCHAIN:-go1.27.3} # see the Makefile
 
 work=$(mktemp -d)

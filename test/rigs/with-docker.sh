@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Runs a command with a temporary Docker engine, inside scripts/sandbox.sh. Needs Linux and root.
+# Runs a command with a temporary Docker engine, inside test/rigs/sandbox.sh. Needs Linux and root.
 #
-#   scripts/with-docker.sh COMMAND...
+#   test/rigs/with-docker.sh COMMAND...
 #
 # The engine comes from Debian (see scripts/services.sh; set INSTALL_PACKAGES=true outside CI), and
 # the client from conda-forge if micromamba is installed. The engine starts without images and can't
-# reach a public registry; scripts/standins.sh builds third-party images from local programs.
+# reach a public registry; test/rigs/standins.sh builds third-party images from local programs.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 [ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
 
 # These versions support Debian 12's engine. Set DOCKER_CLIENT to test others.
@@ -23,7 +23,7 @@ if [ -z "${SANDBOX:-}" ]; then
 	fi
 	# The sandbox has no network.
 	go mod download
-	exec scripts/services.sh docker scripts/sandbox.sh scripts/with-docker.sh "$@"
+	exec scripts/services.sh docker test/rigs/sandbox.sh test/rigs/with-docker.sh "$@"
 fi
 
 export PATH=$client_dir/bin:$PATH:/usr/sbin TMPDIR=$SANDBOX

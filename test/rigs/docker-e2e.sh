@@ -2,20 +2,20 @@
 # Builds the image and runs the Compose files in deploy/docker under load: make docker-e2e
 #
 #   FULL=1 make docker-e2e                 include the longer scenarios
-#   scripts/docker-e2e.sh -run TestImage   pass arguments to go test
+#   test/rigs/docker-e2e.sh -run TestImage   pass arguments to go test
 #
-# The tests are in test/deploy/docker. They run on the temporary engine of scripts/with-docker.sh,
+# The tests are in test/deploy/docker. They run on the temporary engine of test/rigs/with-docker.sh,
 # which needs Linux and root.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 [ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
 
 if [ -z "${SANDBOX:-}" ]; then
 	go -C test/deploy list -deps -test ./docker ./shop >/dev/null # download modules; the sandbox has no network
-	exec scripts/with-docker.sh scripts/docker-e2e.sh "$@"
+	exec test/rigs/with-docker.sh test/rigs/docker-e2e.sh "$@"
 fi
 
-scripts/standins.sh golang redis haproxy postgres prometheus nginx php
+test/rigs/standins.sh golang redis haproxy postgres prometheus nginx php
 mkdir "$SANDBOX/shop"
 CGO_ENABLED=0 go -C test/deploy build -trimpath -o "$SANDBOX/shop/shop" ./shop
 tar -C "$SANDBOX/shop" -c shop | docker import --change 'ENTRYPOINT ["/shop"]' - shop:1 >/dev/null

@@ -4,7 +4,7 @@
 #
 # A checkout without that history skips the test, even if CI=true.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 commit=52841f11abb2fa207b784b0ac8e82950b9b5a4c7 # version 0.2.0
 export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemproxy-$commit

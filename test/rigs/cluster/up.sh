@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Starts a single-node Kubernetes cluster with kube-proxy, CoreDNS and local volumes, and runs a command.
 #
-#   scripts/sandbox.sh scripts/cluster/up.sh IMAGES COMMAND...
+#   test/rigs/sandbox.sh test/rigs/cluster/up.sh IMAGES COMMAND...
 #
 # IMAGES is a directory of image archives, which must include localhost/pause:1. The Kubernetes
 # programs must be on PATH. The cluster disappears with the sandbox.
 set -euo pipefail
-state=${SANDBOX:?run this script through scripts/sandbox.sh}/cluster
+state=${SANDBOX:?run this script through test/rigs/sandbox.sh}/cluster
 images=$(realpath "$1")
 shift
 mkdir -p "$state"/{cni,volumes}
