@@ -16,6 +16,7 @@ import (
 	"idemproxy/cmd/idemproxy/internal/sampleapi"
 	"idemproxy/internal/config"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 func newDemo() *cobra.Command {
@@ -91,7 +92,7 @@ func demoConfig(listen, upstream string) *config.Config {
 	cfg.Log = config.LogConfig{Level: config.LevelWarn, Format: config.FormatConsole}
 	rule := cfg.Defaults
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}
-	rule.Reference, rule.OnUnknownOutcome = policy.Selector{JSON: "/reference"}, policy.UnknownReconcile
+	rule.Reference, rule.OnUnknownOutcome = selector.Selector{JSON: "/reference"}, policy.UnknownReconcile
 	rule.Reconcile = policy.Reconcile{URL: "/payments?reference={reference}", Items: "/data", Match: "/reference", Status: http.StatusCreated}
 	model := cfg.Defaults
 	model.Name, model.Path, model.Methods = "model", "/v1/chat/completions", []string{http.MethodPost}

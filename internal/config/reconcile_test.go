@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 const reconcilingDefaults = `
@@ -24,10 +25,10 @@ routes:
 `)
 	same, own, held := cfg.Routes[0], cfg.Routes[1], cfg.Routes[2]
 	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, DoneIf: policy.ReleaseCondition{JSON: "/paid", Equals: "true"}, Wrap: "/payment"}
-	if same.Reconcile != want || same.Reference != (policy.Selector{JSON: "/ref"}) {
+	if same.Reconcile != want || same.Reference != (selector.Selector{JSON: "/ref"}) {
 		t.Errorf("got %+v and %+v, want the defaults", same.Reference, same.Reconcile)
 	}
-	if want.Match = "/id"; own.Reconcile != want || own.Reference != (policy.Selector{Path: "id"}) {
+	if want.Match = "/id"; own.Reconcile != want || own.Reference != (selector.Selector{Path: "id"}) {
 		t.Errorf("got %+v and %+v, want the route's reference to replace the default, and its lookup to be merged", own.Reference, own.Reconcile)
 	}
 	if held.Reconcile.URL != "" || held.Reference != same.Reference {
@@ -58,7 +59,7 @@ func TestSelectorsAreInlined(t *testing.T) {
 	if want := []policy.KeySource{{Cookie: "cart"}, {Path: "id"}}; !reflect.DeepEqual(route.KeyFrom, want) {
 		t.Errorf("key_from = %+v, want %+v", route.KeyFrom, want)
 	}
-	if route.Reference != (policy.Selector{Query: "order"}) || route.Reconcile.DoneIf.JSON != "/done" {
+	if route.Reference != (selector.Selector{Query: "order"}) || route.Reconcile.DoneIf.JSON != "/done" {
 		t.Errorf("got %+v and %+v, want the values from the environment", route.Reference, route.Reconcile)
 	}
 	if got := loadErrors(t, "routes: [{name: a, path: /a, key_from: [{selector: {json: /a}}]}]"); !strings.Contains(got, "key_from[0].selector: unknown setting") {

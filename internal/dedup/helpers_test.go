@@ -7,6 +7,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
@@ -65,7 +66,7 @@ func newOperation(t testing.TB, r *policy.Rule, key, body string) policy.Operati
 	if rejection != nil {
 		t.Fatal(rejection)
 	}
-	op, rejection := r.Operation(scope, policy.Key(key), policy.Request{Method: "POST", Target: "/payments", Body: []byte(body)})
+	op, rejection := r.Operation(scope, policy.Key(key), selector.Request{Method: "POST", Target: "/payments", Body: []byte(body)})
 	if rejection != nil {
 		t.Fatal(rejection)
 	}

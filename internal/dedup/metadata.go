@@ -57,7 +57,7 @@ func (m *metadata) appendNames(names []string) []string {
 	for _, item := range m.requestItems() {
 		add(item.key, *item.value)
 	}
-	if m.Request.ReferenceInexact {
+	if m.Request.ReferenceUnreliable {
 		add("inexact", "1")
 	}
 	return names
@@ -88,7 +88,7 @@ func (m *metadata) parseName(name string) bool {
 	case "to":
 		m.redirect.to = driver.ID(value)
 	case "inexact":
-		m.Request.ReferenceInexact = true
+		m.Request.ReferenceUnreliable = true
 	default:
 		for _, item := range m.requestItems() {
 			if item.key == key {

@@ -29,7 +29,7 @@ func TestMetadataIsEncodedAsEmptyHeaderFields(t *testing.T) {
 func TestRequestInfoIsEncodedAsEmptyHeaderFields(t *testing.T) {
 	for _, reference := range []string{"A-1", "0", "a=b=", "=", ":hold=1", "é ü"} {
 		meta := metadata{Request: policy.RequestInfo{
-			Method: "POST", Path: "/a=b", RequestID: "0", Reference: reference, ReferenceInexact: true, ReferenceSource: "json:/ref",
+			Method: "POST", Path: "/a=b", RequestID: "0", Reference: reference, ReferenceUnreliable: true, ReferenceSource: "json:/ref",
 		}}
 		got := (&Record{metadata: meta}).Encode()
 		plain := (&Record{Header: Fields{

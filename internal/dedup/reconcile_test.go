@@ -7,6 +7,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -22,8 +23,8 @@ func newReconcileFixture(t *testing.T, store driver.Store) reconcileFixture {
 	t.Helper()
 	r := policy.DefaultRule()
 	r.Name, r.Path, r.OnUnknownOutcome = "payments", "/payments", policy.UnknownReconcile
-	r.Reference, r.Reconcile.URL = policy.Selector{JSON: "/ref"}, "/payments?ref={reference}"
-	req := policy.Request{Method: "POST", Target: "/payments", Header: headers(), Body: []byte(`{"ref":"a"}`)}
+	r.Reference, r.Reconcile.URL = selector.Selector{JSON: "/ref"}, "/payments?ref={reference}"
+	req := selector.Request{Method: "POST", Target: "/payments", Header: headers(), Body: []byte(`{"ref":"a"}`)}
 	op, _ := r.Operation(policy.Scope{}, "key", req)
 	op.Request = r.Describe(req)
 	f := reconcileFixture{ledger: dedup.NewLedger(store, "a"), rule: &r, op: op}

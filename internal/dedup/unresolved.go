@@ -45,7 +45,7 @@ func unresolved(rule *policy.Rule, op policy.Operation, e driver.Entry) *Unresol
 	if rule.OnUnknownOutcome == policy.UnknownReconcile {
 		u.LookupTarget, ok = rule.LookupTarget(claim.Request, op.Target)
 		// The claim may have been made under a rule or by a version that did not notice these problems.
-		ok = ok && op.Request.Method == claim.Request.Method && !op.Request.ReferenceInexact
+		ok = ok && op.Request.Method == claim.Request.Method && !op.Request.ReferenceUnreliable
 	}
 	if !ok {
 		return nil

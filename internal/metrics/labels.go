@@ -103,8 +103,8 @@ const (
 
 // Reasons why a reference cannot be used for a lookup.
 const (
-	ReferenceMissing = "missing"
-	ReferenceInexact = "inexact"
+	ReferenceMissing    = "missing"
+	ReferenceUnreliable = "inexact"
 )
 
 // other is the label value that is recorded in place of any unrecognized value.

@@ -79,7 +79,7 @@ func newRoute(f factory) *Route {
 			"Clients that disconnected before the response to their guarded request was delivered."),
 		Bypasses: f.counters("bypasses_total",
 			"Requests on a webhook route that were forwarded unguarded because they matched it only leniently or their body could not be parsed.",
-			"reason", BypassInexact, BypassUnreadable),
+			"reason", BypassLenient, BypassUnreadable),
 		ReplayAuths: f.counters("replay_auths_total",
 			"Permission checks made before a replay (replay_auth), by route and result.",
 			"result", ReplayAllowed, ReplayDenied, ReplayUnavailable),
@@ -94,7 +94,7 @@ func newRoute(f factory) *Route {
 			"result", LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive, LookupFailing),
 		UnusableReferences: f.counters("unusable_references_total",
 			"Forwarded requests whose reference cannot be used for a lookup, by route and reason.",
-			"reason", ReferenceMissing, ReferenceInexact),
+			"reason", ReferenceMissing, ReferenceUnreliable),
 		Resends: f.counter("resends_total", "Retries of an unknown outcome that were forwarded under the same operation ID."),
 		MissingOperationIDs: f.counter("missing_operation_ids_total",
 			"Successful responses without the operation ID on a route with on_unknown_outcome set to resend. Each suspends resending for ten minutes."),
@@ -120,7 +120,7 @@ func (r *Route) Replayed(overhead time.Duration) {
 
 // Reasons why a request bypassed its route.
 const (
-	BypassInexact    = "inexact_match"
+	BypassLenient    = "inexact_match"
 	BypassUnreadable = "unreadable_body"
 )
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // A request holds the interpretations of an HTTP request. Matching tries every combination of
@@ -40,7 +41,7 @@ func (rs *Router) appendMethods(methods []string, r *http.Request) []string {
 	}
 	add(r.Method)
 	for name, values := range r.Header {
-		if !strings.HasPrefix(name, "X") || !slices.Contains(policy.MethodOverrides, http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))) {
+		if !strings.HasPrefix(name, "X") || !slices.Contains(selector.MethodOverrides, http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))) {
 			continue
 		}
 		for _, method := range values {

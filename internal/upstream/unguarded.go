@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // maxSmallBody is the maximum size, in bytes, of an unguarded request body that is buffered before
@@ -60,7 +61,7 @@ func (u *Upstream) PrefersBufferedBody(req *http.Request) bool {
 // repeatable reports whether req has a safe method (RFC 9110, section 9.2.1), no method override,
 // and no idempotency key.
 func repeatable(req *http.Request) bool {
-	for _, name := range slices.Concat(policy.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {
+	for _, name := range slices.Concat(selector.MethodOverrides, []string{"Idempotency-Key", "X-Idempotency-Key"}) {
 		if len(req.Header[name]) > 0 {
 			return false
 		}

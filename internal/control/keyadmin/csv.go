@@ -42,8 +42,8 @@ func WriteCSV(w io.Writer, keys []KeyDetails) error {
 		if !k.Since.IsZero() {
 			since = k.Since.UTC().Format("2006-01-02T15:04:05.000Z")
 		}
-		inexact := k.ReferenceInexact || escapeCell(k.Reference) != k.Reference
-		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(inexact)}
+		unreliable := k.ReferenceUnreliable || escapeCell(k.Reference) != k.Reference
+		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(unreliable)}
 		for i := range row {
 			row[i] = escapeCell(row[i])
 		}

@@ -22,11 +22,11 @@ type KeyDetails struct {
 	Cause    string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
 
 	// These fields identify the request of a claim or an unknown outcome; see policy.RequestInfo.
-	Method           string `json:"method,omitempty"`
-	Path             string `json:"path,omitempty"`
-	RequestID        string `json:"request_id,omitempty"`
-	Reference        string `json:"reference,omitempty"`
-	ReferenceInexact bool   `json:"reference_inexact,omitempty"`
+	Method              string `json:"method,omitempty"`
+	Path                string `json:"path,omitempty"`
+	RequestID           string `json:"request_id,omitempty"`
+	Reference           string `json:"reference,omitempty"`
+	ReferenceUnreliable bool   `json:"reference_inexact,omitempty"`
 
 	LeaseLeft float64 `json:"lease_left_seconds,omitempty"`
 	TTLLeft   float64 `json:"ttl_left_seconds,omitempty"`
@@ -53,7 +53,7 @@ func details(e driver.Entry) KeyDetails {
 		k.Cause = CauseCrash
 	}
 	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
-	k.Reference, k.ReferenceInexact = r.Request.Reference, r.Request.ReferenceInexact
+	k.Reference, k.ReferenceUnreliable = r.Request.Reference, r.Request.ReferenceUnreliable
 	k.Status, k.NotStored = r.KnownStatus(), r.NotStored
 	k.Size += int(r.Parts.Length)
 	// The record's strings point into e.Data, and would keep the whole response in memory.

@@ -13,6 +13,7 @@ import (
 // discard the keys. It returns "version" if requests move to another route with a different version.
 func (r *Rule) ChangesKeys(next *Rule) string {
 	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
+	eitherByPath := r.ScopeByPath || next.ScopeByPath
 	switch identity := r.changesIdentity(next); {
 	case r.Version != next.Version && r.isSameRoute(next):
 		return ""
@@ -22,7 +23,7 @@ func (r *Rule) ChangesKeys(next *Rule) string {
 		return "header_name"
 	case identity != "":
 		return identity
-	case r.pathScopeShape() != next.pathScopeShape(), r.routeScope() != next.routeScope() && (r.ScopeByPath || next.ScopeByPath):
+	case r.pathScopeShape() != next.pathScopeShape(), r.routeScope() != next.routeScope() && eitherByPath:
 		return "scope_by_path"
 	case r.routeScope() != next.routeScope():
 		return "scope_by_route"
@@ -44,7 +45,14 @@ func (r *Rule) changesKeyHeaders(next *Rule) bool {
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
 	}
 	removed, added := lacks(next, r), lacks(r, next)
-	return removed && (added || next.MissingHeader != MissingReject) || added && len(r.KeyFrom) > 0
+	switch {
+	case removed && added:
+		return true
+	case removed:
+		return next.MissingHeader != MissingReject
+	default:
+		return added && len(r.KeyFrom) > 0
+	}
 }
 
 // changesIdentity is like ChangesKeys, but checks only the settings that identify the tenant and the client.
@@ -98,8 +106,11 @@ func (r *Rule) pathScopeShape() (shape string) {
 // isSameRoute reports whether next is r's successor: it has the same name, or it was renamed and
 // has the same matching conditions.
 func (r *Rule) isSameRoute(next *Rule) bool {
-	return r.Name == next.Name || r.Host == next.Host && r.Path == next.Path && slices.Equal(r.Methods, next.Methods) &&
-		maps.Equal(r.Query, next.Query) && maps.Equal(r.Headers, next.Headers)
+	if r.Name == next.Name {
+		return true
+	}
+	sameEndpoint := r.Host == next.Host && r.Path == next.Path && slices.Equal(r.Methods, next.Methods)
+	return sameEndpoint && maps.Equal(r.Query, next.Query) && maps.Equal(r.Headers, next.Headers)
 }
 
 // sameSource compares two key sources, ignoring the length of a fingerprint window.
@@ -133,8 +144,8 @@ func (r *Rule) BreaksReplay(next *Rule) string {
 
 // equivalent reports whether two enabled rules give every request the same fingerprint.
 func (f *FingerprintRule) equivalent(other *FingerprintRule) bool {
-	return f.Body == other.Body && sameElements(f.Parts, other.Parts) && sameElements(f.Ignore, other.Ignore) &&
-		slices.EqualFunc(f.Headers, other.Headers, strings.EqualFold) && slices.Equal(f.Cookies, other.Cookies)
+	sameContent := f.Body == other.Body && sameElements(f.Parts, other.Parts) && sameElements(f.Ignore, other.Ignore)
+	return sameContent && slices.EqualFunc(f.Headers, other.Headers, strings.EqualFold) && slices.Equal(f.Cookies, other.Cookies)
 }
 
 func sameElements[T ~string](a, b []T) bool {

@@ -5,57 +5,71 @@ import (
 	"encoding/json/jsontext"
 	"slices"
 	"strings"
+	"time"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 )
 
+// Kinds of derived keys that do not come from a single selector. They are hashed into key IDs.
+const (
+	kindAll         selector.Kind = "all"
+	kindFingerprint selector.Kind = "fingerprint"
+)
+
+// A derivedKey is a key from a key_from source. Unlike a Key, its value may contain any bytes.
+type derivedKey struct {
+	selector.Match
+	window time.Duration // set only for a fingerprint, whose window replaces the rule's TTL
+}
+
 // derive tries the key_from sources in order and returns the first key it finds. If it returns a
-// zero keyMatch and no rejection, the request has no key. fingerprint is zero if the rule does not
+// zero derivedKey and no rejection, the request has no key. fingerprint is zero if the rule does not
 // compare fingerprints.
-func (r *Rule) derive(req Request, fingerprint Fingerprint) (keyMatch, *rejection.Rejection) {
+func (r *Rule) derive(req selector.Request, fingerprint Fingerprint) (derivedKey, *rejection.Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass {
-			return keyMatch{}, nil
+			return derivedKey{}, nil
 		}
 		if source.Fingerprint != 0 {
 			if !r.Fingerprint.Enabled {
 				fingerprint = r.FingerprintOf(req)
 			}
-			return keyMatch{kind: "fingerprint", value: string(fingerprint[:]), window: source.Fingerprint}, nil
+			return derivedKey{Match: selector.Match{Kind: kindFingerprint, Value: string(fingerprint[:])}, window: source.Fingerprint}, nil
 		}
-		found := source.find(r.Path, req)
+		found := source.Find(r.Path, req)
 		switch {
-		case found.ambiguous:
-			return keyMatch{}, rejection.New(rejection.InvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.location)
-		case found.present:
-			return found, nil
+		case found.Ambiguous:
+			return derivedKey{}, rejection.New(rejection.InvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.Description)
+		case found.Present:
+			return derivedKey{Match: found}, nil
 		}
-		tried = append(tried, found.location)
+		tried = append(tried, found.Description)
 	}
 	if r.MissingHeader == MissingPassThrough {
-		return keyMatch{}, nil
+		return derivedKey{}, nil
 	}
 	if len(r.HeaderName) > 0 {
 		tried = slices.Insert(tried, 0, "the header "+r.HeaderName[0])
 	}
-	return keyMatch{}, rejection.New(rejection.MissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
+	return derivedKey{}, rejection.New(rejection.MissingKey, "This request has no idempotency key. Send one in %s.", strings.Join(tried, " or "))
 }
 
 // HasKey reports whether req has a key in its URL or headers.
-func (r *Rule) HasKey(req Request) bool {
+func (r *Rule) HasKey(req selector.Request) bool {
 	key, _ := r.Key(req.Header)
-	return key != "" || slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return !s.find(r.Path, req).absent() })
+	return key != "" || slices.ContainsFunc(r.KeyFrom, func(s KeySource) bool { return !s.Find(r.Path, req).Absent() })
 }
 
 // withoutKey lets a request without a key pass unguarded. If its body may hide a key, the request is
 // rejected instead, unless the rule prefers a duplicate to a lost request.
-func (r *Rule) withoutKey(req Request) (Operation, *rejection.Rejection) {
+func (r *Rule) withoutKey(req selector.Request) (Operation, *rejection.Rejection) {
 	switch {
 	case !r.KeyInBody() || !hasOpaqueBody(req):
-		return Operation{Unguarded: "no key_from source matched"}, nil
+		return Operation{Unguarded: Unguarded{Kind: UnguardedNoSource}}, nil
 	case r.forwardsOpaqueBodies():
-		return Operation{Unguarded: UnguardedUnreadable}, nil
+		return Operation{Unguarded: Unguarded{Kind: UnguardedUnreadable}}, nil
 	default:
 		return Operation{}, rejection.New(rejection.InvalidKey, "The idempotency key cannot be read because the request body cannot be parsed. Send valid JSON, uncompressed or in gzip, within the size limit.")
 	}
@@ -66,19 +80,23 @@ func (r *Rule) forwardsOpaqueBodies() bool {
 }
 
 // UnguardedReason explains why a request without a key header passes through whatever its body
-// contains, so that the body need not be buffered. It returns "" if the request may be guarded or
-// rejected. req.Body must be empty.
-func (r *Rule) UnguardedReason(scope Scope, req Request) string {
-	needsBody := func(s Selector) bool { return s.needsBody(req.Header) }
+// contains, so that the body need not be buffered. It returns the zero value if the request may be
+// guarded or rejected. req.Body must be empty.
+func (r *Rule) UnguardedReason(scope Scope, req selector.Request) Unguarded {
+	needsBody := func(s selector.Selector) bool { return s.NeedsBody(req.Header) }
 	inBody := func(p KeyPart) bool { return needsBody(p.Selector) }
-	absent := func(p KeyPart) bool { return !inBody(p) && p.find(r.Path, req).absent() }
+	absent := func(p KeyPart) bool { return !inBody(p) && p.Find(r.Path, req).Absent() }
 	for _, source := range r.KeyFrom {
-		if needsBody(source.Selector) || slices.ContainsFunc(source.All, inBody) && !slices.ContainsFunc(source.All, absent) {
-			return ""
+		if needsBody(source.Selector) {
+			return Unguarded{}
+		}
+		if slices.ContainsFunc(source.All, inBody) && !slices.ContainsFunc(source.All, absent) {
+			return Unguarded{}
 		}
 	}
-	if slices.ContainsFunc(r.Identity.From, needsBody) && (r.keyedByFingerprint() || r.Identity.OnMissing == IdentityReject) {
-		return ""
+	identityMatters := r.keyedByFingerprint() || r.Identity.OnMissing == IdentityReject
+	if slices.ContainsFunc(r.Identity.From, needsBody) && identityMatters {
+		return Unguarded{}
 	}
 	op, _ := r.Operation(scope, "", req)
 	return op.Unguarded
@@ -86,13 +104,20 @@ func (r *Rule) UnguardedReason(scope Scope, req Request) string {
 
 // hasOpaqueBody reports whether the body cannot be searched for a key because it has a content
 // encoding or is invalid JSON.
-func hasOpaqueBody(req Request) bool {
+func hasOpaqueBody(req selector.Request) bool {
 	has := func(name, text string) bool {
 		return strings.Contains(strings.ToLower(strings.Join(req.Header.Values(name), ",")), text)
 	}
 	encoded := len(req.Header.Values("Content-Encoding")) > 0 && !has("Content-Encoding", "identity")
 	json := has("Content-Type", "/json") || has("Content-Type", "+json") // excludes application/x-ndjson
-	return len(req.Body) > 0 && (encoded || json && !isJSON(req.Body))
+	switch {
+	case len(req.Body) == 0:
+		return false
+	case encoded:
+		return true
+	default:
+		return json && !selector.IsJSON(req.Body)
+	}
 }
 
 // knowsClient reports whether a request has anything that distinguishes its client from others: an
@@ -107,7 +132,7 @@ func (r *Rule) knowsClient(scope Scope, header Header) bool {
 	}
 	return slices.ContainsFunc(scope.Principals, func(p *string) bool { return p != nil }) ||
 		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(header.Values(name)) }) ||
-		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool { return given(cookies(header, name)) })
+		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool { return given(selector.Cookies(header, name)) })
 }
 
 // isAnonymous reports whether the rule has no way to tell apart identical requests from different clients.
@@ -144,41 +169,41 @@ func (r *Rule) clientParts() (parts []string) {
 	return parts
 }
 
-// find looks up the source in req. For an "all" source, it combines the values of all selectors.
-func (s *KeySource) find(pattern string, req Request) keyMatch {
+// Find is like Selector.Find. For an "all" source, it combines the values of all selectors.
+func (s *KeySource) Find(pattern string, req selector.Request) selector.Match {
 	if len(s.All) == 0 {
-		return s.Selector.find(pattern, req)
+		return s.Selector.Find(pattern, req)
 	}
-	all := keyMatch{kind: "all", present: true}
-	var places []string
+	all := selector.Match{Kind: kindAll, Present: true}
+	var descriptions []string
 	var value []byte
-	for _, place := range s.All {
-		f := place.find(pattern, req)
-		if place.Equals != "" && f.absent() { // another operation, whose remaining values don't matter
+	for _, part := range s.All {
+		f := part.Find(pattern, req)
+		if part.Equals != "" && f.Absent() { // another operation, whose remaining values don't matter
 			return f
 		}
-		places = append(places, f.location)
-		value = appendPart(appendPart(appendPart(value, f.kind), f.name), f.value)
-		all.ambiguous = all.ambiguous || f.ambiguous
-		all.present = all.present && f.present
+		descriptions = append(descriptions, f.Description)
+		value = appendPart(appendPart(appendPart(value, string(f.Kind)), f.Name), f.Value)
+		all.Ambiguous = all.Ambiguous || f.Ambiguous
+		all.Present = all.Present && f.Present
 	}
-	all.location, all.value = strings.Join(places, " and "), string(value)
+	all.Description, all.Value = strings.Join(descriptions, " and "), string(value)
 	return all
 }
 
-// find looks up the part in req. A value other than p.Equals counts as absent, unless it is ambiguous.
-func (p KeyPart) find(pattern string, req Request) keyMatch {
-	f := p.Selector.find(pattern, req)
+// Find is like Selector.Find. A value other than p.Equals counts as absent, unless it is ambiguous.
+func (p KeyPart) Find(pattern string, req selector.Request) selector.Match {
+	f := p.Selector.Find(pattern, req)
 	if p.Equals == "" {
 		return f
 	}
 	if p.JSON == "" {
-		f.present = f.value == string(p.Equals)
+		f.Present = f.Value == string(p.Equals)
 	} else {
 		// A batch, as in GraphQL or JSON-RPC, has no single key but may contain the operation.
-		batch := !f.present && jsontext.Value(trimBOM(req.Body)).Kind() == '[' && bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`))
-		f.present, f.ambiguous = ReleaseCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.ambiguous || batch
+		batch := !f.Present && jsontext.Value(selector.TrimBOM(req.Body)).Kind() == '[' && bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`))
+		f.Present, f.Ambiguous = ReleaseCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.Ambiguous || batch
 	}
-	f.value, f.location = string(p.Equals), f.location+" with the value "+string(p.Equals)
+	f.Value, f.Description = string(p.Equals), f.Description+" with the value "+string(p.Equals)
 	return f
 }

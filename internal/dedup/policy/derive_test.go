@@ -7,6 +7,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -20,8 +21,8 @@ func derivingRule(t testing.TB, sources ...policy.KeySource) *policy.Rule {
 }
 
 // post returns a POST request with the given header lines.
-func post(target, body string, lines ...string) policy.Request {
-	return policy.Request{Method: "POST", Target: target, Header: headers(lines...), Body: []byte(body)}
+func post(target, body string, lines ...string) selector.Request {
+	return selector.Request{Method: "POST", Target: target, Header: headers(lines...), Body: []byte(body)}
 }
 
 var (
@@ -34,14 +35,14 @@ var (
 )
 
 func TestDerive(t *testing.T) {
-	multi := func(fields ...field) policy.Request {
+	multi := func(fields ...field) selector.Request {
 		contentType, body := form(t, "B", fields...)
 		return post("/x", body, "Content-Type: "+contentType)
 	}
-	encoded := func(body string) policy.Request { return post("/x", body, "Content-Type: "+urlencoded) }
+	encoded := func(body string) selector.Request { return post("/x", body, "Content-Type: "+urlencoded) }
 	for name, tc := range map[string]struct {
 		source policy.KeySource
-		req    policy.Request
+		req    selector.Request
 		want   rejection.Reason // empty if a key is expected
 	}{
 		"header":                                 {byHeader, post("/x", "", "x-event: a b"), ""},
@@ -121,7 +122,7 @@ func TestDerivedKeysAreDistinct(t *testing.T) {
 	seen := map[driver.ID]string{scope.ID("1"): "sent", scope.ID("id"): "sent", scope.ID("header"): "sent"}
 	for name, tc := range map[string]struct {
 		source policy.KeySource
-		req    policy.Request
+		req    selector.Request
 	}{
 		"header":                 {byHeader, post("/x", "", "X-Event: 1")},
 		"another header":         {policy.KeySource{Header: "X-Event2"}, post("/x", "", "X-Event2: 1")},
@@ -157,7 +158,7 @@ func TestDerivedKeysAreNormalized(t *testing.T) {
 	contentType, body := form(t, "B", field{"x", "", "", "y"}, field{"id", "", "", "a b"})
 	for name, tc := range map[string]struct {
 		source policy.KeySource
-		a, b   policy.Request
+		a, b   selector.Request
 	}{
 		"header":           {byHeader, post("/x", "a", "X-Event: 1"), post("/y", "b", "x-event: 1")},
 		"JSON":             {byJSON, post("/x", `{"event":{"id":"a b"}}`), post("/x", ` {"x":1, "\u0065vent":{"id":"\u0061 b"}}`)},
@@ -175,7 +176,7 @@ func TestDerivedKeysAreNormalized(t *testing.T) {
 
 func TestDeriveTriesSourcesInOrder(t *testing.T) {
 	all := derivingRule(t, byHeader, byJSON, byQuery, byForm)
-	first := func(source policy.KeySource, req policy.Request) {
+	first := func(source policy.KeySource, req selector.Request) {
 		t.Helper()
 		want, _ := derivingRule(t, source).Operation(policy.Scope{}, "", req)
 		if got, rej := all.Operation(policy.Scope{}, "", req); rej != nil || got.ID != want.ID || got.TTL != all.TTL {

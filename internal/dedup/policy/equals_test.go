@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 func TestEquals(t *testing.T) {
@@ -13,7 +14,7 @@ func TestEquals(t *testing.T) {
 	inQuery := []policy.KeyPart{{Query: "op", Equals: "placeOrder"}, id}
 	for name, tc := range map[string]struct {
 		all  []policy.KeyPart
-		req  policy.Request
+		req  selector.Request
 		want string
 	}{
 		"equal":                        {inBody, post("/x", `{"op":"placeOrder","id":1}`), "guarded"},
@@ -39,7 +40,7 @@ func TestEquals(t *testing.T) {
 		unread.Body = nil
 		got := "guarded"
 		switch op, rej := r.Operation(policy.Scope{}, "", tc.req); {
-		case r.UnguardedReason(policy.Scope{}, unread) != "", op.Unguarded != "":
+		case r.UnguardedReason(policy.Scope{}, unread).Kind != policy.UnguardedNone, op.Unguarded.Kind != policy.UnguardedNone:
 			got = "passed"
 		case rej != nil:
 			got = string(rej.Reason)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -19,28 +20,16 @@ type Fingerprint [sha256.Size]byte
 // are not mistaken for key reuse after the algorithm changes.
 const FingerprintVersion = 1
 
-// MethodOverrides lists the canonical names of the headers that many frameworks use to override the
-// request method.
-var MethodOverrides = []string{"X-Http-Method-Override", "X-Http-Method", "X-Method-Override"}
-
 // IsSafeMethod reports whether method is read-only (RFC 9110, section 9.2.1).
 func IsSafeMethod(method string) bool {
 	return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE"
 }
 
-// semanticHeaders lists the canonical names of the headers, other than MethodOverrides, that select a
+// semanticHeaders lists the canonical names of the headers, other than selector.MethodOverrides, that select a
 // request's action or target.
 var semanticHeaders = []string{
 	"Soapaction", "Content-Range", "Upload-Offset", "Destination", "X-Amz-Copy-Source",
 	"X-Amz-Copy-Source-Range", "X-Goog-Copy-Source", "X-Ms-Copy-Source",
-}
-
-// A Request holds the parts of an HTTP request that keys and fingerprints are computed from.
-type Request struct {
-	Method string
-	Target string // path and query exactly as forwarded
-	Header Header // may be nil
-	Body   []byte
 }
 
 // Each hashed part is prefixed with a tag, so that parts of different kinds cannot collide.
@@ -59,7 +48,7 @@ const (
 
 // Of returns the fingerprint of req: the SHA-256 digest of the configured parts, each prefixed with
 // its tag and length.
-func (f *FingerprintRule) Of(req Request) Fingerprint {
+func (f *FingerprintRule) Of(req selector.Request) Fingerprint {
 	if !f.Enabled {
 		return Fingerprint{}
 	}
@@ -79,7 +68,7 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 		b = appendHeader(append(b, tagHeader), name, req.Header.Values(name))
 	}
 	for _, name := range f.Cookies {
-		b = appendValues(appendPart(append(b, tagCookie), name), cookies(req.Header, name))
+		b = appendValues(appendPart(append(b, tagCookie), name), selector.Cookies(req.Header, name))
 	}
 	h := sha256.New()
 	h.Write(b)
@@ -90,10 +79,10 @@ func (f *FingerprintRule) Of(req Request) Fingerprint {
 }
 
 // CoveredHeaders returns the names of the headers that the fingerprint covers: the configured ones,
-// plus those in MethodOverrides and semanticHeaders that are present in the request.
+// plus those in selector.MethodOverrides and semanticHeaders that are present in the request.
 func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 	names := slices.Clip(f.Headers)
-	for _, list := range [][]string{MethodOverrides, semanticHeaders} {
+	for _, list := range [][]string{selector.MethodOverrides, semanticHeaders} {
 		for _, name := range list {
 			if len(header[name]) > 0 {
 				names = append(names, name)
@@ -108,7 +97,7 @@ func (f *FingerprintRule) CoveredHeaders(header Header) []string {
 // session, but ignore it when the cookie is present.
 func withoutSession(path string, header Header) string {
 	before, after, found := strings.Cut(path, ";jsessionid=")
-	if !found || len(cookies(header, "JSESSIONID")) == 0 {
+	if !found || len(selector.Cookies(header, "JSESSIONID")) == 0 {
 		return path
 	}
 	return before + strings.TrimLeftFunc(after, func(c rune) bool { return c != ';' && c != '/' })
@@ -116,9 +105,9 @@ func withoutSession(path string, header Header) string {
 
 // writeBody hashes the body according to f.Body. A body that cannot be parsed as JSON or as a form
 // is hashed verbatim, under a different tag.
-func (f *FingerprintRule) writeBody(h hash.Hash, req Request) {
+func (f *FingerprintRule) writeBody(h hash.Hash, req selector.Request) {
 	if f.Body == BodyJSON {
-		if value, ok := canonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {
+		if value, ok := selector.CanonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {
 			writeBytes(h, tagJSON, value)
 			return
 		}

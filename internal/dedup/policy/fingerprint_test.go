@@ -8,6 +8,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // allBytes returns all 256 byte values in order.
@@ -28,32 +29,32 @@ func TestFingerprintIsGolden(t *testing.T) {
 	nothing := policy.FingerprintRule{Enabled: true, Headers: []string{"X"}}
 	for _, tc := range []struct {
 		rule policy.FingerprintRule
-		req  policy.Request
+		req  selector.Request
 		want string
 	}{
 		{
 			policy.DefaultRule().Fingerprint,
-			policy.Request{Method: "POST", Target: "/payments"},
+			selector.Request{Method: "POST", Target: "/payments"},
 			"397921282dcc72e19e3e1eb89f29a8a8ebdd538dfad0137f031a18e9c3d5fce2",
 		},
 		{
 			policy.DefaultRule().Fingerprint,
-			policy.Request{Method: "POST", Target: "/payments?b=2&a=1", Body: []byte(`{"amount":100}`)},
+			selector.Request{Method: "POST", Target: "/payments?b=2&a=1", Body: []byte(`{"amount":100}`)},
 			"7fd4acb9ddd9ddf53819f3704c477d6ad10cf5a3e60876ee1af44efddbc38a2d",
 		},
 		{
 			with,
-			policy.Request{Method: "PATCH", Target: "/a%2Fb?b=%zz&a=1", Body: allBytes(), Header: headers("X-Account: a", "X-Account: b")},
+			selector.Request{Method: "PATCH", Target: "/a%2Fb?b=%zz&a=1", Body: allBytes(), Header: headers("X-Account: a", "X-Account: b")},
 			"03a679836f97ca2d73f6e1e2404002bc4f45c06d280f6068fea9dd9e588bec9e",
 		},
 		{
 			policy.DefaultRule().Fingerprint,
-			policy.Request{Method: "DELETE", Target: "/x?"},
+			selector.Request{Method: "DELETE", Target: "/x?"},
 			"e9519c5ce84a10b5a9885908bd5826707381a723fb5f3ef43f889dbd79279912",
 		},
 		{
 			nothing,
-			policy.Request{Method: "POST", Target: "/x", Header: headers("x: 1"), Body: []byte("b")},
+			selector.Request{Method: "POST", Target: "/x", Header: headers("x: 1"), Body: []byte("b")},
 			"e06ebf6aacb36420c091a6f39e63d77f2b4c473147630d3fef42e80b46db6b64",
 		},
 	} {
@@ -113,7 +114,7 @@ func TestFingerprintOfQuery(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := policy.DefaultRule().Fingerprint
-			a, b := f.Of(policy.Request{Method: "POST", Target: "/x" + tc.a}), f.Of(policy.Request{Method: "POST", Target: "/x" + tc.b})
+			a, b := f.Of(selector.Request{Method: "POST", Target: "/x" + tc.a}), f.Of(selector.Request{Method: "POST", Target: "/x" + tc.b})
 			if (a == b) != tc.same {
 				t.Errorf("%q and %q: same %v, want %v", tc.a, tc.b, a == b, tc.same)
 			}
@@ -136,7 +137,7 @@ func TestFingerprintOfLongQuery(t *testing.T) {
 		sorted, swapped = append(sorted, fmt.Sprintf("a=%d", i)), append(swapped, fmt.Sprintf("a=%d", i))
 	}
 	of := func(pieces []string) policy.Fingerprint {
-		return new(policy.DefaultRule().Fingerprint).Of(policy.Request{Method: "POST", Target: "/x?" + strings.Join(pieces, "&")})
+		return new(policy.DefaultRule().Fingerprint).Of(selector.Request{Method: "POST", Target: "/x?" + strings.Join(pieces, "&")})
 	}
 	if of(mixed) != of(sorted) {
 		t.Error("reordering different parameters changed the fingerprint")
@@ -150,7 +151,7 @@ func TestFingerprintOfLongQuery(t *testing.T) {
 func TestFingerprintIsUnambiguous(t *testing.T) {
 	f := policy.DefaultRule().Fingerprint
 	f.Headers = []string{"X-A", "X-B"}
-	requests := []policy.Request{
+	requests := []selector.Request{
 		{Method: "POST", Target: "/x?b=1"},
 		{Method: "POST", Target: "/xb=1"},
 		{Method: "POST", Target: "/x?", Body: []byte("b=1")},
@@ -198,8 +199,8 @@ func TestFingerprintIsUnambiguous(t *testing.T) {
 
 // Only the configured parts affect the fingerprint.
 func TestFingerprintParts(t *testing.T) {
-	base := policy.Request{Method: "POST", Target: "/x?a=1", Body: []byte("b"), Header: headers("X-A: 1", "User-Agent: go", "Date: now", "X-Forwarded-For: ::1", "Traceparent: 00")}
-	others := map[policy.Part]policy.Request{
+	base := selector.Request{Method: "POST", Target: "/x?a=1", Body: []byte("b"), Header: headers("X-A: 1", "User-Agent: go", "Date: now", "X-Forwarded-For: ::1", "Traceparent: 00")}
+	others := map[policy.Part]selector.Request{
 		policy.PartMethod: {Method: "PUT", Target: base.Target, Body: base.Body, Header: base.Header},
 		policy.PartPath:   {Method: base.Method, Target: "/y?a=1", Body: base.Body, Header: base.Header},
 		policy.PartQuery:  {Method: base.Method, Target: "/x?a=2", Body: base.Body, Header: base.Header},
@@ -223,7 +224,7 @@ func TestFingerprintParts(t *testing.T) {
 		}
 	}
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartQuery}}
-	if f.Of(policy.Request{Target: "/x"}) == f.Of(policy.Request{Target: "/x?"}) {
+	if f.Of(selector.Request{Target: "/x"}) == f.Of(selector.Request{Target: "/x?"}) {
 		t.Error("a missing and an empty query have the same fingerprint")
 	}
 	if reversed := (policy.FingerprintRule{Enabled: true, Parts: []policy.Part{"body", "query", "path", "method"}}); reversed.Of(base) != new(policy.DefaultRule().Fingerprint).Of(base) {
@@ -241,7 +242,7 @@ func TestFingerprintCoversSemanticHeaders(t *testing.T) {
 			"Content-Range: bytes 0-4/10", "Content-Range: bytes 5-9/10", "Upload-Offset: 5", "Destination: /a", "X-Amz-Copy-Source: /a",
 			"X-Amz-Copy-Source-Range: bytes=0-4", "X-Goog-Copy-Source: /a", "X-Ms-Copy-Source: /a",
 		} {
-			got := f.Of(policy.Request{Method: "PUT", Target: "/x", Header: headers(line)})
+			got := f.Of(selector.Request{Method: "PUT", Target: "/x", Header: headers(line)})
 			if other, ok := seen[got]; ok {
 				t.Errorf("parts %v: %q and %q share a fingerprint", parts, line, other)
 			}
@@ -252,11 +253,11 @@ func TestFingerprintCoversSemanticHeaders(t *testing.T) {
 
 func TestFingerprintDisabled(t *testing.T) {
 	off := policy.FingerprintRule{Parts: []policy.Part{policy.PartBody}, Headers: []string{"X-A"}}
-	none := off.Of(policy.Request{Method: "POST", Target: "/x", Body: []byte("b"), Header: headers("X-A: 1")})
+	none := off.Of(selector.Request{Method: "POST", Target: "/x", Body: []byte("b"), Header: headers("X-A: 1")})
 	if none != (policy.Fingerprint{}) {
 		t.Errorf("disabled fingerprint = %x, want zero", none)
 	}
-	some := new(policy.DefaultRule().Fingerprint).Of(policy.Request{Method: "POST", Target: "/x"})
+	some := new(policy.DefaultRule().Fingerprint).Of(selector.Request{Method: "POST", Target: "/x"})
 	for _, tc := range []struct {
 		recorded, requested policy.Fingerprint
 		want                bool
@@ -316,7 +317,7 @@ func TestFingerprintOfCookies(t *testing.T) {
 	f.Cookies = []string{"JSESSIONID"}
 	first := post("/order;jsessionid=1;v=2/x", "", "Cookie: JSESSIONID=1")
 	for name, tc := range map[string]struct {
-		other policy.Request
+		other selector.Request
 		same  bool
 	}{
 		"another cookie changes":        {post(first.Target, "", "Cookie: a=b; JSESSIONID=1"), true},

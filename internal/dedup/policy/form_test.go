@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // formFingerprint returns the fingerprint of a body with fingerprint.body set to "auto". Each line
@@ -22,7 +23,7 @@ func formFingerprint(contentType, body string) policy.Fingerprint {
 			lines = append(lines, "Content-Type: "+line)
 		}
 	}
-	return f.Of(policy.Request{Method: "POST", Target: "/x", Header: headers(lines...), Body: []byte(body)})
+	return f.Of(selector.Request{Method: "POST", Target: "/x", Header: headers(lines...), Body: []byte(body)})
 }
 
 const urlencoded = "application/x-www-form-urlencoded"

@@ -18,6 +18,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 )
 
 // FuzzFingerprint checks that two requests have the same fingerprint if and only if sameRequest
@@ -38,11 +39,11 @@ func FuzzFingerprint(f *testing.F) {
 	f.Add(all, "POST", "/x?a+b=1&a%20b=2", "", "", "POST", "/x?a%2bb=1&a b=2", "", "", uint8(1))
 	f.Fuzz(func(t *testing.T, parts byte, m1, t1, b1, h1, m2, t2, b2, h2 string, rotation uint8) {
 		r := fuzzRule(parts)
-		one := policy.Request{Method: m1, Target: t1, Body: []byte(b1), Header: fuzzHeader(h1)}
-		two := policy.Request{Method: m2, Target: t2, Body: []byte(b2), Header: fuzzHeader(h2)}
+		one := selector.Request{Method: m1, Target: t1, Body: []byte(b1), Header: fuzzHeader(h1)}
+		two := selector.Request{Method: m2, Target: t2, Body: []byte(b2), Header: fuzzHeader(h2)}
 		rotated := one
 		rotated.Target = rotateQuery(t1, int(rotation))
-		for _, other := range []policy.Request{two, rotated, one} {
+		for _, other := range []selector.Request{two, rotated, one} {
 			same := r.Of(one) == r.Of(other)
 			if want := sameRequest(r, one, other); same != want {
 				t.Errorf("parts %v, headers %v: %q %q %q and %q %q %q: same %v, want %v",
@@ -90,7 +91,7 @@ func rotateQuery(target string, n int) string {
 }
 
 // sameRequest is the reference implementation: it compares each part that the rule covers.
-func sameRequest(r *policy.FingerprintRule, a, b policy.Request) bool {
+func sameRequest(r *policy.FingerprintRule, a, b selector.Request) bool {
 	pathA, _, _ := strings.Cut(a.Target, "?")
 	pathB, _, _ := strings.Cut(b.Target, "?")
 	for part, same := range map[policy.Part]bool{

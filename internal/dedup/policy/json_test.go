@@ -7,18 +7,19 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // jsonFingerprint returns the fingerprint of a body with fingerprint.body set to "json".
 func jsonFingerprint(body string, ignore ...string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyJSON, Ignore: ignore}
-	return f.Of(policy.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
+	return f.Of(selector.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
 }
 
 // exactFingerprint returns the fingerprint of a body with fingerprint.body set to "exact".
 func exactFingerprint(body string) policy.Fingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyExact}
-	return f.Of(policy.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
+	return f.Of(selector.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
 }
 
 func TestFingerprintOfJSON(t *testing.T) {

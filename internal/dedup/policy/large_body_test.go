@@ -7,6 +7,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 )
 
 // No limit accounts for the memory used while parsing, so a body of the size that the presets allow
@@ -22,7 +23,7 @@ func TestLargeBodiesParseInBoundedMemory(t *testing.T) {
 	fill := func(s string) string { return strings.Repeat(s, size/len(s)) }
 	r := newRule(t, func(r *policy.Rule) {
 		r.MissingHeader = policy.MissingPassThrough
-		r.KeyFrom = []policy.KeySource{{Selector: policy.Selector{Form: "k"}}, {Selector: policy.Selector{JSON: "/k"}}}
+		r.KeyFrom = []policy.KeySource{{Selector: selector.Selector{Form: "k"}}, {Selector: selector.Selector{JSON: "/k"}}}
 	})
 	for name, tc := range map[string]struct {
 		media, body string
@@ -37,13 +38,13 @@ func TestLargeBodiesParseInBoundedMemory(t *testing.T) {
 		"long string":    {"application/json", `{"k":"` + fill("x") + `"}`, rejection.InvalidKey},
 	} {
 		t.Run(name, func(t *testing.T) {
-			req := policy.Request{Method: "POST", Target: "/payments", Header: headers("Content-Type: " + tc.media), Body: []byte(tc.body)}
+			req := selector.Request{Method: "POST", Target: "/payments", Header: headers("Content-Type: " + tc.media), Body: []byte(tc.body)}
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
 			op, rej := r.Operation(policy.Scope{}, "", req)
 			runtime.ReadMemStats(&after)
 			wantRejection(t, rej, tc.want, "")
-			if op.Unguarded != "" {
+			if op.Unguarded.Kind != policy.UnguardedNone {
 				t.Errorf("the request is unguarded: %s", op.Unguarded)
 			}
 			if got := after.TotalAlloc - before.TotalAlloc; got > 6*size {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -18,7 +19,7 @@ import (
 // compare retries with the original request.
 type Operation struct {
 	ID          driver.ID // empty if the request passes through unguarded
-	Unguarded   string    // human-readable reason why ID is empty
+	Unguarded   Unguarded // the reason why ID is empty
 	Fingerprint Fingerprint
 	ReplayScope ReplayScope
 	// TTL is how long a record is kept after the request completes.
@@ -30,14 +31,14 @@ type Operation struct {
 	UndeliveredTTL time.Duration
 
 	FromFingerprint bool        // the key is derived from the fingerprint, so a deliberate repeat has the same ID
-	ReplayOnly      bool        // the request may get a replay, but must not claim the key; see Rule.RequiresExactMatch
+	ReplayOnly      bool        // the request may get a replay, but must not claim the key; see Rule.RequiresLiteralMatch
 	QuotaID         driver.ID   // ID of the entry that counts the scope's keys; empty if there is no quota
-	KeyLocation     string      // describes where a derived key was found; empty for a client-supplied key
+	KeyOrigin       string      // describes where a derived key was found; empty for a client-supplied key
 	Request         RequestInfo // identifies the request to operators; set by the caller
 	Target          string      // path and query
 
 	// IdentityFrom is the selector in identity.from that identified the client, if any.
-	IdentityFrom *Selector
+	IdentityFrom *selector.Selector
 
 	// Evidence is stored with the claim. If it is not 0, the upstream is known to deduplicate by operation ID,
 	// so that an unknown outcome may be resent. Only package resend interprets its value.
@@ -50,12 +51,6 @@ type Operation struct {
 
 // IsHop reports whether op follows a recorded redirect.
 func (op *Operation) IsHop() bool { return len(op.Ancestors) > 0 }
-
-// These values of Operation.Unguarded describe requests that may be real events, so operators are told about them.
-const (
-	UnguardedInexact    = "its method, host, or path is not exactly the route's"
-	UnguardedUnreadable = "its body cannot be parsed"
-)
 
 // minFingerprintRetention is the minimum UnknownTTL and UndeliveredTTL of a key derived from a fingerprint.
 const minFingerprintRetention = 10 * time.Minute
@@ -105,9 +100,11 @@ func (r *Rule) KeyLifetime() time.Duration {
 //
 // A gzip body is decompressed, up to max_request_body, unless the request already has a key that 0.2.0
 // would have used.
-func (r *Rule) Operation(scope Scope, key Key, req Request) (Operation, *rejection.Rejection) {
+func (r *Rule) Operation(scope Scope, key Key, req selector.Request) (Operation, *rejection.Rejection) {
 	op, rej := r.operation(scope, key, req)
-	if hasKey := op.ID != "" && (!op.FromFingerprint || r.Fingerprint.Enabled); hasKey || !r.MayDecompress(req.Header) {
+	idIsFinal := !op.FromFingerprint || r.Fingerprint.Enabled
+	hasKey := op.ID != "" && idIsFinal
+	if hasKey || !r.MayDecompress(req.Header) {
 		return op, rej
 	}
 	if req.Body = gunzip(req.Body, min(int64(r.MaxRequestBody), maxExpansion*int64(len(req.Body)))); req.Body == nil {
@@ -124,11 +121,12 @@ const maxExpansion = 100
 // MayDecompress reports whether Operation may decompress the body of a request with the given header.
 func (r *Rule) MayDecompress(header Header) bool {
 	encoding := strings.ToLower(strings.Join(header["Content-Encoding"], ","))
-	return (encoding == "gzip" || encoding == "x-gzip") && r.KeyInBody()
+	isGzip := encoding == "gzip" || encoding == "x-gzip"
+	return isGzip && r.KeyInBody()
 }
 
 // operation is like Operation, but never decompresses the body.
-func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *rejection.Rejection) {
+func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation, *rejection.Rejection) {
 	scope, rej := r.completeScope(scope, req)
 	if rej != nil {
 		return Operation{}, rej
@@ -137,7 +135,7 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *rejecti
 	if r.Fingerprint.Enabled {
 		op.Fingerprint = r.FingerprintOf(req)
 	}
-	op.ReplayOnly = r.RequiresExactMatch() && req.OverridesMethod()
+	op.ReplayOnly = r.RequiresLiteralMatch() && req.OverridesMethod()
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -145,12 +143,12 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *rejecti
 		switch {
 		case rej != nil:
 			return Operation{}, rej
-		case derived.kind == "":
+		case derived.Kind == "":
 			return r.withoutKey(req)
-		case derived.kind == "fingerprint" && !r.knowsClient(scope, req.Header):
-			return Operation{Unguarded: "the client cannot be identified (no " + strings.Join(r.clientParts(), ", no ") + ")"}, nil
+		case derived.Kind == kindFingerprint && !r.knowsClient(scope, req.Header):
+			return Operation{Unguarded: r.unidentifiedClient()}, nil
 		}
-		op.ID, op.KeyLocation = scope.derivedID(derived), derived.location
+		op.ID, op.KeyOrigin = scope.derivedID(derived.Match), derived.Description
 		if derived.window != 0 {
 			op.TTL, op.UnknownTTL = derived.window, max(derived.window, minFingerprintRetention)
 			op.UndeliveredTTL, op.FromFingerprint = op.UnknownTTL, true
@@ -170,7 +168,7 @@ func (r *Rule) operation(scope Scope, key Key, req Request) (Operation, *rejecti
 // FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query
 // and header conditions, because they may be the only difference between two rules with the same
 // path.
-func (r *Rule) FingerprintOf(req Request) Fingerprint {
+func (r *Rule) FingerprintOf(req selector.Request) Fingerprint {
 	parts := r.Fingerprint
 	parts.Enabled = r.UsesFingerprint()
 	f := parts.Of(req)

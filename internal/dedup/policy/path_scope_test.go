@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -48,7 +49,7 @@ func TestScopeChanges(t *testing.T) {
 		return func(r *policy.Rule) {
 			r.Identity.OnMissing = onMissing
 			for _, name := range cookies {
-				r.Identity.From = append(r.Identity.From, policy.Selector{Cookie: name})
+				r.Identity.From = append(r.Identity.From, selector.Selector{Cookie: name})
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 // reconciling returns a change that enables reconciliation and then applies change, unless it is nil.
@@ -66,10 +67,10 @@ func TestLookupTarget(t *testing.T) {
 
 func TestLookupTargetRequiresTrustworthyClaim(t *testing.T) {
 	for name, change := range map[string]func(*policy.RequestInfo){
-		"no metadata":       func(i *policy.RequestInfo) { *i = policy.RequestInfo{} },
-		"another method":    func(i *policy.RequestInfo) { i.Method = "DELETE" },
-		"inexact reference": func(i *policy.RequestInfo) { i.ReferenceInexact = true },
-		"changed selector":  func(i *policy.RequestInfo) { i.ReferenceSource = "json:/order" },
+		"no metadata":          func(i *policy.RequestInfo) { *i = policy.RequestInfo{} },
+		"another method":       func(i *policy.RequestInfo) { i.Method = "DELETE" },
+		"unreliable reference": func(i *policy.RequestInfo) { i.ReferenceUnreliable = true },
+		"changed selector":     func(i *policy.RequestInfo) { i.ReferenceSource = "json:/order" },
 	} {
 		original := claimed("a")
 		change(&original)
@@ -183,49 +184,11 @@ func TestWrapItem(t *testing.T) {
 	}
 }
 
-func TestOverridesMethod(t *testing.T) {
-	const form, json, multipart = "Content-Type: application/x-www-form-urlencoded", "Content-Type: application/json", "Content-Type: multipart/form-data; boundary=b"
-	part := func(name string) string {
-		return "--b\r\nContent-Disposition: form-data; name=" + name + "\r\n\r\nDELETE\r\n--b--\r\n"
-	}
-	large := strings.Repeat("x", 2<<20)
-	for want, requests := range map[bool][]policy.Request{
-		true: {
-			post("/", "", "X-Http-Method-Override: DELETE"),
-			post("/?_method=DELETE", ""),
-			post("/?a=1;%5Fmethod=put", ""),
-			post("/?.method=DELETE", ""),
-			post("/?+_%6Dethod%00x=DELETE", ""),
-			post("/?[_method]=DELETE", ""),
-			post("/?_method=POST&_method=DELETE", ""),
-			post("/", "a="+large+"&_method=DELETE", form+"; charset"),
-			post("/", "_method=DELETE"),
-			post("/", `{"_method": "DELETE"}`, json),
-			post("/", `{"\u005fmethod": "DELETE"}`, json),
-			post("/", part(`"_method"`), multipart),
-			post("/", "preamble\n"+part(".method"), multipart),
-		},
-		false: {
-			post("/?payment_method=card&method=card&_methods=2&a=_method", ""),
-			post("/", "_method=post&payment.method=card&order[_method]=card", form),
-			post("/", "a="+large, form),
-			post("/", `{"payment_method": "card", "next": "/?a=1&_method=DELETE", "a": {"_method": "`+large+`"}}`, json),
-			post("/", part(`"payment_method"`), multipart),
-		},
-	} {
-		for _, req := range requests {
-			if got := req.OverridesMethod(); got != want {
-				t.Errorf("%s with the body %.80q: got %v, want %v", req.Target, req.Body, got, want)
-			}
-		}
-	}
-}
-
 func reconcileChecks() []ruleCheck {
 	const at = "on_unknown_outcome"
 	checks := []ruleCheck{
 		{func(r *policy.Rule) { r.OnUnknownOutcome = policy.UnknownHold }, "reconcile", "has no effect"},
-		{func(r *policy.Rule) { r.Reference = policy.Selector{} }, at, "requires a reference"},
+		{func(r *policy.Rule) { r.Reference = selector.Selector{} }, at, "requires a reference"},
 		{func(r *policy.Rule) { r.Fingerprint.Enabled = false }, at, "requires fingerprints"},
 		{func(r *policy.Rule) { r.Methods = []string{"POST", "PUT"} }, at, "requires methods: [POST]"},
 		{withLookup("/payments"), "reconcile.url", "must contain {reference}"},

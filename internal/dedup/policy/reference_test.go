@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 func TestDescribeIdentifiesRequest(t *testing.T) {
@@ -18,17 +19,17 @@ func TestDescribeIdentifiesRequest(t *testing.T) {
 	full, noPath, noID := info{Method: "POST", Path: "/a", RequestID: "r"}, info{Method: "POST", RequestID: "r"}, info{Method: "POST", Path: "/a"}
 	for name, tc := range map[string]struct {
 		change func(*policy.Rule)
-		req    policy.Request
+		req    selector.Request
 		want   info
 	}{
 		"plain":               {nil, traced, full},
 		"query":               {nil, post("/a?token=secret", ""), noID},
 		"path parameter":      {nil, post("/a;jsessionid=secret/b", ""), noID},
 		"repeated request ID": {nil, post("/a", "", "X-Request-Id: r", "X-Request-Id: s"), full},
-		"arbitrary method":    {nil, policy.Request{Method: "SECRET", Target: "/a", Header: headers()}, info{Method: "OTHER", Path: "/a"}},
+		"arbitrary method":    {nil, selector.Request{Method: "SECRET", Target: "/a", Header: headers()}, info{Method: "OTHER", Path: "/a"}},
 		"configured method": {
 			func(r *policy.Rule) { r.Methods = []string{"PURGE"} },
-			policy.Request{Method: "PURGE", Target: "/a", Header: headers()},
+			selector.Request{Method: "PURGE", Target: "/a", Header: headers()},
 			info{Method: "PURGE", Path: "/a"},
 		},
 		"unprintable": {nil, post("/\xff\u202e", "", "X-Request-Id: \x1b[2J\n"), info{Method: "POST", Path: "/\ufffd\ufffd", RequestID: "\ufffd[2J\ufffd"}},
@@ -55,16 +56,16 @@ func TestDescribeIdentifiesRequest(t *testing.T) {
 }
 
 func TestDescribeSelectsReference(t *testing.T) {
-	selectors := map[string]policy.Selector{
+	selectors := map[string]selector.Selector{
 		"header:x-ref": {Header: "X-Ref"}, "json:/ref": {JSON: "/ref"}, "query:ref": {Query: "ref"},
 		"form:ref": {Form: "ref"}, "cookie:ref": {Cookie: "ref"}, "path:id": {Path: "id"},
 	}
 	longest := strings.Repeat("r", 255)
 	for i, tc := range []struct {
-		source  string
-		req     policy.Request
-		want    string
-		inexact bool
+		source     string
+		req        selector.Request
+		want       string
+		unreliable bool
 	}{
 		{"header:x-ref", post("/", "", "X-Ref: A-1"), "A-1", false},
 		{"header:x-ref", post("/", "", "X-Ref: "+longest), longest, false},
@@ -95,27 +96,27 @@ func TestDescribeSelectsReference(t *testing.T) {
 		{"json:/ref", post("/", `{"ref": "a"`), "", false},
 	} {
 		got := newRule(t, func(r *policy.Rule) { r.Path, r.Reference = "/orders/{id}", selectors[tc.source] }).Describe(tc.req)
-		if got.Reference != tc.want || got.ReferenceInexact != tc.inexact || tc.want != "" && got.ReferenceSource != tc.source {
-			t.Errorf("case %d: got %+v, want reference %q from %s, inexact %v", i, got, tc.want, tc.source, tc.inexact)
+		if got.Reference != tc.want || got.ReferenceUnreliable != tc.unreliable || tc.want != "" && got.ReferenceSource != tc.source {
+			t.Errorf("case %d: got %+v, want reference %q from %s, unreliable %v", i, got, tc.want, tc.source, tc.unreliable)
 		}
 	}
 }
 
 func referenceChecks() []ruleCheck {
-	reference := func(s policy.Selector) func(*policy.Rule) { return func(r *policy.Rule) { r.Reference = s } }
+	reference := func(s selector.Selector) func(*policy.Rule) { return func(r *policy.Rule) { r.Reference = s } }
 	keyFrom := func(s policy.KeySource) func(*policy.Rule) {
 		return func(r *policy.Rule) { r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{s} }
 	}
 	const logged = "references are logged"
 	return []ruleCheck{
-		{reference(policy.Selector{JSON: "/a", Query: "a"}), "reference", "only one of"},
-		{reference(policy.Selector{JSON: "a"}), "reference.json", "JSON pointer"},
-		{reference(policy.Selector{Header: "a b"}), "reference.header", "not a header name"},
-		{reference(policy.Selector{Cookie: "a=b"}), "reference.cookie", "cookie name"},
-		{reference(policy.Selector{Path: "id"}), "reference.path", "route's wildcards"},
-		{reference(policy.Selector{Header: "authorization"}), "reference.header", logged},
-		{reference(policy.Selector{Header: "Proxy-Authorization"}), "reference.header", logged},
-		{reference(policy.Selector{Header: "Cookie"}), "reference.header", logged},
+		{reference(selector.Selector{JSON: "/a", Query: "a"}), "reference", "only one of"},
+		{reference(selector.Selector{JSON: "a"}), "reference.json", "JSON pointer"},
+		{reference(selector.Selector{Header: "a b"}), "reference.header", "not a header name"},
+		{reference(selector.Selector{Cookie: "a=b"}), "reference.cookie", "cookie name"},
+		{reference(selector.Selector{Path: "id"}), "reference.path", "route's wildcards"},
+		{reference(selector.Selector{Header: "authorization"}), "reference.header", logged},
+		{reference(selector.Selector{Header: "Proxy-Authorization"}), "reference.header", logged},
+		{reference(selector.Selector{Header: "Cookie"}), "reference.header", logged},
 		{func(r *policy.Rule) { r.Reference.Header, r.IdentityHeader = "X-User", "x-user" }, "reference.header", logged},
 		{func(r *policy.Rule) { r.Reference.Header, r.ReplayScopeHeaders = "X-Token", []string{"X-Token"} }, "reference.header", logged},
 		{func(r *policy.Rule) { r.Reference.Cookie, r.Fingerprint.Cookies = "sid", []string{"sid"} }, "reference.cookie", logged},

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -21,7 +22,7 @@ type Scope struct {
 	Segments   []string  // the variable segments of the path if the rule is scoped by path
 
 	// IdentityFrom is the selector in identity.from that identified the client, if any.
-	IdentityFrom *Selector
+	IdentityFrom *selector.Selector
 
 	Subject *Subject // subject of the verified token, if any; also encoded in Principals
 }
@@ -49,7 +50,7 @@ func (s *Subject) principal() *string {
 // Scope rejects the request with missing_identity if a required value is absent, and with
 // invalid_identity if a value is repeated, too long, or not printable ASCII.
 //
-// The scope lacks the parts that may need the path or body; Operation and LookupIDs add them.
+// The scope lacks the parts that may need the path or body; Operation and CandidateIDs add them.
 func (r *Rule) Scope(header Header, subject *Subject) (Scope, *rejection.Rejection) {
 	s := Scope{Version: r.Version, Route: r.routeScope()}
 	var rejected *rejection.Rejection
@@ -84,7 +85,7 @@ func (r *Rule) routeScope() string {
 }
 
 // completeScope adds the values of scope_by_path and identity.from to s.
-func (r *Rule) completeScope(s Scope, req Request) (Scope, *rejection.Rejection) {
+func (r *Rule) completeScope(s Scope, req selector.Request) (Scope, *rejection.Rejection) {
 	if r.scopesByPath() {
 		s.Segments = variableSegments(r.Path, req.Target)
 	}
@@ -93,19 +94,19 @@ func (r *Rule) completeScope(s Scope, req Request) (Scope, *rejection.Rejection)
 	}
 	var tried []string
 	for i, from := range r.Identity.From {
-		found := from.find(r.Path, req)
-		values := found.repeated // browsers repeat a cookie that was set for several paths or domains
+		found := from.Find(r.Path, req)
+		values := found.Repeated // browsers repeat a cookie that was set for several paths or domains
 		switch {
-		case found.ambiguous && values == nil:
-			return Scope{}, rejection.New(rejection.InvalidIdentity, "The client is identified by %s, which is malformed or too large.", found.location)
-		case found.present:
-			values = []string{found.value}
+		case found.Ambiguous && values == nil:
+			return Scope{}, rejection.New(rejection.InvalidIdentity, "The client is identified by %s, which is malformed or too large.", found.Description)
+		case found.Present:
+			values = []string{found.Value}
 		case strings.Join(values, "") == "":
-			tried = append(tried, found.location)
+			tried = append(tried, found.Description)
 			continue
 		}
 		// Like a subject, the value starts with a NUL byte, which an identity header cannot contain.
-		principal := appendValues(appendPart(appendPart([]byte("\x00from"), found.kind), found.name), values)
+		principal := appendValues(appendPart(appendPart([]byte("\x00from"), string(found.Kind)), found.Name), values)
 		s.Principals, s.IdentityFrom = append(slices.Clip(s.Principals), new(string(principal))), &r.Identity.From[i]
 		return s, nil
 	}
@@ -118,7 +119,10 @@ func (r *Rule) completeScope(s Scope, req Request) (Scope, *rejection.Rejection)
 
 // scopesByPath reports whether the scope depends on the path. It does not if the path is a literal.
 func (r *Rule) scopesByPath() bool {
-	return r.ScopeByPath && (r.isSubtree() || strings.Contains(strings.TrimSuffix(r.Path, "{$}"), "{"))
+	if !r.ScopeByPath {
+		return false
+	}
+	return r.isSubtree() || strings.Contains(strings.TrimSuffix(r.Path, "{$}"), "{")
 }
 
 // isSubtree reports whether the rule's path matches paths of any depth.
@@ -166,8 +170,9 @@ func (r *Rule) subject(s *Subject) (*string, *rejection.Rejection) {
 // value.
 func (r *Rule) principal(header Header, name string, required bool) (*string, *rejection.Rejection) {
 	values, isAuthorization := header.Values(name), strings.EqualFold(name, "Authorization")
+	isEmpty := len(values) == 1 && values[0] == ""
 	switch {
-	case len(values) == 0 || len(values) == 1 && values[0] == "":
+	case len(values) == 0 || isEmpty:
 		if required {
 			return nil, rejection.New(rejection.MissingIdentity, "The header %s is required to identify the client.", name)
 		}
@@ -196,8 +201,8 @@ func (s Scope) ID(key Key) driver.ID { return driver.ID(s.hash("idemproxy id 1",
 
 // derivedID returns the store ID of a derived key. It cannot collide with the ID of a
 // client-supplied key or of a key from another source.
-func (s Scope) derivedID(key keyMatch) driver.ID {
-	return driver.ID(s.hash("idemproxy derived id 1", key.kind, key.name, key.value))
+func (s Scope) derivedID(key selector.Match) driver.ID {
+	return driver.ID(s.hash("idemproxy derived id 1", string(key.Kind), key.Name, key.Value))
 }
 
 // quotaPrefix is the ID prefix of the entries that count each scope's keys.

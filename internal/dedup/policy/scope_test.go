@@ -8,6 +8,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -277,11 +278,11 @@ func TestObserveModeUsesSeparateIDs(t *testing.T) {
 	for _, mode := range []policy.Mode{policy.ModeEnforce, policy.ModeObserve} {
 		r := newRule(t, func(r *policy.Rule) { r.Mode = mode })
 		for _, key := range []policy.Key{"a", "b"} {
-			op, _ := r.Operation(policy.Scope{}, key, policy.Request{})
-			found, _ := r.LookupIDs(string(key), nil)
+			op, _ := r.Operation(policy.Scope{}, key, selector.Request{})
+			found, _ := r.CandidateIDs(string(key), nil)
 			id := op.ID
 			if seen[id] || len(id) != 43 || len(found) != 1 || found[0].ID != id {
-				t.Errorf("ID %s of key %s is duplicated, malformed or not found by a lookup", id, key)
+				t.Errorf("ID %s of key %s is duplicated, malformed or not among the candidates", id, key)
 			}
 			seen[id] = true
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 )
 
 // Identity configures how clients are identified: by headers, by a verified token, by a value such as
@@ -15,7 +16,7 @@ type Identity struct {
 	// From lists values that can identify the client, such as a session cookie or a CSRF token. The
 	// first one present is used. It must be secret and unique to the client. If it is neither a
 	// header nor a cookie, Set-Cookie is replayed only to a request with the same session cookie.
-	From []Selector `yaml:"from" json:",omitzero"`
+	From []selector.Selector `yaml:"from" json:",omitzero"`
 	// OnMissing selects how to handle a request that lacks one of the headers, the token, or all
 	// of the values in identity.from.
 	OnMissing MissingIdentity `yaml:"on_missing"`
@@ -47,7 +48,7 @@ type JWT struct {
 
 // A KeySource is a part of a request from which a key is derived. Exactly one field must be set.
 type KeySource struct {
-	Selector `yaml:",inline"`
+	selector.Selector `yaml:",inline"`
 	// All combines several values into one key. The source matches only if all of them are present.
 	All []KeyPart `yaml:"all"`
 	// Fingerprint uses the request's fingerprint as the key. The value is the time window in which
@@ -60,7 +61,7 @@ type KeySource struct {
 
 // A KeyPart is one of the values that a key source combines.
 type KeyPart struct {
-	Selector `yaml:",inline"`
+	selector.Selector `yaml:",inline"`
 	// Equals restricts the source to requests in which the selector has this value, compared as text.
 	Equals Literal `json:",omitzero" yaml:"equals"`
 }
@@ -251,7 +252,9 @@ func (s StatusSet) Has(status int) bool {
 	if s == "5xx" && status > 599 && status <= 999 {
 		return true
 	}
-	if len(s) != 3 || status < 100 || status > 999 || int(s[0]-'0') != status/100 {
+	hasThreeDigits := status >= 100 && status <= 999
+	sameClass := len(s) == 3 && int(s[0]-'0') == status/100
+	if !hasThreeDigits || !sameClass {
 		return false
 	}
 	return s[1:] == "xx" || int(s[1]-'0')*10+int(s[2]-'0') == status%100

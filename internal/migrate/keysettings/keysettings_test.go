@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/memstore"
 )
 
@@ -127,7 +128,7 @@ func mutate(v reflect.Value, check func()) {
 // This test fails if ChangesKeys starts to compare a setting that is not stored.
 func TestStoredFormComparesLikeTheRule(t *testing.T) {
 	old := rules("a")[0]
-	old.MissingHeader, old.KeyFrom = policy.MissingDerive, []policy.KeySource{{Selector: policy.Selector{JSON: "/id"}}, {Fingerprint: time.Minute}}
+	old.MissingHeader, old.KeyFrom = policy.MissingDerive, []policy.KeySource{{Selector: selector.Selector{JSON: "/id"}}, {Fingerprint: time.Minute}}
 	old.Identity.JWT = policy.JWT{Claim: "sub", JWKSURL: "https://id.example/keys?token=1", OnInvalid: policy.InvalidMissing}
 	data, _ := json.Marshal(newRoute(&old))
 	var stored route

@@ -3,60 +3,18 @@ package policy
 import (
 	"crypto/sha256"
 	"encoding/base64"
-	"iter"
 	"slices"
 	"strings"
 
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
-
-// allCookies yields the name and value of each cookie in a request (RFC 6265, section 4.2).
-func allCookies(header Header) iter.Seq2[string, string] {
-	return func(yield func(name, value string) bool) {
-		for _, line := range header.Values("Cookie") {
-			for pair := range strings.SplitSeq(line, ";") {
-				if name, value, _ := strings.Cut(pair, "="); !yield(strings.TrimSpace(name), strings.TrimSpace(value)) {
-					return
-				}
-			}
-		}
-	}
-}
-
-// cookies returns the values of the named cookie.
-func cookies(header Header, name string) (values []string) {
-	for given, value := range allCookies(header) {
-		if given == name {
-			values = append(values, value)
-		}
-	}
-	return values
-}
-
-// MatchesCookie reports whether a cookie's name matches pattern, which may end in *.
-func MatchesCookie(pattern, name string) bool {
-	prefix, wildcard := strings.CutSuffix(pattern, "*")
-	return name == pattern || wildcard && strings.HasPrefix(name, prefix)
-}
-
-// cookieSet encodes the nonempty cookies that match pattern, regardless of their order. It returns ""
-// if there are none.
-func cookieSet(header Header, pattern string) string {
-	var pairs []string
-	for name, value := range allCookies(header) {
-		if value != "" && MatchesCookie(pattern, name) {
-			pairs = append(pairs, name+"="+value)
-		}
-	}
-	slices.Sort(pairs)
-	return strings.Join(pairs, ";") // neither names nor values can contain a semicolon
-}
 
 // CookieDigest returns a digest of all cookies in a request. The digest includes id, so that
 // sessions cannot be correlated across records.
 func CookieDigest(id driver.ID, header Header) string {
 	b := appendPart(appendPart(nil, "idemproxy cookies 1"), string(id))
-	sum := sha256.Sum256(append(b, cookieSet(header, "*")...))
+	sum := sha256.Sum256(append(b, selector.CookieSet(header, "*")...))
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
@@ -65,7 +23,7 @@ func SessionDigest(id driver.ID, header Header, setCookies []string) string {
 	b := appendPart(appendPart(nil, "idemproxy session 1"), string(id))
 	for _, line := range setCookies {
 		name, _ := SplitSetCookie(line)
-		b = appendPart(b, cookieSet(header, name))
+		b = appendPart(b, selector.CookieSet(header, name))
 	}
 	sum := sha256.Sum256(b)
 	return base64.RawURLEncoding.EncodeToString(sum[:])
@@ -85,12 +43,13 @@ func ReplacesSession(header Header, line string) bool {
 	const minLength = 16
 	name, value := SplitSetCookie(line)
 	httpOnly := slices.ContainsFunc(strings.Split(line, ";")[1:], func(a string) bool { return strings.EqualFold(strings.TrimSpace(a), "HttpOnly") })
-	return httpOnly && strings.Contains(strings.ToLower(name), "sess") && len(value) >= minLength && ChangesCookie(header, name, value) &&
-		slices.ContainsFunc(cookies(header, name), func(sent string) bool { return len(sent) >= minLength })
+	isSession := httpOnly && strings.Contains(strings.ToLower(name), "sess") && len(value) >= minLength
+	return isSession && ChangesCookie(header, name, value) &&
+		slices.ContainsFunc(selector.Cookies(header, name), func(sent string) bool { return len(sent) >= minLength })
 }
 
 // ChangesCookie reports whether the request has the named cookie, and its value is not the given one.
 func ChangesCookie(header Header, name, value string) bool {
-	sent := cookies(header, name)
+	sent := selector.Cookies(header, name)
 	return len(sent) > 0 && !slices.Contains(sent, value)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 )
 
@@ -15,23 +16,23 @@ type Candidate struct {
 	Source string // human-readable description of where a request with this ID has the key
 }
 
-// LookupIDs returns the store IDs that a key may have, given its value and the identity headers as
-// the client sent them. It lets operators look up a key. There is one candidate for the key header
+// CandidateIDs returns the store IDs that a key may have, given its value and the identity headers as
+// the client sent them. It lets operators find a key. There is one candidate for the key header
 // and one for each key_from source that selects a single value, because equal values from different
 // sources are different keys.
 //
-// LookupIDs returns at least one candidate or a rejection. It rejects rules that identify clients
+// CandidateIDs returns at least one candidate or a rejection. It rejects rules that identify clients
 // by JWT, and rules whose scope depends on the request's URL or body.
-func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *rejection.Rejection) {
+func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.Rejection) {
 	if r.Identity.JWT.Claim != "" {
 		return nil, rejection.New(rejection.InvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}
-	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s Selector) bool { return !s.InHeader() }) {
+	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s selector.Selector) bool { return !s.InHeader() }) {
 		return nil, rejection.New(rejection.InvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
 	}
 	scope, rejected := r.Scope(header, nil)
 	if rejected == nil {
-		scope, rejected = r.completeScope(scope, Request{Header: header})
+		scope, rejected = r.completeScope(scope, selector.Request{Header: header})
 	}
 	if rejected != nil {
 		return nil, rejected
@@ -42,7 +43,7 @@ func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *rejection.Rej
 		candidates = append(candidates, Candidate{r.storeID(scope.ID(parsed)), "the header " + r.HeaderName[0]})
 	}
 	for _, derived := range r.derivations(key) {
-		candidates = append(candidates, Candidate{r.storeID(scope.derivedID(derived)), derived.location})
+		candidates = append(candidates, Candidate{r.storeID(scope.derivedID(derived)), derived.Description})
 	}
 	switch {
 	case len(candidates) > 0:
@@ -54,7 +55,7 @@ func (r *Rule) LookupIDs(key string, header Header) ([]Candidate, *rejection.Rej
 }
 
 // derivations returns every key that a key_from source could derive from a single value.
-func (r *Rule) derivations(value string) (keys []keyMatch) {
+func (r *Rule) derivations(value string) (keys []selector.Match) {
 	if value == "" {
 		return nil
 	}
@@ -62,13 +63,13 @@ func (r *Rule) derivations(value string) (keys []keyMatch) {
 		if source.Pass || source.Fingerprint != 0 || len(source.All) > 0 || strings.HasSuffix(source.Cookie, "*") {
 			continue
 		}
-		key := source.find(r.Path, Request{}) // describes the source even if it has no value
-		key.value = value
-		if key.kind == "json" { // see jsonAt
+		key := source.Find(r.Path, selector.Request{}) // describes the source even if it has no value
+		key.Value = value
+		if key.Kind == selector.KindJSON { // see selector.JSONAt
 			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {
-				keys = append(keys, keyMatch{kind: key.kind, name: key.name, value: value, location: key.location + " (a number)"})
+				keys = append(keys, selector.Match{Kind: key.Kind, Name: key.Name, Value: value, Description: key.Description + " (a number)"})
 			}
-			key.value = `"` + value
+			key.Value = `"` + value
 		}
 		keys = append(keys, key)
 	}

@@ -1,8 +1,10 @@
-package policy
+package selector_test
 
 import (
 	"reflect"
 	"testing"
+
+	"idemproxy/internal/dedup/selector"
 )
 
 func TestWildcardValues(t *testing.T) {
@@ -32,8 +34,8 @@ func TestWildcardValues(t *testing.T) {
 		{"/{id}", "*", nil},
 		{"/{id}", "", nil},
 	} {
-		if got := wildcardValues(tc.pattern, tc.target); !reflect.DeepEqual(got, tc.want) {
-			t.Errorf("wildcardValues(%q, %q) = %#v, want %#v", tc.pattern, tc.target, got, tc.want)
+		if got := selector.WildcardValues(tc.pattern, tc.target); !reflect.DeepEqual(got, tc.want) {
+			t.Errorf("WildcardValues(%q, %q) = %#v, want %#v", tc.pattern, tc.target, got, tc.want)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package policy
+package selector
 
 import (
 	"bytes"
@@ -12,23 +12,23 @@ import (
 // copies their contents, so the cost grows with the depth.
 const maxJSONDepth = 200
 
-// canonicalJSON returns the canonical form of text: object members are sorted, whitespace is
+// CanonicalJSON returns the canonical form of text: object members are sorted, whitespace is
 // removed, and values at the JSON pointers in ignore are omitted. Numbers keep their original
 // digits. It returns false if text is invalid, nested too deeply, or ambiguous because of duplicate
 // names or invalid UTF-8.
-func canonicalJSON(text []byte, ignore []string) ([]byte, bool) {
+func CanonicalJSON(text []byte, ignore []string) ([]byte, bool) {
 	if tooDeep(text) {
 		return nil, false
 	}
-	value := jsontext.Value(bytes.Clone(trimBOM(text))) // Canonicalize works in place
+	value := jsontext.Value(bytes.Clone(TrimBOM(text))) // Canonicalize works in place
 	if value.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) != nil {
 		return nil, false
 	}
 	return removePointers(value, ignore), true
 }
 
-// trimBOM removes a byte order mark, which parsers may ignore (RFC 8259, section 8.1).
-func trimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff")) }
+// TrimBOM removes a byte order mark, which parsers may ignore (RFC 8259, section 8.1).
+func TrimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff")) }
 
 func tooDeep(text []byte) bool {
 	depth, quoted := 0, false
@@ -38,9 +38,10 @@ func tooDeep(text []byte) bool {
 			quoted = !quoted
 		case quoted && c == '\\':
 			i++
-		case !quoted && (c == '{' || c == '['):
+		case quoted: // brackets in a string don't nest
+		case c == '{', c == '[':
 			depth++
-		case !quoted && (c == '}' || c == ']'):
+		case c == '}', c == ']':
 			depth--
 		}
 	}
@@ -50,11 +51,12 @@ func tooDeep(text []byte) bool {
 // removePointers returns a canonical JSON value without the values at the given JSON pointers.
 func removePointers(value jsontext.Value, pointers []string) jsontext.Value {
 	kind := value.Kind()
-	if len(pointers) == 0 || kind != '{' && kind != '[' {
+	isContainer := kind == '{' || kind == '['
+	if len(pointers) == 0 || !isContainer {
 		return value
 	}
 	out := append(make(jsontext.Value, 0, len(value)), byte(kind))
-	for step, inner := range entries(value) {
+	for step, inner := range JSONEntries(value) {
 		named, below := descend(pointers, step)
 		if named {
 			continue
@@ -91,9 +93,9 @@ func descend(pointers []string, step string) (named bool, below []string) {
 	return named, below
 }
 
-// entries yields the names and values of an object, or the indexes and elements of an array. The
+// JSONEntries yields the names and values of an object, or the indexes and elements of an array. The
 // input must be valid JSON. Each yielded value is valid only until the next iteration.
-func entries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
+func JSONEntries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 	return func(yield func(string, jsontext.Value) bool) {
 		d := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 		open, err := d.ReadToken()
@@ -112,18 +114,21 @@ func entries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 	}
 }
 
-func isJSON(text []byte) bool {
-	return jsontext.Value(trimBOM(text)).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+// IsJSON reports whether text is one JSON value. It allows a byte order mark, duplicate names, and
+// invalid UTF-8.
+func IsJSON(text []byte) bool {
+	return jsontext.Value(TrimBOM(text)).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
-// jsonAt returns the string or number at a JSON pointer. A number is returned as written. A string
+// JSONAt returns the string or number at a JSON pointer. A number is returned as written. A string
 // is unescaped and prefixed with a quote, so that it cannot be confused with a number. The value is
 // reported as ambiguous if a name along the path is duplicated, the string is not valid Unicode, or
-// the value exceeds maxParsed. Such problems elsewhere in the document are ignored.
-func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
-	value, ambiguous := jsonValueAt(text, pointer)
+// the value is too large. Such problems elsewhere in the document are ignored.
+func JSONAt(text []byte, pointer string) (found string, ambiguous bool) {
+	value, ambiguous := JSONValueAt(text, pointer)
 	kind := value.Kind()
-	if (kind == '0' || kind == '"') && len(value) > maxParsed {
+	selectable := kind == '0' || kind == '"'
+	if selectable && len(value) > maxParsed {
 		return "", true
 	}
 	switch kind {
@@ -137,16 +142,16 @@ func jsonAt(text []byte, pointer string) (found string, ambiguous bool) {
 	}
 }
 
-// jsonValueAt returns the value at pointer, or nil if there is none or text is not JSON. ambiguous reports
+// JSONValueAt returns the value at pointer, or nil if there is none or text is not JSON. ambiguous reports
 // that an object along the way has a duplicate name.
-func jsonValueAt(text []byte, pointer string) (value jsontext.Value, ambiguous bool) {
-	value = jsontext.Value(trimBOM(text))
-	if !isJSON(text) {
+func JSONValueAt(text []byte, pointer string) (value jsontext.Value, ambiguous bool) {
+	value = jsontext.Value(TrimBOM(text))
+	if !IsJSON(text) {
 		return nil, false
 	}
 	for token := range jsontext.Pointer(pointer).Tokens() {
 		var next jsontext.Value
-		for step, inner := range entries(value) {
+		for step, inner := range JSONEntries(value) {
 			if step == token {
 				ambiguous = ambiguous || next != nil
 				next = inner.Clone()
@@ -155,4 +160,10 @@ func jsonValueAt(text []byte, pointer string) (value jsontext.Value, ambiguous b
 		value = next
 	}
 	return value, ambiguous
+}
+
+// JSONScalar converts a result of JSONAt to its text, and reports whether it is a number.
+func JSONScalar(found string) (text string, isNumber bool) {
+	text, isString := strings.CutPrefix(found, `"`)
+	return text, !isString
 }

@@ -1,0 +1,42 @@
+package policy
+
+import "strings"
+
+// An UnguardedKind classifies the reasons why a request that matches a rule passes through unguarded.
+type UnguardedKind uint8
+
+// Kinds of unguarded requests. Those with UnguardedLenient or UnguardedUnreadable may be real events, so
+// operators are told about them.
+const (
+	UnguardedNone         UnguardedKind = iota // no reason is given
+	UnguardedNoSource                          // no key_from source has a value
+	UnguardedUnidentified                      // the key would be a fingerprint, but nothing identifies the client
+	UnguardedLenient                           // the request matches only leniently; see Rule.RequiresLiteralMatch
+	UnguardedUnreadable                        // the body may hide a key, but cannot be parsed
+)
+
+// Unguarded is the reason why a request passes through unguarded. The zero value gives no reason.
+type Unguarded struct {
+	Kind UnguardedKind
+	text string // set only for UnguardedUnidentified, whose explanation depends on the rule
+}
+
+// String explains the reason to operators. It returns "" for the zero value.
+func (u Unguarded) String() string {
+	switch u.Kind {
+	case UnguardedNoSource:
+		return "no key_from source matched"
+	case UnguardedLenient:
+		return "its method, host, or path is not exactly the route's"
+	case UnguardedUnreadable:
+		return "its body cannot be parsed"
+	default:
+		return u.text
+	}
+}
+
+// unidentifiedClient returns the reason for a request that fails knowsClient.
+func (r *Rule) unidentifiedClient() Unguarded {
+	missing := strings.Join(r.clientParts(), ", no ")
+	return Unguarded{Kind: UnguardedUnidentified, text: "the client cannot be identified (no " + missing + ")"}
+}

@@ -1,0 +1,123 @@
+package selector
+
+import (
+	"bytes"
+	"errors"
+	"mime"
+	"net/textproto"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// maxDisposition limits the length of a part's Content-Disposition header, which is much slower to
+// parse than the rest of the body.
+const maxDisposition = 8 << 10
+
+// maxParsed limits the total size of a multipart form's part headers, and of the values that one
+// selector finds in a body. Both take many times their size in memory, which no limit accounts for.
+const maxParsed = 1 << 20
+
+// Errors returned by ParseMultipart.
+var (
+	errMalformedForm = errors.New("malformed multipart form")
+	errComplexForm   = errors.New("part headers exceed maxParsed")
+)
+
+// Media types of HTML forms.
+const (
+	TypeURLEncoded = "application/x-www-form-urlencoded"
+	TypeMultipart  = "multipart/form-data"
+)
+
+// FormType returns the request's media type and multipart boundary. Both are empty if Content-Type
+// is missing, repeated, or malformed, or if it is plain JSON, which is too common to parse every time.
+func FormType(header textproto.MIMEHeader) (media, boundary string) {
+	values := header.Values("Content-Type")
+	if len(values) != 1 || values[0] == "application/json" {
+		return "", ""
+	}
+	media, params, err := mime.ParseMediaType(values[0])
+	switch {
+	case err != nil, media == TypeMultipart && params["boundary"] == "":
+		return "", ""
+	default:
+		return media, params["boundary"]
+	}
+}
+
+// A FormPart is a field or a file of a multipart form (RFC 7578).
+type FormPart struct {
+	Name    string
+	IsFile  bool         // the part has a filename parameter
+	Header  []HeaderLine // in the order sent
+	Content []byte       // shares memory with the body
+}
+
+// A HeaderLine is a header field of a FormPart. The name is lowercase.
+type HeaderLine struct{ Name, Value string }
+
+// ParseMultipart returns the parts of a multipart form in order. It rejects a preamble, an epilogue,
+// line endings other than CRLF, and folded header lines. Parsers are known to disagree on these
+// constructs, and real clients do not send them.
+func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
+	delimiter := []byte("\r\n--" + boundary)
+	rest, ok := bytes.CutPrefix(body, delimiter[2:])
+	if !ok {
+		return nil, errMalformedForm
+	}
+	var parts []FormPart
+	for parsed := 0; ; {
+		if end, last := bytes.CutPrefix(rest, []byte("--")); last {
+			if len(end) > 0 && string(end) != "\r\n" {
+				return parts, errMalformedForm
+			}
+			return parts, nil
+		}
+		var raw []byte
+		if rest, ok = bytes.CutPrefix(rest, []byte("\r\n")); ok {
+			raw, rest, ok = bytes.Cut(rest, delimiter)
+		}
+		header, content, complete := bytes.Cut(raw, []byte("\r\n\r\n"))
+		if !ok || !complete {
+			return nil, errMalformedForm
+		}
+		if parsed += len(header); parsed > maxParsed {
+			return nil, errComplexForm
+		}
+		part, ok := parsePart(header, content)
+		if !ok {
+			return nil, errMalformedForm
+		}
+		parts = append(parts, part)
+	}
+}
+
+func parsePart(header, content []byte) (p FormPart, ok bool) {
+	p.Content, p.Header = content, make([]HeaderLine, 0, bytes.Count(header, []byte("\r\n"))+1)
+	dispositions := 0
+	for line := range strings.SplitSeq(string(header), "\r\n") {
+		name, value, ok := strings.Cut(line, ":")
+		if !ok || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
+			return p, false
+		}
+		name = strings.ToLower(name)
+		p.Header = append(p.Header, HeaderLine{name, strings.Trim(value, " \t")})
+		if name != "content-disposition" {
+			continue
+		}
+		if len(value) > maxDisposition {
+			return p, false
+		}
+		disposition, params, err := mime.ParseMediaType(value)
+		if err != nil || disposition != "form-data" {
+			return p, false
+		}
+		if p.Name, ok = params["name"]; !ok {
+			return p, false
+		}
+		_, p.IsFile = params["filename"]
+		dispositions++
+	}
+	return p, dispositions == 1
+}
