@@ -206,7 +206,7 @@ func TestOnlyMatchingRecordDecidesDuringOutage(t *testing.T) {
 // An attempt is a request on the instance that runs a file. Each call of advance accesses one store.
 type attempt struct {
 	running, serving *file
-	choice         *Choice
+	choice           *Choice
 	decision         dedup.Decision
 	phase            int
 }

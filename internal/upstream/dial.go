@@ -63,7 +63,8 @@ func redial(ctx context.Context, attempt func() (retry bool, err error)) error {
 		retry, nextErr = attempt()
 		// If this attempt failed only because ctx is done, keep the earlier, more informative error.
 		// Check nextErr too, because ctx.Err may still be nil just after the deadline.
-		if nextErr == nil || ctx.Err() == nil && !errors.Is(nextErr, os.ErrDeadlineExceeded) && !errors.Is(nextErr, context.DeadlineExceeded) {
+		expired := ctx.Err() != nil || errors.Is(nextErr, os.ErrDeadlineExceeded) || errors.Is(nextErr, context.DeadlineExceeded)
+		if nextErr == nil || !expired {
 			err = nextErr
 		}
 	}
