@@ -62,13 +62,13 @@ func shortRule(t testing.TB) *policy.Rule {
 // newOperation returns the operation of a POST request with the given key and body.
 func newOperation(t testing.TB, r *policy.Rule, key, body string) policy.Operation {
 	t.Helper()
-	scope, rejection := r.Scope(nil, nil)
-	if rejection != nil {
-		t.Fatal(rejection)
+	scope, rej := r.Scope(nil, nil)
+	if rej != nil {
+		t.Fatal(rej)
 	}
-	op, rejection := r.Operation(scope, policy.Key(key), selector.Request{Method: "POST", Target: "/payments", Body: []byte(body)})
-	if rejection != nil {
-		t.Fatal(rejection)
+	op, rej := r.Operation(scope, policy.Key(key), selector.Request{Method: "POST", Target: "/payments", Body: []byte(body)})
+	if rej != nil {
+		t.Fatal(rej)
 	}
 	return op
 }

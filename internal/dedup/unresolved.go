@@ -64,13 +64,20 @@ func rejectUnknown(rule *policy.Rule, op policy.Operation, e driver.Entry) *reje
 	if op.Fingerprint = claim.Fingerprint; unresolved(rule, op, e) == nil {
 		return outcomeUnknown()
 	}
-	return RetryableUnknown(0, nil)
+	r := RetryableUnknown(nil)
+	r.Unavailable = false // this request is never resent
+	return r
 }
 
-// RetryableUnknown returns the rejection for an unknown outcome that a later retry may resolve.
-func RetryableUnknown(retryAfter time.Duration, err error) *rejection.Rejection {
+// Held returns the rejection for the unknown outcome d.Unresolved, given that no retry can resolve it.
+func (d Decision) Held() Decision {
+	return Decision{Operation: d.Operation, Rejection: outcomeUnknown()}
+}
+
+// RetryableUnknown returns the rejection for an unknown outcome that a later retry may resolve. err may be nil.
+func RetryableUnknown(err error) *rejection.Rejection {
 	return &rejection.Rejection{
-		Reason: rejection.OutcomeUnknown, RetryAfter: max(retryAfter, time.Second), Err: err,
+		Reason: rejection.OutcomeUnknown, RetryAfter: time.Second, Unavailable: true, Err: err,
 		Detail: "A request with this idempotency key was forwarded, and its outcome is not known yet. Retry later with the same key, not a new one.",
 	}
 }
@@ -109,10 +116,17 @@ func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op policy.Operat
 	c := l.newClaim(rule, op)
 	c.replaces = u
 	found, err := c.acquire(ctx)
-	if errors.Is(err, errEntryGone) {
-		return Decision{Operation: &c.op, Rejection: outcomeUnknown(), Unresolved: u}
+	gone := Decision{Operation: &c.op, Rejection: RetryableUnknown(nil), Unresolved: u}
+	switch {
+	case errors.Is(err, errEntryGone), errors.Is(err, errChainChanged):
+		return gone
+	case err != nil, found.State == driver.Free:
+		return c.finish(l.decide(ctx, c, found, err))
 	}
-	return c.finish(l.decide(ctx, c, found, err))
+	if d, claimable := l.decideExisting(ctx, rule, &c.op, found); claimable == nil {
+		return d
+	}
+	return gone
 }
 
 // Resends reports whether the claim came from Ledger.Resend.

@@ -118,7 +118,7 @@ func Reasons() (conflicts, rejects []string) {
 	rejects = []string{
 		"missing_key", "invalid_key", "bad_request", "missing_identity", "invalid_identity", "invalid_token", "identity_unavailable",
 		"request_too_large", "request_timeout", "store_unavailable", "record_unreadable", "replay_auth_unavailable", ReasonReplayDenied,
-		"overloaded", "too_many_keys", "nested_proxy",
+		"overloaded", "too_many_keys", "nested_proxy", "upstream_unreachable",
 	}
 	return conflicts, rejects
 }
@@ -129,6 +129,6 @@ func observedOutcomes() []string {
 	conflicts, rejects := Reasons()
 	return slices.Concat(
 		[]string{outcomeExecuted, outcomeReplayed, outcomePassedThrough, outcomeReleased, outcomeFailed}, conflicts, rejects,
-		[]string{"upstream_unreachable", "upstream_timeout", "upstream_failed"},
+		[]string{"upstream_timeout", "upstream_failed"},
 	)
 }

@@ -16,7 +16,7 @@ import (
 // use, and recording an event takes tens of nanoseconds.
 type Metrics struct {
 	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
-	KeySettingsMismatches                                prometheus.Gauge
+	KeySettingsMismatches, WaitingForUpstream            prometheus.Gauge
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	MigrationKeys                                        *prometheus.GaugeVec
@@ -54,7 +54,8 @@ func New(version string) *Metrics {
 		MaxClientMemory: f.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes."),
 		StalledClients: f.counter("stalled_clients_disconnected_total",
 			"Idle connections and stalled requests that were closed to free memory."),
-		notReady: f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
+		WaitingForUpstream: f.gauge("waiting_for_upstream", "Requests with a new key that are waiting, unclaimed, for the upstream to pass its probe."),
+		notReady:           f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
 		storeDown: f.gauge("store_unavailable",
 			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0)."),
 		usage: f.gaugeVec("store_usage_ratio",

@@ -13,9 +13,9 @@ import (
 //
 // Obtain a Route from Metrics.Route. A Route is safe for concurrent use.
 type Route struct {
-	PassedThrough, LostLeases, ClientsGone prometheus.Counter
-	Resends, MissingOperationIDs           prometheus.Counter
-	InFlight, Waiting, Unrecorded          prometheus.Gauge
+	PassedThrough, LostLeases, ClientsGone  prometheus.Counter
+	Recovered, Resends, MissingOperationIDs prometheus.Counter
+	InFlight, Waiting, Unrecorded           prometheus.Gauge
 
 	UnknownOutcomes               Counters // by one of Causes
 	ReplayAuths                   Counters // by a Replay constant
@@ -95,7 +95,8 @@ func newRoute(f factory) *Route {
 		UnusableReferences: f.counters("unusable_references_total",
 			"Forwarded requests whose reference cannot be used for a lookup, by route and reason.",
 			"reason", ReferenceMissing, ReferenceUnreliable),
-		Resends: f.counter("resends_total", "Retries of an unknown outcome that were forwarded under the same operation ID."),
+		Recovered: f.counter("recovered_total", "Requests that got their result from the proxy's own retry after their first attempt had failed."),
+		Resends:   f.counter("resends_total", "Retries of an unknown outcome that were forwarded under the same operation ID."),
 		MissingOperationIDs: f.counter("missing_operation_ids_total",
 			"Successful responses without the operation ID on a route with on_unknown_outcome set to resend. Each suspends resending for ten minutes."),
 		would: sync.OnceValue(func() Counters {

@@ -95,7 +95,7 @@ func (c *Choice) Confirm(d dedup.Decision) dedup.Decision {
 	case e.Token == d.Claim.Token(): // both files name the same store, by different addresses
 		return d
 	case d.Claim.Resends(): // the first attempt may have had the other file's operation ID
-		rej = dedup.RetryableUnknown(0, nil)
+		rej = dedup.RetryableUnknown(nil)
 	default:
 		rej = dedup.InProgress(time.Second).Rejection
 	}

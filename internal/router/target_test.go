@@ -47,8 +47,8 @@ func TestCheckTarget(t *testing.T) {
 		"OPTIONS *":                 {"x"},
 	} {
 		for _, host := range hosts {
-			if rejection := checkTarget(parseRequest(t, line, "Host: "+host)); rejection != nil {
-				t.Errorf("%s @%s: unexpected rejection: %s", line, host, rejection.Detail)
+			if rej := checkTarget(parseRequest(t, line, "Host: "+host)); rej != nil {
+				t.Errorf("%s @%s: unexpected rejection: %s", line, host, rej.Detail)
 			}
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"time"
 )
@@ -20,7 +19,10 @@ type Waiter interface {
 	CheckSend() error
 }
 
-type waiterKey struct{}
+type (
+	waiterKey   struct{}
+	dialOnceKey struct{} // makes a request fail instead of waiting for an unreachable upstream
+)
 
 // WithWaiter returns a copy of ctx that carries w for the requests with that context.
 func WithWaiter(ctx context.Context, w Waiter) context.Context {
@@ -43,7 +45,7 @@ const maxDialBackoff = 200 * time.Millisecond
 // ctx is done, so that requests survive an upstream restart.
 func redial(ctx context.Context, attempt func() (retry bool, err error)) error {
 	retry, err := attempt()
-	if !retry || ctx.Err() != nil {
+	if !retry || ctx.Err() != nil || ctx.Value(dialOnceKey{}) != nil {
 		return err
 	}
 	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {
@@ -91,59 +93,4 @@ func abort(socket net.Conn) {
 		_ = tcp.SetLinger(0)
 	}
 	_ = socket.Close()
-}
-
-const (
-	// probeOpenTime is how long a new connection must stay open for the upstream to count as ready.
-	// Connecting is not enough, because the port forwarder of a stopped container accepts
-	// connections and then closes them.
-	probeOpenTime = time.Second
-	// probeTimeout limits one readiness request.
-	probeTimeout = 10 * time.Second
-)
-
-// WaitReady polls the upstream until a GET request for path returns a status other than 404, 502,
-// 503, or 504. If path is empty, WaitReady instead waits until a new connection stays open. If ctx
-// is done first, it returns the error from the last attempt.
-func (u *Upstream) WaitReady(ctx context.Context, path string) error {
-	return redial(ctx, func() (retry bool, err error) {
-		if path == "" {
-			err = u.probeConn(ctx)
-		} else {
-			err = u.probeGet(ctx, path)
-		}
-		return err != nil, err
-	})
-}
-
-func (u *Upstream) probeGet(ctx context.Context, path string) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.URL.String()+path, nil)
-	if err != nil {
-		return err
-	}
-	res, err := u.Guarded.RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	switch res.StatusCode {
-	case http.StatusNotFound, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return fmt.Errorf("readiness request returned status %d", res.StatusCode)
-	}
-	return nil
-}
-
-func (u *Upstream) probeConn(ctx context.Context) error {
-	c, err := u.dial(ctx, net.Dialer{})
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	_ = c.SetReadDeadline(time.Now().Add(probeOpenTime)) // fails only on a closed connection, which Read reports
-	if _, err := c.Read(make([]byte, 1)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		return errors.New("upstream accepted the connection but closed it immediately")
-	}
-	return nil
 }

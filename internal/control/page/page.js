@@ -146,6 +146,8 @@ function showLatency() {
 const conditions = {
   store: ["warn", "store unavailable", "Keys have not been checked"],
   upstream: ["bad", "upstream unreachable", "Requests have been failing"],
+  upstream_down: ["bad", "upstream down", "New keys have been waiting"],
+  probe: ["warn", "probe unreliable", "Outages may have gone undetected"],
   paused: ["warn", "paused", "Requests have been waiting"],
   overloaded: ["warn", "overloaded", "Requests have been rejected"],
   reconcile: ["warn", "lookup not working", "A reconciliation lookup has been failing its check"],

@@ -124,10 +124,10 @@ func verifier(t testing.TB, settings policy.JWT) *Verifier {
 // verify returns the verified subject as "issuer|value", or the rejection reason if the token is
 // rejected. It returns "" if there is neither a subject nor a rejection.
 func verify(v *Verifier, authorization ...string) string {
-	subject, rejection := v.Verify(&http.Request{Header: http.Header{"Authorization": authorization}})
+	subject, rej := v.Verify(&http.Request{Header: http.Header{"Authorization": authorization}})
 	switch {
-	case rejection != nil:
-		return string(rejection.Reason)
+	case rej != nil:
+		return string(rej.Reason)
 	case subject == nil:
 		return ""
 	default:

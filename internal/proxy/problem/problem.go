@@ -63,7 +63,7 @@ func defaultTemplates() map[rejection.Reason]template {
 		rejection.RecordUnreadable:    {503, "The record for this Idempotency-Key cannot be read", "idempotency record unreadable; retry later", "true", pageLater},
 		rejection.Overloaded:          {503, "The proxy is overloaded", "proxy overloaded; retry shortly", "true", pageLater},
 		rejection.StoreUnavailable:    {503, "Idempotency store is unavailable", "idempotency store unavailable; retry shortly", "true", pageLater},
-		rejection.UpstreamUnreachable: {502, "Upstream is unreachable", "upstream unreachable", "", pageLater},
+		rejection.UpstreamUnreachable: {502, "Upstream is unreachable", "upstream unreachable", "true", pageLater},
 		rejection.UpstreamTimeout:     {504, "Upstream did not respond in time", "upstream timed out", "", pageUnknown},
 		rejection.UpstreamFailed:      {502, "Upstream did not send a complete response", "upstream failed", "", pageUnknown},
 	}
@@ -110,6 +110,11 @@ func NewWriter(rule *policy.Rule) *Writer {
 		tmpl := pw.byReason[reason]
 		tmpl.status = cmp.Or(status, tmpl.status)
 		pw.byReason[reason] = tmpl
+	}
+	if rule.InFlightStatus == http.StatusServiceUnavailable { // the route's clients would misread any 409
+		tmpl := pw.byReason[rejection.OutcomeUnknown]
+		tmpl.status = rule.InFlightStatus
+		pw.byReason[rejection.OutcomeUnknown] = tmpl
 	}
 	if rule.DocsURL != "" {
 		pw.link = "<" + rule.DocsURL + `>; rel="describedby"`
@@ -166,6 +171,9 @@ func (pw *Writer) templateFor(rej *rejection.Rejection) template {
 	tmpl := pw.byReason[rej.Reason]
 	if rej.Reason == rejection.OutcomeUnknown && rej.RetryAfter > 0 { // a later retry can reconcile it
 		tmpl.retry, tmpl.page = "true", pageReconciling
+	}
+	if rej.Unavailable {
+		tmpl.status = http.StatusServiceUnavailable
 	}
 	return tmpl
 }

@@ -14,7 +14,7 @@ import (
 // A Condition describes a health problem. It explains why requests are currently failing or
 // waiting, or why the active configuration differs from the configuration file.
 type Condition struct {
-	Code   string    `json:"code"` // draining, store, upstream, paused, overloaded, reconcile, resend, data_loss, capacity, config_refused, or migration
+	Code   string    `json:"code"` // draining, store, upstream, upstream_down, probe, paused, overloaded, reconcile, resend, data_loss, capacity, config_refused, or migration
 	Since  time.Time `json:"since"`
 	Detail string    `json:"detail"`           // human-readable; contains no secrets or addresses
 	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration

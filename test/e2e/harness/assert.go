@@ -65,7 +65,8 @@ func (r *Response) WantRetryHeaders(t *testing.T, code string) {
 	if code == "key_reuse" && should != "false" {
 		t.Errorf("x-should-retry %q, want false", should)
 	}
-	if code != "in_progress" && r.Status != 503 {
+	retryable := code == "in_progress" || code == "upstream_unreachable" || r.Status == 503
+	if held := code == "outcome_unknown" && should == "false"; held || !retryable {
 		return
 	}
 	seconds, err := strconv.Atoi(r.Get("Retry-After"))

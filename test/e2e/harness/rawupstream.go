@@ -110,6 +110,10 @@ func (u *RawUpstream) serve(c net.Conn) {
 		if err != nil {
 			return
 		}
+		if req.UserAgent() == ProbeAgent {
+			_, _ = io.WriteString(c, "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+			return
+		}
 		head, _, _ := strings.Cut(seen.String(), "\r\n\r\n")
 		seen.Reset()
 		key := req.Header.Get("Idempotency-Key") + req.Header.Get("X-Idempotency-Key")

@@ -37,6 +37,36 @@ type Upstream struct {
 	mu       sync.Mutex
 	requests []*UpstreamRequest
 	Handler  Handler
+	probes   []UpstreamRequest
+	onProbe  Handler
+}
+
+// ProbeAgent is the User-Agent of the requests with which the proxy checks whether its upstream is down.
+const ProbeAgent = "idemproxy-probe"
+
+// SetProbeHandler sets the handler for the proxy's probes, which get 200 by default. Probes don't
+// count as requests.
+func (u *Upstream) SetProbeHandler(h Handler) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.onProbe = h
+}
+
+// Probes returns the probes received so far.
+func (u *Upstream) Probes() []UpstreamRequest {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Clone(u.probes)
+}
+
+func (u *Upstream) serveProbe(w http.ResponseWriter, probe *UpstreamRequest) {
+	u.mu.Lock()
+	u.probes = append(u.probes, *probe)
+	h := u.onProbe
+	u.mu.Unlock()
+	if h != nil {
+		h(w, probe)
+	}
 }
 
 // Created responds with 201 and a JSON body that contains the request's sequence number.
@@ -69,6 +99,10 @@ func NewUpstreamOnPort(t *testing.T, port int, response Handler) *Upstream {
 
 func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	got := &UpstreamRequest{Method: r.Method, Target: r.RequestURI, Host: r.Host, Header: r.Header.Clone(), Ctx: r.Context()}
+	if r.UserAgent() == ProbeAgent {
+		u.serveProbe(w, got)
+		return
+	}
 	u.mu.Lock()
 	u.requests = append(u.requests, got)
 	got.Seq = len(u.requests)

@@ -1,0 +1,119 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/server/outage"
+	"idemproxy/internal/store/driver"
+)
+
+var errUpstreamDown = errors.New("the upstream fails its probe")
+
+// Unreachable returns the rejection for a request that was not sent because of err.
+func Unreachable(err error) *rejection.Rejection {
+	return &rejection.Rejection{
+		Reason: rejection.UpstreamUnreachable, RetryAfter: time.Second, Err: err,
+		Detail: "The upstream service is unreachable. The request was not sent. Retry with the same key.",
+	}
+}
+
+// host returns the Host that the upstream receives, or "" if that is the host of upstream.url.
+func (a *Admission) host() string {
+	if a.controller.PreserveHost {
+		return a.request.Host
+	}
+	return ""
+}
+
+// UpstreamFailed reports that the upstream has left the request's outcome unknown.
+func (a *Admission) UpstreamFailed() { a.controller.Outages.Failed(a.host()) }
+
+// UpstreamSucceeded reports that the service has handled the request, which was sent at the given time.
+func (a *Admission) UpstreamSucceeded(sent time.Time) { a.controller.Outages.Succeeded(a.host(), sent) }
+
+// AdmitNewKey reports whether the request may claim a free key and be forwarded now. It may not during a
+// pause or an outage, whose end the caller awaits with AwaitNewKey.
+func (a *Admission) AdmitNewKey() bool {
+	cleared := a.cleared || !a.controller.Outages.Holds(a.host())
+	a.cleared = false
+	return cleared && a.EnterGate()
+}
+
+// AwaitNewKey waits until AdmitNewKey is worth calling again, or for at most recheck. It returns a rejection
+// if the request must give up. An outage is awaited for up to connect_timeout.
+func (a *Admission) AwaitNewKey(recheck time.Duration) *rejection.Rejection {
+	c := a.controller
+	if c.Gate.Current() != nil {
+		a.outageDeadline = time.Time{} // the pause probably repairs the upstream
+		return a.awaitResume(time.After(recheck))
+	}
+	if a.outageDeadline.IsZero() {
+		a.outageDeadline = time.Now().Add(c.ConnectTimeout)
+	}
+	ctx, cancel := a.waitContext(min(recheck, time.Until(a.outageDeadline)))
+	defer cancel()
+	end := a.BeginWaiting()
+	if end == nil {
+		cancel() // without a wait, only a probe that has already failed rejects the request
+	} else {
+		defer end()
+	}
+	c.Waiting.Inc()
+	defer c.Waiting.Dec()
+	a.cleared = c.Outages.Await(ctx, a.host(), outage.NewKey)
+	hasTime := time.Now().Before(a.outageDeadline) || c.Gate.Current() != nil
+	mayWaitAgain := end != nil && hasTime && c.Serving.Err() == nil
+	switch {
+	case a.request.Context().Err() != nil:
+		return Overloaded()
+	case a.cleared, mayWaitAgain:
+		return nil
+	default:
+		return Unreachable(errUpstreamDown)
+	}
+}
+
+// maxRetryJitter spreads the retries after a crash, so that a request that causes another crash takes few with it.
+const maxRetryJitter = time.Second
+
+// AwaitRetry waits until the proxy may retry a request that has just failed, and reports whether it may. It gives up
+// if the upstream is not back within connect_timeout, the client disconnects, too many requests are waiting, or
+// the proxy shuts down.
+func (a *Admission) AwaitRetry() bool {
+	end := a.BeginWaiting()
+	if end == nil {
+		return false
+	}
+	// The outage may be noticed only during the jitter, through the failures of other requests.
+	deadline := time.Now().Add(a.controller.ConnectTimeout)
+	isBack := a.awaitBack(deadline) && a.sleep(rand.N(maxRetryJitter)) && a.awaitBack(deadline)
+	end()
+	return isBack && a.awaitGate() == nil
+}
+
+func (a *Admission) awaitBack(deadline time.Time) bool {
+	ctx, cancel := a.waitContext(time.Until(deadline))
+	defer cancel()
+	return a.controller.Outages.Await(ctx, a.host(), outage.Retry)
+}
+
+// sleep reports whether d has passed without a disconnect or a shutdown.
+func (a *Admission) sleep(d time.Duration) bool {
+	ctx, cancel := a.waitContext(time.Hour)
+	defer cancel()
+	return driver.Sleep(ctx, d)
+}
+
+// waitContext returns a context that is done after timeout, a disconnect of the client, or a shutdown.
+func (a *Admission) waitContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(a.request.Context(), timeout)
+	stop := context.AfterFunc(a.controller.Serving, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}

@@ -1,0 +1,49 @@
+package outage
+
+import (
+	"slices"
+	"time"
+
+	"idemproxy/internal/server/health"
+)
+
+// staleAfter is how long a host is still reported as down after its latest probe. Without traffic there are no probes.
+const staleAfter = 15 * time.Second
+
+// advice returns a suggestion to set health_path if probing "/" has proved useless for h, and otherwise "".
+func (d *Detector) advice(h *host) string {
+	switch {
+	case !d.options.Unverified:
+		return ""
+	case h.state == ignoring && h.nextProbe.After(h.probeBegan): // a probe has failed since the success
+		return "GET / fails although the service works, so outages are not detected; set upstream.health_path"
+	case h.falseAlarms == maxFalseAlarms && time.Since(h.lastFailure) < quietPeriod:
+		return "requests keep failing although GET / works; if a gateway answers it without the service, set upstream.health_path"
+	default:
+		return ""
+	}
+}
+
+// Conditions returns the health conditions "upstream_down" and "probe", if they apply to any host.
+func (d *Detector) Conditions() []health.Condition {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var outage, probe health.Condition
+	for _, h := range d.hosts {
+		if h.state == down && time.Since(h.probeBegan) < staleAfter {
+			outage = earlier(outage, health.Condition{Code: "upstream_down", Since: h.since, Detail: "the upstream fails its probe, so new keys wait and stay free"})
+		}
+		if advice := d.advice(h); advice != "" {
+			probe = earlier(probe, health.Condition{Code: "probe", Since: h.lastFailure, Detail: advice})
+		}
+	}
+	return slices.DeleteFunc([]health.Condition{outage, probe}, func(c health.Condition) bool { return c.Code == "" })
+}
+
+// earlier returns the condition that began first. a may be zero.
+func earlier(a, b health.Condition) health.Condition {
+	if a.Code == "" || b.Since.Before(a.Since) {
+		return b
+	}
+	return a
+}

@@ -1,0 +1,103 @@
+package outage
+
+import "time"
+
+const (
+	// maxProbeGrace limits how long new keys wait for a probe that has not failed yet. A gateway without a
+	// backend answers much sooner.
+	maxProbeGrace = 100 * time.Millisecond
+	// probeInterval is the time between the probes of a host that is down.
+	probeInterval = 200 * time.Millisecond
+	// The time between two trials doubles from firstTrial to maxTrialInterval.
+	firstTrial, maxTrialInterval = 4 * time.Second, 30 * time.Second
+	// maxFalseAlarms limits how many failures in a row can be ignored. With a probe after every failure, the probes
+	// would take the turns of the live backends in a round robin, and leave the dead one to real requests.
+	maxFalseAlarms = 7
+	// maxUnluckyProbes is how many probes may fail in a false alarm, because they too can reach a dead backend.
+	maxUnluckyProbes = 2
+	// quietPeriod is how long after the last failure the false alarms are forgotten.
+	quietPeriod = time.Minute
+)
+
+type state int
+
+const (
+	up       state = iota
+	down           // the latest probe has failed
+	ignoring       // a request has succeeded while the probe was failing, and the probe has not passed since
+)
+
+// A host is what a Detector knows about one value of the Host header. Detector.mu guards its fields.
+type host struct {
+	name     string
+	state    state
+	since    time.Time // when the first of the failed probes began; valid unless the state is up
+	lastUsed time.Time
+	waiters  int // running calls to Detector.Await
+
+	failures    int // of requests, in a row
+	lastFailure time.Time
+	falseAlarms int // each raises the number of failures that start a probe
+
+	probing      chan struct{} // closed when the running probe ends; nil if there is none
+	probeBegan   time.Time
+	failedProbes int // in a row
+	nextProbe    time.Time
+	nextTrial    time.Time
+}
+
+// countFailure records a failed request, and reports whether it calls for a probe.
+func (h *host) countFailure() bool {
+	now := time.Now()
+	if now.Sub(h.lastFailure) > quietPeriod {
+		h.falseAlarms = 0
+	}
+	h.lastFailure, h.lastUsed = now, now
+	h.failures++
+	return h.failures > h.falseAlarms
+}
+
+// probeGrace returns how much longer new keys wait for the running probe. It is at most 0 if they don't.
+func (h *host) probeGrace() time.Duration {
+	if h.probing == nil || h.state == ignoring {
+		return 0
+	}
+	return maxProbeGrace - time.Since(h.probeBegan)
+}
+
+func (h *host) probePassed() {
+	if h.state != ignoring && h.failedProbes <= maxUnluckyProbes && !h.wasDownLong() {
+		h.falseAlarms = min(h.falseAlarms+1, maxFalseAlarms)
+	}
+	h.state, h.failures, h.failedProbes, h.nextProbe = up, 0, 0, time.Time{}
+}
+
+// wasDownLong reports whether the host has been down for longer than unlucky probes explain. Without
+// traffic, even a long outage has few probes.
+func (h *host) wasDownLong() bool {
+	return h.state == down && time.Since(h.since) > (maxUnluckyProbes+2)*probeInterval
+}
+
+func (h *host) probeFailed() {
+	now := time.Now()
+	if h.state == up {
+		h.state, h.since, h.nextTrial = down, h.probeBegan, now.Add(firstTrial)
+	}
+	h.failedProbes++
+	h.nextProbe = now.Add(probeInterval)
+	if h.state == ignoring { // back off, but notice soon if the probe was only late to recover
+		h.nextProbe = now.Add(min(now.Sub(h.since), time.Minute))
+	}
+}
+
+func (h *host) ignoreProbe() { h.state, h.nextProbe = ignoring, time.Time{} }
+
+// takeTrial reports whether the caller may forward its request to find out whether the probe is wrong.
+func (h *host) takeTrial() bool {
+	now := time.Now()
+	if now.Before(h.nextTrial) || h.probeGrace() > 0 {
+		return false
+	}
+	h.nextTrial = now.Add(min(now.Sub(h.since)+firstTrial, maxTrialInterval))
+	return true
+}
