@@ -1,0 +1,254 @@
+package outage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+
+	"idemproxy/internal/task"
+)
+
+const shop = "shop.example"
+
+// A fixture is a Detector whose probes fail for the hosts that are down.
+type fixture struct {
+	*Detector
+	t     *testing.T
+	began time.Time
+
+	mu      sync.Mutex
+	down    map[string]bool
+	latency time.Duration
+	probes  int
+}
+
+func run(t *testing.T, unverified bool, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{t: t, began: time.Now(), down: map[string]bool{}}
+		f.Detector = NewDetector(Options{Probe: f.probe, Unverified: unverified, Serving: t.Context(), Background: task.NewGroup(zap.NewNop()), Log: zap.NewNop()})
+		test(f)
+	})
+}
+
+func (f *fixture) probe(ctx context.Context, host string) error {
+	f.mu.Lock()
+	f.probes++
+	down, latency := f.down[host], f.latency
+	f.mu.Unlock()
+	select {
+	case <-time.After(latency):
+	case <-ctx.Done():
+	}
+	if down {
+		return errors.New("status 502")
+	}
+	return nil
+}
+
+func (f *fixture) setDown(host string, down bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.down[host] = down
+}
+
+// fail reports a failed request, and lets any probe run.
+func (f *fixture) fail(host string) {
+	f.Failed(host)
+	synctest.Wait()
+}
+
+func (f *fixture) succeed(host string) {
+	time.Sleep(time.Millisecond)
+	f.Succeeded(host, time.Now())
+	synctest.Wait()
+}
+
+func (f *fixture) crash(host string) {
+	f.setDown(host, true)
+	f.fail(host)
+}
+
+// await returns how long a request waits, and whether it may then be forwarded.
+func (f *fixture) await(w Waiter, limit time.Duration) (time.Duration, bool) {
+	ctx, cancel := context.WithTimeout(f.t.Context(), limit)
+	defer cancel()
+	began := time.Now()
+	ok := f.Await(ctx, shop, w)
+	return time.Since(began), ok
+}
+
+func (f *fixture) wantWait(w Waiter, limit, least, most time.Duration, want bool) {
+	f.t.Helper()
+	if took, ok := f.await(w, limit); ok != want || took < least || took > most {
+		f.t.Fatalf("Await returned %v after %v, want %v after %v to %v", ok, took, want, least, most)
+	}
+}
+
+func (f *fixture) wantProbes(want int) {
+	f.t.Helper()
+	synctest.Wait()
+	if f.probes != want {
+		f.t.Fatalf("got %d probes, want %d", f.probes, want)
+	}
+}
+
+func (f *fixture) wantConditions(want ...string) {
+	f.t.Helper()
+	var got []string
+	for _, c := range f.Conditions() {
+		got = append(got, c.Code)
+	}
+	if !slices.Equal(got, want) {
+		f.t.Fatalf("got conditions %q, want %q", got, want)
+	}
+}
+
+func TestNewKeysWaitUntilProbePasses(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.succeed(shop)
+		f.wantProbes(0)
+		f.crash(shop)
+		if !f.Holds(shop) || f.Holds("other.example") {
+			t.Fatal("want only the failed host to hold new keys")
+		}
+		f.wantConditions("upstream_down")
+		f.wantWait(NewKey, time.Second, time.Second, time.Second, false)
+		time.AfterFunc(time.Second, func() { f.setDown(shop, false) })
+		f.wantWait(NewKey, time.Minute, time.Second, time.Second+probeInterval, true)
+		f.wantConditions()
+	})
+}
+
+func TestNoProbesWithoutTraffic(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.crash(shop)
+		time.Sleep(time.Hour)
+		f.wantProbes(1)
+		f.wantConditions()
+		f.setDown(shop, false)
+		f.wantWait(NewKey, time.Minute, 0, 0, true)
+		f.wantProbes(2)
+		f.crash(shop) // the long outage was no false alarm
+		f.wantProbes(3)
+	})
+}
+
+func TestSlowProbeDelaysNewKeysOnlyBriefly(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.latency = 3 * time.Second
+		f.fail(shop)
+		f.wantWait(NewKey, 0, 0, 0, true) // a request that may not wait is not rejected
+		f.wantWait(Retry, 10*time.Millisecond, 10*time.Millisecond, 10*time.Millisecond, false)
+		f.wantWait(NewKey, time.Minute, 90*time.Millisecond, 90*time.Millisecond, true)
+		if f.Holds(shop) {
+			t.Fatal("new keys still wait")
+		}
+		f.wantWait(Retry, time.Minute, 2900*time.Millisecond, 2900*time.Millisecond, true)
+	})
+}
+
+func TestTrials(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.crash(shop)
+		var got []time.Duration
+		for range 5 {
+			f.await(NewKey, time.Hour)
+			got = append(got, time.Since(f.began).Round(time.Second)/time.Second)
+			f.fail(shop)
+		}
+		if want := []time.Duration{4, 12, 28, 58, 88}; !slices.Equal(got, want) {
+			t.Fatalf("got trials after %d seconds, want %d", got, want)
+		}
+		f.wantWait(Retry, time.Minute, time.Minute, time.Minute, false)
+	})
+}
+
+func TestHealthPathIsTrusted(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		f.crash(shop)
+		f.succeed(shop)
+		f.wantWait(NewKey, time.Minute, time.Minute, time.Minute, false)
+	})
+}
+
+func TestUselessProbeIsIgnoredUntilItPasses(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		time.Sleep(time.Second)
+		f.crash(shop)
+		if f.Succeeded(shop, f.began); !f.Holds(shop) {
+			t.Fatal("a request from before the outage has ended it")
+		}
+		f.succeed(shop)
+		f.wantConditions("probe")
+		for range 1000 {
+			time.Sleep(time.Second)
+			if f.fail(shop); f.Holds(shop) {
+				t.Fatal("the useless probe holds new keys")
+			}
+		}
+		if f.probes > 30 {
+			t.Fatalf("got %d probes, want about one a minute", f.probes)
+		}
+		f.setDown(shop, false)
+		time.Sleep(time.Minute)
+		f.succeed(shop)
+		f.wantConditions()
+		if f.crash(shop); !f.Holds(shop) {
+			t.Fatal("the probe is still ignored")
+		}
+	})
+}
+
+func TestFalseAlarmsRequireMoreFailures(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		for i, failures := range []int{1, 2, 3, 4, 5, 6, 7, 8, 8} {
+			for range failures {
+				f.wantProbes(i)
+				f.fail(shop)
+			}
+			f.wantProbes(i + 1)
+		}
+		f.wantConditions("probe")
+		for range 20 { // one of two backends is dead
+			f.fail(shop)
+			f.succeed(shop)
+		}
+		f.wantProbes(9)
+		time.Sleep(quietPeriod + time.Second)
+		f.wantConditions()
+		f.fail(shop)
+		f.wantProbes(10)
+	})
+}
+
+func TestMadeUpHostsDisturbNoOther(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		f.crash(shop)
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			f.await(NewKey, time.Minute)
+		}()
+		for i := range 2 * maxHosts {
+			time.Sleep(time.Microsecond)
+			f.crash(fmt.Sprint(i))
+		}
+		long := strings.Repeat("x", maxHostLength+1)
+		f.crash(long)
+		if len(f.hosts) != maxHosts || f.Holds(long) || f.Holds("healthy.example") {
+			t.Fatalf("got %d hosts, want %d, and neither an overlong nor a healthy one", len(f.hosts), maxHosts)
+		}
+		if f.crash("late.example"); !f.Holds(shop) || !f.Holds("late.example") {
+			t.Fatal("made-up hosts have hidden an outage")
+		}
+		<-done
+	})
+}

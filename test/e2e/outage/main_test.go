@@ -1,0 +1,155 @@
+// Package outage tests what an outage of the upstream costs: the probe, waiting new keys, and the proxy's own retry.
+package outage
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+const (
+	operationHeader = "Idempotency-Operation"
+
+	holdRoute      = harness.PaymentsRoute
+	resendRoute    = `  - {name: payments, path: /pay, on_unknown_outcome: resend}`
+	reconcileRoute = `  - {name: payments, path: /pay, methods: [POST], reference: {json: /ref}, on_unknown_outcome: reconcile,
+      reconcile: {url: "/pay?ref={reference}", match: /ref, status: 201}}`
+
+	// patient lets requests wait for as long as a test needs, and lets no trial request through.
+	patient = "connect_timeout: 5m, health_path: /health"
+)
+
+// with adds settings to a route.
+func with(route, settings string) string {
+	return strings.Replace(route, "{name:", "{"+settings+", name:", 1)
+}
+
+// A service is a payments API behind a gateway. It deduplicates by operation ID, and finds payments by reference.
+type service struct {
+	*harness.Upstream
+	*harness.ControlledProxy
+	down atomic.Bool // the gateway answers everything with 502
+
+	mu       sync.Mutex
+	scripts  map[string][]harness.Handler // for the next attempts of each request body
+	received map[string]int               // attempts that reached the gateway, by request body
+	paid     map[string]bool              // by request body
+}
+
+var badGateway = harness.Text(502, "the gateway's page")
+
+// start starts a service and a proxy that has seen one payment succeed.
+func start(t *testing.T, c harness.Config) *service {
+	t.Helper()
+	s := &service{scripts: map[string][]harness.Handler{}, received: map[string]int{}, paid: map[string]bool{}}
+	s.Upstream = harness.NewUpstream(t, s.handle)
+	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if s.down.Load() {
+			badGateway(w, r)
+		}
+	})
+	if c.UpstreamURL = s.URL; c.Store.Kind == "" {
+		c.Store = harness.MemoryStore()
+	}
+	s.ControlledProxy = harness.StartWithControl(t, c)
+	s.Send(t, s.newPayment()).WantFresh(t, 201)
+	return s
+}
+
+// newPayment returns a request whose first attempts are answered by script.
+func (s *service) newPayment(script ...harness.Handler) harness.Request {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	body := fmt.Sprintf(`{"ref":"order-%d"}`, len(s.scripts))
+	s.scripts[body] = script
+	return harness.Request{Key: harness.NewKey(), Body: body}
+}
+
+func (s *service) handle(w http.ResponseWriter, r *harness.UpstreamRequest) {
+	s.mu.Lock()
+	body, h := string(r.Body), s.pay
+	s.received[body]++
+	switch script := s.scripts[body]; {
+	case s.down.Load():
+		h = badGateway
+	case r.Method == http.MethodGet:
+		_, ref, _ := strings.Cut(r.Target, "=")
+		h = harness.Text(404, "")
+		if item := fmt.Sprintf(`{"ref":%q}`, ref); s.paid[item] {
+			h = harness.Text(200, item)
+		}
+	case len(script) > 0:
+		h, s.scripts[body] = script[0], script[1:]
+	}
+	s.mu.Unlock()
+	h(w, r)
+}
+
+func (s *service) commit(r *harness.UpstreamRequest) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.paid[string(r.Body)] = true
+}
+
+func (s *service) pay(w http.ResponseWriter, r *harness.UpstreamRequest) {
+	s.commit(r)
+	w.Header().Set(operationHeader, r.Header.Get(operationHeader))
+	harness.Text(201, "paid")(w, r)
+}
+
+// commitThen returns a handler that commits the payment and then calls h.
+func (s *service) commitThen(h harness.Handler) harness.Handler {
+	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		s.commit(r)
+		h(w, r)
+	}
+}
+
+// crash commits the payment and takes the service down.
+func (s *service) crash(w http.ResponseWriter, r *harness.UpstreamRequest) {
+	s.commit(r)
+	s.down.Store(true)
+	badGateway(w, r)
+}
+
+// wantAttempts checks how often req was forwarded.
+func (s *service) wantAttempts(t *testing.T, req harness.Request, want int) {
+	t.Helper()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if got := s.received[req.Body]; got != want {
+		t.Fatalf("the request was forwarded %d times, want %d", got, want)
+	}
+}
+
+func (s *service) awaitDown(t *testing.T) {
+	t.Helper()
+	s.AwaitLog(t, "upstream is down")
+}
+
+// awaitCrash waits until the proxy has noticed the outage and stored the unknown outcome.
+func (s *service) awaitCrash(t *testing.T) {
+	t.Helper()
+	s.awaitDown(t)
+	harness.Eventually(t, "an unknown outcome", func() bool { return len(s.ListKeys(t, "state=unknown")) == 1 })
+}
+
+func (s *service) awaitWaiting(t *testing.T, n float64) {
+	t.Helper()
+	s.AwaitMetrics(t, map[string]float64{"waiting_for_upstream": n})
+}
+
+// wantFirstError checks that res is the gateway's own 502.
+func wantFirstError(t *testing.T, res *harness.Response) {
+	t.Helper()
+	if res.WantFresh(t, 502); string(res.Body) != "the gateway's page" || res.Get("Idempotency-Not-Forwarded") != "" {
+		t.Fatalf("want the first attempt's response; the response:\n%s", res)
+	}
+}
