@@ -68,7 +68,7 @@ type Fields map[string][]string
 // of values, and the values. Values are stored verbatim. The header also carries the metadata.
 const (
 	recordMagic   = "IDR"
-	recordVersion = 3 // versions 1 and 2 were never released
+	recordVersion = 3 // versions 1 and 2 were never shipped
 
 	flagNotStored = 1
 	flagTraced    = 2 // set only by version 0.2.0

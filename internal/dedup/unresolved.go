@@ -65,7 +65,7 @@ func rejectUnknown(rule *policy.Rule, op policy.Operation, e driver.Entry) *reje
 		return outcomeUnknown()
 	}
 	r := RetryableUnknown(nil)
-	r.Unavailable = false // this request is never resent
+	r.NoAnswer = false // this request is never resent
 	return r
 }
 
@@ -77,7 +77,7 @@ func (d Decision) Held() Decision {
 // RetryableUnknown returns the rejection for an unknown outcome that a later retry may resolve. err may be nil.
 func RetryableUnknown(err error) *rejection.Rejection {
 	return &rejection.Rejection{
-		Reason: rejection.OutcomeUnknown, RetryAfter: time.Second, Unavailable: true, Err: err,
+		Reason: rejection.OutcomeUnknown, RetryAfter: time.Second, NoAnswer: true, Err: err,
 		Detail: "A request with this idempotency key was forwarded, and its outcome is not known yet. Retry later with the same key, not a new one.",
 	}
 }

@@ -14,11 +14,14 @@ import (
 // client does not know of that retry, so it would take any error for the answer to its own request, and a 401 or a
 // 503 for proof that nothing was executed. It therefore gets either the operation's result or the first error.
 
-// A failure is a first attempt whose error is withheld from the client during the proxy's own retry.
-type failure struct {
+// A withheldError is the error of a first attempt, which the client does not get during the proxy's own retry.
+type withheldError struct {
 	respond func() // sends the error
 	body    []byte // of the request
 }
+
+// isOwnRetry reports whether the request is in the proxy's own retry, which must send no error to the client.
+func (x *exchange) isOwnRetry() bool { return x.withheld != nil }
 
 // errWithheld reports a response that is not delivered, or not yet, because of the proxy's own retry.
 var errWithheld = errors.New("the response is withheld from the client")
@@ -30,15 +33,15 @@ func (e *execution) mayRetry() bool {
 	v := e.verdict
 	broken := v.Cause == metrics.CauseConnection || v.Cause == metrics.CauseReset
 	crashed := broken || v.Status == http.StatusBadGateway
-	isFirst := !e.claim.Resends() && !e.responded
-	return v.Action == verdict.MarkUnknown && crashed && isFirst && e.attempt.Recoverable()
+	repeatable := crashed && !e.claim.Resends() && !e.bodyFreed
+	return v.Action == verdict.MarkUnknown && repeatable && e.attempt.Recoverable()
 }
 
 // withhold keeps the upstream's buffered error response for the case that the retry fails.
 func (e *execution) withhold(res *http.Response, body []byte) error {
 	w, status, header := e.w, res.StatusCode, res.Header
 	delete(header, "Trailer")
-	e.failure = &failure{body: e.body.Bytes(), respond: func() {
+	e.withheld = &withheldError{body: e.body.Bytes(), respond: func() {
 		maps.Copy(w.Header(), header)
 		w.WriteHeader(status)
 		_, _ = w.Write(body) // fails only if the client has disconnected
@@ -48,7 +51,8 @@ func (e *execution) withhold(res *http.Response, body []byte) error {
 
 // perform executes a claimed request, and retries it if execute has withheld its failure.
 func (x *exchange) perform(claim *dedup.Claim) {
-	if x.execute(claim, x.admission.TakeBody()); x.failure == nil {
+	x.execute(claim, x.admission.TakeBody())
+	if x.withheld == nil {
 		return
 	}
 	first := x.outcome
@@ -58,7 +62,7 @@ func (x *exchange) perform(claim *dedup.Claim) {
 	}
 	x.outcome.mergeFirstAttempt(first, x.w.status != 0)
 	if x.w.status == 0 {
-		x.failure.respond()
+		x.withheld.respond()
 	}
 }
 
@@ -66,8 +70,8 @@ func (x *exchange) perform(claim *dedup.Claim) {
 // client's retry, it never claims a free key and never fails open: if the store has lost the unknown outcome,
 // nothing shows that executing the request again is safe.
 func (x *exchange) retry() {
-	body := x.failure.body
-	x.failure.body = nil
+	body := x.withheld.body
+	x.withheld.body = nil
 	if x.outcome.err = x.beginAttempt(); x.outcome.err != nil {
 		return
 	}

@@ -12,11 +12,11 @@ import (
 // rankOf returns a rule's specificity, for comparison with slices.Compare. Patterns that match the
 // same request are ordered as in ServeMux, and ties are broken by the number of conditions.
 func rankOf(rule *policy.Rule) []int {
-	hosts, literals, wildcards, exact := min(1, len(rule.Host)), 0, 0, 1
+	hosts, literals, wildcards, fixedLength := min(1, len(rule.Host)), 0, 0, 1
 	for s := range strings.SplitSeq(rule.Path, "/") {
 		switch {
 		case strings.HasSuffix(s, "...}"):
-			exact = 0
+			fixedLength = 0
 		case strings.HasPrefix(s, "{") && s != "{$}":
 			wildcards++
 		case s != "":
@@ -24,9 +24,9 @@ func rankOf(rule *policy.Rule) []int {
 		}
 	}
 	if strings.HasSuffix(rule.Path, "/") {
-		exact = 0
+		fixedLength = 0
 	}
-	return []int{hosts, literals, wildcards, exact, conditionCount(rule)}
+	return []int{hosts, literals, wildcards, fixedLength, conditionCount(rule)}
 }
 
 // withoutConditions returns a copy of rule without its query and header conditions.

@@ -113,11 +113,11 @@ func (seen Fields) record(group *conditionGroup, f field, valueKey []byte) {
 	}
 	seen[condition{fieldName: group.fieldName}]++
 	for _, c := range group.byValue[string(valueKey)] {
-		exact := 0
+		matches := 0
 		if f == c.wanted {
-			exact = 1
+			matches = 1
 		}
-		seen[c] += exact
+		seen[c] += matches
 	}
 }
 
@@ -127,11 +127,11 @@ func (seen Fields) record(group *conditionGroup, f field, valueKey []byte) {
 func (seen Fields) meet(conditions []condition) (some, all bool) {
 	all = true
 	for _, c := range conditions {
-		exact, ok := seen[c]
+		matches, ok := seen[c]
 		if !ok {
 			return false, false
 		}
-		all = all && exact == seen[condition{fieldName: c.fieldName}]
+		all = all && matches == seen[condition{fieldName: c.fieldName}]
 	}
 	return true, all
 }

@@ -17,7 +17,7 @@ const (
 	// Connecting is not enough, because the port forwarder of a stopped container accepts
 	// connections and then closes them.
 	probeOpenTime = time.Second
-	// probeTimeout limits one readiness request.
+	// probeTimeout limits one probe.
 	probeTimeout = 10 * time.Second
 )
 
@@ -61,7 +61,7 @@ func (u *Upstream) probeGet(ctx context.Context, host, path string, failures ...
 	}
 	defer res.Body.Close()
 	if slices.Contains(append(failures, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout), res.StatusCode) {
-		return fmt.Errorf("readiness request returned status %d", res.StatusCode)
+		return fmt.Errorf("probe returned status %d", res.StatusCode)
 	}
 	return nil
 }

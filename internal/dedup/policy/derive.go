@@ -202,7 +202,7 @@ func (p KeyPart) Find(pattern string, req selector.Request) selector.Match {
 	} else {
 		// A batch, as in GraphQL or JSON-RPC, has no single key but may contain the operation.
 		batch := !f.Present && jsontext.Value(selector.TrimBOM(req.Body)).Kind() == '[' && bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`))
-		f.Present, f.Ambiguous = ReleaseCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.Ambiguous || batch
+		f.Present, f.Ambiguous = ValueCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.Ambiguous || batch
 	}
 	f.Value, f.Description = string(p.Equals), f.Description+" with the value "+string(p.Equals)
 	return f

@@ -160,7 +160,7 @@ func TestFindItem(t *testing.T) {
 }
 
 func TestIsDone(t *testing.T) {
-	c := policy.Reconcile{DoneIf: policy.ReleaseCondition{JSON: "/charge/paid", Equals: "true"}}
+	c := policy.Reconcile{DoneIf: policy.ValueCondition{JSON: "/charge/paid", Equals: "true"}}
 	for item, want := range map[string]bool{
 		`{"charge": {"paid": true}}`:                true,
 		`{"charge": {"paid": false}}`:               false,
@@ -204,7 +204,7 @@ func reconcileChecks() []ruleCheck {
 		{func(r *policy.Rule) { r.Reconcile.DoneIf.Equals = "paid" }, "reconcile.done_if", "requires json"},
 		{func(r *policy.Rule) { r.Reconcile.DoneIf.JSON = "/state" }, "reconcile.done_if.equals", "is required"},
 		{func(r *policy.Rule) {
-			r.Reconcile.DoneIf = policy.ReleaseCondition{JSON: "/state", Header: "X-State", Equals: "paid"}
+			r.Reconcile.DoneIf = policy.ValueCondition{JSON: "/state", Header: "X-State", Equals: "paid"}
 		}, "reconcile.done_if", "does not support header"},
 	}
 	for _, template := range []string{

@@ -19,7 +19,7 @@ func gzipped(text string) string {
 }
 
 func TestReleaseIfJSON(t *testing.T) {
-	rule := policy.Rule{ReleaseIf: []policy.ReleaseCondition{
+	rule := policy.Rule{ReleaseIf: []policy.ValueCondition{
 		{JSON: "/result", Equals: "later"}, {JSON: "/errors/0/code", Equals: "8"}, {JSON: "/ok", Equals: "false"},
 	}}
 	const later = `{"result":"later"}`
@@ -59,7 +59,7 @@ func TestReleaseIfJSON(t *testing.T) {
 }
 
 func TestReleaseIfHeader(t *testing.T) {
-	rule := policy.Rule{ReleaseIf: []policy.ReleaseCondition{{Header: "grpc-status", Equals: "8"}}}
+	rule := policy.Rule{ReleaseIf: []policy.ValueCondition{{Header: "grpc-status", Equals: "8"}}}
 	for _, tc := range []struct {
 		header, trailer string // values, separated by spaces
 		want            bool

@@ -57,11 +57,11 @@ type Rejection struct {
 	Reason     Reason
 	Detail     string        // explanation for the client, in complete sentences
 	RetryAfter time.Duration // suggested delay before a retry; 0 if retrying will not help
-	// Unavailable, for OutcomeUnknown, means that a lookup or resend got no usable answer from the upstream.
-	// The client is told so with status 503, because most retry libraries take a 409 as final.
-	Unavailable bool
-	KeyHash     driver.ID // the key that the rejection concerns, if it is known; clients may quote it
-	Err         error     // underlying error, which is only logged; may be nil
+	// NoAnswer, for OutcomeUnknown, means that a retry could resolve the outcome, but this one got no usable answer
+	// from the upstream or could not ask. It selects status 503, because most retry libraries take a 409 as final.
+	NoAnswer bool
+	KeyHash  driver.ID // the key that the rejection concerns, if it is known; clients may quote it
+	Err      error     // underlying error, which is only logged; may be nil
 }
 
 // Error returns a description for logs. It may contain internal details.

@@ -8,7 +8,6 @@ import (
 
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/server/outage"
-	"idemproxy/internal/store/driver"
 )
 
 var errUpstreamDown = errors.New("the upstream fails its probe")
@@ -38,7 +37,7 @@ func (a *Admission) UpstreamSucceeded(sent time.Time) { a.controller.Outages.Suc
 // AdmitNewKey reports whether the request may claim a free key and be forwarded now. It may not during a
 // pause or an outage, whose end the caller awaits with AwaitNewKey.
 func (a *Admission) AdmitNewKey() bool {
-	cleared := a.cleared || !a.controller.Outages.Holds(a.host())
+	cleared := a.cleared || !a.controller.Outages.MustWait(a.host())
 	a.cleared = false
 	return cleared && a.EnterGate()
 }
@@ -103,9 +102,10 @@ func (a *Admission) awaitBack(deadline time.Time) bool {
 
 // sleep reports whether d has passed without a disconnect or a shutdown.
 func (a *Admission) sleep(d time.Duration) bool {
-	ctx, cancel := a.waitContext(time.Hour)
+	ctx, cancel := a.waitContext(d)
 	defer cancel()
-	return driver.Sleep(ctx, d)
+	<-ctx.Done()
+	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
 // waitContext returns a context that is done after timeout, a disconnect of the client, or a shutdown.

@@ -172,7 +172,7 @@ func (pw *Writer) templateFor(rej *rejection.Rejection) template {
 	if rej.Reason == rejection.OutcomeUnknown && rej.RetryAfter > 0 { // a later retry can reconcile it
 		tmpl.retry, tmpl.page = "true", pageReconciling
 	}
-	if rej.Unavailable {
+	if rej.NoAnswer {
 		tmpl.status = http.StatusServiceUnavailable
 	}
 	return tmpl

@@ -13,7 +13,7 @@ const staleAfter = 15 * time.Second
 // advice returns a suggestion to set health_path if probing "/" has proved useless for h, and otherwise "".
 func (d *Detector) advice(h *host) string {
 	switch {
-	case !d.options.Unverified:
+	case !d.options.DefaultPath:
 		return ""
 	case h.state == ignoring && h.nextProbe.After(h.probeBegan): // a probe has failed since the success
 		return "GET / fails although the service works, so outages are not detected; set upstream.health_path"

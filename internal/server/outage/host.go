@@ -2,6 +2,8 @@ package outage
 
 import "time"
 
+// A trial is a new key that is forwarded although the probe fails. A false alarm is a failed request after
+// which the probe passes.
 const (
 	// maxProbeGrace limits how long new keys wait for a probe that has not failed yet. A gateway without a
 	// backend answers much sooner.

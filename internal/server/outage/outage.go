@@ -27,11 +27,11 @@ const (
 type Options struct {
 	// Probe returns an error if the upstream does not serve the given Host. If it is nil, nothing is detected.
 	Probe func(ctx context.Context, host string) error
-	// Unverified means that no operator has chosen the probe's path, so the probe may fail while the service works.
-	Unverified bool
-	Serving    context.Context // probes stop when it is done
-	Background *task.Group
-	Log        *zap.Logger
+	// DefaultPath means that the probe requests "/", which may fail while the service works.
+	DefaultPath bool
+	Serving     context.Context // probes stop when it is done
+	Background  *task.Group
+	Log         *zap.Logger
 }
 
 // A Detector tracks, for each Host, whether the upstream is down. It is safe for concurrent use.
@@ -104,7 +104,7 @@ func (d *Detector) update(name string, f func(*host)) {
 func (d *Detector) Succeeded(name string, sent time.Time) {
 	d.update(name, func(h *host) {
 		h.failures = 0
-		if h.state == down && d.options.Unverified && sent.After(h.since) {
+		if h.state == down && d.options.DefaultPath && sent.After(h.since) {
 			h.ignoreProbe()
 		}
 		if h.state == ignoring {
@@ -113,10 +113,10 @@ func (d *Detector) Succeeded(name string, sent time.Time) {
 	})
 }
 
-// Holds reports whether a new key for the named host must call Await before it is claimed.
-func (d *Detector) Holds(name string) (holds bool) {
-	d.update(name, func(h *host) { holds = h.state == down || h.probeGrace() > 0 })
-	return holds
+// MustWait reports whether a new key for the named host must call Await before it is claimed.
+func (d *Detector) MustWait(name string) (must bool) {
+	d.update(name, func(h *host) { must = h.state == down || h.probeGrace() > 0 })
+	return must
 }
 
 // A Waiter is the kind of request that waits for the upstream.
@@ -162,7 +162,7 @@ func (d *Detector) delay(ctx context.Context, h *host, w Waiter, hasWaited bool)
 	switch {
 	case h.state == down:
 		d.probe(h)
-		mayBeTrial := w == NewKey && d.options.Unverified && ctx.Err() == nil
+		mayBeTrial := w == NewKey && d.options.DefaultPath && ctx.Err() == nil
 		if mayBeTrial && h.takeTrial() {
 			return 0
 		}

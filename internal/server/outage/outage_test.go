@@ -30,10 +30,10 @@ type fixture struct {
 	probes  int
 }
 
-func run(t *testing.T, unverified bool, test func(*fixture)) {
+func run(t *testing.T, defaultPath bool, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t, began: time.Now(), down: map[string]bool{}}
-		f.Detector = NewDetector(Options{Probe: f.probe, Unverified: unverified, Serving: t.Context(), Background: task.NewGroup(zap.NewNop()), Log: zap.NewNop()})
+		f.Detector = NewDetector(Options{Probe: f.probe, DefaultPath: defaultPath, Serving: t.Context(), Background: task.NewGroup(zap.NewNop()), Log: zap.NewNop()})
 		test(f)
 	})
 }
@@ -116,7 +116,7 @@ func TestNewKeysWaitUntilProbePasses(t *testing.T) {
 		f.succeed(shop)
 		f.wantProbes(0)
 		f.crash(shop)
-		if !f.Holds(shop) || f.Holds("other.example") {
+		if !f.MustWait(shop) || f.MustWait("other.example") {
 			t.Fatal("want only the failed host to hold new keys")
 		}
 		f.wantConditions("upstream_down")
@@ -148,7 +148,7 @@ func TestSlowProbeDelaysNewKeysOnlyBriefly(t *testing.T) {
 		f.wantWait(NewKey, 0, 0, 0, true) // a request that may not wait is not rejected
 		f.wantWait(Retry, 10*time.Millisecond, 10*time.Millisecond, 10*time.Millisecond, false)
 		f.wantWait(NewKey, time.Minute, 90*time.Millisecond, 90*time.Millisecond, true)
-		if f.Holds(shop) {
+		if f.MustWait(shop) {
 			t.Fatal("new keys still wait")
 		}
 		f.wantWait(Retry, time.Minute, 2900*time.Millisecond, 2900*time.Millisecond, true)
@@ -183,14 +183,14 @@ func TestUselessProbeIsIgnoredUntilItPasses(t *testing.T) {
 	run(t, true, func(f *fixture) {
 		time.Sleep(time.Second)
 		f.crash(shop)
-		if f.Succeeded(shop, f.began); !f.Holds(shop) {
+		if f.Succeeded(shop, f.began); !f.MustWait(shop) {
 			t.Fatal("a request from before the outage has ended it")
 		}
 		f.succeed(shop)
 		f.wantConditions("probe")
 		for range 1000 {
 			time.Sleep(time.Second)
-			if f.fail(shop); f.Holds(shop) {
+			if f.fail(shop); f.MustWait(shop) {
 				t.Fatal("the useless probe holds new keys")
 			}
 		}
@@ -201,7 +201,7 @@ func TestUselessProbeIsIgnoredUntilItPasses(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.succeed(shop)
 		f.wantConditions()
-		if f.crash(shop); !f.Holds(shop) {
+		if f.crash(shop); !f.MustWait(shop) {
 			t.Fatal("the probe is still ignored")
 		}
 	})
@@ -243,10 +243,10 @@ func TestMadeUpHostsDisturbNoOther(t *testing.T) {
 		}
 		long := strings.Repeat("x", maxHostLength+1)
 		f.crash(long)
-		if len(f.hosts) != maxHosts || f.Holds(long) || f.Holds("healthy.example") {
+		if len(f.hosts) != maxHosts || f.MustWait(long) || f.MustWait("healthy.example") {
 			t.Fatalf("got %d hosts, want %d, and neither an overlong nor a healthy one", len(f.hosts), maxHosts)
 		}
-		if f.crash("late.example"); !f.Holds(shop) || !f.Holds("late.example") {
+		if f.crash("late.example"); !f.MustWait(shop) || !f.MustWait("late.example") {
 			t.Fatal("made-up hosts have hidden an outage")
 		}
 		<-done

@@ -11,17 +11,17 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Step 1 leaves a marker in each store, so that step 2 can tell that it uses the same two stores in the same
-// direction. The marker's data is the digest of the new file's key settings, until step 2 replaces it.
+// Step 1 leaves a stamp in each store, so that step 2 can tell that it uses the same two stores in the same
+// direction. The stamp's data is the digest of the new file's key settings, until step 2 replaces it.
 const (
 	sourceID driver.ID = ".migration.source" // in the old store
 	targetID driver.ID = ".migration.target" // in the new store
 
 	started = "started" // step 2 has begun after step 1
-	skipped = "skipped" // step 2 has begun without step 1; the marker is only a trace
+	skipped = "skipped" // step 2 has begun without step 1; the stamp is only a trace
 
-	markerTTL    = 90 * 24 * time.Hour
-	markInterval = time.Minute
+	stampTTL      = 90 * 24 * time.Hour
+	stampInterval = time.Minute
 )
 
 // ErrNoTrace reports that the store that migrate.from names has never been used.
@@ -47,7 +47,7 @@ func (m *Migration) Verify(ctx context.Context) (problems []string, err error) {
 	return problems, nil
 }
 
-// inspectOld returns the old store's marker, and a problem if the old file's routes are not those that wrote
+// inspectOld returns the old store's stamp, and a problem if the old file's routes are not those that wrote
 // the keys.
 func (m *Migration) inspectOld(ctx context.Context) (source driver.Entry, problems []string, err error) {
 	if source, err = m.Other.Store.Get(ctx, sourceID); err != nil {
@@ -77,10 +77,10 @@ func (m *Migration) inspectOld(ctx context.Context) (source driver.Entry, proble
 	}
 }
 
-// mark writes the markers if they are due. They also outlive the old store's keys, so that a restart finds a
+// stamp writes the stamps if they are due. They also outlive the old store's keys, so that a restart finds a
 // trace. After a failure, which the probes report, the next call tries again.
-func (m *Migration) mark(ctx context.Context) {
-	if time.Since(m.marked) < markInterval {
+func (m *Migration) stamp(ctx context.Context) {
+	if time.Since(m.stamped) < stampInterval {
 		return
 	}
 	source, target, step := m.Other.Store, m.Own.Store, started
@@ -88,7 +88,7 @@ func (m *Migration) mark(ctx context.Context) {
 		source, target, step = target, source, keysettings.Digest(m.Other.Routes)
 	}
 	write := func(s driver.Store, id driver.ID) error {
-		return driver.Update(ctx, s, id, markerTTL, func(old driver.Entry) ([]byte, error) {
+		return driver.Update(ctx, s, id, stampTTL, func(old driver.Entry) ([]byte, error) {
 			switch {
 			case !m.skippedStep1:
 				return []byte(step), nil
@@ -99,6 +99,6 @@ func (m *Migration) mark(ctx context.Context) {
 		})
 	}
 	if errors.Join(write(source, sourceID), write(target, targetID)) == nil {
-		m.marked = time.Now()
+		m.stamped = time.Now()
 	}
 }
