@@ -34,6 +34,9 @@ func (a *Admission) UpstreamFailed() { a.controller.Outages.Failed(a.host()) }
 // UpstreamSucceeded reports that the service has handled the request, which was sent at the given time.
 func (a *Admission) UpstreamSucceeded(sent time.Time) { a.controller.Outages.Succeeded(a.host(), sent) }
 
+// UpstreamRejected is like UpstreamSucceeded, for an error response that leaves no unknown outcome.
+func (a *Admission) UpstreamRejected(sent time.Time) { a.controller.Outages.Rejected(a.host(), sent) }
+
 // AdmitNewKey reports whether the request may claim a free key and be forwarded now. It may not during a
 // pause or an outage, whose end the caller awaits with AwaitNewKey.
 func (a *Admission) AdmitNewKey() bool {
@@ -69,7 +72,10 @@ func (a *Admission) AwaitNewKey(recheck time.Duration) *rejection.Rejection {
 	switch {
 	case a.request.Context().Err() != nil:
 		return Overloaded()
-	case a.cleared, mayWaitAgain:
+	case a.cleared:
+		a.outageDeadline = time.Time{}
+		return nil
+	case mayWaitAgain:
 		return nil
 	default:
 		return Unreachable(errUpstreamDown)

@@ -30,6 +30,9 @@ func (d *Detector) Conditions() []health.Condition {
 	defer d.mu.Unlock()
 	var outage, probe health.Condition
 	for _, h := range d.hosts {
+		if !d.isReal(h) {
+			continue
+		}
 		if h.state == down && time.Since(h.probeBegan) < staleAfter {
 			outage = earlier(outage, health.Condition{Code: "upstream_down", Since: h.since, Detail: "the upstream fails its probe, so new keys wait and stay free"})
 		}

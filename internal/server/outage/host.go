@@ -10,6 +10,9 @@ const (
 	maxProbeGrace = 100 * time.Millisecond
 	// probeInterval is the time between the probes of a host that is down.
 	probeInterval = 200 * time.Millisecond
+	// hungProbe is how long a probe may run before another starts beside it. A gateway may still be connecting
+	// to a dead backend when the new one is ready.
+	hungProbe = time.Second
 	// The time between two trials doubles from firstTrial to maxTrialInterval.
 	firstTrial, maxTrialInterval = 4 * time.Second, 30 * time.Second
 	// maxFalseAlarms limits how many failures in a row can be ignored. With a probe after every failure, the probes
@@ -41,11 +44,17 @@ type host struct {
 	lastFailure time.Time
 	falseAlarms int // each raises the number of failures that start a probe
 
-	probing      chan struct{} // closed when the running probe ends; nil if there is none
-	probeBegan   time.Time
-	failedProbes int // in a row
+	alarm time.Time // when failures called for a probe; zero once a probe has passed
+
+	probes       int           // running
+	probed       chan struct{} // closed and replaced whenever a probe ends
+	probeBegan   time.Time     // of the latest probe
+	lastPass     time.Time     // when the latest probe that passed began
+	failedProbes int           // in a row
 	nextProbe    time.Time
-	nextTrial    time.Time
+
+	trialBegan time.Time // of the latest trial in this outage; zero if there was none
+	nextTrial  time.Time
 }
 
 // countFailure records a failed request, and reports whether it calls for a probe.
@@ -59,19 +68,35 @@ func (h *host) countFailure() bool {
 	return h.failures > h.falseAlarms
 }
 
-// probeGrace returns how much longer new keys wait for the running probe. It is at most 0 if they don't.
-func (h *host) probeGrace() time.Duration {
-	if h.probing == nil || h.state == ignoring {
-		return 0
+func (h *host) raiseAlarm() {
+	if h.state == up && h.alarm.IsZero() {
+		h.alarm = time.Now()
 	}
-	return maxProbeGrace - time.Since(h.probeBegan)
 }
 
-func (h *host) probePassed() {
-	if h.state != ignoring && h.failedProbes <= maxUnluckyProbes && !h.wasDownLong() {
+// probeGrace returns how much longer new keys wait for the running probe. It is at most 0 if they don't.
+func (h *host) probeGrace() time.Duration {
+	switch {
+	case h.probes == 0, h.state == ignoring:
+		return 0
+	case h.state == down:
+		return maxProbeGrace - time.Since(h.probeBegan)
+	default:
+		return maxProbeGrace - time.Since(h.alarm)
+	}
+}
+
+func (h *host) probePassed(began time.Time) {
+	alarmed := !h.alarm.IsZero() // otherwise the probe was only for a retry
+	wasBrief := h.state != ignoring && h.failedProbes <= maxUnluckyProbes && !h.wasDownLong()
+	if alarmed && wasBrief {
 		h.falseAlarms = min(h.falseAlarms+1, maxFalseAlarms)
 	}
-	h.state, h.failures, h.failedProbes, h.nextProbe = up, 0, 0, time.Time{}
+	if alarmed || h.state != up {
+		h.failures = 0
+	}
+	h.state, h.lastPass, h.failedProbes = up, began, 0
+	h.alarm, h.nextProbe, h.trialBegan = time.Time{}, time.Time{}, time.Time{}
 }
 
 // wasDownLong reports whether the host has been down for longer than unlucky probes explain. Without
@@ -80,10 +105,10 @@ func (h *host) wasDownLong() bool {
 	return h.state == down && time.Since(h.since) > (maxUnluckyProbes+2)*probeInterval
 }
 
-func (h *host) probeFailed() {
+func (h *host) probeFailed(began time.Time) {
 	now := time.Now()
 	if h.state == up {
-		h.state, h.since, h.nextTrial = down, h.probeBegan, now.Add(firstTrial)
+		h.state, h.since, h.nextTrial = down, began, now.Add(firstTrial)
 	}
 	h.failedProbes++
 	h.nextProbe = now.Add(probeInterval)
@@ -100,6 +125,12 @@ func (h *host) takeTrial() bool {
 	if now.Before(h.nextTrial) || h.probeGrace() > 0 {
 		return false
 	}
-	h.nextTrial = now.Add(min(now.Sub(h.since)+firstTrial, maxTrialInterval))
+	h.trialBegan, h.nextTrial = now, now.Add(min(now.Sub(h.since)+firstTrial, maxTrialInterval))
 	return true
+}
+
+// isTrial reports whether a request that was sent at the given time is the latest trial, or followed it. An earlier
+// request may have been served by a worker that was shutting down.
+func (h *host) isTrial(sent time.Time) bool {
+	return h.state == down && !h.trialBegan.IsZero() && !sent.Before(h.trialBegan)
 }

@@ -7,6 +7,7 @@ package outage
 
 import (
 	"context"
+	"hash/maphash"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,12 +16,6 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"idemproxy/internal/task"
-)
-
-// Clients choose the Host, so the table of hosts is limited.
-const (
-	maxHosts      = 256
-	maxHostLength = 253 + len(":65535") // RFC 1035, section 2.3.4
 )
 
 // Options configures a Detector.
@@ -39,6 +34,7 @@ type Detector struct {
 	options Options
 	hints   *zap.Logger // sampled to one line a minute for each message
 	used    atomic.Bool // a request has failed; until then, no request takes the lock
+	served  servedSet
 
 	mu    sync.Mutex
 	hosts map[string]*host // hosts on which a request has failed
@@ -46,45 +42,23 @@ type Detector struct {
 
 // NewDetector returns a Detector that considers every host to be up.
 func NewDetector(o Options) *Detector {
-	return &Detector{options: o, hosts: map[string]*host{}, hints: zap.New(zapcore.NewSamplerWithOptions(o.Log.Core(), time.Minute, 1, 0))}
+	d := &Detector{options: o, hosts: map[string]*host{}, hints: zap.New(zapcore.NewSamplerWithOptions(o.Log.Core(), time.Minute, 1, 0))}
+	d.served.seed = maphash.MakeSeed()
+	return d
 }
 
 // Failed reports that a guarded request for the named host has left an unknown outcome. It does not block.
 func (d *Detector) Failed(name string) {
-	if d.options.Probe == nil || len(name) > maxHostLength {
+	if d.options.Probe == nil {
 		return
 	}
 	d.used.Store(true)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	h := d.hosts[name]
-	if h == nil {
-		if len(d.hosts) >= maxHosts && !d.evict() {
-			return
-		}
-		h = &host{name: name}
-		d.hosts[name] = h
-	}
-	if h.countFailure() {
+	if h := d.track(name); h != nil && h.countFailure() {
+		h.raiseAlarm()
 		d.probe(h)
 	}
-}
-
-// evict removes the least recently used host that is idle, and reports whether there was one. d.mu must be held.
-func (d *Detector) evict() bool {
-	var oldest *host
-	for _, h := range d.hosts {
-		if h.waiters > 0 || h.probing != nil {
-			continue
-		}
-		if oldest == nil || h.lastUsed.Before(oldest.lastUsed) {
-			oldest = h
-		}
-	}
-	if oldest != nil {
-		delete(d.hosts, oldest.name)
-	}
-	return oldest != nil
 }
 
 // update calls f with d.mu held if a request has failed on the named host.
@@ -102,13 +76,24 @@ func (d *Detector) update(name string, f func(*host)) {
 
 // Succeeded reports that the service has handled a guarded request that was sent at the given time.
 func (d *Detector) Succeeded(name string, sent time.Time) {
+	d.served.add(name)
 	d.update(name, func(h *host) {
 		h.failures = 0
-		if h.state == down && d.options.DefaultPath && sent.After(h.since) {
+		if h.isTrial(sent) {
 			h.ignoreProbe()
 		}
 		if h.state == ignoring {
 			d.probe(h)
+		}
+	})
+}
+
+// Rejected is like Succeeded, for an error response that leaves no unknown outcome. It may come from the
+// gateway, so it shows nothing about the service. If it ends a trial, which then cost nothing, another may follow.
+func (d *Detector) Rejected(name string, sent time.Time) {
+	d.update(name, func(h *host) {
+		if h.isTrial(sent) {
+			h.nextTrial = time.Time{}
 		}
 	})
 }
@@ -125,7 +110,7 @@ type Waiter int
 const (
 	// NewKey waits only briefly for the first probe's result, and may be let through as a trial.
 	NewKey Waiter = iota
-	// Retry is the proxy's own retry of a request that has just failed. It waits for the first probe's result.
+	// Retry is the proxy's own retry of a request that has just failed. It waits until a new probe has passed.
 	Retry
 )
 
@@ -133,17 +118,24 @@ const (
 // meanwhile. If ctx is done first, a new key may still be forwarded unless a probe has failed.
 func (d *Detector) Await(ctx context.Context, name string, w Waiter) bool {
 	var h *host
+	var lastFailure, graceEnd time.Time
 	d.update(name, func(found *host) {
-		h = found
+		h, lastFailure, graceEnd = found, found.lastFailure, time.Now().Add(found.probeGrace())
 		h.waiters++ // prevents its eviction
 	})
 	if h == nil {
 		return true
 	}
 	defer d.update(name, func(h *host) { h.waiters-- })
-	for hasWaited := false; ; hasWaited = true {
+	for {
 		d.mu.Lock()
-		delay, probed := d.delay(ctx, h, w, hasWaited), h.probing
+		var delay time.Duration
+		if w == NewKey {
+			delay = d.delayNewKey(ctx, h, graceEnd)
+		} else {
+			delay = d.delayRetry(h, lastFailure)
+		}
+		probed := h.probed
 		d.mu.Unlock()
 		if delay <= 0 || ctx.Err() != nil {
 			return delay <= 0
@@ -156,56 +148,70 @@ func (d *Detector) Await(ctx context.Context, name string, w Waiter) bool {
 	}
 }
 
-// delay returns how long a waiter must sleep before it asks again, or at most 0 if it may proceed. The end of a
-// probe also wakes it. d.mu must be held.
-func (d *Detector) delay(ctx context.Context, h *host, w Waiter, hasWaited bool) time.Duration {
+// delayNewKey returns how long a new key must sleep before it asks again, or at most 0 if it may proceed.
+// Unless the host is down, the key waits no longer than until graceEnd. d.mu must be held.
+func (d *Detector) delayNewKey(ctx context.Context, h *host, graceEnd time.Time) time.Duration {
 	switch {
 	case h.state == down:
 		d.probe(h)
-		mayBeTrial := w == NewKey && d.options.DefaultPath && ctx.Err() == nil
-		if mayBeTrial && h.takeTrial() {
+		if d.options.DefaultPath && ctx.Err() == nil && h.takeTrial() {
 			return 0
 		}
 		return probeInterval / 2
-	case hasWaited && w == NewKey: // a series of probes that pass must not delay it again
+	case ctx.Err() != nil:
 		return 0
-	case w == NewKey && ctx.Err() == nil:
-		return h.probeGrace()
-	case w == Retry && h.probing != nil && h.state == up:
-		return time.Minute // longer than any probe
 	default:
-		return 0
+		return min(h.probeGrace(), time.Until(graceEnd))
 	}
 }
 
-// probe starts a probe of h, unless one is running or the next is not due. d.mu must be held.
+// delayRetry is like delayNewKey, for the retry of a request that failed at the given time. A key gets only one
+// such retry, so it needs a probe even if false alarms have suppressed the usual one.
+func (d *Detector) delayRetry(h *host, failed time.Time) time.Duration {
+	isBack := h.state == up && !h.lastPass.Before(failed)
+	if isBack || h.state == ignoring {
+		return 0
+	}
+	d.probe(h)
+	return probeInterval / 2
+}
+
+// probe starts a probe of h if one is due. d.mu must be held.
 func (d *Detector) probe(h *host) {
-	if h.probing != nil || time.Now().Before(h.nextProbe) {
+	began := time.Now()
+	busy := h.probes > 0 && began.Sub(h.probeBegan) < hungProbe
+	if busy || began.Before(h.nextProbe) {
 		return
 	}
-	h.probing, h.probeBegan = make(chan struct{}), time.Now()
+	h.probes, h.probeBegan = h.probes+1, began
 	d.options.Background.Go(func(context.Context) {
 		var err error
-		defer func() { d.endProbe(h, err) }() // even after a panic
+		defer func() { d.endProbe(h, began, err) }() // even after a panic
 		err = d.options.Probe(d.options.Serving, h.name)
 	})
 }
 
 // endProbe applies the result of a probe. The log omits the host, which is client data.
-func (d *Detector) endProbe(h *host, err error) {
+func (d *Detector) endProbe(h *host, began time.Time, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	close(h.probing)
-	h.probing = nil
-	if d.options.Serving.Err() != nil {
+	close(h.probed)
+	h.probes, h.probed = h.probes-1, make(chan struct{})
+	if overtaken := began.Before(h.lastPass); overtaken || d.options.Serving.Err() != nil {
 		return
 	}
 	before := h.state
 	if err == nil {
-		h.probePassed()
+		h.probePassed(began)
 	} else {
-		h.probeFailed()
+		h.probeFailed(began)
 	}
+	if d.isReal(h) {
+		d.logChange(h, before, err)
+	}
+}
+
+func (d *Detector) logChange(h *host, before state, err error) {
 	switch {
 	case before == up && h.state == down:
 		d.options.Log.Warn("upstream is down", zap.Error(err), zap.String("hint", "new keys wait for up to upstream.connect_timeout and stay free"))

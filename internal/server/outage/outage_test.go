@@ -181,11 +181,13 @@ func TestHealthPathIsTrusted(t *testing.T) {
 
 func TestUselessProbeIsIgnoredUntilItPasses(t *testing.T) {
 	run(t, true, func(f *fixture) {
-		time.Sleep(time.Second)
 		f.crash(shop)
-		if f.Succeeded(shop, f.began); !f.MustWait(shop) {
-			t.Fatal("a request from before the outage has ended it")
+		if f.succeed(shop); !f.MustWait(shop) {
+			t.Fatal("a request that was no trial has ended the outage")
 		}
+		f.wantWait(NewKey, time.Minute, firstTrial-time.Second, firstTrial+time.Second, true)
+		f.Rejected(shop, time.Now())
+		f.wantWait(NewKey, time.Minute, 0, probeInterval, true) // the first trial cost nothing
 		f.succeed(shop)
 		f.wantConditions("probe")
 		for range 1000 {
@@ -194,7 +196,7 @@ func TestUselessProbeIsIgnoredUntilItPasses(t *testing.T) {
 				t.Fatal("the useless probe holds new keys")
 			}
 		}
-		if f.probes > 30 {
+		if f.probes > 50 {
 			t.Fatalf("got %d probes, want about one a minute", f.probes)
 		}
 		f.setDown(shop, false)
@@ -229,26 +231,73 @@ func TestFalseAlarmsRequireMoreFailures(t *testing.T) {
 	})
 }
 
-func TestMadeUpHostsDisturbNoOther(t *testing.T) {
+func TestRetryNeedsProbeDespiteFalseAlarm(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.fail(shop)
+		for range 3 { // the retries' probes are no false alarms
+			f.succeed(shop)
+			f.fail(shop)
+			f.wantWait(Retry, time.Minute, 0, 0, true)
+		}
+		if n := f.hosts[shop].falseAlarms; n != 1 {
+			t.Fatalf("got %d false alarms, want 1", n)
+		}
+		f.succeed(shop)
+		f.crash(shop)
+		f.wantWait(Retry, time.Minute, time.Minute, time.Minute, false)
+	})
+}
+
+func TestHungProbeDoesNotProlongOutage(t *testing.T) {
 	run(t, false, func(f *fixture) {
 		f.crash(shop)
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			f.await(NewKey, time.Minute)
-		}()
+		f.latency = 10 * time.Second
+		f.wantWait(NewKey, 300*time.Millisecond, 0, time.Second, false)
+		f.mu.Lock()
+		f.down[shop], f.latency = false, 0
+		f.mu.Unlock()
+		f.wantWait(NewKey, time.Minute, 0, hungProbe, true)
+		if time.Sleep(time.Minute); f.MustWait(shop) {
+			t.Fatal("the hung probe's failure has started another outage")
+		}
+	})
+}
+
+func TestMadeUpHostsDisturbNoOther(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		f.succeed(shop)
+		var waiters sync.WaitGroup
+		defer waiters.Wait()
+		ctx, cancel := context.WithCancel(f.t.Context())
+		defer cancel()
 		for i := range 2 * maxHosts {
-			time.Sleep(time.Microsecond)
 			f.crash(fmt.Sprint(i))
+			waiters.Go(func() { f.Await(ctx, fmt.Sprint(i), NewKey) })
+			synctest.Wait()
 		}
-		long := strings.Repeat("x", maxHostLength+1)
-		f.crash(long)
-		if len(f.hosts) != maxHosts || f.MustWait(long) || f.MustWait("healthy.example") {
-			t.Fatalf("got %d hosts, want %d, and neither an overlong nor a healthy one", len(f.hosts), maxHosts)
+		if len(f.hosts) != maxUnservedHosts || f.MustWait(shop) {
+			t.Fatalf("got %d hosts, want %d without the healthy one", len(f.hosts), maxUnservedHosts)
 		}
-		if f.crash("late.example"); !f.MustWait(shop) || !f.MustWait("late.example") {
+		f.wantConditions()
+		if f.crash(shop); !f.MustWait(shop) {
 			t.Fatal("made-up hosts have hidden an outage")
 		}
-		<-done
+		f.wantConditions("upstream_down")
+	})
+}
+
+func TestTableIsLimited(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		for i := range 2 * maxHosts {
+			f.succeed(fmt.Sprint(i))
+			if f.crash(fmt.Sprint(i)); !f.MustWait(fmt.Sprint(i)) {
+				t.Fatalf("the outage of host %d was not detected", i)
+			}
+		}
+		long := strings.Repeat("x", maxHostLength+1)
+		f.succeed(long)
+		if f.crash(long); len(f.hosts) != maxHosts || f.MustWait(long) {
+			t.Fatalf("got %d hosts, want %d without an overlong one", len(f.hosts), maxHosts)
+		}
 	})
 }

@@ -130,9 +130,13 @@ func TestMadeUpHostStopsNoOther(t *testing.T) {
 			badGateway(w, r)
 		}
 	})
-	raw := strings.Replace(string(s.newPayment(badGateway).Bytes()), "service.example", "made-up.example", 1)
-	wantFirstError(t, s.Send(t, harness.Request{Raw: raw}))
-	s.awaitDown(t)
+	madeUp := func(r harness.Request) harness.Request {
+		return harness.Request{Raw: strings.Replace(string(r.Bytes()), "service.example", "made-up.example", 1)}
+	}
+	harness.Eventually(t, "a second probe, which shows that the first has failed", func() bool {
+		s.SendAsync(madeUp(s.newPayment(badGateway)))
+		return len(s.Probes()) > 1
+	})
 	s.Send(t, s.newPayment()).WantFresh(t, 201)
 }
 
