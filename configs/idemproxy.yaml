@@ -32,7 +32,8 @@ control:                     # operator API: keys, status, drain, reload (docs/r
 
 upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
-  connect_timeout: 5s        # includes the TLS handshake
+  connect_timeout: 5s        # how long a restart of the service may take; includes the TLS handshake
+  health_path: ""            # probed after a guarded request fails; new keys wait while the probe fails; "" = /, none = no probes
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
   max_idle_conns: 256        # idle keep-alive connections to retain in each pool
@@ -209,7 +210,7 @@ routes:
     # While the first request is in progress
     # response_timeout: 10m  # overrides upstream.response_timeout
     in_flight: reject        # reject: 409 | wait: wait for the first response and replay it
-    # in_flight_status: 409  # the status of in_progress: 409 | 429 | 503
+    # in_flight_status: 409  # the status of in_progress: 409 | 429 | 503; 503 also applies to outcome_unknown
     wait_timeout: 10s        # with in_flight: wait; in_progress on timeout or shutdown
 
     # Identifying requests in logs and claims

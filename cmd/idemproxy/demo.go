@@ -142,9 +142,8 @@ or run these commands in another terminal:
   6. Count the charges. Only two of the six requests reached the upstream.
      curl PROXY/payments
 
-  7. Lose the response after the charge. The first request gets 502. On the retry, the proxy
+  7. Lose the response after the charge. The client never sees the failure: the proxy
      looks up the reference in the API and returns the charge with X-Idempotent-Reconciled: true.
-     curl -i 'PROXY/payments?drop=first' -H 'Idempotency-Key: order-3' -d '{"amount": 4200, "reference": "order-3"}'
      curl -i 'PROXY/payments?drop=first' -H 'Idempotency-Key: order-3' -d '{"amount": 4200, "reference": "order-3"}'
 
   8. Interrupt a streaming LLM response and watch it resume. Open this page in a browser:

@@ -45,7 +45,7 @@ type scenario struct {
 	// Config overrides the default configuration, which has the memory store and a route for /pay.
 	// Routes are added to that route. UpstreamURL is set only by Front.
 	Config harness.Config
-	// Upstream handles the requests other than the well-behaved client's payments.
+	// Upstream handles the requests other than the well-behaved client's payments and the proxy's probes.
 	Upstream http.HandlerFunc
 	// H2C makes the proxy use HTTP/2 to the upstream.
 	H2C bool
@@ -167,7 +167,8 @@ type application struct {
 
 func (a *application) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	executions, isPayment := a.executions.Load(r.Header.Get("Idempotency-Key"))
-	if !isPayment && a.others != nil {
+	isProbe := r.UserAgent() == harness.ProbeAgent
+	if !isPayment && !isProbe && a.others != nil {
 		a.others(w, r)
 		return
 	}

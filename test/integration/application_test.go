@@ -124,21 +124,15 @@ func (s *shop) items() []item {
 // crashes kills the application and then the proxy, each with requests in flight. After each
 // restart, it calls recoverOrders with the interrupted orders and then checks the database.
 func (s *shop) crashes(recoverOrders func([]order)) {
-	recoverOrders(s.interrupt("app", func() {
-		s.app.Kill()
-		s.startApp()
-	}))
+	recoverOrders(s.interrupt("app", s.app.Kill, s.startApp))
 	s.wantEachOrderOnce()
-	recoverOrders(s.interrupt("proxy", func() {
-		s.proxy.Kill()
-		s.proxy.Relaunch()
-	}))
+	recoverOrders(s.interrupt("proxy", s.proxy.Kill, s.proxy.Relaunch))
 	s.wantEachOrderOnce()
 }
 
-// interrupt sends inFlight orders and calls crash once the proxy has forwarded all of them. The
-// first half are in the database by then, and the second half never reach the application.
-func (s *shop) interrupt(name string, crash func()) (orders []order) {
+// interrupt sends inFlight orders and calls kill and restart once the proxy has forwarded all of them.
+// The first half are in the database by then, and the second half never reach the application.
+func (s *shop) interrupt(name string, kill, restart func()) (orders []order) {
 	var pending []harness.Pending
 	sendHalf := func(executed bool) {
 		for range inFlight / 2 {
@@ -155,14 +149,20 @@ func (s *shop) interrupt(name string, crash func()) (orders []order) {
 	sendHalf(false)
 	harness.Eventually(s.t, "the other half is forwarded", func() bool { return s.dropped.Load() == inFlight/2 })
 
-	crash()
-	for i, p := range pending {
-		if got := harness.Receive(s.t, "the end of an interrupted request", p); got.Err == nil && got.Response.Status < 500 {
-			s.t.Fatalf("%s: got %s, want a failure", orders[i].ref, got.Response)
-		}
-	}
+	kill()
 	s.dropReplies.Store(false)
 	s.dropRequests.Store(false)
+	restart()
+	for i, p := range pending {
+		got := harness.Receive(s.t, "the end of an interrupted request", p)
+		if got.Err != nil || got.Response.Status >= 500 {
+			continue
+		}
+		// The proxy makes its own lookup if the application is back soon enough.
+		if !orders[i].executed || got.Response.Get("X-Idempotent-Reconciled") != "true" {
+			s.t.Fatalf("%s: got %s, want a failure, or a reconciled response to an executed order", orders[i].ref, got.Response)
+		}
+	}
 	if n := len(s.items()); n != want {
 		s.t.Fatalf("got %d items after the crash, want %d", n, want)
 	}

@@ -99,7 +99,7 @@ type bank struct {
 	linkURL string
 
 	loseNext atomic.Bool
-	attempts atomic.Int32           // requests that have crossed the link
+	attempts atomic.Int32           // requests that have crossed the link, apart from probes
 	lastID   atomic.Pointer[string] // operation ID of the latest one
 }
 
@@ -113,17 +113,21 @@ func startBank(t *testing.T, service *exec.Cmd, addr string) *bank {
 		Transport: &http.Transport{DisableKeepAlives: true},
 		Rewrite: func(pr *httputil.ProxyRequest) {
 			pr.SetURL(&url.URL{Scheme: "http", Host: addr})
+			if pr.In.UserAgent() == harness.ProbeAgent {
+				return
+			}
 			id := pr.In.Header.Get(operationHeader)
 			b.lastID.Store(&id)
 			b.attempts.Add(1)
 		},
 		ModifyResponse: func(res *http.Response) error {
-			if b.loseNext.Swap(false) {
-				res.Body.Close()
-				panic(http.ErrAbortHandler)
+			if res.Request.UserAgent() != harness.ProbeAgent && b.loseNext.Swap(false) {
+				return os.ErrDeadlineExceeded
 			}
 			return nil
 		},
+		// Unlike a 502 or a broken connection, a 504 leaves the retry to the client.
+		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusGatewayTimeout) },
 	})
 	t.Cleanup(link.Close)
 	b.linkURL = link.URL
@@ -165,7 +169,7 @@ func (b *bank) sendDirectly(t *testing.T, req harness.Request) *harness.Response
 func (b *bank) loseResponse(t *testing.T, p *harness.Proxy, req harness.Request) {
 	t.Helper()
 	b.loseNext.Store(true)
-	p.Send(t, req).WantRejected(t, 502, "upstream_failed")
+	p.Send(t, req).WantFresh(t, 504)
 }
 
 func (b *bank) wantBalance(t *testing.T, account string, want int64) {

@@ -123,6 +123,7 @@ func (u *upstream) executions() map[string]int {
 	for line := range strings.Lines(string(executed)) {
 		count[strings.TrimSpace(line)]++
 	}
+	delete(count, "") // the proxy's probes, which have no query string
 	return count
 }
 

@@ -41,7 +41,7 @@ func totalCharges(t *testing.T, url string) int {
 func TestDemoPayments(t *testing.T) {
 	t.Parallel()
 	url := startDemo(t)
-	b := open(t, url, "/", `network: Failed to load resource: the server responded with a status of (502|409) .*`)
+	b := open(t, url, "/", `network: Failed to load resource: the server responded with a status of 502 .*`)
 	for _, tc := range []struct {
 		card    string
 		steps   string // regular expression
@@ -50,7 +50,7 @@ func TestDemoPayments(t *testing.T) {
 		{"#twice-unguarded", `^201: the API created .*\n201: the API created`, 2},
 		{"#twice-guarded", `^201: the API created .*\n201: idemproxy replayed`, 1},
 		{"#lost-unguarded", `^502: .*\n201: the API created`, 2},
-		{"#lost-guarded", `(?s)^502: .*\n201: idemproxy looked up order-\w+ in the API and recovered pay_`, 1},
+		{"#lost-guarded", `^201: idemproxy looked up order-\w+ in the API and recovered pay_\w+\.$`, 1},
 	} {
 		before := totalCharges(t, url)
 		b.click(tc.card + " button")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -104,6 +105,10 @@ func (u *FrameUpstream) serve(conn net.Conn) {
 				_ = c.WritePing(true, f.Data)
 			}
 		case *http2.MetaHeadersFrame:
+			if slices.Contains(f.Fields, hpack.HeaderField{Name: "user-agent", Value: ProbeAgent}) {
+				_ = c.SendHeaders(id, true, ":status", "204")
+				continue
+			}
 			nth++
 			streams[id], ended = &Execution{ConnSeq: nth, Key: frameKey(f)}, f.StreamEnded()
 		case *http2.DataFrame:

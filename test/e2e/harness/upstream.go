@@ -178,6 +178,13 @@ func Hijack(raw string) Handler {
 // DropConnection returns a handler that closes the connection without responding.
 func DropConnection() Handler { return Hijack("") }
 
+// TruncateResponse returns a handler that closes the connection in the middle of an error response. As with
+// [DropConnection], the client gets 502 upstream_failed and the outcome is unknown, but the proxy makes no retry
+// of its own.
+func TruncateResponse() Handler {
+	return Hijack("HTTP/1.1 504 Gateway Timeout\r\nContent-Length: 100\r\n\r\n")
+}
+
 // Gated returns a handler that waits for g to open and then calls the provided handler.
 func Gated(g *Gate, then Handler) Handler {
 	return func(w http.ResponseWriter, r *UpstreamRequest) {

@@ -78,7 +78,7 @@ func (m *migration) sendWith(t *testing.T, p *harness.Proxy, req harness.Request
 // lose sends req and leaves its outcome unknown.
 func (m *migration) lose(t *testing.T, p *harness.Proxy, req harness.Request) harness.Request {
 	t.Helper()
-	m.sendWith(t, p, req, harness.DropConnection()).WantRejected(t, 502, "upstream_failed")
+	m.sendWith(t, p, req, harness.TruncateResponse()).WantRejected(t, 502, "upstream_failed")
 	return req
 }
 

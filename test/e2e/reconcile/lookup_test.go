@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -87,23 +88,34 @@ func TestNoLookupResultForwardsRequestTwice(t *testing.T) {
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery+", "+donePaid, "on_store_failure: pass-through"))
 	p.Send(t, s.newPayment().Request).WantFresh(t, 201) // not even a lookup that is known to work proves absence
 	p.AwaitMetrics(t, map[string]float64{checks("payments", "found"): 1})
+	conclusive := []string{"404", "empty array", "cached", "empty object", "other items only", "declined"}
+	wantRejection := func(t *testing.T, answer string, res *harness.Response) {
+		t.Helper()
+		if slices.Contains(conclusive, answer) {
+			wantHeld(t, res, true)
+		} else {
+			wantUnanswered(t, res)
+		}
+	}
+	var names []string
 	var ran, lost []*payment
 	for name, answer := range answers {
+		names = append(names, name)
 		ran, lost = append(ran, s.newPayment().withReference("order").loseResponse(t, p)), append(lost, s.newPayment().withReference("order").loseRequest(t, p))
 		t.Run(name, func(t *testing.T) {
 			for _, pay := range []*payment{ran[len(ran)-1], lost[len(lost)-1]} {
 				pay.onLookup(answer)
-				wantHeld(t, p.Send(t, pay.Request), true)
+				wantRejection(t, name, p.Send(t, pay.Request))
 			}
 		})
 	}
-	const absent, notDone = 5, 1 // 404, the empty array, its cached copy, the empty object, and other items; declined
+	const absent, notDone = 5, 1 // of the conclusive answers, only "declined" is not done
 	p.AwaitMetrics(t, map[string]float64{
 		reconciliations("absent"): 2 * absent, reconciliations("not_done"): 2 * notDone,
 		reconciliations("inconclusive"): float64(2 * (len(answers) - absent - notDone)),
 	})
 	for i, pay := range ran {
-		wantHeld(t, lost[i].retry(t, p), true)
+		wantRejection(t, names[i], lost[i].retry(t, p))
 		lost[i].wantOnlyOriginal(t)
 		pay.onLookup(pay.list)
 		pay.wantRecovered(t, pay.retryPastConflict(t, p))
@@ -121,7 +133,7 @@ func TestLookupTimesOut(t *testing.T) {
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery))
 	pay := s.newPayment().loseResponse(t, p)
 	pay.onLookup(harness.TwoEvents("application/json", harness.NewGate(t))) // the body never ends
-	wantHeld(t, p.Send(t, pay.Request), true)
+	wantUnanswered(t, p.Send(t, pay.Request))
 	pay.onLookup(pay.list)
 	pay.wantRecovered(t, pay.retryPastConflict(t, p))
 }
@@ -273,7 +285,7 @@ func TestNoLookupDuringPause(t *testing.T) {
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery))
 	pay := s.newPayment().loseResponse(t, p)
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/pause?for=4m", ""), 200, "")
-	wantHeld(t, p.Send(t, pay.Request), true)
+	wantUnanswered(t, p.Send(t, pay.Request))
 	pay.wantLookups(t, 0)
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
 	pay.wantRecovered(t, p.Send(t, pay.Request))

@@ -159,16 +159,16 @@ func (pay *payment) wantLookups(t *testing.T, want int) {
 	}
 }
 
-// loseResponse sends the payment, which is executed but gets no response.
+// loseResponse sends the payment, which is executed but gets no complete response. The retry is left to the client.
 func (pay *payment) loseResponse(t *testing.T, p *harness.ControlledProxy) *payment {
 	t.Helper()
-	return pay.lose(t, p, pay.execute(harness.DropConnection()))
+	return pay.lose(t, p, pay.execute(harness.TruncateResponse()))
 }
 
-// loseRequest sends the payment, which reaches the service but is not executed and gets no response.
+// loseRequest sends the payment, which reaches the service but is not executed and gets no complete response.
 func (pay *payment) loseRequest(t *testing.T, p *harness.ControlledProxy) *payment {
 	t.Helper()
-	return pay.lose(t, p, harness.DropConnection())
+	return pay.lose(t, p, harness.TruncateResponse())
 }
 
 func (pay *payment) lose(t *testing.T, p *harness.ControlledProxy, h harness.Handler) *payment {
@@ -179,23 +179,29 @@ func (pay *payment) lose(t *testing.T, p *harness.ControlledProxy, h harness.Han
 	return pay
 }
 
+// isPending reports whether res says that the key is in progress or that its outcome is unknown.
+func isPending(res *harness.Response) bool {
+	code := harness.ParseProblem(res).Code
+	return code == "in_progress" || code == "outcome_unknown"
+}
+
 // retry repeats the request until a retry causes a lookup, and returns the response to that retry.
 func (pay *payment) retry(t *testing.T, p *harness.ControlledProxy) (res *harness.Response) {
 	t.Helper()
 	before := len(pay.seenLookups())
 	harness.Eventually(t, "a lookup", func() bool {
 		res = p.Send(t, pay.Request)
-		return res.Status != 409 || len(pay.seenLookups()) > before
+		return !isPending(res) || len(pay.seenLookups()) > before
 	})
 	return res
 }
 
-// retryPastConflict repeats the request until it is no longer rejected with 409.
+// retryPastConflict repeats the request until its key is neither in progress nor unknown.
 func (pay *payment) retryPastConflict(t *testing.T, p *harness.ControlledProxy) (res *harness.Response) {
 	t.Helper()
 	harness.Eventually(t, "a final response", func() bool {
 		res = p.Send(t, pay.Request)
-		return res.Status != 409
+		return !isPending(res)
 	})
 	return res
 }
@@ -232,6 +238,15 @@ func wantHeld(t *testing.T, res *harness.Response, retryable bool) {
 	seconds, _ := strconv.Atoi(res.Get("Retry-After"))
 	if res.Get("X-Should-Retry") != strconv.FormatBool(retryable) || (seconds > 0) != retryable {
 		t.Fatalf("want X-Should-Retry: %v, with Retry-After only if true; the response:\n%s", retryable, res)
+	}
+}
+
+// wantUnanswered checks that res reports an unknown outcome for which no lookup got a usable answer.
+func wantUnanswered(t *testing.T, res *harness.Response) {
+	t.Helper()
+	res.WantRejected(t, 503, "outcome_unknown")
+	if res.Get("X-Should-Retry") != "true" {
+		t.Fatalf("want X-Should-Retry: true; the response:\n%s", res)
 	}
 }
 

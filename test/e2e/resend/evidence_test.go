@@ -11,7 +11,7 @@ func TestRouteHoldsWithoutEvidence(t *testing.T) {
 	t.Parallel()
 	s := newService(t)
 	p := s.startProxy(t, harness.MemoryStore(), route())
-	unknown, failed := s.loseResponse(t, p, newPayment()), newPayment()
+	unknown, failed := s.dropResponse(t, p, newPayment()), newPayment()
 	first := s.sendWith(t, p, failed, harness.Text(400, "may have acted")).WantFresh(t, 400)
 	wantUnknown(t, p.Send(t, unknown), false)
 
@@ -38,7 +38,7 @@ func TestSuccessWithoutIDWithdrawsEvidence(t *testing.T) {
 	// Some instances of the service still repeat the ID, which doesn't bring the evidence back.
 	for _, p := range []*harness.Proxy{a, b} {
 		p.Send(t, newPayment()).WantFresh(t, 201)
-		after, failed := s.loseResponse(t, p, newPayment()), newPayment()
+		after, failed := s.dropResponse(t, p, newPayment()), newPayment()
 		wantUnknown(t, p.Send(t, after), false)
 		first := s.sendWith(t, p, failed, harness.Text(400, "may have acted"))
 		p.Send(t, failed).WantReplayOf(t, first)
@@ -136,7 +136,7 @@ func TestEditOfRouteDoesNotReviveWithdrawnEvidence(t *testing.T) {
 	store := harness.RedisStore(t)
 	s, p := start(t, store, route("methods: [POST]"))
 	req := newPayment()
-	s.sendWith(t, p, req, s.old(harness.DropConnection()))
+	s.sendWith(t, p, req, s.old(harness.TruncateResponse()))
 	s.sendWith(t, p, newPayment(), s.old(harness.Created))
 	wantUnknown(t, p.Send(t, req), false)
 

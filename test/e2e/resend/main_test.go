@@ -103,12 +103,23 @@ func (s *service) sendWith(t *testing.T, p *harness.Proxy, req harness.Request, 
 	return p.Send(t, req)
 }
 
-// loseResponse sends req, which the service commits without responding.
+// loseResponse sends req, which the service commits without a complete response. The retry is left to the client.
 func (s *service) loseResponse(t *testing.T, p *harness.Proxy, req harness.Request) harness.Request {
+	t.Helper()
+	return s.commitAndFail(t, p, req, harness.TruncateResponse())
+}
+
+// dropResponse is like loseResponse, but the proxy would retry a first attempt itself if it had evidence.
+func (s *service) dropResponse(t *testing.T, p *harness.Proxy, req harness.Request) harness.Request {
+	t.Helper()
+	return s.commitAndFail(t, p, req, harness.DropConnection())
+}
+
+func (s *service) commitAndFail(t *testing.T, p *harness.Proxy, req harness.Request, fail harness.Handler) harness.Request {
 	t.Helper()
 	s.sendWith(t, p, req, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		s.commit(r)
-		harness.DropConnection()(w, r)
+		fail(w, r)
 	}).WantRejected(t, 502, "upstream_failed")
 	return req
 }
@@ -127,8 +138,24 @@ func (s *service) want(t *testing.T, req harness.Request, attempts, effects int)
 // wantUnknown checks that res reports an unknown outcome, and whether it asks the client to retry.
 func wantUnknown(t *testing.T, res *harness.Response, retry bool) {
 	t.Helper()
-	if res.Status != 409 || harness.ParseProblem(res).Code != "outcome_unknown" || res.Get("X-Should-Retry") != fmt.Sprint(retry) || (res.Get("Retry-After") != "") != retry {
-		t.Errorf("want 409 outcome_unknown with X-Should-Retry: %v; the response:\n%s", retry, res)
+	if retry {
+		wantUnknownWithStatus(t, res, 503, true)
+	} else {
+		wantUnknownWithStatus(t, res, 409, false)
+	}
+}
+
+// wantAnotherRequestUnknown checks that res reports the unknown outcome of a request with another fingerprint,
+// which can still be resent.
+func wantAnotherRequestUnknown(t *testing.T, res *harness.Response) {
+	t.Helper()
+	wantUnknownWithStatus(t, res, 409, true)
+}
+
+func wantUnknownWithStatus(t *testing.T, res *harness.Response, status int, retry bool) {
+	t.Helper()
+	if res.Status != status || harness.ParseProblem(res).Code != "outcome_unknown" || res.Get("X-Should-Retry") != fmt.Sprint(retry) || (res.Get("Retry-After") != "") != retry {
+		t.Errorf("want %d outcome_unknown with X-Should-Retry: %v; the response:\n%s", status, retry, res)
 	}
 }
 

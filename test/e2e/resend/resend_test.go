@@ -18,7 +18,7 @@ func TestUnknownOutcomesAreResent(t *testing.T) {
 		committed, declined, lost := newPayment(), newPayment(), newPayment()
 		declined.Body = "poor " + declined.Body
 		s.loseResponse(t, p, committed)
-		s.loseResponse(t, p, committed) // a resend can be lost too
+		s.dropResponse(t, p, committed) // a resend can be lost too
 		s.loseResponse(t, p, declined)
 		s.sendWith(t, p, lost, harness.Text(504, "gateway timeout")).WantFresh(t, 504)
 
@@ -111,7 +111,7 @@ func TestOnlyTheSameRequestIsResent(t *testing.T) {
 	req := s.loseResponse(t, p, newPayment())
 	payload, credentials, otherRoute := req, req, req
 	payload.Body, credentials.Header, otherRoute.Target = "another payload", []string{"Authorization: Bearer 0123456789abcdef"}, "/other"
-	wantUnknown(t, p.Send(t, payload), true)
+	wantAnotherRequestUnknown(t, p.Send(t, payload))
 	for _, other := range []harness.Request{credentials, otherRoute} {
 		wantUnknown(t, p.Send(t, other), false)
 	}
@@ -123,7 +123,7 @@ func TestOnlyTheSameRequestIsResent(t *testing.T) {
 func TestResponses(t *testing.T) {
 	t.Parallel()
 	s, p := start(t, harness.MemoryStore(), route("release_if: [{json: /status, equals: later}]", "max_response_body: 4MiB"))
-	const recorded, forwarded, withheld = "recorded", "forwarded", 409
+	const recorded, forwarded, withheld = "recorded", "forwarded", 0
 	stream := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		w.WriteHeader(404)
@@ -172,7 +172,7 @@ func TestResponses(t *testing.T) {
 					return
 				}
 				if resend { // the key is still unknown rather than free
-					wantUnknown(t, p.Send(t, harness.Request{Key: req.Key, Body: "another payload"}), true)
+					wantAnotherRequestUnknown(t, p.Send(t, harness.Request{Key: req.Key, Body: "another payload"}))
 				}
 				p.Send(t, req).WantFresh(t, 201)
 				s.want(t, req, attempts+1, 1)
@@ -214,8 +214,8 @@ func TestHopOfUnrecordedRedirectIsRetryable(t *testing.T) {
 	hops := slices.Repeat([]harness.Request{newPayment()}, 3)
 	hops[1].Target, hops[2].Target = "/pay?second", "/pay?third"
 	for i, next := range hops[1:] {
-		s.sendWith(t, p, hops[i], harness.DropConnection())
-		wantUnknown(t, p.Send(t, next), true)
+		s.sendWith(t, p, hops[i], harness.TruncateResponse())
+		wantAnotherRequestUnknown(t, p.Send(t, next))
 		s.sendWith(t, p, hops[i], redirect(307, next.Target)).WantFresh(t, 307)
 	}
 	p.SendAndReplay(t, hops[2], 201)
