@@ -4,8 +4,11 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,6 +24,18 @@ type execution struct {
 	delay        time.Duration // time from the request's arrival until the response begins
 	digest       uint64
 	stage        string
+}
+
+// newExecution describes a request that has just arrived. Its key is -1 if no client of the workload sent it.
+func newExecution(r *http.Request, stage string) execution {
+	key, err := strconv.Atoi(r.Header.Get("X-Key"))
+	if err != nil {
+		key = -1
+	}
+	e := execution{key: key, at: time.Now().UnixNano(), stage: stage}
+	e.attempt, _ = strconv.Atoi(r.Header.Get("X-Attempt"))
+	e.hop, _, _ = nextHop(r.URL)
+	return e
 }
 
 // executed reports whether the upstream executed the request.
@@ -63,6 +78,7 @@ type result struct {
 	chains                         int            // redirect chains that were replayed to their end
 	repeated                       int            // fingerprint keys that executed more than once
 	rollouts, raced                int            // finished rollouts of a migration, and keys that were sent to both steps concurrently
+	ownRetries                     int            // requests that the proxy recovered by its own retry
 	injected                       map[string]int // injected faults, by name
 	stages                         map[string]int // failures that originated in the upstream, by stage
 	found                          [anomalyCount]int
@@ -82,19 +98,18 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 		return nil, err
 	}
 	v := r.newResult(events)
-	executions := make([][]execution, len(c.attempts))
-	for _, e := range log {
+	received := map[int][]execution{}
+	for _, e := range append(log, r.gateway.log()...) {
 		if e.stage != stageDone && e.stage != stageStream {
-			v.stages[strings.ReplaceAll(e.stage, "-", " ")]++
+			v.stages[stageName(e.stage)]++
 		}
-		if e.executed() {
-			executions[e.key] = append(executions[e.key], e)
-		}
+		received[e.key] = append(received[e.key], e)
 	}
 	for key, attempts := range c.attempts {
 		op := c.operation(key)
+		executions := slices.DeleteFunc(slices.Clone(received[key]), func(e execution) bool { return !e.executed() })
 		h := &history{
-			attempts: attempts, executions: executions[key], payments: payments[key], events: events,
+			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
 			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend,
 		}
 		if err := v.add(key, h); err != nil {
@@ -109,7 +124,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 
 func (r *run) newResult(events []event) *result {
 	v := &result{options: r.options, took: time.Since(r.began), faultCount: len(events), injected: map[string]int{}, stages: map[string]int{}}
-	v.rollouts = int(r.rollouts.Load())
+	v.rollouts, v.ownRetries = int(r.rollouts.Load()), r.ownRetries()
 	for _, e := range events {
 		v.injected[e.name]++
 	}
@@ -120,6 +135,8 @@ func (r *run) newResult(events []event) *result {
 	}
 	return v
 }
+
+func stageName(stage string) string { return strings.ReplaceAll(stage, "-", " ") }
 
 func count(n *int, condition bool) {
 	if condition {
@@ -198,6 +215,8 @@ func (v *result) String() string {
 		found = append(found, text)
 	}
 	summary := strings.Join(found, ", ")
+	summary += fmt.Sprintf("\n  %d requests recovered by the proxy's own retry, %d got the gateway's 502 while the upstream was down",
+		v.ownRetries, v.stages[stageName(stageNoBackend)])
 	if v.reconciliation.keys > 0 {
 		summary += "\n  " + v.reconciliation.String()
 	}
@@ -244,5 +263,5 @@ func (v *result) err() error {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
-	return errors.Join(err, v.reconciliation.err(), v.resending.err())
+	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr())
 }

@@ -92,6 +92,12 @@ func (r *run) storeFaults() []fault {
 			}
 			return s.fill(ctx, upTo(rng, lease))
 		}})
+	if r.flushes {
+		faults = append(faults, fault{"store flushed", cutsOffAll, func(_ context.Context, _ *instance, rng *rand.Rand) error {
+			s := anyServer(rng)
+			return s.Await(func() error { return s.expect("FLUSHALL", "OK") })
+		}})
+	}
 	faults = slices.DeleteFunc(append(faults, r.failoverFaults()...), func(f fault) bool { return !strings.Contains(f.name, r.storeFault) })
 	for i, f := range faults {
 		faults[i].do = func(ctx context.Context, p *instance, rng *rand.Rand) error {
@@ -103,27 +109,33 @@ func (r *run) storeFaults() []fault {
 
 func (r *run) upstreamFaults() []fault {
 	n := network{"upstream", noEffect, []int{10, 100}, func(p *instance, _ *rand.Rand) *shim { return p.upstream }}
-	return append(n.faults(),
-		fault{"upstream killed", noEffect, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
+	outage := func(name string, shortest, longest time.Duration) fault {
+		return fault{name, noEffect, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
 			return r.restartUpstream(func() error {
 				r.upstream.kill()
-				wait(ctx, upTo(rng, time.Second))
+				wait(ctx, shortest+upTo(rng, longest-shortest))
 				return nil
 			})
-		}},
+		}}
+	}
+	return append(n.faults(),
+		outage("upstream killed", 0, connectTimeout),
+		// After four seconds, the proxy lets a new key through to test its probe.
+		outage("upstream down beyond the connect timeout", connectTimeout, 5*time.Second),
 		fault{"upstream drained", noEffect, func(context.Context, *instance, *rand.Rand) error {
 			return r.restartUpstream(r.upstream.drain)
 		}})
 }
 
-// restartUpstream stops the upstream by calling stopFn and then starts it again. Connections to the
-// upstream are refused in the meantime.
+// restartUpstream stops the upstream by calling stopFn and then starts it again. In the meantime,
+// direct connections are refused, and the gateway responds with 502.
 func (r *run) restartUpstream(stopFn func() error) error {
-	for _, p := range r.instances {
+	direct := slices.DeleteFunc(slices.Clone(r.instances), func(p *instance) bool { return !p.direct })
+	for _, p := range direct {
 		p.upstream.Refuse()
 	}
 	err := errors.Join(stopFn(), r.upstream.start())
-	for _, p := range r.instances {
+	for _, p := range direct {
 		err = errors.Join(err, p.upstream.Listen())
 	}
 	return err

@@ -11,14 +11,15 @@ import (
 
 // A history holds all attempts and executions of a key in one scope.
 type history struct {
-	attempts    []attempt // in order of completion
-	executions  []execution
-	payments    []payment // rows in the service's database
-	events      []event   // all faults of the run
-	releases    bool      // on_unknown_outcome is set to "release"
-	fingerprint bool      // the key is derived from a fingerprint
-	reconciles  bool      // on_unknown_outcome is set to "reconcile"
-	resends     bool      // on_unknown_outcome is set to "resend"
+	attempts    []attempt   // in order of completion
+	received    []execution // requests that reached the upstream or its gateway
+	executions  []execution // those of them that were executed
+	payments    []payment   // rows in the service's database
+	events      []event     // all faults of the run
+	releases    bool        // on_unknown_outcome is set to "release"
+	fingerprint bool        // the key is derived from a fingerprint
+	reconciles  bool        // on_unknown_outcome is set to "reconcile"
+	resends     bool        // on_unknown_outcome is set to "resend"
 }
 
 // An anomaly is a kind of guarantee violation. test/chaos/README.md defines each one.
@@ -31,11 +32,12 @@ const (
 	rejectedWithoutCause
 	forgotten
 	contradictory
+	mishandled
 	anomalyCount
 )
 
 func (a anomaly) String() string {
-	return [...]string{"executed twice", "changed", "stuck", "rejected without cause", "forgotten", "contradictory"}[a]
+	return [...]string{"executed twice", "changed", "stuck", "rejected without cause", "forgotten", "contradictory", "mishandled"}[a]
 }
 
 // anomalies returns the anomalies found in any of a key's hops, in sorted order.
@@ -53,6 +55,9 @@ func (h *history) anomalies() (all []anomaly) {
 				all = append(all, a)
 			}
 		}
+	}
+	if h.mishandled() {
+		all = append(all, mishandled)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
@@ -172,8 +177,8 @@ func (h *history) String() string {
 	for _, a := range h.attempts {
 		fmt.Fprintf(&b, "%9.1f to %9.1f ms  attempt %d, hop %d, at instance %d%v: %v\n", ms(a.begin), ms(a.end), a.number, a.hop, a.instance, a.phase, a)
 	}
-	for _, e := range h.executions {
-		fmt.Fprintf(&b, "%22.1f ms  executed attempt %d: %x, %s, delay %v\n", ms(e.at), e.attempt, e.digest, e.stage, e.delay)
+	for _, e := range h.received {
+		fmt.Fprintf(&b, "%22.1f ms  received attempt %d: %x, %s, delay %v\n", ms(e.at), e.attempt, e.digest, e.stage, e.delay)
 	}
 	for _, p := range h.payments {
 		fmt.Fprintf(&b, "%25s  committed %d %x, receipt %s\n", "", p.status, p.digest(), p.receipt)

@@ -20,13 +20,14 @@ import (
 const (
 	lease             = 1500 * time.Millisecond
 	storeTimeout      = time.Second
+	connectTimeout    = time.Second
 	responseTimeout   = 3 * time.Second
 	fingerprintWindow = 2 * time.Second
 )
 
 const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s}
 admin: {listen: "ADMIN", ready_requires_store: true}
-upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: 1s, response_timeout: RESPONSE_TIMEOUT}
+upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: CONNECT_TIMEOUT, response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
 defaults: {IDENTITY ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
@@ -57,17 +58,22 @@ type instance struct {
 	protocol string  // protocol to the upstream
 	stores   []*shim // empty unless each store has just one server
 	upstream *shim
+	direct   bool         // the shim leads to the upstream itself rather than to its gateway
 	phase    atomic.Int32 // the phase of a migration
 	faulted  sync.Mutex   // held while a fault pauses, reloads, or restarts the process
 }
 
 func (r *run) startInstance() (err error) {
 	number := len(r.instances)
-	p := &instance{admin: testenv.FreeAddr(), protocol: []string{"http", "h2c"}[number%2]}
+	p := &instance{admin: testenv.FreeAddr(), protocol: []string{"http", "h2c"}[number%2], direct: number > 0 || r.noGateway}
 	if err := r.register(&p.process, fmt.Sprintf("instance-%d", number)); err != nil {
 		return err
 	}
-	if p.upstream, err = r.newShim(r.upstream.addr); err != nil {
+	target := r.gateway.addr
+	if p.direct {
+		target = r.upstream.addr
+	}
+	if p.upstream, err = r.newShim(target); err != nil {
 		return err
 	}
 	if !r.multiServer() {
@@ -111,7 +117,7 @@ func (r *run) configuration(p *instance, section, server, identity string) strin
 	}
 	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
-		"WINDOW", fingerprintWindow.String(), "IDENTITY", identity).
+		"CONNECT_TIMEOUT", connectTimeout.String(), "WINDOW", fingerprintWindow.String(), "IDENTITY", identity).
 		Replace(strings.NewReplacer("SECTION", section, "RECONCILE", reconcileSettings).Replace(configuration))
 }
 

@@ -96,6 +96,8 @@ func (a attempt) step() step {
 		return stepFoundRecord
 	case a.status == http.StatusTooManyRequests, a.code == "upstream_unreachable":
 		return stepNotProcessed
+	case a.code == "outcome_unknown" && a.status == http.StatusServiceUnavailable && (!a.shouldRetry || a.retryAfter == 0):
+		return stepUnexpected // a 503 must tell the client when to retry
 	case a.code == "in_progress", a.code == "outcome_unknown":
 		return stepRejected
 	default:

@@ -87,7 +87,7 @@ func (r *reconciliation) add(h *history) {
 	r.keys++
 	count(&r.recovered, h.last().reconciled)
 	count(&r.absent, unknown && len(h.executions) == 0)
-	count(&r.missed, unknown && len(h.executions) > 0)
+	count(&r.missed, unknown && len(h.executions) == 1) // a lookup that finds several items is inconclusive
 }
 
 func (r *reconciliation) String() string {

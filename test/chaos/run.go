@@ -36,6 +36,7 @@ type run struct {
 	fail      context.CancelCauseFunc
 	servers   []*server // the store's servers
 	upstream  process
+	gateway   *gateway
 	database  string // URL of the service's database; empty unless the keys use the resending routes
 	instances []*instance
 	processes []*process // the servers, the upstream, and the instances
@@ -93,7 +94,7 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 
 func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }
 
-// start starts the upstream, the store's servers, and the instances.
+// start starts the upstream, its gateway, the store's servers, and the instances.
 func (r *run) start() (err error) {
 	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
 		return err
@@ -107,6 +108,9 @@ func (r *run) start() (err error) {
 		}
 	}
 	if err := errors.Join(r.startUpstream(), r.startStore()); err != nil {
+		return err
+	}
+	if r.gateway, err = startGateway(r.upstream.addr); err != nil {
 		return err
 	}
 	instances := 3
@@ -187,6 +191,9 @@ func (r *run) stop() {
 	}
 	for _, s := range r.shims {
 		s.Close()
+	}
+	if r.gateway != nil {
+		r.gateway.close()
 	}
 	_ = os.RemoveAll(r.dir)
 }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -75,12 +76,24 @@ func serviceStage(seed, attempt string) string {
 	return stageDone
 }
 
+// ownRetryStage returns the stage of the proxy's own retry of an attempt. These retries are rare, so three in ten
+// get a failure that the client must not see.
+func ownRetryStage(seed, attempt string) string {
+	failures := [...]string{stageBusy, stageAfter, "returned-404-before-executing"}
+	attempt += "/retry"
+	if i := draw(seed, attempt) % 10; i < len(failures) {
+		return failures[i]
+	}
+	return serviceStage(seed, attempt)
+}
+
 // A service is the upstream of the resending routes: a payment API that deduplicates by operation ID. It
 // logs requests as upstream does, but a line in the log does not imply an effect.
 type service struct {
 	seed string
 	log  *os.File
 	db   *pgxpool.Pool
+	seen sync.Map // numbers of the attempts that this process has received
 }
 
 // A payment is a committed charge (201) or decline (402).
@@ -99,8 +112,8 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return // an incomplete request is not executed
 	}
-	hop, status, location := nextHop(r.URL)
-	e := s.admit(r, hop)
+	_, status, location := nextHop(r.URL)
+	e := s.admit(r)
 	result := payment{status: status}
 	if e.executed() && location == "" { // never redirect after a commit
 		result = s.commit(r, body, e)
@@ -121,14 +134,15 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // admit chooses the stage of a request and logs the request.
-func (s *service) admit(r *http.Request, hop int) execution {
+func (s *service) admit(r *http.Request) execution {
 	attempt := r.Header.Get("X-Attempt")
 	if attempt == "" { // a warm-up request
 		return execution{key: -1, stage: stageDone}
 	}
-	e := execution{hop: hop, at: time.Now().UnixNano(), stage: serviceStage(s.seed, attempt)}
-	e.key, _ = strconv.Atoi(r.Header.Get("X-Key"))
-	e.attempt, _ = strconv.Atoi(attempt)
+	e := newExecution(r, serviceStage(s.seed, attempt))
+	if _, isRepeated := s.seen.LoadOrStore(e.attempt, true); isRepeated {
+		e.stage = ownRetryStage(s.seed, attempt)
+	}
 	switch e.stage {
 	case stageHang, stageStallBefore, stageStallInside:
 		e.delay = responseTimeout + rand.N(responseTimeout) // long enough for a resend to arrive

@@ -10,10 +10,12 @@ import (
 type storage struct {
 	name, description string
 	noRestarts        bool                  // if true, the run never kills or drains an instance
+	noGateway         bool                  // if true, even the first instance connects directly to the upstream
 	section           string                // store settings; SERVER stands for the last server's address and DIR for the instance's directory
 	migratesTo        string                // if set, the store settings of a second file, which uses the second server and adds the identity
 	only              policy                // if set, all keys use routes with this policy; otherwise the workload is mixed
 	forgets           bool                  // the store can lose claims
+	flushes           bool                  // an additional fault deletes all keys from Redis
 	setups            []setup               // one for each server
 	healthy           func([]*server) error // health check for a multi-server store
 	allows            []anomaly             // anomalies that are expected with this store; they are counted but don't fail the run
@@ -113,7 +115,7 @@ func storages() []storage {
 		},
 		{name: "file", description: "the file store", section: onFile},
 		{name: "file-spared", description: "the file store, without restarts", noRestarts: true, section: onFile},
-		{name: "memory", description: "the memory store, without restarts", noRestarts: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
+		{name: "memory", description: "the memory store, without restarts", noRestarts: true, noGateway: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
 		{
 			name: "redis-release", description: "`on_unknown_outcome: release`", section: onRedis, setups: one(redis(durable, "0")),
 			only: release, allows: []anomaly{executedTwice, changed, contradictory},
@@ -129,6 +131,10 @@ func storages() []storage {
 		{
 			name: "redis-forgets", description: "Redis without persistence that crashes", section: onRedis,
 			setups: one(redis(volatile, "0")), forgets: true, allows: losesClaims,
+		},
+		{
+			name: "redis-flushed-reconcile", description: "Redis whose keys are deleted, with reconciling routes only", only: reconcile,
+			section: onRedis, setups: one(redis(volatile, "0")), forgets: true, flushes: true, allows: losesClaims,
 		},
 	}
 }

@@ -83,12 +83,14 @@ func newUpstream(ctx context.Context, log, seed, database string) (http.Handler,
 	if err != nil {
 		return nil, err
 	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", func(http.ResponseWriter, *http.Request) {}) // the proxy's probe, which is not logged
 	if database != "" {
 		db, err := pgxpool.New(ctx, database+"&pool_max_conns=48") // each stalled transaction occupies a connection
-		return &service{seed: seed, log: file, db: db}, err
+		mux.Handle("POST /", &service{seed: seed, log: file, db: db})
+		return mux, err
 	}
 	items, err := loadItems(log)
-	mux := http.NewServeMux()
 	mux.Handle("POST /", &upstream{seed: seed, log: file, items: items})
 	mux.Handle("GET /items", items)
 	return mux, err
@@ -120,13 +122,16 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	attempt := r.Header.Get("X-Attempt")
 	stage := stageOf(u.seed, attempt)
+	// Only an eighth of the keys may be reconciled, so lose more of their responses for the proxy's own retry to recover.
+	if strings.HasSuffix(r.URL.Path, "/reconcile") && draw(u.seed, attempt) >= 900 {
+		stage = stageAfter
+	}
 	// Every execution has a unique body, even if two processes execute the same attempt.
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.executed.Add(1))
 	body := id + "\n" + strings.Repeat(id, len(id)*int(u.executed.Load()%40)) + "\n"
-	hop, status, location := nextHop(r.URL)
-	e := execution{hop: hop, at: time.Now().UnixNano(), delay: u.delay(r, stage), digest: digest(status, id, []byte(body)), stage: stage}
-	e.key, _ = strconv.Atoi(r.Header.Get("X-Key"))
-	e.attempt, _ = strconv.Atoi(attempt)
+	_, status, location := nextHop(r.URL)
+	e := newExecution(r, stage)
+	e.delay, e.digest = u.delay(r, stage), digest(status, id, []byte(body))
 	e.appendTo(u.log)
 	u.items.add(e)
 	switch stage {

@@ -1,0 +1,46 @@
+package main
+
+import (
+	"errors"
+	"slices"
+	"strings"
+)
+
+// mishandled reports whether the proxy broke a rule that concerns a single client request. These rules limit the
+// proxy's own retry, and they hold even if the store loses data.
+func (h *history) mishandled() bool {
+	maxSends := 1
+	if h.resends {
+		maxSends = 2
+	}
+	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
+		sends := slices.DeleteFunc(slices.Clone(h.received), func(e execution) bool { return e.attempt != a.number })
+		// The upstream's own 404 or 429 may be passed on, unless it answers the proxy's retry.
+		passedOn := len(sends) == 1 && a.code == "" && errorStatus(sends[0].stage) == a.status
+		return len(sends) > maxSends || len(sends) > 0 && a.impliesNotExecuted() && !passedOn
+	})
+}
+
+// impliesNotExecuted reports whether the client got a response that is neither a result nor a sign that
+// the request may have been executed.
+func (a attempt) impliesNotExecuted() bool {
+	return a.status != 0 && !a.delivered() && !a.unknown() && !a.rejected()
+}
+
+// ownRetries counts the requests that the proxy recovered by its own retry. Clients cannot see such a retry,
+// so the number comes from the instances' logs.
+func (r *run) ownRetries() (n int) {
+	for _, p := range r.instances {
+		n += strings.Count(p.log().String(), `"recovered":`)
+	}
+	return n
+}
+
+// ownRetryErr fails a run with reconciling or resending routes in which the proxy's own retry never succeeded.
+func (v *result) ownRetryErr() error {
+	const enoughKeys = 200 // a smaller run may not lose a response that can be recovered
+	if v.reconciliation.keys+v.resending.keys >= enoughKeys && v.ownRetries == 0 {
+		return errors.New("the proxy's own retry recovered no request")
+	}
+	return nil
+}
