@@ -124,8 +124,8 @@ func TestDocuments(t *testing.T) {
 	}
 	_, short, _, _ := cut("../"+readme, "summary")
 	_, long, _, _ := cut("../"+page, "summary")
-	if short != long || !strings.Contains(short, "\n| idemproxy") {
-		t.Errorf("%s and %s should have the same summary table; run make bench\n%s\n%s", readme, page, short, long)
+	if short != excerpt(long) || !strings.Contains(short, "\n| idemproxy") {
+		t.Errorf("%s should have an excerpt of the summary table in %s; run make bench\n%s\n%s", readme, page, short, long)
 	}
 }
 

@@ -95,7 +95,7 @@ func (b *bench) addedLatency(s *subject, p int) string {
 	return fmt.Sprintf("%.2f ms", 1e3*(s.paced.percentile(p)-b.direct.paced.percentile(p)))
 }
 
-// summaryTable is the short table at the top of the page and in the README.
+// summaryTable is the short table at the top of the page. The README has an excerpt of it.
 func (b *bench) summaryTable() string {
 	var t table
 	for _, s := range b.detailed() {

@@ -1,0 +1,88 @@
+// Command restart counts the operations that are duplicated or fail when a service restarts under load,
+// with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the table in README.md. See
+// docs/concepts/performance.md for the method.
+//
+// It exits with status 1 if idemproxy duplicates an operation, if resend loses one, or if hold loses one
+// that was not in flight when a restart's first error arrived.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"sync"
+	"syscall"
+
+	"idemproxy/test/testenv"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	var err error
+	if len(os.Args) == 5 && os.Args[1] == "service" { // internal subcommand for child processes
+		err = serve(ctx, os.Args[2], os.Args[3], os.Args[4] == "true")
+	} else {
+		restarts := flag.Int("restarts", 3, "number of restarts in each cell of the table")
+		write := flag.Bool("write", false, "update the table in "+readme)
+		flag.Parse()
+		err = run(ctx, *restarts, *write)
+	}
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "restart:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, restarts int, write bool) error {
+	if restarts < 1 || flag.NArg() > 0 {
+		return errors.New("usage: restart [-restarts N] [-write], where N is at least 1")
+	}
+	chosen := slices.Clone(subjects)
+	if _, err := testenv.FindProgram("caddy"); err != nil {
+		if write {
+			return fmt.Errorf("-write needs every subject: %w", err)
+		}
+		fmt.Println("Skipping Caddy, which is not installed.")
+		chosen = slices.DeleteFunc(chosen, func(s subject) bool { return s.proxy == caddy })
+	}
+	var cells []*cell
+	for _, e := range events {
+		for _, s := range chosen {
+			c := &cell{event: e, subject: s}
+			defer c.stop()
+			if err := c.start(ctx); err != nil {
+				return fmt.Errorf("start %v: %w", c, err)
+			}
+			cells = append(cells, c)
+		}
+	}
+	results, err := measure(ctx, cells, newSchedule(restarts))
+	if err != nil {
+		return err
+	}
+	return report(results, restarts, write)
+}
+
+// measure runs all cells concurrently on the same schedule.
+func measure(ctx context.Context, cells []*cell, s schedule) ([]result, error) {
+	results, errs := make([]result, len(cells)), make([]error, len(cells))
+	var wg sync.WaitGroup
+	for i, c := range cells {
+		wg.Go(func() {
+			var err error
+			if results[i], err = c.run(ctx, s); err != nil {
+				errs[i] = fmt.Errorf("%v: %w", c, err)
+			}
+		})
+	}
+	wg.Wait()
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	return results, errors.Join(errs...)
+}
