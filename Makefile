@@ -132,9 +132,9 @@ chart-sync: ## regenerate the chart's README, schema and copied files
 kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FULL=1 adds long scenarios (needs root)
 	test/rigs/kube-e2e.sh
 
-check-release: ## check the GitHub workflows with actionlint, and .ci/run and the release scripts with ShellCheck
+check-release: ## check the GitHub workflows with actionlint, and .ci/run, the release scripts and the entry script with ShellCheck
 	scripts/release-tools.sh actionlint .github/workflows/*.yaml
-	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh test/rigs/release-e2e.sh scripts/version.sh .ci/run
+	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh test/rigs/release-e2e.sh scripts/version.sh .ci/run deploy/entrypoint/entrypoint.sh
 
 release-snapshot: ## build archives, packages and SBOMs in dist/release (needs micromamba, or GoReleaser and Syft)
 	VERSION=$(VERSION) scripts/release-tools.sh scripts/release.sh build

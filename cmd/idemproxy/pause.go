@@ -18,9 +18,9 @@ import (
 const pauseHelp = `Restart the upstream without failing requests.
 
 The proxy queues new requests, waits for in-flight requests to finish, and resumes once
-COMMAND has run and the upstream is ready. COMMAND is not run if in-flight requests take
-longer than half of the --for duration. The proxy also resumes if the full --for duration
-elapses or "idemproxy pause" exits.
+COMMAND has run and the upstream is ready. It waits at most 5 seconds for unguarded GET and
+HEAD requests. COMMAND is not run if other requests take longer than half of the --for
+duration. The proxy also resumes if the full duration elapses or "idemproxy pause" exits.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 

@@ -2,6 +2,7 @@
 # Apply changes with `systemctl reload idemproxy` (routes, limits, log level) or `systemctl restart idemproxy` (all).
 upstream:
   url: http://127.0.0.1:3000 # your service
+  connect_timeout: 15s # how long a restart of the service may take; requests wait meanwhile
 store:
   type: file # stored in /var/lib/idemproxy, so keys survive restarts
 # This file fails `validate --strict` until you choose how to identify your clients.

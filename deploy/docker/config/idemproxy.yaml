@@ -8,6 +8,7 @@ server:
   shutdown_grace: 35s
 
 upstream:
+  connect_timeout: 15s     # how long a restart of the service may take; requests wait meanwhile
   response_timeout: 30s
 
 store:

@@ -96,6 +96,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 			ShutdownGrace string `json:"shutdown_grace"`
 		} `json:"server"`
 		Upstream struct {
+			ConnectTimeout  string `json:"connect_timeout"`
 			ResponseTimeout string `json:"response_timeout"`
 		} `json:"upstream"`
 		Store  any `json:"store"`
@@ -130,9 +131,11 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 	if drain <= noticed {
 		t.Errorf("drain_delay is %v, but HAProxy may need %v to notice", drain, noticed)
 	}
-	// A guarded request can take body_timeout (30s by default) plus a pause plus response_timeout.
+	// A guarded request can take body_timeout (30s by default), a pause, connect_timeout during an
+	// outage, and response_timeout.
+	outage := duration(t, config.Upstream.ConnectTimeout)
 	pause := duration(t, regexp.MustCompile(`PAUSE_LIMIT:-(\w+)`).FindStringSubmatch(read(t, dockerDir+"redeploy.sh"))[1])
-	if timeout, longest := entry("timeout server"), 30*time.Second+pause+response; timeout < longest {
+	if timeout, longest := entry("timeout server"), 30*time.Second+pause+outage+response; timeout < longest {
 		t.Errorf("HAProxy's timeout server is %v, but a request may take %v", timeout, longest)
 	}
 
