@@ -103,7 +103,7 @@ func TestRejectionsLeakNoClientData(t *testing.T) {
 		if text := strings.ToUpper(fmt.Sprint(res.Header, body)); strings.Contains(text, "SEKRIT") {
 			t.Errorf("%s: the response contains client data: %s", reason, text)
 		}
-		if has := res.Header.Get("Retry-After") != ""; has != (reason == "in_progress" || reason == "too_many_keys" || res.StatusCode == 503) {
+		if has := res.Header.Get("Retry-After") != ""; has != (reason == "in_progress" || reason == "too_many_keys" || reason == "upstream_unreachable" || res.StatusCode == 503) {
 			t.Errorf("%s: got Retry-After %q, want present = %v", reason, res.Header["Retry-After"], !has)
 		}
 	}

@@ -55,6 +55,8 @@ groups:
     expr: "sum by (route) (increase(idemproxy_resends_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_50_1
     expr: "sum by (route) (increase(idemproxy_missing_operation_ids_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_50_2
+    expr: "sum by (route) (increase(idemproxy_recovered_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_20_0
     expr: "histogram_quantile(0.5, sum by (outcome, le) (rate(idemproxy_overhead_seconds_bucket{job=~\".*\",route=~\".*\"}[5m])))"
   - record: panel_20_1
@@ -97,6 +99,8 @@ groups:
     expr: "sum by (route) (idemproxy_in_flight{job=~\".*\",route=~\".*\"})"
   - record: panel_30_0
     expr: "sum by (route) (idemproxy_waiting{job=~\".*\",route=~\".*\"})"
+  - record: panel_30_1
+    expr: "sum(idemproxy_waiting_for_upstream{job=~\".*\"})"
   - record: panel_31_0
     expr: "sum by (route, result) (rate(idemproxy_waits_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_32_0

@@ -43,9 +43,10 @@ func TestEveryReason(t *testing.T) {
 		if _, advice, _ := strings.Cut(tmpl.page.text, ". "); advice == "" || strings.ContainsAny(tmpl.page.text, "<>&") {
 			t.Errorf("%s: got page %q, want a heading and advice without HTML metacharacters", reason, tmpl.page.text)
 		}
-		// Upstream errors count as failures, not as conflicts or rejections.
+		// The errors of a forwarded request count as failures, not as conflicts or rejections.
+		isFailure := reason == rejection.UpstreamFailed || reason == rejection.UpstreamTimeout
 		isConflict, isReject := slices.Contains(conflicts, string(reason)), slices.Contains(rejects, string(reason))
-		if isConflict != (w.Code == 409 || w.Code == 422) || (isConflict || isReject) == strings.HasPrefix(string(reason), "upstream_") {
+		if isConflict != (w.Code == 409 || w.Code == 422) || (isConflict || isReject) == isFailure {
 			t.Errorf("%s: misclassified in metrics: conflict = %v, rejection = %v", reason, isConflict, isReject)
 		}
 	}

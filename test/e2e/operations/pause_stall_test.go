@@ -88,6 +88,18 @@ func TestPauseIgnoresUnforwardedRequests(t *testing.T) {
 	up.WantBodyExecutions(t, "xy", len(conns))
 }
 
+// A subscription never ends, so a pause stops waiting for it, and leaves it open.
+func TestPauseDespiteIdleSubscriber(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	_, p := startStallProxy(t, harness.Gated(g, harness.Text(200, "event")))
+	subscriber := p.SendAsync(harness.Request{Method: "GET", Target: "/events"})
+	g.AwaitArrival(t)
+	wantPause(t, p, "2m", 200)
+	g.Open()
+	subscriber.Wait(t).WantFresh(t, 200)
+}
+
 // A forwarded upload makes a pause fail cleanly for as long as it stalls. Once it continues, a pause waits
 // for it to finish.
 func TestPauseWaitsForForwardedUploads(t *testing.T) {
