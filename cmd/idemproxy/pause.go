@@ -31,7 +31,8 @@ when standard input is closed.
 On Linux, root and the proxy's user can pause the local instance without any flags. For
 other instances, pass --control and --token-file.
 
-By default, the upstream is ready when a connection to it stays open for one second. With
+By default, the upstream is ready when a connection to it stays open for one second and
+upstream.health_path responds. Without that setting, / must respond if it did before. With
 --ready, it is ready when the given path returns a status other than 404, 502, 503, or 504.
 
 Exit codes: the exit code of COMMAND, or 1 if COMMAND was not run or the upstream did not

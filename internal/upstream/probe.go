@@ -21,25 +21,41 @@ const (
 	probeTimeout = 10 * time.Second
 )
 
-// WaitReady polls the upstream until a GET request for path returns a status other than 404, 502,
-// 503, or 504. If path is empty, WaitReady instead waits until a new connection stays open. If ctx
-// is done first, it returns the error from the last attempt.
-func (u *Upstream) WaitReady(ctx context.Context, path string) error {
+// A Readiness says when a restarted upstream is ready.
+type Readiness struct {
+	// Path, if set, must return a status other than 404, 502, 503, or 504. Otherwise, a new connection must stay open.
+	Path string
+	// Probe means that without Path, a probe must pass as well, because a gateway accepts connections without its service.
+	Probe bool
+}
+
+// WaitReady polls the upstream until it is ready. If ctx is done first, it returns the error from the last attempt.
+func (u *Upstream) WaitReady(ctx context.Context, r Readiness) error {
 	return redial(ctx, func() (retry bool, err error) {
-		if path == "" {
-			err = u.probeConn(ctx)
-		} else {
-			err = u.probeGet(ctx, "", path, http.StatusNotFound)
+		if r.Path != "" {
+			err = u.probeGet(ctx, "", r.Path, http.StatusNotFound)
+		} else if err = u.probeConn(ctx); err == nil && r.Probe {
+			err = u.probeGet(ctx, "", u.healthPath())
 		}
 		return err != nil, err
 	})
 }
 
+// HasUsefulProbe reports whether a probe shows that the service is up: health_path is set, or "/" passes now.
+func (u *Upstream) HasUsefulProbe(ctx context.Context) bool {
+	if u.config.HealthPath != "" {
+		return u.config.HealthPath != NoProbe
+	}
+	return u.Probe(ctx, "") == nil
+}
+
+func (u *Upstream) healthPath() string { return cmp.Or(u.config.HealthPath, "/") }
+
 // Probe sends a GET request for health_path, or else for "/". It fails on status 502, 503, or 504, on a connection
 // error, or if no header arrives within probeTimeout. An empty host selects that of upstream.url. The error
 // contains no client data.
 func (u *Upstream) Probe(ctx context.Context, host string) error {
-	if err := u.probeGet(context.WithValue(ctx, dialOnceKey{}, true), host, cmp.Or(u.config.HealthPath, "/")); err != nil {
+	if err := u.probeGet(context.WithValue(ctx, dialOnceKey{}, true), host, u.healthPath()); err != nil {
 		return RedactError(err)
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"idemproxy/test/e2e/harness"
 )
@@ -202,4 +203,25 @@ func TestGRPCUnavailableIsNotTheResult(t *testing.T) {
 	s.Send(t, req).WantFresh(t, 200)
 	s.awaitDown(t)
 	s.Send(t, req).WantRejected(t, 409, "outcome_unknown")
+}
+
+// A gateway accepts connections while its service restarts, so only a probe shows when a pause may end.
+func TestPauseOutlastsRestartBehindGateway(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"", "health_path: /health"} {
+		s := start(t, harness.Config{Routes: holdRoute, Upstream: settings})
+		s.Call(t, "POST", "/pause?for=5m", "")
+		s.down.Store(true)
+		probes, req := len(s.Probes()), s.newPayment()
+		pending := s.SendAsync(req)
+		go func() {
+			for t.Context().Err() == nil && len(s.Probes()) == probes {
+				time.Sleep(10 * time.Millisecond)
+			}
+			s.down.Store(false)
+		}()
+		s.Call(t, "POST", "/resume", "")
+		pending.Wait(t).WantFresh(t, 201)
+		s.wantAttempts(t, req, 1)
+	}
 }
