@@ -12,7 +12,7 @@
 # CI=true or INSTALL_PACKAGES=true, root therefore installs missing packages, without
 # starting or enabling their services. The `stores` group of `make test` is never installed.
 # The `docker` and `kube` groups are never unpacked, because their programs are copied into images.
-# Neither are `forms` and `release`, because their programs load files from absolute paths.
+# Neither are `forms`, `examples` and `release`, because their programs load files from absolute paths.
 #
 # Like the other scripts, this one must work with bash 3.2, which macOS ships.
 set -euo pipefail
@@ -41,7 +41,6 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
-			/usr/lib/python3/dist-packages/psycopg python3-psycopg
 			apache2 libapache2-mod-php
 			curl curl
 			h2load nghttp2-client
@@ -129,6 +128,19 @@ requirements() {
 			/usr/share/php/Illuminate/Foundation php-laravel-framework
 			/usr/share/wordpress/index.php wordpress
 			chromium chromium
+		END
+		;;
+	examples)
+		requirements stores
+		cat <<-END
+			/usr/bin/php php-cli
+			/usr/lib/python3/dist-packages/psycopg2 python3-psycopg2
+			/usr/lib/python3/dist-packages/rest_framework python3-djangorestframework
+			/usr/sbin/mariadbd mariadb-server-core
+			/usr/share/doc/php-mysql php-mysql
+			mariadb mariadb-client-core
+			node nodejs
+			npm npm
 		END
 		;;
 	clients)
@@ -254,7 +266,7 @@ fi
 group=$1
 shift
 cache=$(pwd -P)/.cache/services
-case $group in docker | kube | forms | release) cache= ;; esac # ignore the programs that other groups have unpacked
+case $group in docker | kube | forms | examples | release) cache= ;; esac # ignore the programs that other groups have unpacked
 
 missing=$(missing_packages "$group")
 # shellcheck disable=SC2086 # one argument per package

@@ -18,6 +18,7 @@ suites='
   compat        an upgrade from the previous version, and a rollback (needs the git history)
   legacy        the proxy in front of Apache, Tomcat, gunicorn and others (needs installed Debian packages)
   forms         the form recipes with real frameworks in Chromium (needs installed Debian packages)
+  examples      the services in examples/ behind the proxy (needs installed Debian packages)
   clients       third-party clients; writes docs/guides/clients.md (needs installed Debian packages)
   deploy        the chart, Dockerfile, Compose files and control page, without containers
   abuse         attacks and heavy legitimate load against a proxy with limited memory'
@@ -60,7 +61,7 @@ summarize() {
 # The integration suite consists of these packages and the PgBouncer tests of pgstore.
 integration_packages='/test/(integration|documents|legacy)(/|$)'
 
-unit_packages() { go list ./... | grep -Ev "$integration_packages|/test/(e2e|differential|abuse|compat)(/|\$)"; }
+unit_packages() { go list ./... | grep -Ev "$integration_packages|/test/(e2e|differential|abuse|compat|examples)(/|\$)"; }
 
 # End-to-end tests mostly wait for leases and timeouts, so they start first, and several packages
 # run concurrently even on two cores.
@@ -112,7 +113,7 @@ cover)
 integration)
 	prefer_race
 	build
-	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 pg@8.23.1 || [ "${CI:-}" != true ]
+	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 || [ "${CI:-}" != true ]
 	summarize integration_suite
 	;;
 servers)
@@ -135,6 +136,13 @@ legacy)
 forms)
 	build
 	scripts/services.sh forms go -C test/deploy test -count=1 -parallel 2 ./forms
+	;;
+examples)
+	build
+	mkdir -p .cache/examples
+	cp examples/exactly-once/express/package.json .cache/examples
+	npm_install examples .cache/examples
+	go_test examples -parallel 4 ./test/examples "${@:2}"
 	;;
 clients)
 	prefer_race
