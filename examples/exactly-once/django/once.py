@@ -5,7 +5,7 @@ import uuid
 
 from django.core.handlers.exception import response_for_exception
 from django.db import connection, transaction
-from django.http import HttpResponse
+from django.http import HttpResponse, RawPostDataException
 
 HEADER = "Idempotency-Operation"
 
@@ -16,8 +16,9 @@ def once(caller):
     Apply it directly inside authentication, so that it includes validation. caller(request) names the authenticated
     client. With Django REST framework, apply it to the view's post or create method with method_decorator.
 
-    The view must write only to the default database. A 4xx response undoes its writes and is still committed as the
-    result. After a 5xx response, nothing is committed.
+    The view must write only to the default database, and must not stream. A 4xx response undoes its writes and is still
+    committed as the result, without its cookies. After a 5xx response, nothing is committed. An exception does not
+    reach any middleware's process_exception, so turn your own exceptions into responses inside the view.
     """
 
     def decorator(view):
@@ -25,12 +26,19 @@ def once(caller):
         def wrapper(request, *args, **kwargs):
             id = request.headers.get(HEADER) or uuid.uuid4().hex
             target = json.dumps([str(caller(request)), request.method, request.get_full_path()])
-            digest = hashlib.sha256(target.encode() + request.body).hexdigest()
+            digest = hashlib.sha256(target.encode() + _body(request)).hexdigest()
             return _run_once(id, digest, lambda: _respond(view, request, *args, **kwargs))
 
         return wrapper
 
     return decorator
+
+
+def _body(request):
+    try:
+        return request.body
+    except RawPostDataException:  # a CSRF check has parsed it
+        return repr(getattr(request, "data", request.POST)).encode()
 
 
 def _run_once(id, digest, handle):

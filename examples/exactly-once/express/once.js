@@ -8,7 +8,7 @@ const HEADER = "Idempotency-Operation";
  * committed response. Install it directly after authentication, and before validation. It parses the JSON body
  * itself, so that malformed JSON is a result too; register the route before any global body parser.
  *
- * The handler must use req.db for all its writes, must neither commit nor roll back, and must respond last. A 4xx
+ * The handler must use req.db for all its queries, must neither commit nor roll back, and must respond last. A 4xx
  * response undoes its writes and is still committed as the result. After a 5xx response, nothing is committed.
  *
  * @param {import("pg").Pool} pool
@@ -19,6 +19,7 @@ export function once(pool, caller) {
     const id = req.get(HEADER) || randomUUID();
     const body = Buffer.isBuffer(req.body) ? req.body : JSON.stringify(req.body) ?? "";
     const digest = createHash("sha256").update(JSON.stringify([caller(req), req.method, req.originalUrl])).update(body).digest("hex");
+    const restore = snapshot(res);
     const handle = (db) => capture(res, () => {
       req.db = db;
       next(parseBody(req));
@@ -35,6 +36,7 @@ export function once(pool, caller) {
       db?.release(true); // closes the connection, which rolls the transaction back
       result = { status: 500 };
     }
+    restore();
     res.writeHead(result.status, result.headers).end(result.body);
   }];
 }
@@ -63,29 +65,40 @@ async function runOnce(db, id, digest, handle) {
   return { ...result, headers: { ...result.headers, [HEADER]: id } };
 }
 
-// Replaces a raw body with its JSON value. Returns an error for Express if it is malformed.
+// Replaces a raw JSON body with its value. Returns an error for Express if it is malformed.
 function parseBody(req) {
   try {
-    if (Buffer.isBuffer(req.body)) req.body = req.body.length ? JSON.parse(req.body) : undefined;
+    if (Buffer.isBuffer(req.body) && req.is(["json", "+json"])) req.body = req.body.length ? JSON.parse(req.body) : undefined;
   } catch (error) {
     return Object.assign(error, { status: 400 });
   }
 }
 
-// Calls start, and resolves with the response that is then written to res, without sending it.
+// Returns a function that undoes capture, and any later change to the headers of res.
+function snapshot(res) {
+  const { writeHead, write, end, statusMessage } = res, headers = res.getHeaders();
+  return () => {
+    for (const name of res.getHeaderNames()) res.removeHeader(name);
+    Object.assign(res, { writeHead, write, end, statusMessage }).set(headers);
+  };
+}
+
+// Calls start, and resolves with the first response that is then written to res. Nothing is sent to the client.
 function capture(res, start) {
-  const { writeHead, write, end } = res, earlier = res.getHeaders(), chunks = [];
-  return new Promise((resolve) => {
+  const earlier = res.getHeaders(), chunks = [];
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(new Error("the connection was closed before the response"));
+    if (res.destroyed) return abort();
+    res.once("close", abort);
     res.writeHead = (status, ...rest) => res.status(status).set(rest.find((value) => typeof value === "object") ?? {});
-    res.write = (chunk, encoding) => {
-      if (chunk && typeof chunk !== "function") chunks.push(Buffer.from(chunk, typeof encoding === "string" ? encoding : undefined));
+    res.write = (...args) => {
+      if (typeof args.at(-1) === "function") process.nextTick(args.pop());
+      if (args[0]) chunks.push(Buffer.from(...args));
       return true;
     };
-    res.end = (chunk, encoding) => {
-      res.write(chunk, encoding);
+    res.end = (...args) => {
+      res.write(...args);
       const added = Object.entries(res.getHeaders()).filter(([name, value]) => value !== earlier[name]);
-      for (const [name] of added) res.removeHeader(name);
-      Object.assign(res, { writeHead, write, end });
       resolve({ status: res.statusCode, headers: Object.fromEntries(added), body: Buffer.concat(chunks) });
       return res;
     };

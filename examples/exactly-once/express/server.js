@@ -3,7 +3,7 @@ import express from "express";
 import pg from "pg";
 import { once } from "./once.js";
 
-const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL }).on("error", console.error);
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 30_000 }).on("error", console.error);
 const account = (req) => req.get("X-Account") ?? ""; // authenticated by the gateway
 
 function validate(req, res, next) {

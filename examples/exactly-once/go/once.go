@@ -19,9 +19,10 @@ import (
 const operationHeader = "Idempotency-Operation"
 
 // Once runs next at most once for each operation ID, and otherwise repeats its committed response. Install it
-// directly after authentication, and before validation. caller names the authenticated client.
+// directly after authentication, and before validation. caller names the authenticated client. Once reads the whole
+// body, so wrap it in http.MaxBytesHandler if requests can bypass the proxy.
 //
-// next must use Tx for all its writes, and must neither commit nor roll back. A 4xx response undoes its writes and
+// next must use Tx for all its queries, and must neither commit nor roll back. A 4xx response undoes its writes and
 // is still committed as the result. After a 5xx response or a panic, nothing is committed.
 func Once(db *sql.DB, caller func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -4,9 +4,10 @@
  * Runs $handler at most once for each operation ID, and otherwise repeats its committed response. Call it directly
  * after authentication, and validate inside $handler. $caller names the authenticated client.
  *
- * $handler responds as usual, with http_response_code, header, and echo, and then returns; it must not exit. It must
- * use $db for all its writes, and must neither commit nor roll back. A 4xx response undoes its writes and is still
- * committed as the result. After a 5xx response or an exception, nothing is committed.
+ * $handler responds as usual, with http_response_code, header, and echo, and then returns; it must not exit or flush.
+ * It must use $db for all its queries, and must neither commit nor roll back. A 4xx response undoes its writes and is
+ * still committed as the result. After a 5xx response or an exception, nothing is committed and the status is 500, so
+ * turn validation exceptions into responses inside $handler.
  */
 function once(PDO $db, string $caller, callable $handler): void
 {
@@ -17,25 +18,26 @@ function once(PDO $db, string $caller, callable $handler): void
     $request = [$caller, $_SERVER['REQUEST_METHOD'], $_SERVER['REQUEST_URI'], file_get_contents('php://input'), $_POST, $files];
     $digest = hash('sha256', serialize($request));
 
-    // Unless the transaction ends as planned, discard the response. Even a commit that reports an error may have succeeded.
+    // Respond with 500 unless the transaction ends as planned. Even a commit that reports an error may have succeeded.
     $finished = false;
-    ob_start(function (string $output) use (&$finished) {
+    header_register_callback(function () use (&$finished) {
         if (!$finished) {
             header_remove();
-            http_response_code(500);
+            header('HTTP/1.1 500 Internal Server Error', true, 500);
         }
-        return $finished ? $output : '';
     });
+    $autocommit = $db->getAttribute(PDO::ATTR_AUTOCOMMIT);
+    $db->setAttribute(PDO::ATTR_AUTOCOMMIT, false); // or a handler that continues after a deadlock would commit its writes
     $db->setAttribute(PDO::ATTR_ERRMODE, PDO::ERRMODE_EXCEPTION);
     $db->beginTransaction();
+    ob_start();
     try {
         once_in_transaction($db, $id, $digest, $handler);
         $finished = true;
     } finally {
-        ob_end_flush();
-        if ($db->inTransaction()) {
-            $db->rollBack();
-        }
+        $finished ? ob_end_flush() : ob_end_clean();
+        $db->exec('ROLLBACK'); // does nothing after a commit
+        $db->setAttribute(PDO::ATTR_AUTOCOMMIT, $autocommit);
     }
 }
 
