@@ -17,7 +17,10 @@ func (h *history) mishandled() bool {
 		sends := slices.DeleteFunc(slices.Clone(h.received), func(e execution) bool { return e.attempt != a.number })
 		// The upstream's own 404 or 429 may be passed on, unless it answers the proxy's retry.
 		passedOn := len(sends) == 1 && a.code == "" && errorStatus(sends[0].stage) == a.status
-		return len(sends) > maxSends || len(sends) > 0 && a.impliesNotExecuted() && !passedOn
+		// Without resends, only a key's first attempt is sent, so this answer can only be that of the proxy's retry.
+		retryRejected := h.reconciles && a.code == "outcome_unknown"
+		wrongAnswer := retryRejected || a.impliesNotExecuted() && !passedOn
+		return len(sends) > maxSends || len(sends) > 0 && wrongAnswer
 	})
 }
 

@@ -27,10 +27,11 @@ func TestMishandledRequests(t *testing.T) {
 		"resent on another route":      {created, []string{stageNoBackend, stageDone}, false, true},
 		"the resend's 429":             {attempt{status: 429}, []string{stageAfter, stageBusy}, true, true},
 		"the resend's 404":             {attempt{status: 404}, []string{stageNoBackend, stage404}, true, true},
+		"the lookup's rejection":       {attempt{status: 409, code: "outcome_unknown"}, []string{stageBefore}, false, true},
 		"executed, but unreachable":    {unreachable, []string{stageAfter}, true, true},
 		"executed, but store is down":  {attempt{status: 503, code: "store_unavailable"}, []string{stageAfter}, false, true},
 	} {
-		h := history{attempts: []attempt{c.response}, resends: c.resends}
+		h := history{attempts: []attempt{c.response}, resends: c.resends, reconciles: !c.resends}
 		for _, stage := range c.stages {
 			h.received = append(h.received, execution{stage: stage})
 		}
