@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 HEADER = "Idempotency-Operation"
 RACERS = 8
 
-Response = collections.namedtuple("Response", "status body has_id")
+Response = collections.namedtuple("Response", "status body has_id content_type location")
 
 
 class Broken(Exception):
@@ -59,14 +59,15 @@ class Service:
     def new_body(self, template=None):
         return (self.args.body if template is None else template).replace("{unique}", secrets.token_hex(8))
 
-    def send(self, id, body):
+    def send(self, id, body, query=""):
         kind = http.client.HTTPSConnection if self.url.scheme == "https" else http.client.HTTPConnection
         connection = kind(self.url.netloc, timeout=60)
         try:
-            target = self.url._replace(scheme="", netloc="").geturl()
+            target = self.url._replace(scheme="", netloc="", query="&".join(filter(None, [self.url.query, query]))).geturl()
             connection.request(self.args.method, target, body.encode(), {**self.headers, HEADER: id})
             response = connection.getresponse()
-            return Response(response.status, response.read(), response.getheader(HEADER) == id)
+            return Response(response.status, response.read(), response.getheader(HEADER) == id,
+                            response.getheader("Content-Type"), response.getheader("Location"))
         except (OSError, http.client.HTTPException) as error:
             raise CannotCheck(f"no response from {self.args.url}: {error}") from error
         finally:
@@ -78,10 +79,10 @@ class Service:
             raise CannotCheck(f"--count must print only a number, but it printed {result.stdout!r} and exited with {result.returncode}")
         return int(result.stdout)
 
-    def attempt(self, id, body):
+    def attempt(self, id, body, query=""):
         """Return the response and the number of effects."""
         before = self.count()
-        return self.send(id, body), self.count() - before
+        return self.send(id, body, query), self.count() - before
 
     def execute(self, id):
         """Execute a new operation, and return its body and response."""
@@ -101,7 +102,8 @@ def check_repeat(service):
     second, effects = service.attempt(id, body)
     advice = "run the handler and its validation only if the locked row has no result, and never rely on a row count"
     require(effects == 0, f"the repeat took effect again; {advice}")
-    require(second == first, f"the repeat got {describe(second)} instead of {describe(first)}; {advice}")
+    require(second[:3] == first[:3], f"the repeat got {describe(second)} instead of {describe(first)}; {advice}")
+    require(second == first, "the repeat has another Content-Type or Location; store the headers with the result")
 
 
 def check_race(service):
@@ -123,9 +125,9 @@ def check_other_request(service):
     other = service.new_body(service.args.other_body) if service.args.other_body else re.sub(r"\d", lambda d: str(int(d[0]) % 9 + 1), body, count=1)
     if other == body:
         raise CannotCheck("--body has no digit to change; pass --other-body")
-    response, effects = service.attempt(id, other)
-    require(effects == 0 and 400 <= response.status < 500 and not response.has_id,
-            f"another body got {describe(response)} and had {effects} effects; compare the digests, and respond with 422 without the ID")
+    for part, (response, effects) in {"body": service.attempt(id, other), "query": service.attempt(id, body, "other=1")}.items():
+        require(effects == 0 and 400 <= response.status < 500 and not response.has_id,
+                f"another {part} got {describe(response)} and had {effects} effects; include it in the digest, and respond with 422 without the ID")
 
 
 def check_rejection(service):
@@ -137,8 +139,8 @@ def check_rejection(service):
         if first.status < 400:
             raise CannotCheck(f"the service accepts {body}; pass an --invalid-body that it rejects")
         require(first.status < 500, f"{body} got {describe(first)}; respond with a 4xx, and run the handler in a savepoint")
-        require(effects == 0, f"{body} was rejected but had an effect; roll back to the savepoint after a 4xx")
-        require(first.has_id, f"{body} got {describe(first)}; parse and validate inside once, or a resend of such a request is never answered")
+        require(effects == 0, f"{body} was rejected but had an effect; write only through the transaction, and roll back to the savepoint after a 4xx")
+        require(first.has_id, f"{body} got {describe(first)}; parse and validate inside once, catch 4xx exceptions there, and commit the 4xx, or a resend of such a request is never answered")
         second = service.send(id, body)
         require(second == first, f"the repeat of {body} got {describe(second)} instead of {describe(first)}; store rejections like successes")
         require(service.attempt(id, service.new_body())[1] == 0, f"the ID of {body} was free afterward; commit the row after a 4xx")

@@ -45,7 +45,7 @@ func TestCheckCatchesFaultyPorts(t *testing.T) {
 			{"server.js", "once(pool, account), validate", "express.json(), validate, once(pool, account)"},
 		}},
 		"no savepoint": {example: expressExample, want: "roll back to the savepoint", edits: []edit{
-			{"once.js", `await db.query("ROLLBACK TO SAVEPOINT handler")`, ""},
+			{"once.js", "ROLLBACK TO SAVEPOINT", "RELEASE SAVEPOINT"},
 		}},
 		"an ID column that ignores case": {example: phpExample, want: "use a case-sensitive column", sql: "ALTER TABLE operations MODIFY id varchar(64)"},
 	} {

@@ -57,7 +57,8 @@ async function runOnce(db, id, digest, handle) {
       await db.query("ROLLBACK");
       return result;
     }
-    if (result.status >= 400) await db.query("ROLLBACK TO SAVEPOINT handler");
+    // Both statements fail if the handler has ended the transaction.
+    await db.query(result.status >= 400 ? "ROLLBACK TO SAVEPOINT handler" : "RELEASE SAVEPOINT handler");
     await db.query("UPDATE operations SET status = $1, headers = $2, body = $3 WHERE id = $4",
       [result.status, JSON.stringify(result.headers), result.body, id]);
   }

@@ -103,10 +103,12 @@ func execute(ctx context.Context, tx *sql.Tx, id string, res *result, handle fun
 	if res.WriteHeader(http.StatusOK); res.status >= 500 {
 		return nil
 	}
+	end := "RELEASE SAVEPOINT handler" // fails if the handler has ended the transaction
 	if res.status >= 400 {
-		if _, err := tx.ExecContext(ctx, "ROLLBACK TO SAVEPOINT handler"); err != nil {
-			return err
-		}
+		end = "ROLLBACK TO SAVEPOINT handler"
+	}
+	if _, err := tx.ExecContext(ctx, end); err != nil {
+		return err
 	}
 	header, err := json.Marshal(res.header)
 	if err != nil {
