@@ -15,11 +15,11 @@ import (
 
 // A validationResult is the output of validate --json.
 type validationResult struct {
-	File     string              `json:"file"`
-	Valid    bool                `json:"valid"`
-	Routes   int                 `json:"routes"`
-	Errors   []config.Diagnostic `json:"errors"`
-	Warnings []config.Diagnostic `json:"warnings"`
+	File   string              `json:"file"`
+	Valid  bool                `json:"valid"`
+	Routes int                 `json:"routes"`
+	Errors []config.Diagnostic `json:"errors"`
+	findings
 	// Guarantees has an entry for each route, followed by one for the store.
 	Guarantees []config.Guarantee `json:"guarantees,omitempty"`
 }
@@ -38,9 +38,9 @@ func newValidate() *cobra.Command {
 		Long: `Validate a configuration file, including overrides from environment variables, and
 report each error with its line and column.
 
-For a valid file, it prints the guarantee of each route and each setting that weakens it.
-Settings that are probably unintended also produce warnings, which affect the exit code
-only with --strict.
+For a valid file, it prints each route's guarantee: when an operation can run twice, when
+it may never run, and who can receive its response. Settings that are probably unintended
+produce warnings, which affect the exit code only with --strict. Notes never do.
 
 With --check-store, it also queries the store for its persistence, eviction, and
 replication, and for the key settings that instances keep there. It fails if a route
@@ -74,7 +74,7 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 	if file == "" {
 		return cli.Usagef("no configuration file specified; pass it as an argument or with --config")
 	}
-	result := validationResult{File: file, Errors: []config.Diagnostic{}, Warnings: []config.Diagnostic{}}
+	result := validationResult{File: file, Errors: []config.Diagnostic{}, findings: findings{Warnings: []config.Diagnostic{}, Notes: []config.Diagnostic{}}}
 	cfg, err := config.Load(config.Sources{File: file})
 	if err == nil {
 		err = o.check(cmd.Context(), cfg, &result)
@@ -95,6 +95,9 @@ func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result v
 	for _, warning := range result.Warnings {
 		fmt.Fprintln(cmd.ErrOrStderr(), warning.Warning())
 	}
+	for _, note := range result.Notes {
+		fmt.Fprintln(cmd.ErrOrStderr(), note.Note())
+	}
 	if o.effective {
 		return cfg.Print(cmd.OutOrStdout())
 	}
@@ -113,22 +116,20 @@ func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result v
 // --check-store, an unusable error page is only a warning: a pre-upgrade hook runs before the ConfigMap with
 // the page is created or updated.
 func (o *validateOptions) check(ctx context.Context, cfg *config.Config, result *validationResult) error {
-	guarantees, warnings, err := cfg.Guarantees(), cfg.Warnings(os.Environ()), cfg.CheckPages()
+	guarantees, err := cfg.Guarantees(), cfg.CheckPages()
+	found := findings{Warnings: cfg.Warnings(os.Environ()), Notes: cfg.MissingFiles()}
 	if o.checkStore {
 		if pages, ok := errors.AsType[*config.Error](err); ok {
-			warnings = append(warnings, pages.Diagnostics...)
+			found.Warnings = append(found.Warnings, pages.Diagnostics...)
 		}
-		var more []config.Diagnostic
-		more, err = checkStore(ctx, cfg, &guarantees[len(guarantees)-1])
-		warnings = append(warnings, more...)
+		err = found.checkStore(ctx, cfg, &guarantees[len(guarantees)-1])
 		if err == nil && cfg.Migrate.From != "" {
-			more, err = checkMigration(ctx, cfg)
-			warnings = append(warnings, more...)
+			err = found.checkMigration(ctx, cfg)
 		}
 	}
 	if err == nil {
 		result.Valid, result.Routes, result.Guarantees = true, len(cfg.Routes), guarantees
-		result.Warnings = append(result.Warnings, warnings...)
+		result.Warnings, result.Notes = append(result.Warnings, found.Warnings...), append(result.Notes, found.Notes...)
 	}
 	return err
 }

@@ -40,6 +40,9 @@ func (d Diagnostic) String() string { return d.Origin.String() + ": " + d.text()
 // Warning formats the diagnostic as "origin: warning: path: message".
 func (d Diagnostic) Warning() string { return d.Origin.String() + ": warning: " + d.text() }
 
+// Note formats the diagnostic as "note: path: message".
+func (d Diagnostic) Note() string { return "note: " + d.text() }
+
 func (d Diagnostic) text() string { return strings.TrimPrefix(d.Path+": ", ": ") + d.Message }
 
 // An Error lists all errors in a configuration. Errors in the file come first, in order of

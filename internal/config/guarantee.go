@@ -3,17 +3,17 @@ package config
 import (
 	"fmt"
 	"io"
-	"text/tabwriter"
+	"strings"
 
 	"idemproxy/internal/dedup/policy"
 )
 
-// A Guarantee states what a route or the store promises, and which settings weaken that promise.
+// A Guarantee states what a route or the store promises, and what can still go wrong. For the store, Level
+// is its type.
 type Guarantee struct {
-	Name       string       `json:"name"`  // the route's name, or "store"
-	Level      string       `json:"level"` // "exactly once", "at most once", "at least once", "none", or the store's type
-	Terms      string       `json:"terms"`
-	Exceptions []Diagnostic `json:"exceptions"`
+	Name  string `json:"name"`            // the route's name, or "store"
+	Match string `json:"match,omitempty"` // the requests that a route guards, such as "POST /payments"
+	policy.Guarantee
 }
 
 // Guarantees returns the guarantee of each route, followed by that of the store.
@@ -27,41 +27,66 @@ func (c *Config) Guarantees() []Guarantee {
 
 // RouteGuarantee returns the guarantee of route i.
 func (c *Config) RouteGuarantee(i int) Guarantee {
-	g := Guarantee{Name: c.Routes[i].Name, Exceptions: []Diagnostic{}}
-	g.Level, g.Terms = c.Routes[i].Guarantee()
-	for _, e := range c.Routes[i].Exceptions() {
-		path := fmt.Sprintf("routes[%d].%s", i, e.Setting)
-		if setByPreset(c.origins, path) {
-			path = fmt.Sprintf("routes[%d].preset", i)
-		}
-		g.Exceptions = append(g.Exceptions, c.Diagnostic(path, "except "+e.When))
-	}
-	if c.other != nil && c.Routes[i].OnUnknownOutcome == policy.UnknownResend {
-		g.Exceptions = append(g.Exceptions, c.Diagnostic("migrate", "except if a store forgets a key whose operation ID differs between the files"))
+	r := &c.Routes[i]
+	g := Guarantee{Name: r.Name, Match: strings.Join(r.GuardedMethods(), ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee()}
+	if c.other != nil && r.Mode == policy.ModeEnforce && r.OnUnknownOutcome == policy.UnknownResend {
+		g.CanRunTwiceIf = append(g.CanRunTwiceIf, "a store forgets a key whose operation ID differs between the migration's files")
 	}
 	return g
 }
 
-// StoreGuarantee returns the guarantee of a store with the given durability.
+// StoreGuarantee returns the guarantee of a store with the given durability; see store.Config.Durability.
 func (c *Config) StoreGuarantee(summary string, risks []string) Guarantee {
-	g := Guarantee{Name: "store", Level: c.Store.Type, Terms: summary, Exceptions: []Diagnostic{}}
 	if c.other != nil {
-		g.Terms += "; keys in the " + c.other.StoreName() + " also count"
+		summary += "; keys in the " + c.other.StoreName() + " also count"
 	}
-	for _, risk := range risks {
-		g.Exceptions = append(g.Exceptions, c.Diagnostic("store.type", risk))
-	}
-	return g
+	return Guarantee{Name: "store", Guarantee: policy.Guarantee{Level: c.Store.Type, Terms: summary, CanRunTwiceIf: risks}}
 }
 
-// PrintGuarantees writes a table with one line for each guarantee and each exception.
+// Summary returns the first line of the report, without the name.
+func (g Guarantee) Summary() string {
+	if g.Match == "" {
+		return g.Level + ": " + g.Terms
+	}
+	return g.Match + ": " + g.Level + " " + g.Terms
+}
+
+// reportWidth is the number of columns after which an answer continues on the next line.
+const reportWidth = 120
+
+// PrintGuarantees writes the report of each guarantee.
 func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
-	out := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	var out strings.Builder
+	width := 0
 	for _, g := range guarantees {
-		fmt.Fprintf(out, "  %s\t%s\t%s\n", g.Name, g.Level, g.Terms)
-		for _, e := range g.Exceptions {
-			fmt.Fprintf(out, "\t\t%s (%s: %s)\n", e.Message, e.Origin, e.Path)
+		width = max(width, len(g.Name))
+	}
+	for _, g := range guarantees {
+		fmt.Fprintf(&out, "%-*s  %s\n", width, g.Name, g.Summary())
+		writeAnswer(&out, "can run twice if", g.CanRunTwiceIf)
+		writeAnswer(&out, "may never run if", g.MayNeverRunIf)
+		if g.ReplaysGoTo != "" {
+			writeAnswer(&out, "replays go to", strings.Split(g.ReplaysGoTo, "; "))
 		}
 	}
-	return out.Flush()
+	_, err := io.WriteString(w, out.String())
+	return err
+}
+
+// writeAnswer writes a label and its clauses, unless there are none. It never breaks a clause.
+func writeAnswer(out *strings.Builder, label string, clauses []string) {
+	if len(clauses) == 0 {
+		return
+	}
+	const format = "  %-18s %s"
+	line := fmt.Sprintf(format, label, clauses[0])
+	for _, clause := range clauses[1:] {
+		if len(line)+len("; ")+len(clause) < reportWidth {
+			line += "; " + clause
+			continue
+		}
+		out.WriteString(line + ";\n")
+		line = fmt.Sprintf(format, "", clause)
+	}
+	out.WriteString(line + "\n")
 }

@@ -15,6 +15,7 @@ import (
 type Route struct {
 	PassedThrough, LostLeases, ClientsGone  prometheus.Counter
 	Recovered, Resends, MissingOperationIDs prometheus.Counter
+	ReplayedErrors                          prometheus.Counter
 	InFlight, Waiting, Unrecorded           prometheus.Gauge
 
 	UnknownOutcomes               Counters // by one of Causes
@@ -65,7 +66,8 @@ func newRoute(f factory) *Route {
 		upstream: f.histogram("upstream_duration_seconds",
 			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}).WithLabelValues(),
-		replays: f.counter("replays_total", "Requests served from a recorded response without reaching the upstream."),
+		replays:        f.counter("replays_total", "Requests served from a recorded response without reaching the upstream."),
+		ReplayedErrors: f.counter("replayed_errors_total", "Replays of a response with a 5xx status."),
 		conflicts: f.counters("conflicts_total",
 			"Requests rejected because they conflict with the stored state of their key.", "reason", conflicts...),
 		rejects: f.counters("rejects_total", "Requests rejected for any reason other than a key conflict.", "reason", rejects...),

@@ -18,6 +18,7 @@ type Counts struct {
 	InFlight        int64            `json:"in_flight"`
 	Waiting         int64            `json:"waiting"`
 	Requests        map[string]int64 `json:"requests"`
+	ReplayedErrors  int64            `json:"replayed_errors"` // replays with a 5xx status, which Requests includes
 	Conflicts       map[string]int64 `json:"conflicts"`
 	Rejects         map[string]int64 `json:"rejects"`
 	UnknownOutcomes map[string]int64 `json:"unknown_outcomes"`
@@ -81,6 +82,8 @@ func (c Counts) with(family, labelValue string, metric *dto.Metric) Counts {
 		c.Waiting = value
 	case "idemproxy_requests_total":
 		count(&c.Requests)
+	case "idemproxy_replayed_errors_total":
+		c.ReplayedErrors = value
 	case "idemproxy_conflicts_total":
 		count(&c.Conflicts)
 	case "idemproxy_rejects_total":

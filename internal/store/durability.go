@@ -11,15 +11,16 @@ import (
 )
 
 // Durability describes how well the store keeps its keys, as far as the configuration shows. Each
-// risk is a way in which the store can forget keys.
+// risk completes the sentence "An operation can run twice if".
 func (c Config) Durability() (summary string, risks []string) {
+	const unshared = "a retry reaches another instance"
 	switch c.Type {
 	case "memory":
-		return "for one instance", []string{"forgets every key in a restart"}
+		return "not durable, for one instance only", []string{"the proxy restarts", unshared}
 	case "file":
-		return "durable: every write is synced to disk", nil
+		return "durable, for one instance only", []string{unshared}
 	default:
-		return "durability not checked; use validate --check-store", nil
+		return "durability not checked; use validate --check-store", []string{"the store forgets the key"}
 	}
 }
 

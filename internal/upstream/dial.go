@@ -79,10 +79,40 @@ const loopbackBuffer = 128 << 10
 
 func (u *Upstream) dial(ctx context.Context, dialer net.Dialer) (net.Conn, error) {
 	c, err := dialer.DialContext(ctx, u.network, u.address)
-	if tcp, ok := c.(*net.TCPConn); ok && tcp.LocalAddr().(*net.TCPAddr).IP.IsLoopback() {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return c, err
+	}
+	local, remote := tcp.LocalAddr().(*net.TCPAddr), tcp.RemoteAddr().(*net.TCPAddr)
+	if u.isOwnListener(local, remote) {
+		abort(c)
+		return nil, errLoop
+	}
+	if local.IP.IsLoopback() {
 		_ = tcp.SetReadBuffer(loopbackBuffer) // only an optimization
 	}
-	return c, err
+	return c, nil
+}
+
+var errLoop = errors.New("upstream.url resolves to this proxy's own server.listen; set it to the address of the service behind the proxy")
+
+// AvoidLoop makes connections to the proxy's own listener fail. Otherwise, one request would be forwarded until
+// no file descriptor is left. Each connection is checked, because a name can resolve differently at any time.
+func (u *Upstream) AvoidLoop(listener net.Addr) {
+	if addr, ok := listener.(*net.TCPAddr); ok {
+		u.ownListener.Store(addr)
+	}
+}
+
+func (u *Upstream) isOwnListener(local, remote *net.TCPAddr) bool {
+	own := u.ownListener.Load()
+	if own == nil || own.Port != remote.Port {
+		return false
+	}
+	if own.IP.IsUnspecified() {
+		return remote.IP.IsLoopback() || remote.IP.Equal(local.IP) // a host connects to its own address from that address
+	}
+	return own.IP.Equal(remote.IP)
 }
 
 // abort closes the socket of a failed or abandoned request with a TCP reset. After a normal close, the

@@ -123,7 +123,8 @@ function show(all) {
   setText(byId("build"), [status.replica, status.version, "up " + formatDuration(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
   showStat("rate", "Requests", all.measured ? rate(all.rate) : "–", "per second");
   showStat("flight", "In flight", count(all.inFlight), all.inFlight === 1 ? "request" : "requests");
-  showStat("replayed", "Replayed", count(all.replayed), all.replayed === 1 ? "retry" : "retries");
+  const errors = all.replayedErrors > 0 ? ", " + count(all.replayedErrors) + " with a 5xx error" : "";
+  showStat("replayed", "Replayed", count(all.replayed), (all.replayed === 1 ? "retry" : "retries") + errors, errors && "warn");
   showUnknown();
   const outside = status.unmatched_keys > 0 ? count(status.unmatched_keys) + " with a key, unguarded" : "passed through";
   showStat("passed", "Unmatched requests", count(status.passed_through), outside, status.unmatched_keys > 0 ? "warn" : "");

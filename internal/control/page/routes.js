@@ -116,17 +116,18 @@ function showRule(card, settings) {
 const formatCounts = (counts) => Object.entries(counts || {}).filter(([, n]) => n > 0)
   .map(([reason, n]) => count(n) + " " + reason.replaceAll("_", " ")).join(", ");
 
-// formatGuarantee returns a guarantee and its exceptions, one per line, as validate prints them.
-export function formatGuarantee({ level, terms, exceptions }) {
-  const position = (e) => [e.source, e.line, e.column].filter(Boolean).join(":");
-  return [level + ": " + terms, ...exceptions.map((e) => `${e.message} (${position(e)}: ${e.setting})`)].join("\n");
+// formatGuarantee returns the text that validate prints for a route or the store, with one answer per line.
+export function formatGuarantee(g) {
+  const answers = { "can run twice if": g.can_run_twice_if, "may never run if": g.may_never_run_if, "replays go to": g.replays_go_to };
+  const lines = Object.entries(answers).filter(([, text]) => text).map(([label, text]) => label + " " + [text].flat().join("; "));
+  return [g.level + (g.match ? " " : ": ") + g.terms, ...lines].join("\n");
 }
 
 function showCard(card, route, now) {
   setText(card.title, route.name);
   setText(card.mode, route.mode);
   card.mode.dataset.tone = route.mode === "enforce" ? "good" : "neutral";
-  setText(card.match, route.methods.join(" ") + " " + (route.host || "") + route.path);
+  setText(card.match, route.guarantee.match);
   setText(card.guarantee, formatGuarantee(route.guarantee));
   add(card, route.requests || {}, now);
   plot(card.svg, card.series, route.name);
@@ -140,6 +141,7 @@ function showCard(card, route, now) {
   const rejected = [formatCounts(route.conflicts), formatCounts(route.rejects)].filter(Boolean).join(", ");
   const unknown = formatCounts(route.unknown_outcomes);
   setText(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected so far: " + (rejected || "none") + "."
+    + (route.replayed_errors ? " Replayed 5xx errors: " + count(route.replayed_errors) + "." : "")
     + (unknown && " Unknown outcomes: " + unknown + ".")
     + (route.would ? " Outcomes in enforce mode would have been: " + (formatCounts(route.would) || "none yet") + "." : ""));
   showRule(card, route.settings);
@@ -147,7 +149,7 @@ function showCard(card, route, now) {
 
 // showRoutes renders a card for each route and returns the totals across all routes.
 export function showRoutes(into, routes, now) {
-  const all = { rate: 0, replayed: 0, inFlight: 0, measured: false };
+  const all = { rate: 0, replayed: 0, replayedErrors: 0, inFlight: 0, measured: false };
   const names = new Set(routes.map((r) => r.name));
   for (const [name, card] of cards) {
     if (names.has(name)) continue;
@@ -166,6 +168,7 @@ export function showRoutes(into, routes, now) {
     if (point) all.rate += sum(point);
     all.measured = all.measured || Boolean(point);
     all.replayed += (route.requests || {}).replayed || 0;
+    all.replayedErrors += route.replayed_errors;
     all.inFlight += route.in_flight;
   }
   into.querySelector(".empty")?.remove();

@@ -135,7 +135,7 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 	if r.Fingerprint.Enabled {
 		op.Fingerprint = r.FingerprintOf(req)
 	}
-	op.ReplayOnly = r.RequiresLiteralMatch() && req.OverridesMethod()
+	op.ReplayOnly = r.RequiresLiteralMatch() && (req.OverridesMethod() || !slices.Contains(r.GuardedMethods(), req.Method))
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {

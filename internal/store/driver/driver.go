@@ -117,6 +117,8 @@ var (
 	ErrInvalidCursor = errors.New("invalid cursor")
 	// ErrUnsafe means that the server is configured in a way that can lose acknowledged writes.
 	ErrUnsafe = errors.New("store may lose claims")
+	// ErrNoTable means that the database responds, but the store's table does not exist.
+	ErrNoTable = errors.New("the table is missing")
 	// ErrNotApplied guarantees that the failed call changed nothing. It accompanies another error
 	// that describes the failure.
 	ErrNotApplied = errors.New("not applied")

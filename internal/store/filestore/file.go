@@ -77,7 +77,7 @@ func openFile(path string, prev *file, now int64) (f *file, err error) {
 func openError(path string, err error) error {
 	switch {
 	case errors.Is(err, boltErrors.ErrTimeout):
-		return fmt.Errorf("%s is in use by another process; only one process can open it at a time", path)
+		return fmt.Errorf("%s %w", path, ErrInUse)
 	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
 		return fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside (the requests recorded in it may then be executed again): %w", path, err)
 	default:
@@ -304,3 +304,6 @@ func recoverPanics(fn func() error) (err error) {
 	}()
 	return fn()
 }
+
+// ErrInUse means that another process, such as a running proxy, has opened the file.
+var ErrInUse = errors.New("is in use by another process; only one process can open it at a time")

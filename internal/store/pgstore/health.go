@@ -78,7 +78,7 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		replication = "synchronous"
 	} else if standbys > 0 {
 		replication = "asynchronous"
-		warnings = append(warnings, "forgets recent keys in a failover: synchronous_standby_names is empty")
+		warnings = append(warnings, "PostgreSQL forgets recent keys in a failover: synchronous_standby_names is empty")
 	}
 	return []string{fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)}, warnings, nil
 }

@@ -117,8 +117,10 @@ func (s *Store) storeError(err error, maybeApplied bool) error {
 		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 	case state == "42501": // insufficient_privilege
 		return driver.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
+	case sqlState(err) == undefinedTable:
+		return driver.NotApplied(fmt.Errorf("%w; `idemproxy schema postgres` prints the SQL to create it: %w", driver.ErrNoTable, err))
 	case isMissing(err):
-		return driver.NotApplied(fmt.Errorf("the table is missing or has an incompatible schema; `idemproxy schema postgres` prints the SQL to create it: %w", err))
+		return driver.NotApplied(fmt.Errorf("the table has an incompatible schema; `idemproxy schema postgres` prints the SQL to create it: %w", err))
 	}
 	return driver.NotApplied(err)
 }
@@ -132,8 +134,12 @@ func sqlState(err error) string {
 	return ""
 }
 
+const undefinedTable, undefinedColumn = "42P01", "42703"
+
 // isMissing reports whether err indicates that the table or one of its columns is missing.
-func isMissing(err error) bool { return sqlState(err) == "42P01" || sqlState(err) == "42703" }
+func isMissing(err error) bool {
+	return sqlState(err) == undefinedTable || sqlState(err) == undefinedColumn
+}
 
 // isLockTimeout reports whether a statement gave up on a lock. If the timeout fires just as the lock
 // is granted, the server may report a cancellation instead.

@@ -165,11 +165,11 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 			fsync := client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
 			persistence = "appendfsync " + cmp.Or(fsync, "unknown")
 			if fsync != "" && fsync != "always" {
-				warnings = append(warnings, "forgets recent keys in a crash: appendfsync is "+fsync)
+				warnings = append(warnings, "Redis forgets recent keys in a crash: appendfsync is "+fsync)
 			}
 		}
 		if replicas, _ := strconv.Atoi(info["connected_slaves"]); replicas > s.waitReplicas {
-			warnings = append(warnings, fmt.Sprintf("forgets recent keys in a failover: wait_replicas is %d of %d", s.waitReplicas, replicas))
+			warnings = append(warnings, fmt.Sprintf("Redis forgets recent keys in a failover: wait_replicas is %d of %d", s.waitReplicas, replicas))
 		}
 		settings = append(settings, fmt.Sprintf("%s, maxmemory-policy %s, replicas %s",
 			persistence, cmp.Or(info["maxmemory_policy"], "unknown"), cmp.Or(info["connected_slaves"], "unknown")))

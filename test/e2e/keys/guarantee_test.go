@@ -17,11 +17,17 @@ import (
 // This file tests the report of each route's guarantee against what the proxy really does.
 
 type guarantee struct {
-	Name, Level, Terms string
-	Exceptions         []struct {
-		Setting, Message string
-		Line             int
-	}
+	Name, Match, Level, Terms string
+	Twice                     []string `json:"can_run_twice_if"`
+	Never                     []string `json:"may_never_run_if"`
+	Replays                   string   `json:"replays_go_to"`
+}
+
+// states reports whether one clause contains all the words.
+func states(clauses []string, words ...string) bool {
+	return slices.ContainsFunc(clauses, func(clause string) bool {
+		return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(clause, word) })
+	})
 }
 
 // validateStrictly returns the exit code of validate --strict, and the guarantees that it reports.
@@ -35,17 +41,11 @@ func validateStrictly(t *testing.T, p *harness.Proxy) (exit int, guarantees []gu
 	return exit, result.Guarantees
 }
 
-// wantException checks that the report names the setting, with a position and a message that contains text.
-func wantException(t *testing.T, guarantees []guarantee, setting, text string) {
+func wantTwiceIf(t *testing.T, g guarantee, text string) {
 	t.Helper()
-	for _, g := range guarantees {
-		for _, e := range g.Exceptions {
-			if e.Setting == setting && e.Line > 0 && strings.Contains(e.Message, text) {
-				return
-			}
-		}
+	if !states(g.Twice, text) {
+		t.Errorf("%s can run twice if %q, want a clause that says %q", g.Name, g.Twice, text)
 	}
-	t.Errorf("got guarantees %+v, want an exception for %s that says %q", guarantees, setting, text)
 }
 
 func TestEveryDuplicateIsAnnounced(t *testing.T) {
@@ -66,40 +66,39 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 	const derive = "missing_header: derive, methods: [POST], key_from: "
 	ann, jwks := "Cookie: s=ann", fmt.Sprintf("jwks_url: %q", iss.URL)
 	for name, tc := range map[string]struct {
-		settings, named string
-		says            string // distinguishes exceptions for the same setting
-		first, retry    harness.Request
-		upstream        harness.Handler // harness.Created if nil
-		late            bool            // retry until the key has expired
-		warns           bool
+		settings, says string
+		first, retry   harness.Request
+		upstream       harness.Handler // harness.Created if nil
+		late           bool            // retry until the key has expired
+		warns          bool
 	}{
-		"release":           {settings: "on_unknown_outcome: release", named: "on_unknown_outcome", first: keyed(), retry: keyed(), upstream: harness.DropConnection()},
-		"webhook":           {settings: "preset: webhook, key_from: [{header: X-Id}]", named: "preset", says: "status", first: keyless("X-Id: 1"), retry: keyless("X-Id: 1"), upstream: harness.Text(500, "")},
-		"inexact match":     {settings: webhook, named: "preset", says: "spell", first: misspelled, retry: misspelled},
-		"unparsable body":   {settings: webhook, named: "preset", says: "cannot be parsed", first: unparsable, retry: unparsable},
-		"status":            {settings: "release_statuses: [500]", named: "release_statuses", first: keyed(), retry: keyed(), upstream: harness.Text(500, "")},
-		"gateway status":    {settings: "release_statuses: [5xx]", named: "release_statuses", first: keyed(), retry: keyed(), upstream: harness.Text(504, ""), warns: true},
-		"redirect":          {settings: "release_redirects: [/login]", named: "release_redirects", first: keyed(), retry: keyed(), upstream: redirect},
-		"condition":         {settings: "release_if: [{header: Location, equals: /login}]", named: "release_if", first: keyed(), retry: keyed(), upstream: redirect},
-		"short ttl":         {settings: "ttl: 200ms, on_unknown_outcome: release", named: "ttl", first: keyed(), retry: keyed(), late: true, warns: true},
-		"no key":            {settings: "missing_header: pass-through", named: "missing_header"},
-		"pass":              {settings: derive + "[{header: X-Id}, pass]", named: "key_from[1]"},
-		"window":            {settings: derive + "[{fingerprint: 50ms}], fingerprint: {cookies: [s]}", named: "key_from[0]", first: keyless(ann), retry: keyless(ann), late: true},
-		"no cookie":         {settings: derive + "[{fingerprint: 1h}], fingerprint: {cookies: [s]}", named: "fingerprint"},
-		"any cookie":        {settings: derive + "[{fingerprint: 1h}], fingerprint: {headers: [Cookie]}", named: "fingerprint.headers", first: keyless(ann), retry: keyless(ann + "; a=1"), warns: true},
-		"rotating key":      {settings: derive + "[{cookie: s}]", named: "key_from[0]", first: keyless(ann), retry: keyless(ann + "2")},
-		"request ID":        {settings: "header_name: X-Request-Id", named: "header_name", first: keyless("X-Request-Id: 1"), retry: keyless("X-Request-Id: 2")},
-		"refreshed token":   {settings: "identity_header: Authorization", named: "identity_header", first: bearer(), retry: bearer(), warns: true},
-		"replaced API key":  {settings: "identity_header: X-Api-Key", named: "identity_header", says: "after X-Api-Key is replaced", first: keyed("X-Api-Key: 1"), retry: keyed("X-Api-Key: 2")},
-		"held key":          {settings: "identity: {headers: [Authorization]}", named: "identity.headers[0]", first: bearer(), retry: bearer(), upstream: harness.DropConnection(), warns: true},
-		"tenant token":      {settings: "tenant_header: X-Token", named: "tenant_header", first: keyed("X-Token: 1"), retry: keyed("X-Token: 2"), warns: true},
-		"new session":       {settings: "identity: {from: [{cookie: s}]}", named: "identity.from[0]", first: keyed(ann), retry: keyed(ann + "2"), warns: true},
-		"form session":      {settings: "preset: form, identity: {from: [{cookie: s}]}", named: "identity.from[0]", first: keyless(ann), retry: keyless(ann + "2")},
-		"token ID":          {settings: "identity: {jwt: {claim: jti, " + jwks + "}}", named: "identity.jwt.claim", first: bearer(), retry: bearer(), warns: true},
-		"other source":      {settings: "identity: {from: [{header: X-A}, {header: X-B}]}", named: "identity.from", first: keyed("X-B: 1"), retry: keyed("X-A: 1", "X-B: 1")},
-		"optional tenant":   {settings: "tenant_header: X-T, require_tenant: false", named: "require_tenant", first: keyed("X-T: 1"), retry: keyed()},
-		"optional identity": {settings: "identity: {headers: [X-A], on_missing: anonymous}", named: "identity.on_missing", first: keyed("X-A: 1"), retry: keyed()},
-		"expired token":     {settings: "identity: {on_missing: anonymous, jwt: {claim: sub, on_invalid: missing, " + jwks + "}}", named: "identity.jwt.on_invalid", first: bearer(), retry: bearer(jwt.MapClaims{"exp": 1}), warns: true},
+		"release":           {settings: "on_unknown_outcome: release", says: "the outcome is unknown", first: keyed(), retry: keyed(), upstream: harness.DropConnection()},
+		"webhook":           {settings: "preset: webhook, key_from: [{header: X-Id}]", says: "answers 3xx, 4xx, or 5xx", first: keyless("X-Id: 1"), retry: keyless("X-Id: 1"), upstream: harness.Text(500, ""), warns: true},
+		"inexact match":     {settings: webhook, says: "spelling", first: misspelled, retry: misspelled, warns: true},
+		"unparsable body":   {settings: webhook, says: "cannot be parsed", first: unparsable, retry: unparsable, warns: true},
+		"status":            {settings: "release_statuses: [500]", says: "answers 500", first: keyed(), retry: keyed(), upstream: harness.Text(500, "")},
+		"gateway status":    {settings: "release_statuses: [5xx]", says: "answers 5xx", first: keyed(), retry: keyed(), upstream: harness.Text(504, ""), warns: true},
+		"redirect":          {settings: "release_redirects: [/login]", says: "a redirect to /login", first: keyed(), retry: keyed(), upstream: redirect},
+		"condition":         {settings: "release_if: [{header: Location, equals: /login}]", says: "release_if", first: keyed(), retry: keyed(), upstream: redirect},
+		"short ttl":         {settings: "ttl: 200ms, on_unknown_outcome: release", says: "after 200ms", first: keyed(), retry: keyed(), late: true, warns: true},
+		"no key":            {settings: "missing_header: pass-through", says: "has no key"},
+		"pass":              {settings: derive + "[{header: X-Id}, pass]", says: "has no key"},
+		"window":            {settings: derive + "[{fingerprint: 50ms}], fingerprint: {cookies: [s]}", says: "misses its window", first: keyless(ann), retry: keyless(ann), late: true},
+		"no cookie":         {settings: derive + "[{fingerprint: 1h}], fingerprint: {cookies: [s]}", says: "does not identify"},
+		"any cookie":        {settings: derive + "[{fingerprint: 1h}], fingerprint: {headers: [Cookie]}", says: "differs from the first attempt", first: keyless(ann), retry: keyless(ann + "; a=1"), warns: true},
+		"rotating key":      {settings: derive + "[{cookie: s}]", says: "or cookie s", first: keyless(ann), retry: keyless(ann + "2")},
+		"request ID":        {settings: "header_name: X-Request-Id", says: "another X-Request-Id", first: keyless("X-Request-Id: 1"), retry: keyless("X-Request-Id: 2")},
+		"refreshed token":   {settings: "identity_header: Authorization", says: "or Authorization", first: bearer(), retry: bearer(), warns: true},
+		"replaced API key":  {settings: "identity_header: X-Api-Key", says: "or X-Api-Key", first: keyed("X-Api-Key: 1"), retry: keyed("X-Api-Key: 2")},
+		"held key":          {settings: "identity: {headers: [Authorization]}", says: "or Authorization", first: bearer(), retry: bearer(), upstream: harness.DropConnection(), warns: true},
+		"tenant token":      {settings: "tenant_header: X-Token", says: "or X-Token", first: keyed("X-Token: 1"), retry: keyed("X-Token: 2"), warns: true},
+		"new session":       {settings: "identity: {from: [{cookie: s}]}", says: "or cookie s", first: keyed(ann), retry: keyed(ann + "2"), warns: true},
+		"form session":      {settings: "preset: form, identity: {from: [{cookie: s}]}", says: "or cookie s", first: keyless(ann), retry: keyless(ann + "2")},
+		"token ID":          {settings: "identity: {jwt: {claim: jti, " + jwks + "}}", says: "token claim jti", first: bearer(), retry: bearer(), warns: true},
+		"other source":      {settings: "identity: {from: [{header: X-A}, {header: X-B}]}", says: "X-A or X-B", first: keyed("X-B: 1"), retry: keyed("X-A: 1", "X-B: 1")},
+		"optional tenant":   {settings: "tenant_header: X-T, require_tenant: false", says: "only one attempt", first: keyed("X-T: 1"), retry: keyed()},
+		"optional identity": {settings: "identity: {headers: [X-A], on_missing: anonymous}", says: "only one attempt", first: keyed("X-A: 1"), retry: keyed()},
+		"expired token":     {settings: "identity: {on_missing: anonymous, jwt: {claim: sub, on_invalid: missing, " + jwks + "}}", says: "valid identity", first: bearer(), retry: bearer(jwt.MapClaims{"exp": 1}), warns: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -114,7 +113,7 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 			})
 			up.WantExecutions(t, 2)
 			exit, guarantees := validateStrictly(t, p)
-			wantException(t, guarantees, "routes[0]."+tc.named, tc.says)
+			wantTwiceIf(t, guarantees[0], tc.says)
 			if (exit == 2) != tc.warns {
 				t.Errorf("validate --strict exited with %d, want a warning: %t", exit, tc.warns)
 			}
@@ -133,7 +132,16 @@ func TestStoreDuplicatesAreAnnounced(t *testing.T) {
 		p.Send(t, r)
 		up.WantExecutions(t, 2)
 		_, guarantees := validateStrictly(t, p)
-		wantException(t, guarantees, "store.type", "forgets")
+		wantTwiceIf(t, guarantees[1], "the proxy restarts")
+	})
+	t.Run("two instances", func(t *testing.T) {
+		t.Parallel()
+		up, p := harness.StartWithUpstream(t, harness.FileStore(), harness.Created, harness.PaymentsRoute)
+		p.Send(t, r)
+		harness.Start(t, harness.Config{Store: harness.FileStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}).Send(t, r)
+		up.WantExecutions(t, 2)
+		_, guarantees := validateStrictly(t, p)
+		wantTwiceIf(t, guarantees[1], "another instance")
 	})
 	t.Run("outage", func(t *testing.T) {
 		t.Parallel()
@@ -143,7 +151,7 @@ func TestStoreDuplicatesAreAnnounced(t *testing.T) {
 		p.Send(t, r)
 		up.WantExecutions(t, 2)
 		_, guarantees := validateStrictly(t, p)
-		wantException(t, guarantees, "routes[0].on_store_failure", "unavailable")
+		wantTwiceIf(t, guarantees[0], "the store is unavailable")
 	})
 }
 
@@ -161,8 +169,8 @@ func TestRefreshedOpaqueTokenExecutesOnce(t *testing.T) {
 	response := p.Send(t, first)
 	p.Send(t, retry).WantReplayOf(t, response)
 	up.WantExecutions(t, 2)
-	if exit, g := validateStrictly(t, p); exit != 0 || len(g[0].Exceptions)+len(g[1].Exceptions) > 0 {
-		t.Errorf("got exit code %d and guarantees %+v, want 0 and no exceptions", exit, g)
+	if exit, g := validateStrictly(t, p); exit != 0 || states(g[1].Twice, "Authorization") || !strings.HasPrefix(g[1].Replays, "any client") {
+		t.Errorf("got exit code %d and guarantees %+v, want 0, no duplicate after a refresh, and replays to any client", exit, g)
 	}
 }
 
@@ -175,7 +183,7 @@ func TestPermanentIdentityKeepsKeys(t *testing.T) {
 	conf.Routes = "  - {name: a, path: /pay, identity_header: Authorization, identity: {permanent: true}}"
 	p.Reconfigure(t, conf)
 	p.Reload()
-	p.AwaitLog(t, `"msg":"guarantee"`, `"name":"a"`, `"exceptions":[]`)
+	p.AwaitReloads(t, "ok", 1)
 	p.Send(t, r).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 }
@@ -191,9 +199,9 @@ func TestGuaranteeIsTheSameEverywhere(t *testing.T) {
 	var levels []string
 	for _, g := range want {
 		levels = append(levels, g.Level)
-		p.AwaitLog(t, `"msg":"guarantee"`, g.Name, g.Level, g.Terms)
+		p.AwaitLog(t, `"msg":"guarantee"`, g.Name, g.Match, g.Level, g.Terms, strings.Join(g.Twice, `","`), strings.Join(g.Never, `","`), g.Replays)
 	}
-	if !slices.Equal(levels, []string{"at most once", "exactly once", "at least once", "none", "memory"}) {
+	if !slices.Equal(levels, []string{"at most once", "exactly once", "at least once", "unguarded", "memory"}) {
 		t.Fatalf("got guarantees %+v", want)
 	}
 	status := harness.DecodeControl[struct {
@@ -209,7 +217,7 @@ func TestGuaranteeIsTheSameEverywhere(t *testing.T) {
 	}
 	for _, args := range [][]string{{"validate", p.ConfigFile}, {"explain", "-c", p.ConfigFile, "POST", "/pay"}} {
 		_, stdout, _ := harness.Run(t, args...)
-		for _, text := range []string{"at most once", "for 24h per Authorization", "except after Authorization is refreshed (" + p.ConfigFile, "forgets every key"} {
+		for _, text := range slices.Concat([]string{want[0].Level + " " + want[0].Terms, want[0].Replays}, want[0].Twice, want[0].Never, want[4].Twice) {
 			if !strings.Contains(stdout, text) {
 				t.Errorf("%s printed\n%s\nwant %q", args[0], stdout, text)
 			}

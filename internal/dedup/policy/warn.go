@@ -1,0 +1,107 @@
+package policy
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"idemproxy/internal/setting"
+)
+
+// Warnings returns the settings that are valid but probably unintended. Paths are relative to the
+// rule.
+func (r *Rule) Warnings() setting.Errors {
+	var errs setting.Errors
+	if r.Mode != ModeEnforce {
+		return nil
+	}
+	errs.Require(r.IdentifiesClients() || len(r.ReplayScopeHeaders) > 0 || r.ReplayAuth.URL != "" || r.RecordResponse == RecordStatus, "replay_scope_headers",
+		"is empty and clients are not identified, so anyone who sends the same key and request gets the recorded response; list the header that carries the client's credentials here, or see docs/reference/rules.md#identifying-clients")
+	byFingerprint := r.keyedByFingerprint() && !r.RequiresLiteralMatch() // webhook events do not restore a state
+	const reverts = "so a request that restores an earlier state (draft, publish, draft) gets the first response and is not executed; %s; see docs/guides/forms.md#guard-only-forms-that-create-something"
+	errs.Require(!byFingerprint || !r.isSubtree() || len(r.Query)+len(r.Headers) > 0, "path", "applies fingerprint keys to a whole subtree, "+reverts, "add a route for each form that creates something")
+	updates := func(method string) bool { return method == "PUT" || method == "PATCH" || method == "DELETE" }
+	errs.Require(!byFingerprint || !slices.ContainsFunc(r.Methods, updates), "methods", "applies fingerprint keys to PUT, PATCH, or DELETE, "+reverts, "set methods to [POST]")
+	errs.Require(len(r.HeaderName) < 2 || !hasName(r.HeaderName, "X-Request-Id"), "header_name",
+		"includes X-Request-Id, which gateways such as Envoy and ingress-nginx add to every request, so a request that also has a key gets invalid_key; remove it")
+	r.warnOfResendSubtree(&errs)
+	for i, m := range r.Methods {
+		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
+	}
+	errs.Require(r.Host != "" || !r.guardsEvents(), "host",
+		"is not set, and some servers answer an unknown Host with 200, so a stranger could have an event recorded as handled; set it to the host name in your webhook URL")
+	errs.Require(len(r.omittedFromLookup()) == 0, "reconcile.url",
+		"does not carry the %s, so the lookup can return another client's item; identify clients by a header, a cookie, or a wildcard that this URL contains", enumerate(r.omittedFromLookup(), "or"))
+	r.warnOfFreedKeys(&errs)
+	r.warnOfChangingScopes(&errs)
+	return errs
+}
+
+// warnOfFreedKeys warns about settings that free a key although its request has probably been executed.
+func (r *Rule) warnOfFreedKeys(errs *setting.Errors) {
+	if r.OnUnknownOutcome == UnknownResend { // the upstream recognizes a key that was freed
+		return
+	}
+	overridden := slices.ContainsFunc([]int{502, 504}, func(s int) bool { return r.Releases(s) && hasStatus(r.UnknownStatuses, s) })
+	errs.Require(!overridden || r.OnUnknownOutcome == UnknownRelease, "release_statuses",
+		"overrides unknown_statuses for 502 or 504, which a gateway sends even if the service has acted; list only statuses that the service sends before it acts")
+	errs.Require(r.TTL >= time.Hour || r.onlyFingerprintKeys(), "ttl", "is only %v; set it well above your clients' longest retry period (24h is typical)", r.TTL)
+}
+
+// rotatingName matches the names of values that usually change between attempts, unlike X-API-Key or X-Auth-User.
+// It is only a guess, so the guarantee does not depend on it.
+var rotatingName = regexp.MustCompile(`(?i)authorization|cookie|token|sess|[cx]srf|jwt|bearer|assertion|oidc-data|userinfo|client-principal$|` +
+	`forwarded-for|real-ip|nonce|signature|(\b|_)(auth|sid|jti)$`)
+
+// warnOfChangingScopes warns about settings with which a retry probably lands in another scope.
+func (r *Rule) warnOfChangingScopes(errs *setting.Errors) {
+	errs.Require(!r.keyedByFingerprint() || !hasName(r.Fingerprint.Headers, "Cookie"), "fingerprint.headers", "includes Cookie; list only the session cookie in identity.from")
+	ignoresExpiry := r.Identity.JWT.Claim != "" && r.Identity.JWT.OnInvalid == InvalidMissing
+	errs.Require(!ignoresExpiry || r.Identity.OnMissing != IdentityAnonymous, "identity.jwt.on_invalid", `moves a retry with an expired token to the anonymous scope; set it to "reject"`)
+	if r.Identity.Permanent || r.onlyFingerprintKeys() { // a rotation within a fingerprint's short window is rare
+		return
+	}
+	check := func(path, name string) {
+		errs.Require(!rotatingName.MatchString(name), path,
+			"usually rotates, and a retry with a refreshed value executes again; choose a stable identity, or set identity.permanent: true if it never changes, like an API key; see docs/reference/rules.md#identifying-clients")
+	}
+	check("tenant_header", r.TenantHeader)
+	check("identity_header", r.IdentityHeader)
+	for i, name := range r.Identity.Headers {
+		check(fmt.Sprintf("identity.headers[%d]", i), name)
+	}
+	for i, s := range r.Identity.From {
+		check(fmt.Sprintf("identity.from[%d]", i), s.Label())
+	}
+	check("identity.jwt.claim", r.Identity.JWT.Claim)
+}
+
+// knownMethods lists GET and the state-changing methods of HTTP, WebDAV, and CalDAV.
+var knownMethods = []string{
+	"GET", "POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE", "MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
+}
+
+// IneffectiveSettings returns the non-default settings that have no effect because they depend on a
+// disabled setting. Paths are relative to the rule.
+func (r *Rule) IneffectiveSettings() setting.Errors {
+	var errs setting.Errors
+	defaults := DefaultRule()
+	errs.Require(r.WaitTimeout == defaults.WaitTimeout || r.InFlight == InFlightWait, "wait_timeout", "has no effect unless in_flight is \"wait\"")
+	errs.Require(r.ReplayAuth.Timeout == defaults.ReplayAuth.Timeout || r.ReplayAuth.URL != "", "replay_auth.timeout", "has no effect without replay_auth.url")
+	errs.Require(r.Identity.OnMissing == defaults.Identity.OnMissing || r.hasIdentity(), "identity.on_missing", "has no effect unless identity.headers, identity.from, or identity.jwt is set")
+	errs.Require(r.Identity.JWT.OnInvalid == defaults.Identity.JWT.OnInvalid || r.Identity.JWT.Claim != "", "identity.jwt.on_invalid", "has no effect without identity.jwt.claim")
+	errs.Require(r.MaxScopeLength == defaults.MaxScopeLength || r.IdentifiesClients(), "max_scope_length", "has no effect unless a client identity or tenant_header is configured")
+
+	errs.Require(r.Reconcile.Status == defaults.Reconcile.Status || r.OnUnknownOutcome == UnknownReconcile, "reconcile.status", needsReconcile)
+	errs.Require(r.UnknownTTL == 0 || r.OnUnknownOutcome != UnknownRelease, "unknown_ttl", `has no effect while on_unknown_outcome is "release"`)
+	errs.Require(!r.CORS.Credentials || len(r.CORS.Origins) > 0, "cors.credentials", "has no effect without cors.origins")
+	r.ineffectiveResponseSettings(&errs)
+
+	f := r.Fingerprint
+	compares := r.UsesFingerprint() && slices.Contains(f.Parts, PartBody)
+	errs.Require(f.Body == defaults.Fingerprint.Body || compares, "fingerprint.body", "has no effect because the fingerprint does not cover the body")
+	errs.Require(r.UsesFingerprint() || slices.Equal(f.Parts, defaults.Fingerprint.Parts), "fingerprint.parts", "has no effect while fingerprint.enabled is false")
+	errs.Require(f.Enabled || r.MismatchStatus == defaults.MismatchStatus, "mismatch_status", "has no effect while fingerprint.enabled is false, because key reuse is not detected")
+	return errs
+}
