@@ -40,6 +40,8 @@ func (r *Rule) derive(req selector.Request, fingerprint Fingerprint) (derivedKey
 		}
 		found := source.Find(r.Path, req)
 		switch {
+		case found.Ambiguous && slices.ContainsFunc(source.All, func(p KeyPart) bool { return p.inBatch(req) }):
+			return derivedKey{}, rejection.New(rejection.InvalidKey, "The request is a batch that contains a guarded operation. Send that operation in a request of its own.")
 		case found.Ambiguous:
 			return derivedKey{}, rejection.New(rejection.InvalidKey, "The idempotency key comes from %s, which is repeated or malformed.", found.Description)
 		case found.Present:
@@ -200,10 +202,15 @@ func (p KeyPart) Find(pattern string, req selector.Request) selector.Match {
 	if p.JSON == "" {
 		f.Present = f.Value == string(p.Equals)
 	} else {
-		// A batch, as in GraphQL or JSON-RPC, has no single key but may contain the operation.
-		batch := !f.Present && jsontext.Value(selector.TrimBOM(req.Body)).Kind() == '[' && bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`))
-		f.Present, f.Ambiguous = ValueCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.Ambiguous || batch
+		f.Present, f.Ambiguous = ValueCondition{JSON: p.JSON, Equals: p.Equals}.matchesJSON(req.Body), f.Ambiguous || p.inBatch(req)
 	}
 	f.Value, f.Description = string(p.Equals), f.Description+" with the value "+string(p.Equals)
 	return f
+}
+
+// inBatch reports whether req is a batch, as in GraphQL or JSON-RPC, that may contain the operation
+// that p.Equals names. A batch has no single key.
+func (p KeyPart) inBatch(req selector.Request) bool {
+	return p.JSON != "" && p.Equals != "" && jsontext.Value(selector.TrimBOM(req.Body)).Kind() == '[' &&
+		bytes.Contains(req.Body, []byte(`"`+p.Equals+`"`)) && !p.Selector.Find("", req).Present
 }
