@@ -29,6 +29,9 @@ defaults:
   # Replay to the same account even if it has refreshed its token. Any user of the account who knows the key
   # and the request then gets the response. Remove this line if clients can set X-Account-Id themselves.
   replay_scope_headers: []
+  # A proxy written in Go, such as Caddy or Thruster, may resend a POST that has the key header.
+  # The API still gets Idempotency-Operation.
+  forward_key: false
   expose_expiry: true        # tell clients how long a retry gets the same response
   docs_url: https://docs.example.com/payments/idempotency
 
