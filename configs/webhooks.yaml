@@ -73,6 +73,9 @@ routes:
     host: ${WEBHOOK_HOST:-hooks.example.com}
     path: /webhooks/cloudevents
     preset: webhook
+    # Uncomment this if your service replies with an event, as in Knative, or a redelivery loses the reply.
+    # Anyone who can reach this route and knows an event's source and ID can then read its reply.
+    # record_response: full
     key_from:
       # Binary mode comes first, because its body is data that may have an "id" of its own.
       - all: [{header: ce-source}, {header: ce-id}]
