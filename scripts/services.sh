@@ -42,6 +42,7 @@ requirements() {
 		requirements promtool
 		cat <<-END
 			apache2 libapache2-mod-php
+			caddy caddy
 			curl curl
 			h2load nghttp2-client
 			lighttpd lighttpd

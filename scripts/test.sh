@@ -113,7 +113,8 @@ cover)
 integration)
 	prefer_race
 	build
-	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 || [ "${CI:-}" != true ]
+	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 \
+		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 || [ "${CI:-}" != true ]
 	summarize integration_suite
 	;;
 servers)
