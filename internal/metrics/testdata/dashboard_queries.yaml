@@ -17,6 +17,8 @@ groups:
     expr: "sum by (route, outcome) (rate(idemproxy_requests_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_10_0
     expr: "sum by (route) (rate(idemproxy_replays_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_10_1
+    expr: "sum by (route) (rate(idemproxy_replayed_errors_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_11_0
     expr: "sum by (route, reason) (rate(idemproxy_conflicts_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_12_0
