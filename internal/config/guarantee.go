@@ -28,7 +28,7 @@ func (c *Config) Guarantees() []Guarantee {
 // RouteGuarantee returns the guarantee of route i.
 func (c *Config) RouteGuarantee(i int) Guarantee {
 	r := &c.Routes[i]
-	g := Guarantee{Name: r.Name, Match: strings.Join(r.GuardedMethods(), ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee()}
+	g := Guarantee{Name: r.Name, Match: strings.Join(r.GuardedMethods(), ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes)}
 	if c.other != nil && r.Mode == policy.ModeEnforce && r.OnUnknownOutcome == policy.UnknownResend {
 		g.CanRunTwiceIf = append(g.CanRunTwiceIf, "a store forgets a key whose operation ID differs between the migration's files")
 	}
@@ -65,9 +65,7 @@ func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
 		fmt.Fprintf(&out, "%-*s  %s\n", width, g.Name, g.Summary())
 		writeAnswer(&out, "can run twice if", g.CanRunTwiceIf)
 		writeAnswer(&out, "may never run if", g.MayNeverRunIf)
-		if g.ReplaysGoTo != "" {
-			writeAnswer(&out, "replays go to", strings.Split(g.ReplaysGoTo, "; "))
-		}
+		writeAnswer(&out, "replays go to", g.ReplaysGoTo)
 	}
 	_, err := io.WriteString(w, out.String())
 	return err

@@ -75,6 +75,10 @@ func TestRotatingIdentityWarning(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
+	lookup := func(url string) string {
+		return "routes: [{name: a, path: '/{account}/pay', methods: [POST], identity: {from: [{path: account}]}, reference: {json: /ref}, " +
+			"on_unknown_outcome: reconcile, reconcile: {match: /ref, url: '" + url + "'}}]"
+	}
 	for name, tc := range map[string]struct {
 		text string
 		want []string // expected prefix of each warning, after the file name
@@ -89,24 +93,28 @@ func TestWarnings(t *testing.T) {
 			"defaults: {ttl: 10m}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, ttl: 59m59s}, {name: d, path: /d, ttl: 1h}]",
 			[]string{"1:17: warning: defaults.ttl: is only 10m0s", "2:77: warning: routes[2].ttl: is only 59m59s"},
 		},
-		"effective in one route":     {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
-		"effective in no route":      {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.wait_timeout: has no effect unless"}},
-		"ineffective but default":    {"routes: [{name: a, path: /a, wait_timeout: 10s, mismatch_status: 422, fingerprint: {enabled: false}}]", nil},
-		"off without other settings": {"defaults: {lease: 10s}\nroutes: [{name: a, path: /a, methods: [POST], mode: off}]", nil},
-		"off, with other settings":   {"routes: [{name: a, path: /a, mode: off, ttl: 2h, identity: {headers: [X-A]}}]", []string{"1:36: warning: routes[0].mode: is off, so the route's other settings (identity, ttl) have no effect"}},
-		"uncommon method":            {"routes: [{name: a, path: /a, methods: [POST, PSOT]}]", []string{"1:46: warning: routes[0].methods[1]: PSOT is not a common HTTP method"}},
-		"all cookies":                {"routes: [{name: a, path: /a, missing_header: derive, key_from: [{fingerprint: 9s}], fingerprint: {headers: [Cookie]}, methods: [POST]}]", []string{"1:108: warning: routes[0].fingerprint.headers: includes Cookie"}},
-		"form":                       {"routes: [{name: a, path: /a, preset: form, identity: {from: [{cookie: s}]}, in_flight: reject}]", nil},
-		"forms in a subtree":         {"routes: [{name: a, path: /, preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:26: warning: routes[0].path: applies fingerprint keys to a whole subtree"}},
-		"one form in a subtree":      {"routes: [{name: a, path: /, query: {do: order}, preset: form, identity: {from: [{cookie: s}]}}]", nil},
-		"forms that update":          {"routes: [{name: a, path: /a, methods: [PUT], preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:39: warning: routes[0].methods: applies fingerprint keys to PUT"}},
-		"webhook without an ID":      {"routes: [{name: a, path: /a, preset: webhook, key_from: [{fingerprint: 1h}]}]", nil},
-		"webhook":                    {"routes: [{name: a, path: /, preset: webhook, key_from: [{json: /id}]}]", nil},
-		"Redis without prefix":       {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this redis"}},
-		"Redis with prefix":          {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
-		"PostgreSQL without prefix":  {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this postgres"}},
-		"PostgreSQL with own table":  {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
-		"no routes":                  {"", []string{"1:1: warning: routes: no routes are configured"}},
+		"effective in one route":      {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
+		"effective in no route":       {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.wait_timeout: has no effect unless"}},
+		"ineffective but default":     {"routes: [{name: a, path: /a, wait_timeout: 10s, mismatch_status: 422, fingerprint: {enabled: false}}]", nil},
+		"off without other settings":  {"defaults: {lease: 10s}\nroutes: [{name: a, path: /a, methods: [POST], mode: off}]", nil},
+		"off, with other settings":    {"routes: [{name: a, path: /a, mode: off, ttl: 2h, identity: {headers: [X-A]}}]", []string{"1:36: warning: routes[0].mode: is off, so the route's other settings (identity, ttl) have no effect"}},
+		"uncommon method":             {"routes: [{name: a, path: /a, methods: [POST, PSOT]}]", []string{"1:46: warning: routes[0].methods[1]: PSOT is not a common HTTP method"}},
+		"all cookies":                 {"routes: [{name: a, path: /a, missing_header: derive, key_from: [{fingerprint: 9s}], fingerprint: {headers: [Cookie]}, methods: [POST]}]", []string{"1:108: warning: routes[0].fingerprint.headers: includes Cookie"}},
+		"form":                        {"routes: [{name: a, path: /a, preset: form, identity: {from: [{cookie: s}]}, in_flight: reject}]", nil},
+		"forms in a subtree":          {"routes: [{name: a, path: /, preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:26: warning: routes[0].path: applies fingerprint keys to a whole subtree"}},
+		"one form in a subtree":       {"routes: [{name: a, path: /, query: {do: order}, preset: form, identity: {from: [{cookie: s}]}}]", nil},
+		"forms that update":           {"routes: [{name: a, path: /a, methods: [PUT], preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:39: warning: routes[0].methods: applies fingerprint keys to PUT"}},
+		"webhook without an ID":       {"routes: [{name: a, host: h, path: /a, preset: webhook, key_from: [{fingerprint: 1h}]}]", nil},
+		"webhook":                     {"routes: [{name: a, host: h, path: /, preset: webhook, key_from: [{json: /id}]}]", nil},
+		"webhook without a host":      {"routes: [{name: a, path: /, preset: webhook, key_from: [{json: /id}]}]", []string{"routes[0].host: is not set"}},
+		"address as the identity":     {"routes: [{name: a, path: /a, identity_header: X-Forwarded-For}]", []string{"routes[0].identity_header: is an address"}},
+		"lookup without the identity": {lookup("/l?ref={reference}"), []string{"routes[0].reconcile.url: does not carry the path account"}},
+		"lookup with the identity":    {lookup("/{account}/l?ref={reference}"), nil},
+		"Redis without prefix":        {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this redis"}},
+		"Redis with prefix":           {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
+		"PostgreSQL without prefix":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this postgres"}},
+		"PostgreSQL with own table":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
+		"no routes":                   {"", []string{"1:1: warning: routes: no routes are configured"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			warnings := otherWarnings(load(t, tc.text))

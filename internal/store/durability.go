@@ -20,9 +20,11 @@ func (c Config) Durability() (summary string, risks []string) {
 	case "file":
 		return "durable, for one instance only", []string{unshared}
 	default:
-		return "durability not checked; use validate --check-store", []string{"the store forgets the key"}
+		return "durability not checked; use validate --check-store", []string{forgets}
 	}
 }
+
+const forgets = "the store forgets the key"
 
 // afterFirstClause matches the explanation and the remedy that follow the problem in a warning.
 var afterFirstClause = regexp.MustCompile(`[.;] .*`)
@@ -34,7 +36,7 @@ func Durability(ctx context.Context, s driver.Store) (summary string, risks []st
 	case driver.Inspector:
 		settings, warnings, err := s.Inspect(ctx)
 		if err != nil {
-			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), nil
+			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), []string{forgets}
 		}
 		for _, w := range warnings {
 			risks = append(risks, afterFirstClause.ReplaceAllString(w, ""))

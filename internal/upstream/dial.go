@@ -45,7 +45,7 @@ const maxDialBackoff = 200 * time.Millisecond
 // ctx is done, so that requests survive an upstream restart.
 func redial(ctx context.Context, attempt func() (retry bool, err error)) error {
 	retry, err := attempt()
-	if !retry || ctx.Err() != nil || ctx.Value(dialOnceKey{}) != nil {
+	if !retry || errors.Is(err, errLoop) || ctx.Err() != nil || ctx.Value(dialOnceKey{}) != nil {
 		return err
 	}
 	if w, ok := ctx.Value(waiterKey{}).(Waiter); ok {

@@ -119,7 +119,7 @@ const formatCounts = (counts) => Object.entries(counts || {}).filter(([, n]) => 
 // formatGuarantee returns the text that validate prints for a route or the store, with one answer per line.
 export function formatGuarantee(g) {
   const answers = { "can run twice if": g.can_run_twice_if, "may never run if": g.may_never_run_if, "replays go to": g.replays_go_to };
-  const lines = Object.entries(answers).filter(([, text]) => text).map(([label, text]) => label + " " + [text].flat().join("; "));
+  const lines = Object.entries(answers).filter(([, text]) => text).map(([label, text]) => label + " " + text.join("; "));
   return [g.level + (g.match ? " " : ": ") + g.terms, ...lines].join("\n");
 }
 

@@ -135,7 +135,9 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 	if r.Fingerprint.Enabled {
 		op.Fingerprint = r.FingerprintOf(req)
 	}
-	op.ReplayOnly = r.RequiresLiteralMatch() && (req.OverridesMethod() || !slices.Contains(r.GuardedMethods(), req.Method))
+	otherMethod := r.Preset == PresetWebhook && req.Method != "POST" && len(r.GuardedMethods()) < len(r.Methods)
+	overridden := r.RequiresLiteralMatch() && req.OverridesMethod()
+	op.ReplayOnly = otherMethod || overridden
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {

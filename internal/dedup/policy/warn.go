@@ -29,7 +29,7 @@ func (r *Rule) Warnings() setting.Errors {
 	for i, m := range r.Methods {
 		errs.Require(slices.Contains(knownMethods, m), fmt.Sprintf("methods[%d]", i), "%s is not a common HTTP method; check the spelling", m)
 	}
-	errs.Require(r.Host != "" || !r.guardsEvents(), "host",
+	errs.Require(r.Host != "" || r.Preset != PresetWebhook, "host",
 		"is not set, and some servers answer an unknown Host with 200, so a stranger could have an event recorded as handled; set it to the host name in your webhook URL")
 	errs.Require(len(r.omittedFromLookup()) == 0, "reconcile.url",
 		"does not carry the %s, so the lookup can return another client's item; identify clients by a header, a cookie, or a wildcard that this URL contains", enumerate(r.omittedFromLookup(), "or"))
@@ -49,10 +49,12 @@ func (r *Rule) warnOfFreedKeys(errs *setting.Errors) {
 	errs.Require(r.TTL >= time.Hour || r.onlyFingerprintKeys(), "ttl", "is only %v; set it well above your clients' longest retry period (24h is typical)", r.TTL)
 }
 
-// rotatingName matches the names of values that usually change between attempts, unlike X-API-Key or X-Auth-User.
-// It is only a guess, so the guarantee does not depend on it.
-var rotatingName = regexp.MustCompile(`(?i)authorization|cookie|token|sess|[cx]srf|jwt|bearer|assertion|oidc-data|userinfo|client-principal$|` +
-	`forwarded-for|real-ip|nonce|signature|(\b|_)(auth|sid|jti)$`)
+// These patterns are only guesses, so the guarantee does not depend on them.
+var (
+	// rotatingName matches the names of credentials that usually expire, unlike X-API-Key or X-Auth-User.
+	rotatingName = regexp.MustCompile(`(?i)authorization|cookie|token|sess|[cx]srf|jwt|bearer|assertion|oidc-data|userinfo|client-principal$|nonce|signature|(\b|_)(auth|sid|jti)$`)
+	addressName  = regexp.MustCompile(`(?i)forwarded-for|-ip$`)
+)
 
 // warnOfChangingScopes warns about settings with which a retry probably lands in another scope.
 func (r *Rule) warnOfChangingScopes(errs *setting.Errors) {
@@ -63,6 +65,7 @@ func (r *Rule) warnOfChangingScopes(errs *setting.Errors) {
 		return
 	}
 	check := func(path, name string) {
+		errs.Require(!addressName.MatchString(name), path, "is an address, which changes between attempts and is shared by users; choose a stable identity; see docs/reference/rules.md#identifying-clients")
 		errs.Require(!rotatingName.MatchString(name), path,
 			"usually rotates, and a retry with a refreshed value executes again; choose a stable identity, or set identity.permanent: true if it never changes, like an API key; see docs/reference/rules.md#identifying-clients")
 	}

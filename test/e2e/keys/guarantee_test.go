@@ -20,7 +20,7 @@ type guarantee struct {
 	Name, Match, Level, Terms string
 	Twice                     []string `json:"can_run_twice_if"`
 	Never                     []string `json:"may_never_run_if"`
-	Replays                   string   `json:"replays_go_to"`
+	Replays                   []string `json:"replays_go_to"`
 }
 
 // states reports whether one clause contains all the words.
@@ -79,12 +79,12 @@ func TestEveryDuplicateIsAnnounced(t *testing.T) {
 		"status":            {settings: "release_statuses: [500]", says: "answers 500", first: keyed(), retry: keyed(), upstream: harness.Text(500, "")},
 		"gateway status":    {settings: "release_statuses: [5xx]", says: "answers 5xx", first: keyed(), retry: keyed(), upstream: harness.Text(504, ""), warns: true},
 		"redirect":          {settings: "release_redirects: [/login]", says: "a redirect to /login", first: keyed(), retry: keyed(), upstream: redirect},
-		"condition":         {settings: "release_if: [{header: Location, equals: /login}]", says: "release_if", first: keyed(), retry: keyed(), upstream: redirect},
+		"condition":         {settings: "release_if: [{header: Location, equals: /login}]", says: "Location = /login", first: keyed(), retry: keyed(), upstream: redirect},
 		"short ttl":         {settings: "ttl: 200ms, on_unknown_outcome: release", says: "after 200ms", first: keyed(), retry: keyed(), late: true, warns: true},
 		"no key":            {settings: "missing_header: pass-through", says: "has no key"},
 		"pass":              {settings: derive + "[{header: X-Id}, pass]", says: "has no key"},
-		"window":            {settings: derive + "[{fingerprint: 50ms}], fingerprint: {cookies: [s]}", says: "misses its window", first: keyless(ann), retry: keyless(ann), late: true},
-		"no cookie":         {settings: derive + "[{fingerprint: 1h}], fingerprint: {cookies: [s]}", says: "does not identify"},
+		"window":            {settings: derive + "[{fingerprint: 50ms}], fingerprint: {cookies: [s]}", says: "comes after 50ms", first: keyless(ann), retry: keyless(ann), late: true},
+		"no cookie":         {settings: derive + "[{fingerprint: 1h}], fingerprint: {cookies: [s]}", says: "has no cookie s"},
 		"any cookie":        {settings: derive + "[{fingerprint: 1h}], fingerprint: {headers: [Cookie]}", says: "differs from the first attempt", first: keyless(ann), retry: keyless(ann + "; a=1"), warns: true},
 		"rotating key":      {settings: derive + "[{cookie: s}]", says: "or cookie s", first: keyless(ann), retry: keyless(ann + "2")},
 		"request ID":        {settings: "header_name: X-Request-Id", says: "another X-Request-Id", first: keyless("X-Request-Id: 1"), retry: keyless("X-Request-Id: 2")},
@@ -155,6 +155,20 @@ func TestStoreDuplicatesAreAnnounced(t *testing.T) {
 	})
 }
 
+// Routes share their keys, so the laxer one decides who can read a response.
+func TestReplayThroughAnotherRouteIsAnnounced(t *testing.T) {
+	t.Parallel()
+	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, `
+  - {name: strict, path: /pay}
+  - {name: lax, path: /lax, fingerprint: {enabled: false}, replay_scope_headers: []}
+  - {name: separate, path: /separate, scope_by_route: true}`)
+	first := p.Send(t, bearerRequest("ann", "k1"))
+	p.Send(t, harness.Request{Target: "/lax", Key: "k1"}).WantReplayOf(t, first)
+	if _, g := validateStrictly(t, p); !states(g[0].Replays, "route lax") || states(g[2].Replays, "route") {
+		t.Errorf("got guarantees %+v, want route lax to be named only for the route that shares its keys", g)
+	}
+}
+
 // The documentation recommends these settings for opaque tokens that rotate.
 func TestRefreshedOpaqueTokenExecutesOnce(t *testing.T) {
 	t.Parallel()
@@ -169,7 +183,7 @@ func TestRefreshedOpaqueTokenExecutesOnce(t *testing.T) {
 	response := p.Send(t, first)
 	p.Send(t, retry).WantReplayOf(t, response)
 	up.WantExecutions(t, 2)
-	if exit, g := validateStrictly(t, p); exit != 0 || states(g[1].Twice, "Authorization") || !strings.HasPrefix(g[1].Replays, "any client") {
+	if exit, g := validateStrictly(t, p); exit != 0 || states(g[1].Twice, "Authorization") || !strings.HasPrefix(g[1].Replays[0], "any client") {
 		t.Errorf("got exit code %d and guarantees %+v, want 0, no duplicate after a refresh, and replays to any client", exit, g)
 	}
 }
@@ -199,7 +213,7 @@ func TestGuaranteeIsTheSameEverywhere(t *testing.T) {
 	var levels []string
 	for _, g := range want {
 		levels = append(levels, g.Level)
-		p.AwaitLog(t, `"msg":"guarantee"`, g.Name, g.Match, g.Level, g.Terms, strings.Join(g.Twice, `","`), strings.Join(g.Never, `","`), g.Replays)
+		p.AwaitLog(t, `"msg":"guarantee"`, g.Name, g.Match, g.Level, g.Terms, strings.Join(g.Twice, `","`), strings.Join(g.Never, `","`), strings.Join(g.Replays, `","`))
 	}
 	if !slices.Equal(levels, []string{"at most once", "exactly once", "at least once", "unguarded", "memory"}) {
 		t.Fatalf("got guarantees %+v", want)
@@ -217,7 +231,7 @@ func TestGuaranteeIsTheSameEverywhere(t *testing.T) {
 	}
 	for _, args := range [][]string{{"validate", p.ConfigFile}, {"explain", "-c", p.ConfigFile, "POST", "/pay"}} {
 		_, stdout, _ := harness.Run(t, args...)
-		for _, text := range slices.Concat([]string{want[0].Level + " " + want[0].Terms, want[0].Replays}, want[0].Twice, want[0].Never, want[4].Twice) {
+		for _, text := range slices.Concat([]string{want[0].Level + " " + want[0].Terms}, want[0].Replays, want[0].Twice, want[0].Never, want[4].Twice) {
 			if !strings.Contains(stdout, text) {
 				t.Errorf("%s printed\n%s\nwant %q", args[0], stdout, text)
 			}

@@ -35,7 +35,7 @@ func combinations(n int, jwksURL string) (routes []string) {
 		{"", "on_unknown_outcome: release", "on_unknown_outcome: resend", lookup + "}", lookup + ", done_if: {json: /state, equals: paid}}"},
 	}
 	for i := 0; ; i += n {
-		route, rest := fmt.Sprintf("  - {name: r%d, path: /r%d/, methods: [POST]", i, i), i
+		route, rest := fmt.Sprintf("  - {name: r%d, path: /r%d/, scope_by_route: true, methods: [POST]", i, i), i
 		for _, choices := range dimensions {
 			route, rest = strings.TrimSuffix(route+", "+choices[rest%len(choices)], ", "), rest/len(choices)
 		}
@@ -244,7 +244,7 @@ func (t *trial) retry(fault string, session int) {
 	case n == 0 && fault == "503":
 		t.require("held after 503", states(never, "outcome is unknown", "held"))
 	case n == 0:
-		t.require("lost after "+fault, states(never, "answers an error", fault))
+		t.require("lost after "+fault, states(never, "gets an error", fault))
 	}
 }
 
@@ -258,7 +258,7 @@ func (t *trial) otherUser(fault string, lacking ...string) {
 	p.User = "bob"
 	second := t.attempt(p, 1).without(lacking...)
 	_, got := t.send(second, "")
-	same, notes, _ := strings.Cut(t.report.Replays, ";")
+	same := t.report.Replays[0]
 	excluded := false
 	for _, name := range first.differences(second) {
 		excluded = excluded || regexp.MustCompile(` `+name+`(,| and|$)`).MatchString(same)
@@ -280,7 +280,7 @@ func (t *trial) otherUser(fault string, lacking ...string) {
 	second = t.attempt(p, 1).without(lacking...)
 	t.send(second, "504")
 	if _, got := t.send(second, ""); got.User == "ann" && strings.Contains(same, "query user") {
-		t.require("leaked by a lookup", strings.Contains(notes, "a lookup can return"))
+		t.require("leaked by a lookup", states(t.report.Replays, "lookup does not carry the query user"))
 	}
 }
 
