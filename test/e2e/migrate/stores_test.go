@@ -188,5 +188,5 @@ func TestLostKeyGetsAnotherOperationID(t *testing.T) {
 	if retried := <-ids; retried == original {
 		t.Errorf("the retry kept the operation ID %s, so the exception is no longer needed", original)
 	}
-	run(t, []string{"validate", write(t, "idemproxy.yaml", m.step2(t))}, 0, "except if a store forgets a key whose operation ID differs")
+	run(t, []string{"validate", write(t, "idemproxy.yaml", m.step2(t))}, 0, "a store forgets a key whose operation ID differs")
 }

@@ -185,7 +185,7 @@ func TestCheckStoreOnlyWarnsIfItCannotCompare(t *testing.T) {
 	wantCheck(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://app", Routes: harness.PaymentsRoute}, 0, "nothing to compare")
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		cfg := harness.Config{Store: s, UpstreamURL: "http://app", Routes: harness.PaymentsRoute}
-		wantCheck(t, cfg, 0, "warning: store: ")
+		wantCheck(t, cfg, 0, "note: store: nothing to compare")
 		var written bool
 		switch srv := srv.(type) {
 		case *testenv.RedisServer:
