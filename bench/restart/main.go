@@ -51,14 +51,18 @@ func run(ctx context.Context, restarts int, write bool) error {
 		chosen = slices.DeleteFunc(chosen, func(s subject) bool { return s.proxy == caddy })
 	}
 	var cells []*cell
+	defer func() {
+		for _, c := range cells {
+			c.stop()
+		}
+	}()
 	for _, e := range events {
 		for _, s := range chosen {
 			c := &cell{event: e, subject: s}
-			defer c.stop()
+			cells = append(cells, c)
 			if err := c.start(ctx); err != nil {
 				return fmt.Errorf("start %v: %w", c, err)
 			}
-			cells = append(cells, c)
 		}
 	}
 	results, err := measure(ctx, cells, newSchedule(restarts))

@@ -47,7 +47,8 @@ replication, and for the key settings that instances keep there. It fails if a r
 builds its keys differently and has no new version, because retries would execute again.
 Run it before you restart with a new configuration. It writes nothing, and an unreachable
 store or an unacknowledged data loss is only a warning. With migrate.from, it also fails
-unless the old store is reachable, has been used, and shows that step 1 has run.
+unless the old store is reachable, has been used, and shows that step 1 has run. It
+fails for a store whose migration is unfinished, unless migrate names the other store.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  idemproxy validate configs/payments.yaml`,

@@ -19,7 +19,7 @@ type Metrics struct {
 	KeySettingsMismatches, WaitingForUpstream            prometheus.Gauge
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
-	MigrationKeys                                        *prometheus.GaugeVec
+	MigrationKeys, MigrationLastExpiry                   *prometheus.GaugeVec
 	RecordSizes                                          prometheus.Observer
 	Reloads                                              Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
 
@@ -66,6 +66,8 @@ func New(version string) *Metrics {
 			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0)."),
 		MigrationKeys: f.gaugeVec("migration_keys",
 			"Keys in the other store of a migration, as of the latest scan: state=all counts every key, and state=unknown the unknown outcomes among them. Absent until a scan has finished.", "state"),
+		MigrationLastExpiry: f.gaugeVec("migration_last_expiry_timestamp_seconds",
+			"When the last key in the other store of a migration expires, in seconds since the Unix epoch. Absent until a scan has finished."),
 		KeySettingsMismatches: f.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive."),
 		FileReloadFailures: f.counter("file_reload_failures_total",

@@ -9,6 +9,7 @@ import (
 	"idemproxy/internal/migrate/keysettings"
 	"idemproxy/internal/server/health"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/marker"
 )
 
 // Step 1 leaves a stamp in each store, so that step 2 can tell that it uses the same two stores in the same
@@ -98,7 +99,7 @@ func (m *Migration) stamp(ctx context.Context) {
 			return old.Data, nil
 		})
 	}
-	if errors.Join(write(source, sourceID), write(target, targetID)) == nil {
+	if errors.Join(write(source, sourceID), write(target, targetID), marker.SetPartner(ctx, m.Other.Store, m.Own.Keyspace)) == nil {
 		m.stamped = time.Now()
 	}
 }

@@ -26,7 +26,7 @@ func TestOldVersionHonorsRestoredKeys(t *testing.T) {
 	srv.Do("FLUSHALL")
 	current.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
 
-	restore := harness.Command("keys", "restore", "-c", current.ConfigFile)
+	restore := harness.Command("keys", "restore", "-c", current.ConfigFile, "--accept-gaps") // the input lacks the new version's log
 	restore.Stdin = strings.NewReader(old.Log.String())
 	if out, err := restore.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -83,6 +83,7 @@ var untested = []string{
 	"docs/installation.md: sh untested: it installs files outside the checkout",
 	"docs/installation.md: sh untested: it needs a published release; make release-e2e verifies with a key",
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/operations/migrate.md: sh untested: TestFinishing purges the old store",
 	"docs/guides/exactly-once.md: sql untested: the examples run these statements",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
 	"docs/guides/reverse-proxies.md: nginx untested: TestDocumentedNginxLocation runs it",

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"os"
@@ -150,7 +151,7 @@ func TestPaymentsRecipeAcceptsReorderedJSON(t *testing.T) {
 	_, retry := payAndRetry(without(rules, "fingerprint"))
 	retry.WantRejected(t, 422, "key_reuse")
 	first, retry := payAndRetry(rules)
-	if retry.Get(harness.ReplayHeader) != "true" || string(retry.Body) != string(first.Body) {
+	if retry.Get(harness.ReplayHeader) != "true" || !bytes.Equal(retry.Body, first.Body) {
 		t.Errorf("got\n%s\nwant a replay of\n%s", retry, first)
 	}
 }

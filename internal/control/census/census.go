@@ -16,7 +16,6 @@ package census
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"time"
 
@@ -50,6 +49,8 @@ type Summary struct {
 	Routes map[string]Count
 	// All is the number of keys in any state, if Census.CountAll is set. It may include a key twice.
 	All int
+	// LastExpiry is when the last of those keys expires.
+	LastExpiry time.Time
 }
 
 // Unresolved returns the number of unresolved keys on all routes.
@@ -80,7 +81,7 @@ func (c Count) Plus(other Count) Count {
 // instances' clocks don't have to agree.
 type storedCount struct {
 	Keys int           `json:"keys"`
-	Age  time.Duration `json:"age_ns"` // at the time of publication
+	Age  time.Duration `json:"age_ns"` // at the time of publication; under allName, that of LastExpiry, which is negative
 }
 
 // A Census keeps one instance informed about the unresolved keys in a store.
@@ -103,17 +104,6 @@ func (c Census) Run(ctx context.Context) {
 	for ok := true; ok; ok = driver.Sleep(ctx, pollInterval) {
 		c.poll(ctx)
 	}
-}
-
-// CheckDrained returns an error if the latest Census with CountAll that was coordinated in store found any key.
-// It ignores store errors, and results that are more than a day old.
-func CheckDrained(ctx context.Context, store driver.Store) error {
-	e, _ := store.Get(ctx, totalEntryID)
-	if s, _ := decode(e); s.All > 0 {
-		return fmt.Errorf("the other store of a migration still had %d keys at %s, and without migrate their retries execute again; restore migrate until idemproxy_migration_keys is 0",
-			s.All, s.Finished.UTC().Format(time.RFC3339))
-	}
-	return nil
 }
 
 func (c Census) entryID() driver.ID {
@@ -156,6 +146,9 @@ func (c Census) poll(ctx context.Context) {
 // raisedTo returns a copy of s in which no count is lower than in found.
 func (s Summary) raisedTo(found Summary) Summary {
 	s.Routes, s.All = maps.Clone(s.Routes), max(s.All, found.All)
+	if found.LastExpiry.After(s.LastExpiry) {
+		s.LastExpiry = found.LastExpiry
+	}
 	for route, count := range found.Routes {
 		if count.Keys > s.Routes[route].Keys {
 			s.Routes[route] = count
@@ -170,7 +163,7 @@ func (s Summary) encode() []byte {
 		stored[route] = storedCount{count.Keys, s.Finished.Sub(count.Oldest)}
 	}
 	if s.All > 0 {
-		stored[allName] = storedCount{Keys: s.All}
+		stored[allName] = storedCount{s.All, s.Finished.Sub(s.LastExpiry)}
 	}
 	data, _ := json.Marshal(stored) // strings and integers always encode
 	return data
@@ -183,6 +176,7 @@ func decode(e driver.Entry) (Summary, bool) {
 		return Summary{}, false
 	}
 	s := Summary{Finished: time.Now().Add(e.TTL - retention), Routes: make(map[string]Count, len(stored)), All: stored[allName].Keys}
+	s.LastExpiry = s.Finished.Add(-stored[allName].Age)
 	delete(stored, allName)
 	for route, count := range stored {
 		s.Routes[route] = Count{count.Keys, s.Finished.Add(-count.Age)}

@@ -35,7 +35,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 		} else {
 			t.add(page)
 			if c.CountAll {
-				t.All += len(page)
+				t.addAll(page)
 			}
 			if next == "" {
 				t.Finished = time.Now()
@@ -72,7 +72,7 @@ type tally struct {
 	seed maphash.Seed
 }
 
-func (t tally) add(page []driver.Entry) {
+func (t *tally) add(page []driver.Entry) {
 	now := time.Now()
 	for _, e := range page {
 		hash := maphash.String(t.seed, string(e.ID))
@@ -85,5 +85,15 @@ func (t tally) add(page []driver.Entry) {
 			route, since = claim.Route, now.Add(-claim.UnknownFor(e))
 		}
 		t.Routes[route] = t.Routes[route].Plus(Count{Keys: 1, Oldest: since})
+	}
+}
+
+func (t *tally) addAll(page []driver.Entry) {
+	t.All += len(page)
+	now := time.Now()
+	for _, e := range page {
+		if expiry := now.Add(e.TTL); expiry.After(t.LastExpiry) {
+			t.LastExpiry = expiry
+		}
 	}
 }

@@ -19,9 +19,10 @@ import (
 //
 // If an ID holds a recorded redirect, methods act on the last hop of its chain.
 type Admin struct {
-	Store driver.Store
-	Other driver.Store // the other store of a migration, or nil
-	By    string       // operator name for the audit log
+	Store      driver.Store
+	Other      driver.Store // the other store of a migration, or nil
+	OtherIsOld bool         // the migration is at step 2
+	By         string       // operator name for the audit log
 }
 
 // A KeyError explains why a key was left unchanged. Its value is a stable, machine-readable code.
@@ -64,6 +65,7 @@ type Filter struct {
 	Status    int           // status code of the recorded response
 	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock
 	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
+	Store     Stores        // applies only to Purge
 }
 
 // CauseCrash is the cause of an unknown outcome whose lease expired, typically because its instance
@@ -270,16 +272,22 @@ func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func
 //
 // Purging is how an operator frees a full store. If the store is still too full for the audit log
 // after one page, Purge therefore continues with the next.
+//
+// During a migration, f must name the stores to purge. Otherwise, the error is ErrWhichStore.
 func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (PurgeResult, error) {
+	chosen, err := k.only(f.Store)
+	if err != nil {
+		return PurgeResult{}, err
+	}
 	done := PurgeResult{Next: cursor}
 	for {
-		entries, page, err := k.list(ctx, f, done.Next, limit)
+		entries, page, err := chosen.list(ctx, f, done.Next, limit)
 		if err != nil && done.Removed == 0 {
 			return PurgeResult{}, err
 		}
 		removed := map[driver.ID]bool{}
 		for _, e := range entries {
-			if err = k.purgeChain(ctx, f, e, removed); err != nil {
+			if err = chosen.purgeChain(ctx, f, e, removed); err != nil {
 				err = fmt.Errorf("purge keys: %w", err)
 				break
 			}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"idemproxy/internal/control/roster"
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
@@ -33,55 +34,69 @@ type logLine struct {
 	ClientGone                 bool    `json:"client_gone"`
 	Method, Path, Reference    string
 	RequestID                  string `json:"request_id"`
+	Msg, Run                   string
+	Checkpoint                 int
 	Log                        string // the actual line, in the files of Docker's json-file driver
 
 	rule *policy.Rule
 }
 
-// ReadLog reads the proxy's JSON log. It ignores prefixes, and lines that name no key. If some lines
-// are unusable, it returns the history of the others together with an error.
-func ReadLog(r io.Reader, routes []policy.Rule) (History, error) {
-	history, unusable := History{}, 0
+// ReadLog reads the proxy's JSON log. It ignores prefixes, and lines that name no key and show nothing about the
+// log's completeness. If some lines are unusable, it returns the results of the others together with an error.
+func ReadLog(r io.Reader, routes []policy.Rule) (History, *roster.Log, error) {
+	history, log, unusable := History{}, &roster.Log{}, 0
 	var first error
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, 1<<30) // other programs' lines can be long
 	for n := 1; lines.Scan(); n++ {
-		if !strings.Contains(lines.Text(), "key_hash") {
+		text := lines.Text()
+		if !strings.Contains(text, "key_hash") && !strings.Contains(text, roster.CheckpointMessage) && !strings.Contains(text, roster.DroppedMessage) {
 			continue
 		}
-		if err := history.add(lines.Text(), routes); err != nil {
+		l, err := parseLine(text)
+		if err == nil {
+			log.Add(l.Msg, l.Time, l.Run, l.Checkpoint)
+			err = history.add(l, routes)
+		}
+		if err != nil {
 			unusable, first = unusable+1, cmp.Or(first, fmt.Errorf("line %d: %w", n, err))
 		}
 	}
 	if first != nil {
 		first = fmt.Errorf("unusable lines: %d, whose keys may be missing; the first is %w", unusable, first)
 	}
-	return history, errors.Join(lines.Err(), first)
+	return history, log, errors.Join(lines.Err(), first)
 }
 
 // logPrefix matches what kubectl, docker, a container runtime, or syslog put before a line. Other text may
 // be a service's own message that quotes a client's JSON.
 var logPrefix = regexp.MustCompile(`^(\[[^]]*\] |\S+ +\| |[^{="]* idemproxy(\[\d+\])?: )?(\d{4}-\S+ (std(out|err) F )?)?$`)
 
-func (h History) add(text string, routes []policy.Rule) error {
+func parseLine(text string) (*logLine, error) {
 	var l logLine
 	start := max(0, strings.IndexByte(text, '{'))
 	if !logPrefix.MatchString(text[:start]) {
-		return errors.New("unknown text before the JSON; log.format must be json, and any other prefix must be removed")
+		return nil, errors.New("unknown text before the JSON; log.format must be json, and any other prefix must be removed")
 	}
 	if err := json.Unmarshal([]byte(text[start:]), &l); err != nil {
-		return fmt.Errorf("invalid JSON: %w", err)
+		return nil, fmt.Errorf("invalid JSON: %w", err)
 	}
 	if l.Log != "" {
-		return h.add(l.Log, routes)
+		return parseLine(l.Log)
 	}
-	if _, err := ParseKeyHash(string(l.ID)); err != nil || l.Time.IsZero() {
-		return errors.New("no valid time and key_hash; log.format must be json")
+	_, err := ParseKeyHash(string(l.ID))
+	needsKey := l.Msg != roster.CheckpointMessage && l.Msg != roster.DroppedMessage
+	if badKey := needsKey && err != nil; badKey || l.Time.IsZero() {
+		return nil, errors.New("no valid time and key_hash; log.format must be json")
 	}
+	return &l, nil
+}
+
+func (h History) add(l *logLine, routes []policy.Rule) error {
 	i := slices.IndexFunc(routes, func(r policy.Rule) bool { return r.Name == l.Route })
 	if i >= 0 {
 		l.rule, l.Time = &routes[i], cmp.Or(l.At, l.Time) // an action is logged seconds after it happened
-		h[l.ID] = append(h[l.ID], &l)
+		h[l.ID] = append(h[l.ID], l)
 	} else if l.Route != "" {
 		return fmt.Errorf("route %q is not in the configuration", l.Route)
 	}
@@ -96,14 +111,25 @@ func (h History) Entries() (entries []driver.Entry) {
 			continue
 		}
 		if left := l.lifetime() - max(0, time.Since(l.Time)); left > 0 {
-			record := dedup.Record{Route: l.Route, Time: l.Time}
-			record.Request = policy.RequestInfo{Method: l.Method, Path: l.Path, RequestID: l.RequestID, Reference: l.Reference}
-			e := dedup.RestoredEntry(record, l.State, l.retention())
+			e := l.entry()
 			e.ID, e.TTL = id, left
 			entries = append(entries, e)
 		}
 	}
 	return entries
+}
+
+// entry returns the entry for l's state, without ID and TTL.
+func (l *logLine) entry() driver.Entry {
+	record, r := dedup.Record{Route: l.Route, Time: l.Time}, l.rule
+	// A webhook's record has nothing but its status, so the line has all of it. Its sender would keep retrying after a 409.
+	comparesNothing := !r.Fingerprint.Enabled && len(r.ReplayScopeHeaders) == 0
+	if succeeded := l.State == dedup.KeyCompleted && l.Status/100 == 2; succeeded && comparesNothing && r.RecordResponse == policy.RecordStatus {
+		record.Status = l.Status
+		return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), Data: record.Encode()}
+	}
+	record.Request = policy.RequestInfo{Method: l.Method, Path: l.Path, RequestID: l.RequestID, Reference: l.Reference}
+	return dedup.RestoredEntry(record, l.State, l.retention())
 }
 
 // decisiveLine returns the line that gave a key its last state, with State set, or nil if the key is free.
@@ -133,7 +159,7 @@ func decisiveLine(lines []*logLine) (last *logLine) {
 // only finds a state, but it is the only trace of a request whose instance crashed.
 func (l *logLine) finding() (state dedup.KeyState, caused bool) {
 	switch {
-	case l.rule.OnUnknownOutcome == policy.UnknownResend, l.rule.OnUnknownOutcome == policy.UnknownRelease:
+	case !isRestored(l.rule), l.rule.OnUnknownOutcome == policy.UnknownRelease && l.showsUnknown():
 		return "", false
 	case l.Action == ActionPurge, l.Outcome == string(NotExecuted):
 		return dedup.KeyFree, true
@@ -147,6 +173,23 @@ func (l *logLine) finding() (state dedup.KeyState, caused bool) {
 		return dedup.KeyCompleted, false
 	}
 	return "", false
+}
+
+func (l *logLine) showsUnknown() bool {
+	return l.Outcome == "failed" || l.Code == string(rejection.OutcomeUnknown)
+}
+
+// isRestored reports whether the rule's keys need restoring. With resend, the service still recognizes them.
+func isRestored(r *policy.Rule) bool { return r.OnUnknownOutcome != policy.UnknownResend }
+
+// RestoreHorizon returns how far back a log must reach to have every completed key of the routes.
+func RestoreHorizon(routes []policy.Rule) (longest time.Duration) {
+	for i := range routes {
+		if r := &routes[i]; r.Mode == policy.ModeEnforce && isRestored(r) {
+			longest = max(longest, r.TTL)
+		}
+	}
+	return longest
 }
 
 // retention returns the TTLs of l's key.

@@ -59,7 +59,9 @@ func TestEntriesFromLog(t *testing.T) {
 			"resolved as executed":    {[]string{logged(3, unknown), logged(1, `"action":"resolve","outcome":"executed"`)}, "completed 9h0m0s"},
 			"purged":                  {[]string{logged(2, executed), logged(1, `"action":"purge","state":"completed"`)}, ""},
 			"observed":                {[]string{logged(1, `"outcome":"passed_through","unknown":"timeout"`)}, ""},
-			"resend and release":      {[]string{logged(1, executed+`,"route":"resend"`), logged(1, executed+`,"route":"release"`)}, ""},
+			"resend":                  {[]string{logged(1, executed+`,"route":"resend"`)}, ""},
+			"release":                 {[]string{logged(1, executed+`,"route":"release"`)}, "completed 9h0m0s"},
+			"release, unknown":        {[]string{logged(1, unknown+`,"route":"release"`)}, ""},
 			"redirect":                {[]string{logged(20, `"outcome":"executed","status":308`)}, "completed 90h0m0s"},
 			"window":                  {[]string{logged(0, executed+`,"window":5`)}, "completed 5s"},
 			"window, undelivered":     {[]string{logged(0, executed+`,"window":5,"client_gone":true`)}, "completed 10m0s"},
@@ -71,7 +73,7 @@ func TestEntriesFromLog(t *testing.T) {
 		} {
 			for range 2 {
 				slices.Reverse(tc.lines)
-				history, err := ReadLog(strings.NewReader(strings.Join(tc.lines, "\n")), loggedRoutes())
+				history, _, err := ReadLog(strings.NewReader(strings.Join(tc.lines, "\n")), loggedRoutes())
 				got := ""
 				for _, e := range history.Entries() {
 					got += fmt.Sprint(dedup.KeyStateOf(e.State), " ", e.TTL)
@@ -93,7 +95,7 @@ func TestUnusableLinesAreReported(t *testing.T) {
 		"no valid time and key":    strings.Replace(good, string(loggedID), ".audit", 1),
 		"not in the configuration": logged(1, `"route":"renamed"`),
 	} {
-		history, err := ReadLog(strings.NewReader(bad+"\n"+good), loggedRoutes())
+		history, _, err := ReadLog(strings.NewReader(bad+"\n"+good), loggedRoutes())
 		if err == nil || !strings.Contains(err.Error(), "line 1: ") || !strings.Contains(err.Error(), want) || len(history.Entries()) != 1 {
 			t.Errorf("got %d entries and %v, want 1 and %q", len(history.Entries()), err, want)
 		}
@@ -103,7 +105,7 @@ func TestUnusableLinesAreReported(t *testing.T) {
 func TestRestoredKeysAreNeverReplayed(t *testing.T) {
 	ctx, admin := t.Context(), Admin{Store: memstore.Open(memstore.DefaultConfig())}
 	defer admin.Store.Close()
-	history, _ := ReadLog(strings.NewReader(logged(1, `"outcome":"failed","unknown":"timeout"`)), loggedRoutes())
+	history, _, _ := ReadLog(strings.NewReader(logged(1, `"outcome":"failed","unknown":"timeout"`)), loggedRoutes())
 	if n, err := admin.Restore(ctx, history.Entries()); n != 1 || err != nil {
 		t.Fatalf("restored %d keys: %v", n, err)
 	}

@@ -2,6 +2,7 @@ package keyadmin
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"idemproxy/internal/store/driver"
@@ -13,6 +14,36 @@ func (k Admin) keys() driver.Store {
 		return k.Store
 	}
 	return union{k.Store, k.Other}
+}
+
+// Stores selects the stores of a migration. It is empty without one.
+type Stores string
+
+// The choices of stores.
+const (
+	OldStore   Stores = "old"
+	NewStore   Stores = "new"
+	BothStores Stores = "both"
+)
+
+// ErrWhichStore reports that a Stores value is missing during a migration, invalid, or set without a migration.
+var ErrWhichStore = errors.New("the stores to purge must be named during a migration, and only then")
+
+// only returns an Admin for the selected stores.
+func (k Admin) only(which Stores) (Admin, error) {
+	own, other := OldStore, NewStore
+	if k.OtherIsOld {
+		own, other = other, own
+	}
+	switch migrating := k.Other != nil; {
+	case !migrating && which == "", migrating && which == BothStores:
+		return k, nil
+	case migrating && which == own:
+		return Admin{Store: k.Store}, nil
+	case migrating && which == other:
+		return Admin{Store: k.Other}, nil
+	}
+	return Admin{}, ErrWhichStore
 }
 
 // A union presents the entries of two stores as one. The caller closes both stores.

@@ -135,9 +135,7 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 	if r.Fingerprint.Enabled {
 		op.Fingerprint = r.FingerprintOf(req)
 	}
-	otherMethod := r.Preset == PresetWebhook && req.Method != "POST" && len(r.GuardedMethods()) < len(r.Methods)
-	overridden := r.RequiresLiteralMatch() && req.OverridesMethod()
-	op.ReplayOnly = otherMethod || overridden
+	op.ReplayOnly = r.mayReachAnotherHandler(req)
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -165,6 +163,14 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 		op.QuotaID = quotaPrefix + r.storeID(op.QuotaID)
 	}
 	return op, nil
+}
+
+// mayReachAnotherHandler reports whether req must not claim its key because of its method.
+func (r *Rule) mayReachAnotherHandler(req selector.Request) bool {
+	if r.guardsOnlyPost() && req.Method != methodPost {
+		return true
+	}
+	return r.RequiresLiteralMatch() && req.OverridesMethod()
 }
 
 // FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query

@@ -14,7 +14,7 @@ import (
 // A Condition describes a health problem. It explains why requests are currently failing or
 // waiting, or why the active configuration differs from the configuration file.
 type Condition struct {
-	Code   string    `json:"code"` // draining, store, upstream, upstream_down, probe, paused, overloaded, reconcile, resend, data_loss, capacity, config_refused, or migration
+	Code   string    `json:"code"` // draining, store, upstream, upstream_down, probe, paused, overloaded, reconcile, resend, data_loss, capacity, config_refused, migration, or unfinished_migration
 	Since  time.Time `json:"since"`
 	Detail string    `json:"detail"`           // human-readable; contains no secrets or addresses
 	Errors []string  `json:"errors,omitempty"` // validation errors of a rejected configuration
@@ -56,6 +56,9 @@ func describeStoreError(err error) string {
 	}
 	if errors.Is(err, driver.ErrUnsafe) {
 		return "the store may lose claims; see the proxy's log for details"
+	}
+	if errors.Is(err, driver.ErrNoTable) {
+		return "the store's table is missing; after a data loss, `idemproxy keys restore` creates it"
 	}
 	if errors.Is(err, ErrUnusedStore) {
 		return "the store has no trace of earlier use; check its settings"

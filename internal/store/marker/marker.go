@@ -70,6 +70,8 @@ type marker struct {
 	// nextToken is reused until a write is acknowledged, so that the store recognizes a repetition
 	// after a lost reply.
 	nextToken driver.Token
+	// tableLost is set from the report of a missing table until the next acknowledged write.
+	tableLost bool
 }
 
 func newMarker(store driver.Store) *marker {
@@ -79,10 +81,14 @@ func newMarker(store driver.Store) *marker {
 // advance increments the counter, and reports whether the store has lost the previous value.
 func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	found, swapped, err := m.write(ctx, m.version, m.nextToken, m.counter+1, time.Now())
+	loss, reported := Loss{Written: m.counter, LastWrite: m.lastWrite, Detected: time.Now().Round(0)}, m.tableLost
+	if errors.Is(err, driver.ErrNoTable) && m.counter > 0 {
+		m.tableLost = true
+		return loss, !reported
+	}
 	if err != nil || swapped {
 		return Loss{}, false
 	}
-	loss = Loss{Written: m.counter, LastWrite: m.lastWrite, Detected: time.Now().Round(0)}
 	var written int64
 	if _, err := fmt.Sscan(string(found.Data), &loss.Found, &written); err == nil && loss.Found > 0 {
 		loss.From = time.UnixMilli(written)
@@ -95,7 +101,8 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	} else if !swapped {
 		return Loss{}, false
 	}
-	return loss, found.State != driver.Free || time.Since(loss.LastWrite) < maxOutage
+	mayHaveExpired := found.State == driver.Free && time.Since(loss.LastWrite) >= maxOutage
+	return loss, !mayHaveExpired && !reported
 }
 
 func (m *marker) write(ctx context.Context, expected driver.Version, token driver.Token, counter int, at time.Time) (driver.Entry, bool, error) {
@@ -107,6 +114,7 @@ func (m *marker) write(ctx context.Context, expected driver.Version, token drive
 	if swapped {
 		// Round(0) selects the wall clock, which keeps running while the machine is suspended.
 		m.version, m.counter, m.lastWrite, m.nextToken = next.Version(), counter, time.Now().Round(0), driver.NewToken()
+		m.tableLost = false
 	}
 	return found, swapped, nil
 }

@@ -92,7 +92,7 @@ func (o *operator) testKeysCommand(t *testing.T) {
 	o.p.SendAndReplay(t, old.Request, 201)
 	o.p.Send(t, next.Request).WantRejected(t, 409, "outcome_unknown")
 
-	run(t, o.command("purge", "--status", "201", "--yes"), 0)
+	run(t, o.command("purge", "--status", "201", "--store", "both", "--yes"), 0)
 	for _, k := range &o.keys {
 		o.p.Send(t, k.completed.Request).WantFresh(t, 201)
 		o.p.Send(t, k.unknown.Request)

@@ -265,8 +265,8 @@ func TestEarlyStep3IsReported(t *testing.T) {
 	before.Stop()
 	awaitCondition(t, harness.StartWithControl(t, m.step2(t)), "migration", "1 keys")
 
-	checkStore(t, m.next, 2, "still had 1 keys", "restore migrate")
-	harness.Start(t, m.next).AwaitLog(t, unsafeWarning, "still had 1 keys")
+	checkStore(t, m.next, 2, unfinished, "file store")
+	harness.Start(t, m.next).AwaitLog(t, unsafeWarning, unfinished)
 }
 
 const noStep1 = "step 1 has not run"

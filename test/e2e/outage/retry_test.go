@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"bytes"
 	"io"
 	"net/http"
 	"testing"
@@ -21,7 +22,7 @@ func TestProxyRetriesAfterRestart(t *testing.T) {
 				s.wantAttempts(t, req, 1)
 				s.down.Store(false)
 				res := pending.Wait(t)
-				if again := s.Send(t, req); res.Status != 201 || again.Status != 201 || string(again.Body) != string(res.Body) {
+				if again := s.Send(t, req); res.Status != 201 || again.Status != 201 || !bytes.Equal(again.Body, res.Body) {
 					t.Fatalf("want the result and then its replay; the responses:\n%s\n%s", res, again)
 				}
 				s.wantAttempts(t, req, map[string]int{"resend": 2, "reconcile": 1}[name])

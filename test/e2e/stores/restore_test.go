@@ -81,15 +81,16 @@ func TestDataLossRunbook(t *testing.T) {
 		return len(markers) == 2 && strings.Count(a.Log.String()+b.Log.String(), `"msg":"request"`) == 41
 	})
 	a.AwaitLog(t, `"route":"forms"`, `"window":300`)
-	logs := []string{a.Log.String(), strings.ReplaceAll(b.Log.String(), `{"level"`, `[pod/b/idemproxy] {"level"`)}
 
 	srv.Do("FLUSHALL")
 	awaitLossCondition(t, 1, a, b)
+	awaitLossCheckpoint(t, a)
 	b.Stop()
+	logs := []string{a.Log.String(), strings.ReplaceAll(b.Log.String(), `{"level"`, `[pod/b/idemproxy] {"level"`)}
 	b.Restart()
 	awaitLossCondition(t, 1, b)
 	early := a.Send(t, requests[1]).WantFresh(t, 201) // too early to be protected
-	for _, want := range []string{"39 restored, 1 already in the store, 1 skipped", "0 restored, 40 already"} {
+	for _, want := range []string{"39 restored, 1 already stored, 1 skipped", "0 restored, 40 already"} {
 		if got := runRunbook(t, a.ConfigFile, logs...); !strings.HasPrefix(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}

@@ -68,19 +68,21 @@ func newDaemon(cfg *config.Config, version string, m *metrics.Metrics, logOutput
 
 // A watchedStore is a store together with the state of the tasks that watch it.
 type watchedStore struct {
-	store    driver.Store
-	cfg      *config.Config
-	prefix   string // names the store in messages; empty unless a migration is in progress
-	check    *storeCheck
-	dataLoss atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
-	census   atomic.Pointer[census.Summary]   // nil until the keys have been counted
+	store      driver.Store
+	cfg        *config.Config
+	prefix     string // names the store in messages; empty unless a migration is in progress
+	check      *storeCheck
+	dataLoss   atomic.Pointer[health.Condition] // nil unless a loss is unacknowledged
+	unfinished atomic.Pointer[health.Condition] // nil unless the store takes part in a migration that the file omits
+	lost       chan struct{}                    // signaled after each data loss
+	census     atomic.Pointer[census.Summary]   // nil until the keys have been counted
 }
 
 // openStores opens and checks the stores, and starts the migration if there is one.
 func (d *Daemon) openStores(ctx context.Context) error {
 	cfg := d.config.initial
 	for _, file := range cfg.Files() {
-		s, log := &watchedStore{cfg: file}, d.log
+		s, log := &watchedStore{cfg: file, lost: make(chan struct{}, 1)}, d.log
 		if cfg.Other() != nil {
 			s.prefix, log = file.StoreName()+": ", log.With(zap.String("store", file.StoreName()))
 		}

@@ -1,0 +1,43 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/marker"
+)
+
+// An instance always makes its own store the partner of the other file's store, which does not see the new keys. It
+// does the reverse for as long as it counts keys in the other store. The same rule thus covers finishing and abandoning.
+
+// ErrUnfinished reports that a store takes part in a migration that the configuration omits.
+var ErrUnfinished = errors.New("this store takes part in an unfinished migration")
+
+// CheckFinished returns an error that wraps ErrUnfinished if s has a partner other than the given Side.Keyspace, which
+// is "" without a migration. Any other error comes from the store.
+func CheckFinished(ctx context.Context, s driver.Store, keyspace string) error {
+	partner, err := marker.ReadPartner(ctx, s)
+	if err != nil || partner == "" || partner == keyspace {
+		return err
+	}
+	return fmt.Errorf("%w with the %s, whose keys this file would execute again; name that store's file in migrate.from if it is the old one, "+
+		"or else in migrate.to, until idemproxy_migration_keys is 0. If that store is gone for good, run `idemproxy keys restore`, and then "+
+		"`idemproxy keys acknowledge-loss`", ErrUnfinished, partner)
+}
+
+// Counted updates the stores' partners, given the number of keys that a scan has found in the other store. It fails with
+// ErrUnfinished if the own store still belongs to another migration.
+func (m *Migration) Counted(ctx context.Context, keys int) error {
+	if err := CheckFinished(ctx, m.Own.Store, m.Other.Keyspace); err != nil {
+		return err
+	}
+	// An instance at the other step may have removed it. A failure is harmless, because the stamps include it too.
+	_ = marker.SetPartner(ctx, m.Other.Store, m.Own.Keyspace)
+	if keys > 0 {
+		return marker.SetPartner(ctx, m.Own.Store, m.Other.Keyspace)
+	}
+	_, err := marker.RemovePartner(ctx, m.Own.Store)
+	return err
+}

@@ -1,0 +1,162 @@
+package migrate
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
+)
+
+const unfinished = "takes part in an unfinished migration"
+
+// wantRefused checks that both validate and serve object to cfg, and name the next step.
+func wantRefused(t *testing.T, cfg harness.Config) {
+	t.Helper()
+	checkStore(t, cfg, 2, unfinished, "migrate.from", "migrate.to", "keys acknowledge-loss")
+	p := harness.StartWithControl(t, cfg)
+	awaitCondition(t, p, "unfinished_migration", unfinished)
+	p.Stop()
+}
+
+func wantAccepted(t *testing.T, cfg harness.Config) {
+	t.Helper()
+	checkStore(t, cfg, 0)
+	p := harness.Start(t, cfg)
+	p.Send(t, payment("/pay")).WantFresh(t, 201)
+	wantNoWarning(t, p)
+}
+
+func purge(p *harness.Proxy, args ...string) []string {
+	return append([]string{"keys", "purge", "-c", p.ConfigFile, "--all", "--yes"}, args...)
+}
+
+func awaitOtherKeys(t *testing.T, p *harness.Proxy, n float64) {
+	t.Helper()
+	p.AwaitMetricAtLeast(t, "migration_last_expiry_timestamp_seconds", 1)
+	p.AwaitMetrics(t, map[string]float64{`migration_keys{state="all"}`: n})
+}
+
+// startStep2 returns an instance at step 2. Each store has one key.
+func startStep2(t *testing.T, m *migration) (p *harness.ControlledProxy, old, next harness.Request) {
+	t.Helper()
+	old, next = payment("/pay"), payment("/pay")
+	first := harness.Start(t, m.step1(t))
+	first.Send(t, old).WantFresh(t, 201)
+	first.Stop()
+	p = harness.StartWithControl(t, m.step2(t))
+	p.Send(t, next).WantFresh(t, 201)
+	return p, old, next
+}
+
+func TestAbandoningAfterStep1(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, harness.RedisStore(t), harness.PostgresStore(t))
+	first := harness.Start(t, m.step1(t))
+	first.Send(t, payment("/pay")).WantFresh(t, 201)
+	first.Stop()
+	wantRefused(t, m.next) // it lacks migrate.from
+	wantAccepted(t, m.old)
+}
+
+func TestGoingBackAndAbandoning(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, harness.RedisStore(t), harness.PostgresStore(t))
+	second, _, _ := startStep2(t, m)
+	second.Stop()
+	wantRefused(t, m.old)
+	elsewhere := *m
+	elsewhere.next.Store = harness.RedisStore(t)
+	wantRefused(t, elsewhere.step1(t))
+
+	checkStore(t, m.step1(t), 0)
+	first := harness.Start(t, m.step1(t))
+	awaitOtherKeys(t, first, 1)
+	checkStore(t, m.old, 2, unfinished)
+	run(t, purge(first, "--store", "new"), 0, "purged 1 keys from the new store")
+	awaitOtherKeys(t, first, 0)
+	wantNoWarning(t, first)
+	wantAccepted(t, m.old)
+}
+
+func TestFinishing(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, harness.RedisStore(t), harness.PostgresStore(t))
+	second, _, next := startStep2(t, m)
+	awaitCondition(t, second, "migration", "1 keys, of which 0 are unknown outcomes; the last expires at 20")
+	checkStore(t, m.next, 2, unfinished)
+
+	oldFile := write(t, "old.yaml", m.step1(t))
+	run(t, []string{"keys", "purge", "-c", oldFile, "--all", "--yes"}, 2, "nothing was purged", "--store old")
+	harness.DecodeControl[harness.Object](t, second.Call(t, "DELETE", "/api/keys", ""), 400, "which_store")
+	run(t, purge(second.Proxy, "--store", "old"), 0, "purged 1 keys from the old store")
+	second.Send(t, next)
+	m.WantBodyExecutions(t, next.Body, 1)
+
+	awaitOtherKeys(t, second.Proxy, 0)
+	wantAccepted(t, m.next)
+	checkStore(t, m.step2(t), 0) // going back from step 3
+	checkStore(t, m.old, 2, unfinished)
+}
+
+func TestPartnerIsGoneForGood(t *testing.T) {
+	t.Parallel()
+	m := addIdentity(t, harness.RedisStore(t), harness.PostgresStore(t))
+	second, old, _ := startStep2(t, m)
+	second.Stop()
+	p := harness.StartWithControl(t, m.next)
+	awaitCondition(t, p, "unfinished_migration", unfinished)
+	run(t, []string{"keys", "acknowledge-loss", "-c", p.ConfigFile}, 0, "may have lost every key")
+	checkStore(t, m.next, 0)
+	harness.Eventually(t, "the condition to end", func() bool {
+		return !slices.ContainsFunc(conditions(t, p), func(c condition) bool { return c.Code == "unfinished_migration" })
+	})
+	p.Send(t, old).WantFresh(t, 201) // the risk that the operator has accepted
+}
+
+func TestModeOffWinsWhenAStoreFails(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RedisStore(t))
+	p, old, _ := startStep2(t, m)
+	m.next.Routes = strings.Replace(m.next.Routes, "{name:", "{mode: off, name:", 1)
+	p.Stop()
+	off := harness.Start(t, m.step2(t))
+	off.Send(t, old)
+	m.WantBodyExecutions(t, old.Body, 1) // a working store is still honored
+	server.Kill()
+	off.Send(t, payment("/pay")).WantFresh(t, 201)
+}
+
+func TestRestoreSkipsKeysOfTheOtherStore(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStore(t), harness.RedisStoreAt(server.Addr(), harness.StoreTimeout))
+	first := harness.Start(t, m.step1(t))
+	first.Send(t, payment("/pay")).WantFresh(t, 201)
+	first.Stop()
+	markers := func() int { return len(server.Client().Keys(t.Context(), "*.marker.*").Val()) }
+	before, p, lost := markers(), harness.Start(t, m.step2(t)), payment("/pay")
+	p.Send(t, lost).WantFresh(t, 201)
+	harness.Eventually(t, "a marker and a roster with both runs", func() bool {
+		roster := server.Client().Get(t.Context(), m.next.Store.Prefix+".roster").Val()
+		return markers() > before && strings.Count(roster, "started") == 2
+	})
+	server.Do("FLUSHALL")
+	p.AwaitLog(t, "log checkpoint", `"checkpoint":2`)
+
+	restore := func(file string) (int, string) {
+		cmd := harness.Command("keys", "restore", "-c", file)
+		cmd.Stdin = strings.NewReader(first.Log.String() + p.Log.String())
+		out, _ := cmd.CombinedOutput()
+		return cmd.ProcessState.ExitCode(), string(out)
+	}
+	if exit, out := restore(p.ConfigFile); exit != 0 || !strings.HasPrefix(out, "1 restored, 1 already stored") {
+		t.Errorf("got exit code %d, want 0 and only the new store's key:\n%s", exit, out)
+	}
+	if exit, out := restore(write(t, "old.yaml", m.step1(t))); exit != 2 || !strings.Contains(out, "pass its file") {
+		t.Errorf("with the intact store's file: got exit code %d, want 2:\n%s", exit, out)
+	}
+	p.Send(t, lost).WantRejected(t, 409, "response_not_stored")
+}
