@@ -16,7 +16,7 @@ groups:
           summary: 'No instance of {{ $labels.job }} is running and ready.'
           description: >-
             Clients get no response, or a 502 or 503 from the load balancer. First read an instance's /readyz response or, if it has exited,
-            the end of its log.
+            the end of its log. After a deliberate scale to zero, silence this alert for a day.
           runbook: docs/operations/troubleshooting.md#an-instance-is-down
 
       - alert: IdemproxyInstanceDown
@@ -44,15 +44,18 @@ groups:
         annotations:
           summary: 'Requests on route {{ $labels.route }} may have been executed but have no recorded response.'
           description: >-
-            Clients that retry get 409 outcome_unknown until the key is resolved or, with on_unknown_outcome: release, are EXECUTED AGAIN.
+            Clients that retry get 409 outcome_unknown until the key is resolved. With on_unknown_outcome: resend, retries recover by
+            themselves; with release, as on webhook routes, they are EXECUTED AGAIN.
             First list the keys with `idemproxy keys list --state unknown` and check whether the upstream executed them. Then release each
             key with `idemproxy keys resolve --hash KEY_HASH --not-executed`, or record its response with `--as 201 --body-file FILE`.
           runbook: docs/operations/troubleshooting.md#an-outcome-is-unknown
 
+      # Webhook, release and resend routes recover when the client retries, so they get only the warning above.
       - alert: IdemproxyManyUnknownOutcomes
         expr: |
           sum by (job, route) (rate(idemproxy_unknown_outcomes_total[5m]))
             > 0.01 * sum by (job, route) (rate(idemproxy_requests_total{outcome!="passed_through"}[5m]))
+            unless min by (job, route) (idemproxy_forwards_unknown_retries) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -87,16 +90,19 @@ groups:
           summary: '{{ $labels.instance }} cannot claim keys or record responses: the store is down, slow, full or unsafe.'
           description: >-
             Clients get 503 store_unavailable, and routes with on_store_failure: pass-through forward requests UNGUARDED. First restore the
-            store. Do not restart the proxy: it recovers automatically, and may hold responses that are not yet stored.
+            store. Do not restart the proxy: it may hold responses that are not yet stored. If IdemproxyStoreDataLoss also fires, follow
+            its runbook, because a missing PostgreSQL table returns only when you run `idemproxy keys restore`.
           runbook: docs/operations/troubleshooting.md#the-store-is-down
 
+      # IdemproxyStoreDown reports an outage. The windows are shorter than `for`, so its failures age out before this alert can fire.
       - alert: IdemproxyStoreDegraded
         expr: |
-          sum by (job, op) (increase(idemproxy_store_failures_total{op=~"claim|renew|complete|release|shared"}[10m]))
-            > 0.01 * sum by (job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|renew|complete|release|shared"}[10m]))
+          (sum by (job, op) (increase(idemproxy_store_failures_total{op=~"claim|renew|complete|release|shared"}[5m]))
+            > 0.01 * sum by (job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|renew|complete|release|shared"}[5m]))
             or histogram_quantile(0.99, sum by (job, op, le) (rate(idemproxy_store_duration_seconds_bucket{op=~"claim|complete"}[5m]))) > 0.25
             or label_replace(time() - max by (job) (idemproxy_unresolved_scan_timestamp_seconds) > 3000
-              and on (job) idemproxy_unresolved_scan_timestamp_seconds offset 20m, "op", "list", "", "")
+              and on (job) idemproxy_unresolved_scan_timestamp_seconds offset 20m, "op", "list", "", ""))
+            unless on (job) min_over_time(idemproxy_store_unavailable[2m]) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -179,7 +185,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#the-proxy-is-overloaded
 
       - alert: IdemproxyReloadRejected
-        expr: increase(idemproxy_config_reloads_total{result="rejected"}[15m]) > 0
+        expr: idemproxy_config_last_reload_rejected == 1
         for: 0m
         labels: {severity: warning}
         annotations:

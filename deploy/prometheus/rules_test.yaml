@@ -25,7 +25,7 @@ tests:
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="overloaded"}', values: '0x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
-      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0x60'}
+      - {series: 'idemproxy_config_last_reload_rejected{job="p",instance="a"}', values: '0x60'}
       - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '0x60'}
       - {series: 'idemproxy_oldest_unresolved_key_age_seconds{job="p",instance="a",route="pay"}', values: '0x60'}
       - {series: 'idemproxy_unresolved_scan_timestamp_seconds{job="p",instance="a"}', values: '0+60x60'}
@@ -71,7 +71,7 @@ tests:
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="identity_unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="record_unreadable"}', values: '0+1x60'}
       - {series: 'idemproxy_waits_total{job="p",instance="a",route="pay",result="queue_full"}', values: '0+1x60'}
-      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0+1x60'}
+      - {series: 'idemproxy_config_last_reload_rejected{job="p",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_replay_auths_total{job="p",instance="a",route="pay",result="unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="failure"}', values: '0+1x60'}
@@ -207,3 +207,88 @@ tests:
           - {labels: '{alertname="IdemproxyRecoveryFailing", route="resend"}', value: 1}
       - {expr: 'sum by (route) (ALERTS)', eval_time: 22m, exp_samples: [{labels: '{route="lookup"}', value: 1}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}
+
+  - name: a repaired outage is not reported as a degraded store, but a flapping store is
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_store_unavailable{job="short",instance="a"}', values: '0x10 1x2 0x46'}
+      - {series: 'idemproxy_store_failures_total{job="short",instance="a",op="claim"}', values: '0x10 60+60x2 180x46'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="short",instance="a",op="claim"}', values: '0+60x60'}
+      - {series: 'idemproxy_store_unavailable{job="long",instance="a"}', values: '0x10 1x19 0x29'}
+      - {series: 'idemproxy_store_failures_total{job="long",instance="a",op="claim"}', values: '0x10 60+60x19 1200x29'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="long",instance="a",op="claim"}', values: '0+60x60'}
+      - {series: 'idemproxy_store_unavailable{job="flapping",instance="a"}', values: '0x10 1 0x3 1 0x3 1 0x39'}
+      - {series: 'idemproxy_store_failures_total{job="flapping",instance="a",op="claim"}', values: '0x10 5+5x49'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="flapping",instance="a",op="claim"}', values: '0+60x60'}
+    promql_expr_test:
+      - expr: 'group by (job) (last_over_time(ALERTS{alertname="IdemproxyStoreDown",alertstate="firing"}[1h]))'
+        eval_time: 60m
+        exp_samples: [{labels: '{job="short"}', value: 1}, {labels: '{job="long"}', value: 1}]
+      - expr: 'group by (job) (last_over_time(ALERTS{alertname="IdemproxyStoreDegraded",alertstate="firing"}[1h]))'
+        eval_time: 60m
+        exp_samples: [{labels: '{job="flapping"}', value: 1}]
+
+  - name: many unknown outcomes are critical only on a route that holds them
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_forwards_unknown_retries{job="p",instance="a",route="pay"}', values: '0x20'}
+      - {series: 'idemproxy_requests_total{job="p",instance="a",route="pay",outcome="failed"}', values: '0+60x20'}
+      - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="timeout"}', values: '0+60x20'}
+      - {series: 'idemproxy_forwards_unknown_retries{job="p",instance="a",route="hook"}', values: '1x20'}
+      - {series: 'idemproxy_requests_total{job="p",instance="a",route="hook",outcome="failed"}', values: '0+60x20'}
+      - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="hook",cause="timeout"}', values: '0+60x20'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyManyUnknownOutcomes", route="pay"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", route="pay"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", route="hook"}', value: 1}
+
+  - name: a rejected reload is reported until a reload succeeds
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_config_reloads_total{job="p",instance="a",result="rejected"}', values: '0x5 1x60'}
+      - {series: 'idemproxy_config_last_reload_rejected{job="p",instance="a"}', values: '0x5 1x50 0x9'}
+    promql_expr_test:
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 55m, exp_samples: [{labels: '{alertname="IdemproxyReloadRejected"}', value: 1}]}
+      - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 58m, exp_samples: []}
+
+  - name: after a scale to zero, the alert says to silence it and ends within a day
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_build_info{job="p",instance="a"}', values: '1x5 stale'}
+    alert_rule_test:
+      - alertname: IdemproxyNoInstances
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: p, severity: critical}
+            exp_annotations:
+              summary: No instance of p is running and ready.
+              description: >-
+                Clients get no response, or a 502 or 503 from the load balancer. First read an instance's /readyz response or, if it has
+                exited, the end of its log. After a deliberate scale to zero, silence this alert for a day.
+              runbook: docs/operations/troubleshooting.md#an-instance-is-down
+      - {alertname: IdemproxyNoInstances, eval_time: 24h6m, exp_alerts: []}
+
+  - name: a missing PostgreSQL table is a data loss, and no alert promises that it recovers automatically
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_store_unavailable{job="p",instance="a"}', values: '1x10'}
+      - {series: 'idemproxy_store_data_loss_unacknowledged{job="p",instance="a"}', values: '1x10'}
+    promql_expr_test:
+      - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="IdemproxyStoreDown"}', value: 1}, {labels: '{alertname="IdemproxyStoreDataLoss"}', value: 1}]
+    alert_rule_test:
+      - alertname: IdemproxyStoreDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: p, instance: a, severity: critical}
+            exp_annotations:
+              summary: 'a cannot claim keys or record responses: the store is down, slow, full or unsafe.'
+              description: >-
+                Clients get 503 store_unavailable, and routes with on_store_failure: pass-through forward requests UNGUARDED. First restore
+                the store. Do not restart the proxy: it may hold responses that are not yet stored. If IdemproxyStoreDataLoss also fires,
+                follow its runbook, because a missing PostgreSQL table returns only when you run `idemproxy keys restore`.
+              runbook: docs/operations/troubleshooting.md#the-store-is-down

@@ -25,6 +25,7 @@ type Metrics struct {
 
 	registry                                *prometheus.Registry
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
+	reloadRejected                          prometheus.Gauge
 	actions, jwksFetches                    Counters
 	operations                              labelSet[operation]
 	unresolved                              atomic.Pointer[scanResult]
@@ -85,6 +86,7 @@ func New(version string) *Metrics {
 		Reloads: f.counters("config_reloads_total",
 			"Configuration reloads by result. After a rejected reload, the previous configuration remains active.",
 			"result", ReloadOK, ReloadRejected, ReloadUnchanged),
+		reloadRejected: f.gauge("config_last_reload_rejected", "Whether the latest configuration reload was rejected (1) or not (0)."),
 		actions: f.counters("operator_actions_total",
 			"Keys resolved, purged, or restored by operators. Each instance reads these from the shared audit log, so do not sum across instances.",
 			"action", "resolve", "purge", "restore"),
@@ -154,6 +156,9 @@ func (m *Metrics) Ready(ready bool) { setFlag(m.notReady, !ready) }
 
 // StoreAvailable records the result of the latest store probe.
 func (m *Metrics) StoreAvailable(available bool) { setFlag(m.storeDown, !available) }
+
+// LastReloadRejected records whether the latest configuration reload was rejected.
+func (m *Metrics) LastReloadRejected(rejected bool) { setFlag(m.reloadRejected, rejected) }
 
 func setFlag(gauge prometheus.Gauge, on bool) {
 	if on {

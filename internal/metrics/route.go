@@ -28,6 +28,7 @@ type Route struct {
 	executed, replayed, rejected, released, failed outcome
 
 	replays            prometheus.Counter
+	forwardsUnknown    prometheus.Gauge
 	upstream           prometheus.Observer
 	conflicts, rejects Counters
 	would              func() Counters
@@ -75,6 +76,8 @@ func newRoute(f factory) *Route {
 			"Requests that may have been executed but have no recorded response. "+
 				"A request lost in an instance crash is counted, with cause=lease, only when a retry takes over its claim. "+
 				"If on_unknown_outcome is set to hold, retries are rejected instead, and counted in conflicts_total{reason=outcome_unknown}.", "cause", Causes()...),
+		forwardsUnknown: f.gauge("forwards_unknown_retries",
+			"Whether on_unknown_outcome is resend or release, so that the route forwards the retry of an unknown outcome (1), or not (0)."),
 		LostLeases: f.counter("lost_leases_total",
 			"Forwarded requests whose claim disappeared or was taken over before the response was recorded."),
 		ClientsGone: f.counter("clients_gone_total",
@@ -148,6 +151,9 @@ func (r *Route) Released(overhead, upstream time.Duration) {
 // Failed counts a guarded request for which the upstream was unreachable, failed, timed out, or
 // returned a status in unknown_statuses.
 func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
+
+// ForwardsUnknownRetries records whether the route's policy is to forward the retry of an unknown outcome.
+func (r *Route) ForwardsUnknownRetries(forwards bool) { setFlag(r.forwardsUnknown, forwards) }
 
 // EnableObserveMode creates the idemproxy_would_total series for a rule in observe mode.
 func (r *Route) EnableObserveMode() { r.would() }

@@ -33,6 +33,8 @@ groups:
     expr: "sum by (route) (rate(idemproxy_clients_gone_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_16_0
     expr: "sum by (route, cause) (increase(idemproxy_unknown_outcomes_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_16_1
+    expr: "sum by (route) (increase(idemproxy_unknown_outcomes_total{job=~\".*\",route=~\".*\"}[5m]) unless on (job, instance, route) idemproxy_forwards_unknown_retries == 1)"
   - record: panel_17_0
     expr: "sum by (route) (increase(idemproxy_lost_leases_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_17_1
@@ -125,6 +127,8 @@ groups:
     expr: "sum by (instance) (increase(idemproxy_log_dropped_lines_total{job=~\".*\"}[5m]))"
   - record: panel_36_2
     expr: "sum by (instance) (increase(idemproxy_file_reload_failures_total{job=~\".*\"}[5m]))"
+  - record: panel_36_3
+    expr: "max by (instance) (idemproxy_config_last_reload_rejected{job=~\".*\"})"
   - record: panel_38_0
     expr: "process_resident_memory_bytes{job=~\".*\"}"
   - record: panel_38_1

@@ -137,6 +137,7 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 		t.Helper()
 		rejected++
 		p.AwaitReloads(t, "rejected", rejected)
+		p.AwaitMetrics(t, map[string]float64{"config_last_reload_rejected": 1})
 		p.AwaitLog(t, append([]string{"configuration rejected"}, words...)...)
 		p.Send(t, harness.Request{}).WantRejected(t, 400, "missing_key")
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
@@ -164,12 +165,29 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 
 	p.Reconfigure(t, good)
 	p.AwaitReloads(t, "unchanged", 1)
+	p.AwaitMetrics(t, map[string]float64{"config_last_reload_rejected": 0})
 	none := good
 	none.Routes = "  []"
 	p.Reconfigure(t, none)
 	p.AwaitReloads(t, "ok", 1)
 	p.AwaitLog(t, "no routes are configured")
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
+}
+
+// IdemproxyManyUnknownOutcomes relies on this gauge to skip the routes whose retries recover by themselves.
+func TestUnknownOutcomePolicyIsExported(t *testing.T) {
+	t.Parallel()
+	const routes = `  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}]}
+  - {name: orders, path: /orders, on_unknown_outcome: resend}
+  - {name: payments, path: /pay, on_unknown_outcome: %s}`
+	s := harness.Config{Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, harness.Created).URL, Routes: fmt.Sprintf(routes, "release")}
+	p := harness.Start(t, s)
+	gauge := func(route string) string { return fmt.Sprintf("forwards_unknown_retries{route=%q}", route) }
+	p.AwaitMetrics(t, map[string]float64{gauge("hook"): 1, gauge("orders"): 1, gauge("payments"): 1})
+
+	s.Routes = fmt.Sprintf(routes, "hold")
+	p.Reconfigure(t, s)
+	p.AwaitMetrics(t, map[string]float64{gauge("hook"): 1, gauge("orders"): 1, gauge("payments"): 0})
 }
 
 // A change to how keys are built requires a restart, because the change would cause retries of
