@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ import (
 // ErrUnfinished reports that a store takes part in a migration that the configuration omits.
 var ErrUnfinished = errors.New("this store takes part in an unfinished migration")
 
+var errEmptiedByLoss = errors.New("the other store is empty because it has lost data")
+
 // CheckFinished returns an error that wraps ErrUnfinished if s has a partner other than the given Side.Keyspace, which
 // is "" without a migration. Any other error comes from the store.
 func CheckFinished(ctx context.Context, s driver.Store, keyspace string) error {
@@ -23,12 +26,12 @@ func CheckFinished(ctx context.Context, s driver.Store, keyspace string) error {
 		return err
 	}
 	return fmt.Errorf("%w with the %s, whose keys this file would execute again; name that store's file in migrate.from if it is the old one, "+
-		"or else in migrate.to, until idemproxy_migration_keys is 0. If that store is gone for good, run `idemproxy keys restore`, and then "+
-		"`idemproxy keys acknowledge-loss`", ErrUnfinished, partner)
+		"or else in migrate.to, until idemproxy_migration_keys is 0. If that store is gone for good, run `idemproxy keys restore`, which helps only "+
+		"if the key settings are the same, and then `idemproxy keys acknowledge-loss`", ErrUnfinished, partner)
 }
 
 // Counted updates the stores' partners, given the number of keys that a scan has found in the other store. It fails with
-// ErrUnfinished if the own store still belongs to another migration.
+// ErrUnfinished if the own store still belongs to another migration, and also if a data loss has emptied the other store.
 func (m *Migration) Counted(ctx context.Context, keys int) error {
 	if err := CheckFinished(ctx, m.Own.Store, m.Other.Keyspace); err != nil {
 		return err
@@ -37,6 +40,9 @@ func (m *Migration) Counted(ctx context.Context, keys int) error {
 	_ = marker.SetPartner(ctx, m.Other.Store, m.Own.Keyspace)
 	if keys > 0 {
 		return marker.SetPartner(ctx, m.Own.Store, m.Other.Keyspace)
+	}
+	if loss, err := marker.ReadIncident(ctx, m.Other.Store); err != nil || loss.Open() {
+		return cmp.Or(err, errEmptiedByLoss)
 	}
 	_, err := marker.RemovePartner(ctx, m.Own.Store)
 	return err

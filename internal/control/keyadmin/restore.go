@@ -16,7 +16,15 @@ import (
 
 // Restore writes each entry whose ID is free in both stores to k.Store, and returns how many it wrote. It stops at
 // the first store error.
+//
+// If k.Other has lost data too, it is ignored. Its entries may then come from a restore, which cannot tell which
+// store a key belongs to.
 func (k Admin) Restore(ctx context.Context, entries []driver.Entry) (int, error) {
+	if k.Other != nil {
+		if loss, err := marker.ReadIncident(ctx, k.Other); !loss.To.IsZero() || errors.Is(err, driver.ErrNoTable) {
+			k.Other = nil
+		}
+	}
 	var restored atomic.Int64
 	group, writing := errgroup.WithContext(ctx)
 	group.SetLimit(32)

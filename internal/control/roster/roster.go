@@ -20,6 +20,8 @@ const (
 	entryTTL           = 90 * 24 * time.Hour
 	// interval is the time between two checkpoints, and retryInterval that between two attempts to write one.
 	interval, retryInterval = 5 * time.Minute, 3 * time.Second
+	// readInterval is how often the copy is refreshed. A run that ends within it may be forgotten in a loss.
+	readInterval = 10 * time.Second
 	// lastWriteTimeout limits how long the final checkpoint delays a shutdown.
 	lastWriteTimeout = 200 * time.Millisecond
 	// maxRuns limits the roster's size. Older runs are merged into the one with the ID overflow, which no log covers.
@@ -88,8 +90,8 @@ type Member struct {
 	Retention func() time.Duration
 	// Log writes a checkpoint, but only while the log includes every request.
 	Log func(run string, checkpoint int)
-	// Lost requests a checkpoint, because the store has lost data.
-	Lost <-chan struct{}
+	// Due requests a checkpoint, because the store has lost data or the log's settings have changed.
+	Due <-chan struct{}
 }
 
 // Run makes checkpoints until ctx is canceled, and then a final one. It does not report store errors, which
@@ -104,29 +106,38 @@ func (m Member) Run(ctx context.Context) {
 	}
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	for checkpoint(); ctx.Err() == nil; {
-		var retry <-chan time.Time
-		if m.write(ctx, known) != nil {
-			retry = time.After(retryInterval)
+	checkpoint()
+	for written := false; ctx.Err() == nil; {
+		pause := readInterval
+		if written {
+			stored, _ := Read(ctx, m.Store)
+			known.merge(stored, m.horizon())
+		} else if written = m.write(ctx, known) == nil; !written {
+			pause = retryInterval
 		}
 		select {
-		case <-retry:
+		case <-time.After(pause):
 			continue
 		case <-ticker.C:
-		case <-m.Lost:
+		case <-m.Due:
 		case <-ctx.Done():
+			continue
 		}
 		checkpoint()
+		written = false
 	}
+	checkpoint()
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()
 	_ = m.write(last, known)
 }
 
+func (m Member) horizon() time.Time { return time.Now().Add(-m.Retention()) }
+
 // write merges the stored roster into known, and stores the result.
 func (m Member) write(ctx context.Context, known Roster) error {
 	return driver.Update(ctx, m.Store, entryID, entryTTL, func(e driver.Entry) ([]byte, error) {
-		known.merge(decode(e), time.Now().Add(-m.Retention()))
+		known.merge(decode(e), m.horizon())
 		return json.Marshal(known)
 	})
 }

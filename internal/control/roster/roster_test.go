@@ -77,12 +77,13 @@ func TestSurvivorRemembersStoppedRun(t *testing.T) {
 		defer store.Close()
 		start := func(name string) context.CancelFunc {
 			ctx, stop := context.WithCancel(t.Context())
-			go Member{Store: store, Instance: name, Lost: lost, Log: func(string, int) {}, Retention: func() time.Duration { return time.Hour }}.Run(ctx)
+			go Member{Store: store, Instance: name, Due: lost, Log: func(string, int) {}, Retention: func() time.Duration { return time.Hour }}.Run(ctx)
 			time.Sleep(time.Second)
 			return stop
 		}
-		start("stopped")()
 		defer start("survivor")()
+		start("stopped")()
+		time.Sleep(readInterval)
 		e, _ := store.Get(t.Context(), entryID)
 		if _, removed, err := store.Swap(t.Context(), entryID, e.Version(), driver.Entry{}); !removed {
 			t.Fatal(err)

@@ -160,3 +160,30 @@ func TestRestoreSkipsKeysOfTheOtherStore(t *testing.T) {
 	}
 	p.Send(t, lost).WantRejected(t, 409, "response_not_stored")
 }
+
+// One Redis holds both stores, so one flush empties both.
+func TestLossOfBothStores(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	m := addIdentity(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RedisStoreAt(server.Addr(), harness.StoreTimeout))
+	first, old, next := harness.Start(t, m.step1(t)), payment("/pay"), payment("/pay")
+	first.Send(t, old).WantFresh(t, 201)
+	first.Stop()
+	markers := func() int { return len(server.Client().Keys(t.Context(), "*.marker.*").Val()) }
+	before, p := markers(), harness.Start(t, m.step2(t))
+	p.Send(t, next).WantFresh(t, 201)
+	harness.Eventually(t, "both markers", func() bool { return markers() >= before+2 })
+	server.Do("FLUSHALL")
+	harness.Eventually(t, "both incidents", func() bool { return len(server.Client().Keys(t.Context(), "*.dataloss").Val()) == 2 })
+	for _, file := range []string{p.ConfigFile, write(t, "old.yaml", m.step1(t))} {
+		cmd := harness.Command("keys", "restore", "-c", file, "--accept-gaps")
+		cmd.Stdin = strings.NewReader(first.Log.String() + p.Log.String())
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		run(t, []string{"keys", "acknowledge-loss", "-c", file}, 0)
+	}
+	p.Send(t, old)
+	p.Send(t, next)
+	m.WantExecutions(t, 2)
+}

@@ -1,6 +1,7 @@
 package stores
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -75,6 +76,25 @@ func TestRestoreFailsWithoutAccessLog(t *testing.T) {
 			wantRestore(t, p.Proxy, p.Log.String(), nil, 1, "1 restored", " on quiet\n")
 		})
 	}
+}
+
+func TestRestoreNoticesQuietPeriod(t *testing.T) {
+	t.Parallel()
+	srv, up := testenv.StartRedis(t), harness.NewUpstream(t, harness.Created)
+	cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	p := startNamed(t, cfg, "a")
+	for i, setting := range []string{"access: false", "access: true"} {
+		cfg.Log = setting
+		p.Reconfigure(t, cfg)
+		p.Reload()
+		harness.Eventually(t, "the next checkpoint", func() bool {
+			stored, _ := srv.Do("GET", cfg.Store.Prefix+".roster").(string)
+			return strings.Contains(stored, fmt.Sprintf(`"checkpoint":%d`, i+2))
+		})
+	}
+	srv.Do("FLUSHALL")
+	p.AwaitLog(t, "log checkpoint", `"checkpoint":4`)
+	wantRestore(t, p.Proxy, p.Log.String(), nil, 1, " on a\n")
 }
 
 func TestRestoreCannotVerifyUndetectedLoss(t *testing.T) {
