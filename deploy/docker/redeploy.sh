@@ -5,8 +5,13 @@
 #   ./redeploy.sh app               pauses every proxy, replaces app, and resumes when it is ready
 #   ./redeploy.sh proxy-1 proxy-2   replaces the proxies, one at a time
 #
+# Replacing a container deletes its log, which `idemproxy keys restore` needs after a data loss. The
+# script therefore stops each proxy and saves its log as logs/SERVICE-TIMESTAMP.log first. It never
+# deletes these files. Keep them for your longest ttl, and until their unknown outcomes are resolved.
+#
 # Environment variables:
 #
+#   LOG_DIR      directory for the proxies' logs (default: logs, in the working directory).
 #   READY_PATH   path that reports when the application is ready, such as /health. By default, the
 #                application is ready when it accepts connections.
 #   PAUSE_LIMIT  longest delay for new requests (default 90s, at most 5m). Running requests must finish
@@ -72,6 +77,22 @@ all_succeed() {
 	return $status
 }
 
+# stop_and_save_log SERVICE CONTAINER... stops the containers, so that their logs include the last
+# requests and the final checkpoint, and saves the logs in a new file.
+stop_and_save_log() {
+	name=$1 directory=${LOG_DIR:-logs}
+	file=$directory/$name-$(date -u +%Y%m%dT%H%M%SZ).log
+	shift
+	(umask 077 && set -C && mkdir -p "$directory" && : >"$file") || fail "$file could not be created, so $name was not replaced; check LOG_DIR"
+	for container in "$@"; do
+		if ! { docker stop "$container" >/dev/null && docker logs "$container" >>"$file" 2>&1; }; then
+			docker start "$@" >/dev/null || true
+			fail "the log could not be saved as $file, so $name was not replaced"
+		fi
+	done
+	log "saved the log of $name as $file"
+}
+
 # replace_proxy SERVICE recreates SERVICE if another proxy can take over its requests.
 replace_proxy() {
 	own=$(proxies --all "$1")
@@ -79,8 +100,9 @@ replace_proxy() {
 	for instance in $(proxies); do
 		echo "$own" | grep -qxF "$instance" || ! docker exec "$instance" /idemproxy healthcheck --ready >/dev/null || spare=$instance
 	done
-	[ -n "$spare" ] || fail "no other proxy is ready, so replacing $1 would fail requests; to do it anyway, run: docker compose up -d --no-deps --force-recreate $1"
+	[ -n "$spare" ] || fail "no other proxy is ready, so replacing $1 would fail requests; to do it anyway, save its log and run: docker compose up -d --no-deps --force-recreate $1"
 	docker compose run --rm --no-deps -T "$1" validate --check-store </dev/null || fail "the configuration was rejected, so $1 was not replaced"
+	stop_and_save_log "$1" $own
 	recreate --wait "$1" || fail "$1 did not become ready, and $spare is serving its requests; see: docker compose logs $1"
 }
 

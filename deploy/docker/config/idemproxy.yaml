@@ -1,7 +1,6 @@
 # The Compose files set the upstream and the store through environment variables. Changes to routes
 # and defaults apply when you save this file. See docs/reference/configuration.md for all settings.
-# Before you follow docs/operations/migrate.md, move the IDEMPROXY_STORE_ variables into `store` below,
-# and put the second file in this directory.
+# To change the store or the key settings, follow "Migrate" in docs/guides/compose.md.
 
 server:
   # Time for in-flight requests to complete and be recorded. Must exceed response_timeout.

@@ -62,6 +62,13 @@ func check(t *testing.T, err error) {
 	}
 }
 
+func read(t *testing.T, file string) string {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	check(t, err)
+	return string(text)
+}
+
 // run returns a command's standard output, and fails the test if the command fails.
 func run(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()

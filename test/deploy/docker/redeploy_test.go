@@ -5,7 +5,10 @@ package docker
 import (
 	"crypto/rand"
 	"net/http"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,7 +24,29 @@ func (p *project) redeploy(services ...string) *exec.Cmd {
 
 func (p *project) testRedeploy(t *testing.T) { p.wantReplaced(t, "app") }
 
-func (p *project) testRedeployProxies(t *testing.T) { p.wantReplaced(t, "proxy-1", "proxy-2") }
+func (p *project) testRedeployProxies(t *testing.T) {
+	earlier := p.savedLogs(t)
+	p.wantReplaced(t, bothProxies...)
+	saved := slices.DeleteFunc(p.savedLogs(t), func(file string) bool { return slices.Contains(earlier, file) })
+	if len(saved) != len(bothProxies) {
+		t.Errorf("got the new logs %q, want one per proxy", saved)
+	}
+	for _, file := range saved {
+		info, err := os.Stat(file)
+		check(t, err)
+		if n := strings.Count(read(t, file), `"log checkpoint"`); info.Mode() != 0o600 || n < 2 {
+			t.Errorf("%s: got mode %v and %d checkpoints, want a private file with the first and the final one", file, info.Mode(), n)
+		}
+	}
+}
+
+// savedLogs returns the paths of the logs that redeploy.sh has saved.
+func (p *project) savedLogs(t *testing.T) []string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(p.dir, "logs", "proxy-[12]-*.log"))
+	check(t, err)
+	return files
+}
 
 // wantReplaced checks that redeploy.sh replaces the services' containers without failing a request.
 func (p *project) wantReplaced(t *testing.T, services ...string) {
@@ -62,6 +87,9 @@ func TestRedeployFailsSafely(t *testing.T) {
 	t.Run("changed key settings", func(t *testing.T) {
 		defer p.edit(t, "config/idemproxy.yaml", `# (defaults:\n)#`, "$1")() // uncomments identity_header
 		p.flawless(t, func() { p.wantRejected(t, p.redeploy("proxy-1", "proxy-2"), "proxy-1", "identity_header") })
+	})
+	t.Run("log can't be saved", func(t *testing.T) {
+		p.wantRejected(t, withEnv(p.redeploy("proxy-1"), "LOG_DIR=/dev/null/logs"), "proxy-1", "check LOG_DIR")
 	})
 	t.Run("slow request on one proxy", p.testRedeployWithSlowRequest)
 	t.Run("script is killed", p.testRedeployKilled)
