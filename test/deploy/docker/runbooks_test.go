@@ -54,6 +54,7 @@ func TestMigration(t *testing.T) {
 	parallel(t)
 	const file, config, oldConfig, newConfig = "compose.ha.yaml", "config/idemproxy.yaml", "config/old.yaml", "config/new.yaml"
 	const storeSection = `(?m)^store:\n(  .*\n)+`
+	const storeTimeout = "timeout: 5s" // parallel tests can starve a store for longer than the default
 	guide := readProcedure(t, "guides/compose.md", "## Migrate")
 	p := newProject(t, file)
 	p.useShop(t)
@@ -67,9 +68,9 @@ func TestMigration(t *testing.T) {
 
 	run(t, p.command("cp", config, oldConfig))
 	p.edit(t, file, `(?m)^    IDEMPROXY_STORE_.*\n`, "")
-	p.edit(t, oldConfig, storeSection, find(t, string(guide), storeSection))
+	p.edit(t, oldConfig, storeSection, find(t, string(guide), storeSection)+"  "+storeTimeout+"\n")
 	run(t, p.command("cp", oldConfig, newConfig))
-	p.edit(t, newConfig, storeSection, "store: {key_prefix: \"payments:\", type: postgres, postgres: {url_file: /run/secrets/postgres-url}}\n")
+	p.edit(t, newConfig, storeSection, "store: {"+storeTimeout+", type: postgres, postgres: {url_file: /run/secrets/postgres-url}}\n")
 	example := read(t, filepath.Join(p.dir, "compose.postgres.yaml"))
 	p.edit(t, file, `(?m)^services:\n`, "${0}"+find(t, example, `(?m)^  postgres:\n(    .*\n)+`))
 	p.edit(t, file, `\z`, "  postgres: {}\n"+find(t, example, `(?ms)^secrets:.*`))
