@@ -59,8 +59,8 @@ func (l *Log) Gaps(r Roster, from, to time.Time) (gaps []Gap) {
 			}
 			previous, since = n, logged[n]
 		}
-		if previous < run.Checkpoint { // the run may have continued until its next checkpoint was due
-			add(run.Instance, since, run.Seen.Add(interval))
+		if previous < run.Checkpoint {
+			add(run.Instance, since, run.end())
 		}
 	}
 	for _, at := range l.dropped {

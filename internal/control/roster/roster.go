@@ -33,8 +33,17 @@ const (
 type Run struct {
 	Instance   string    `json:"instance"`
 	Started    time.Time `json:"started"`
-	Checkpoint int       `json:"checkpoint"` // number of the latest one, from 1
-	Seen       time.Time `json:"seen"`       // when it was logged
+	Checkpoint int       `json:"checkpoint"`        // number of the latest one, from 1
+	Seen       time.Time `json:"seen"`              // when it was logged
+	Stopped    bool      `json:"stopped,omitempty"` // that checkpoint was the final one
+}
+
+// end returns the latest time at which the run may have served a request.
+func (r Run) end() time.Time {
+	if r.Stopped {
+		return r.Seen
+	}
+	return r.Seen.Add(interval) // when its next checkpoint was due
 }
 
 // A Roster holds runs by their IDs.
@@ -69,7 +78,7 @@ func (r Roster) merge(other Roster, horizon time.Time) {
 			r[id] = run
 		}
 	}
-	maps.DeleteFunc(r, func(_ string, run Run) bool { return run.Seen.Add(interval).Before(horizon) })
+	maps.DeleteFunc(r, func(_ string, run Run) bool { return run.end().Before(horizon) })
 	if len(r) <= maxRuns {
 		return
 	}
@@ -126,6 +135,7 @@ func (m Member) Run(ctx context.Context) {
 		checkpoint()
 		written = false
 	}
+	self.Stopped = true
 	checkpoint()
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()

@@ -47,6 +47,15 @@ func TestGaps(t *testing.T) {
 	}
 }
 
+func TestGapEndsWithAStoppedRun(t *testing.T) {
+	var log Log
+	now := time.Now()
+	r := Roster{"run": {Started: now.Add(-time.Hour), Checkpoint: 2, Seen: now, Stopped: true}}
+	if gaps := log.Gaps(r, now.Add(-time.Hour), now.Add(time.Hour)); len(gaps) != 1 || !gaps[0].To.Equal(now) {
+		t.Errorf("got gaps %v, want one that ends at %v", gaps, now)
+	}
+}
+
 func TestDroppedLinesAreAGap(t *testing.T) {
 	var log Log
 	now := time.Now()
