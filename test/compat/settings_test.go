@@ -82,7 +82,7 @@ func changelogSection(t *testing.T, heading string) string {
 // listedSettings returns the comma-separated items in the first column of the rollback tables.
 func listedSettings(t *testing.T) map[string]bool {
 	t.Helper()
-	section := changelogSection(t, rollbackHeading)
+	section := changelogSection(t, rollbackHeading) + changelogSection(t, "### Rolling back to 0.3.0") // 0.2.0 lacks those too
 	listed := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(section, -1) {
 		for item := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
