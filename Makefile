@@ -68,12 +68,12 @@ BENCH ?= -write
 CADDY := 2.11.9
 
 bench: .cache/caddy-$(CADDY)/caddy ## benchmark against other proxies and write docs/concepts/performance.md (ten minutes, after building Caddy)
-	PATH="$$PATH:$(CURDIR)/$(<D)" scripts/services.sh performance go run ./bench $(BENCH)
+	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh performance go run ./bench $(BENCH)
 
 RESTART ?= -write
 
 restart-table: .cache/caddy-$(CADDY)/caddy ## count the operations that restarts duplicate or fail, and write the README's table (30 seconds, after building Caddy)
-	PATH="$$PATH:$(CURDIR)/$(<D)" scripts/services.sh nginx go run ./bench/restart $(RESTART)
+	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh nginx go run ./bench/restart $(RESTART)
 
 .cache/caddy-$(CADDY)/caddy: # if this fails, the benchmarks report Caddy as missing
 	-GOBIN=$(CURDIR)/$(@D) CGO_ENABLED=0 go install -trimpath -ldflags '-X github.com/caddyserver/caddy/v2.CustomVersion=$(CADDY)' github.com/caddyserver/caddy/v2/cmd/caddy@v$(CADDY)

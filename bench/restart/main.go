@@ -16,8 +16,6 @@ import (
 	"slices"
 	"sync"
 	"syscall"
-
-	"idemproxy/test/testenv"
 )
 
 func main() {
@@ -28,8 +26,9 @@ func main() {
 	} else {
 		restarts := flag.Int("restarts", 3, "number of restarts in each cell of the table")
 		write := flag.Bool("write", false, "update the table in "+readme)
+		withCaddy := flag.Bool("caddy", true, "include Caddy, in the version that make restart-table builds")
 		flag.Parse()
-		err = run(ctx, *restarts, *write)
+		err = run(ctx, *restarts, *write, *withCaddy)
 	}
 	stop()
 	if err != nil {
@@ -38,16 +37,15 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, restarts int, write bool) error {
+func run(ctx context.Context, restarts int, write, withCaddy bool) error {
 	if restarts < 1 || flag.NArg() > 0 {
-		return errors.New("usage: restart [-restarts N] [-write], where N is at least 1")
+		return errors.New("usage: restart [-restarts N] [-write] [-caddy=false], where N is at least 1")
 	}
 	chosen := slices.Clone(subjects)
-	if _, err := testenv.FindProgram("caddy"); err != nil {
+	if !withCaddy {
 		if write {
-			return fmt.Errorf("-write needs every subject: %w", err)
+			return errors.New("-write needs every subject, so it cannot be combined with -caddy=false")
 		}
-		fmt.Println("Skipping Caddy, which is not installed.")
 		chosen = slices.DeleteFunc(chosen, func(s subject) bool { return s.proxy == caddy })
 	}
 	var cells []*cell
