@@ -56,7 +56,6 @@ store:
                              # redis and postgres: shared by all instances
   key_prefix: "idem:"        # must be unique for each service that shares a Redis or PostgreSQL store
   timeout: 500ms             # per store operation
-  compress_above: 0B         # compress records larger than this; 0 = never
   memory:
     max_entries: 200000      # when full, new keys get 503; unexpired entries are never evicted
     max_bytes: 0B            # size limit; 0 = same default as limits.max_buffered_bytes

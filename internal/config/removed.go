@@ -5,7 +5,8 @@ import "regexp"
 // removedSettings maps the path of each setting that no longer exists to the advice for its users.
 // A route setting is listed once, under "defaults".
 var removedSettings = map[string]string{
-	"server.status_path": "a client learns the state of its key by retrying the request, and an operator by running `idemproxy keys show`",
+	"store.compress_above": "records above 256 bytes are compressed automatically, unless store.encryption is configured",
+	"server.status_path":   "a client learns the state of its key by retrying the request, and an operator by running `idemproxy keys show`",
 	"defaults.reconcile.release_after": "resolve the keys that a lookup does not find manually, or change your service to support `on_unknown_outcome: resend` " +
 		"(see docs/guides/exactly-once.md); release_after could execute a request twice, because an empty lookup does not prove that the request did not run",
 	"defaults.reconcile.not_found_status": "a lookup that finds no item keeps the key held, whatever its status",

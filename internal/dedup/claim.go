@@ -95,13 +95,15 @@ func (c *Claim) lease() driver.Entry {
 // encodeClaim returns the Data of the claim's entry. The cause is empty unless the outcome is being
 // marked as unknown.
 func (c *Claim) encodeClaim(cause Cause) []byte {
-	m := metadata{Request: c.op.Request, hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL, evidence: c.op.Evidence}
-	return c.encode(&Record{Time: c.began, Lease: c.rule.Lease, Cause: cause, metadata: m})
+	return c.encode(&Record{
+		Time: c.began, Cause: cause, Instance: c.ledger.instance, Request: c.op.Request,
+		hold: c.op.UnknownTTL, ttl: c.op.UndeliveredTTL, evidence: c.op.Evidence,
+	})
 }
 
 // encode fills in the fields of r that identify the operation and returns the encoded record.
 func (c *Claim) encode(r *Record) []byte {
-	r.Fingerprint, r.ReplayScope, r.Route, r.Instance = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name, c.ledger.instance
+	r.Fingerprint, r.ReplayScope, r.Route = c.op.Fingerprint, c.op.ReplayScope, c.rule.Name
 	r.slot, r.redirect = c.slot, c.redirect
 	if PreservesRequest(r.Status) {
 		r.ttl = c.op.UndeliveredTTL

@@ -662,7 +662,7 @@ func TestClaimIsNeverReplayed(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		r := shortRule(t)
 		op := newOperation(t, r, "key", "")
-		claim := dedup.Record{Fingerprint: op.Fingerprint, Lease: lease}
+		claim := dedup.Record{Fingerprint: op.Fingerprint}
 		if _, swapped, err := store.Swap(t.Context(), op.ID, driver.Version{}, driver.Entry{State: driver.Recorded, TTL: ttl, Data: claim.Encode()}); err != nil || !swapped {
 			t.Fatal(swapped, err)
 		}

@@ -20,7 +20,7 @@ func LostResponse(now time.Time) *Record {
 func RestoredEntry(r Record, state KeyState, op policy.Operation) driver.Entry {
 	r.Cause, r.hold, r.ttl = causeRestored, op.UnknownTTL, op.UndeliveredTTL
 	if state == KeyCompleted {
-		r.Status, r.NotStored, r.metadata = 200, true, metadata{} // see LostResponse
+		r = Record{Route: r.Route, Time: r.Time, Cause: causeRestored, Status: 200, NotStored: true} // see LostResponse
 	}
 	return driver.Entry{State: state.EntryState(), Token: driver.NewToken(), Data: r.Encode()}
 }

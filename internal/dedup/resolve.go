@@ -25,9 +25,8 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 
 func resolvedEntry(unknown driver.Entry, claim, response *Record) driver.Entry {
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
-	response.Route, response.Instance, response.slot = claim.Route, claim.Instance, claim.slot
-	// Version 0.2.0 stored only the hold time, which equaled the TTL. A claim with neither keeps its expiration.
-	ttl := cmp.Or(claim.ttl, claim.hold, unknown.TTL)
+	response.Route, response.slot = claim.Route, claim.slot
+	ttl := cmp.Or(claim.ttl, unknown.TTL) // never 0, with which a new entry would expire immediately
 	// Use a new token so that the original holder, if it resumes, cannot mistake this record for
 	// one that it wrote.
 	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}

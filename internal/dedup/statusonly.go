@@ -16,8 +16,8 @@ const emptyGRPCMessage = "\x00\x00\x00\x00\x00"
 
 // reduceFor returns the part of a response that the rule allows to be stored and replayed.
 //
-// With record_response: status, the result is an ordinary record of an empty response, so every
-// version can replay it. Besides the status, it keeps only the Location of a 307 or 308, without
+// With record_response: status, the result is an ordinary record of an empty response.
+// Besides the status, it keeps only the Location of a 307 or 308, without
 // which a retry could not finish the operation, and the status code of a gRPC call.
 func (r *Record) reduceFor(rule *policy.Rule) *Record {
 	if rule.RecordResponse != policy.RecordStatus {

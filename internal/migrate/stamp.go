@@ -63,19 +63,8 @@ func (m *Migration) inspectOld(ctx context.Context) (source driver.Entry, proble
 		return source, problems, err
 	case source.State != driver.Free:
 		return source, nil, nil
-	case m.Other.Shared:
-		return source, nil, ErrNoTrace
 	}
-	// Version 0.2.0 kept no key settings in the file store, so look for a key.
-	for cursor := ""; ; {
-		page, next, err := m.Other.Store.List(ctx, driver.Free, cursor, 100)
-		if err != nil || len(page) > 0 {
-			return source, nil, err
-		}
-		if cursor = next; next == "" {
-			return source, nil, ErrNoTrace
-		}
-	}
+	return source, nil, ErrNoTrace
 }
 
 // stamp writes the stamps if they are due. They also outlive the old store's keys, so that a restart finds a

@@ -26,20 +26,20 @@ func allEncodings(t testing.TB) (all []*encoded) {
 	return all
 }
 
-// checkRoundTrip writes data with every encoding and reads it with every compatible one. The last
-// argument is the size above which data is compressed.
-func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte, above setting.Size) {
+// checkRoundTrip writes data with every encoding and reads it with every compatible one.
+func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte) {
 	t.Helper()
-	for i, c := range encodings {
-		_, _ = c.decode("id", data) // arbitrary stored bytes must not cause a panic
-		writer := *c
-		writer.compressAbove = above
-		stored := writer.encode("id", data)
+	for i, writer := range encodings {
+		_, _ = writer.decode("id", data, maxDecompressed) // arbitrary stored bytes must not cause a panic
+		stored := writer.encode("id", driver.Recorded, data)
+		if len(writer.ring) > 0 && len(stored) < len(data) {
+			t.Fatalf("writer %d compressed %d bytes to %d before it encrypted them", i, len(data), len(stored))
+		}
 		for j, reader := range encodings {
 			if len(writer.ring) > len(reader.ring) || len(writer.ring) == 0 && !reader.acceptPlain {
 				continue
 			}
-			if got, err := reader.decode("id", stored); err != nil || !bytes.Equal(got, data) {
+			if got, err := reader.decode("id", stored, maxDecompressed); err != nil || !bytes.Equal(got, data) {
 				t.Fatalf("writer %d, reader %d: wrote %d bytes, read %d: %v", i, j, len(data), len(got), err)
 			}
 		}
@@ -48,19 +48,18 @@ func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte, above setti
 
 func FuzzEncodingRoundTrip(f *testing.F) {
 	encodings := allEncodings(f)
-	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", string(encodings[0].compress([]byte("nested")))} {
+	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", escapedMagic, string(encodings[0].encode("id", driver.Recorded, make([]byte, 1000)))} {
 		for _, zeros := range []uint16{0, 150, 255, 256, 1024, 65535} {
-			f.Add([]byte(prefix), zeros, uint16(0))
-			f.Add([]byte(prefix), zeros, uint16(128))
+			f.Add([]byte(prefix), zeros)
 		}
 	}
-	f.Fuzz(func(t *testing.T, prefix []byte, zeros, above uint16) {
-		checkRoundTrip(t, encodings, append(bytes.Clone(prefix), make([]byte, zeros)...), setting.Size(above))
+	f.Fuzz(func(t *testing.T, prefix []byte, zeros uint16) {
+		checkRoundTrip(t, encodings, append(bytes.Clone(prefix), make([]byte, zeros)...))
 	})
 }
 
-func TestRoundTripAboveTheRatioLimit(t *testing.T) {
-	checkRoundTrip(t, allEncodings(t), append([]byte(compressedMagic), make([]byte, 12<<20)...), 0)
+func TestRoundTripAboveTheSizeLimit(t *testing.T) {
+	checkRoundTrip(t, allEncodings(t), append([]byte(compressedMagic), make([]byte, 12<<20)...))
 }
 
 // Nothing limits the memory for a frame that does not declare its content size.
@@ -71,7 +70,7 @@ func TestFrameWithoutContentSizeIsUnreadable(t *testing.T) {
 	}
 	c := allEncodings(t)[0]
 	frame := w.EncodeAll(make([]byte, 200), []byte(compressedMagic)) // by default, a small frame omits the size
-	if got, err := c.decode("id", frame); !errors.Is(err, driver.ErrUnreadable) {
+	if got, err := c.decode("id", frame, maxDecompressed); !errors.Is(err, driver.ErrUnreadable) {
 		t.Errorf("read %d bytes with error %v, want ErrUnreadable", len(got), err)
 	}
 }

@@ -24,13 +24,10 @@ func open(t *testing.T, change func(*store.Config)) driver.Store {
 	return s
 }
 
-// TestStore runs the conformance suite with encryption and a low compression threshold.
+// TestStore runs the conformance suite with encryption.
 func TestStore(t *testing.T) {
 	storetest.RunInBubble(t, func(t *testing.T) storetest.Harness {
-		return storetest.Harness{Store: open(t, func(c *store.Config) {
-			c.CompressAbove = 16
-			c.Encryption.Keys = testKeys("a", "b")
-		})}
+		return storetest.Harness{Store: open(t, func(c *store.Config) { c.Encryption.Keys = testKeys("a", "b") })}
 	})
 }
 
@@ -46,7 +43,6 @@ func TestValidate(t *testing.T) {
 		"no type":          {func(c *store.Config) { c.Type = "" }, "type"},
 		"no timeout":       {func(c *store.Config) { c.Timeout = 0 }, "timeout"},
 		"prefix":           {func(c *store.Config) { c.KeyPrefix = "a b" }, "key_prefix"},
-		"compression":      {func(c *store.Config) { c.CompressAbove = -1 }, "compress_above"},
 		"no capacity":      {func(c *store.Config) { c.Memory.MaxEntries, c.Memory.MaxBytes = 0, -1 }, "memory.max_bytes memory.max_entries"},
 		"redis for memory": {func(c *store.Config) { c.Redis.URL = "redis://h" }, "redis"},
 		"two unused": {func(c *store.Config) {

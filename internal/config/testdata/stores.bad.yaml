@@ -1,6 +1,5 @@
 store:
   type: file
-  compress_above: -1
   file: {path: "", max_size: 1KiB}
   postgres:
     url: mysql://proxy:s3cret@db/app

@@ -1,6 +1,5 @@
 store:
   type: postgres
-  compress_above: 4KiB
   postgres:
     url: postgres://proxy:s3cret@db/app?sslmode=verify-full
     table: app.keys

@@ -69,18 +69,13 @@ type Filter struct {
 }
 
 // CauseCrash is the cause of an unknown outcome whose lease expired, typically because its instance
-// crashed. It is not stored. Version 0.2.0 showed it as empty, and filtered it as "none".
+// crashed. It is not stored.
 const CauseCrash = "crash"
 
 func (f Filter) matches(k *KeyDetails) bool {
 	sameOperation := zeroOr(f.Route, k.Route) && zeroOr(f.Reference, k.Reference)
-	sameOutcome := zeroOr(f.State, k.State) && zeroOr(f.Status, k.Status) && f.matchesCause(k.Cause)
+	sameOutcome := zeroOr(f.State, k.State) && zeroOr(f.Status, k.Status) && zeroOr(f.Cause, k.Cause)
 	return sameOperation && sameOutcome && f.matchesAge(k.Since)
-}
-
-func (f Filter) matchesCause(cause string) bool {
-	legacyCrash := f.Cause == "none" && cause == CauseCrash
-	return zeroOr(f.Cause, cause) || legacyCrash
 }
 
 func (f Filter) matchesAge(since time.Time) bool {
@@ -151,7 +146,7 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 // withData loads a listed entry again if the listing omitted its data. Such entries are loaded one at
 // a time, because a page of them may not fit in memory.
 func (k Admin) withData(ctx context.Context, listed driver.Entry) (driver.Entry, error) {
-	if listed.Data != nil || listed.Size <= driver.MaxListedData {
+	if listed.Data != nil {
 		return listed, nil
 	}
 	e, err := k.keys().Get(ctx, listed.ID)

@@ -17,7 +17,7 @@ type KeyDetails struct {
 	ID       driver.ID      `json:"key_hash"`
 	State    dedup.KeyState `json:"state"`
 	Route    string         `json:"route,omitempty"`
-	Instance string         `json:"replica,omitempty"` // instance that claimed the key
+	Instance string         `json:"replica,omitempty"` // instance that claimed the key; empty once it is completed
 	Since    time.Time      `json:"since,omitzero"`    // claim or completion time, according to that instance's clock
 	Cause    string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
 

@@ -26,7 +26,7 @@ type derivedKey struct {
 // derive tries the key_from sources in order and returns the first key it finds. If it returns a
 // zero derivedKey and no rejection, the request has no key. fingerprint is zero if the rule does not
 // compare fingerprints.
-func (r *Rule) derive(req selector.Request, fingerprint Fingerprint) (derivedKey, *rejection.Rejection) {
+func (r *Rule) derive(req selector.Request, fingerprint FullFingerprint) (derivedKey, *rejection.Rejection) {
 	tried := make([]string, 0, len(r.KeyFrom))
 	for _, source := range r.KeyFrom {
 		if source.Pass {

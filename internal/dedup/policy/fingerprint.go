@@ -14,11 +14,13 @@ import (
 
 // A Fingerprint is a digest used to determine whether two requests with the same key are the same
 // request. It is zero if the rule disables fingerprinting.
-type Fingerprint [sha256.Size]byte
+type Fingerprint [16]byte
 
-// FingerprintVersion identifies the fingerprint algorithm. It is stored in records so that retries
-// are not mistaken for key reuse after the algorithm changes.
-const FingerprintVersion = 1
+// A FullFingerprint is the digest whose first half is the Fingerprint. A derived key uses all of it.
+type FullFingerprint [sha256.Size]byte
+
+// fingerprintVersion is the first hashed byte. Key IDs and stored records depend on the algorithm.
+const fingerprintVersion = 1
 
 // IsSafeMethod reports whether method is read-only (RFC 9110, section 9.2.1).
 func IsSafeMethod(method string) bool {
@@ -48,13 +50,13 @@ const (
 
 // Of returns the fingerprint of req: the SHA-256 digest of the configured parts, each prefixed with
 // its tag and length.
-func (f *FingerprintRule) Of(req selector.Request) Fingerprint {
+func (f *FingerprintRule) Of(req selector.Request) FullFingerprint {
 	if !f.Enabled {
-		return Fingerprint{}
+		return FullFingerprint{}
 	}
 	path, query, hasQuery := strings.Cut(req.Target, "?")
 	b := make([]byte, 0, 1024)
-	b = append(b, FingerprintVersion)
+	b = append(b, fingerprintVersion)
 	if slices.Contains(f.Parts, PartMethod) {
 		b = appendPart(append(b, tagMethod), req.Method)
 	}
@@ -75,7 +77,7 @@ func (f *FingerprintRule) Of(req selector.Request) Fingerprint {
 	if slices.Contains(f.Parts, PartBody) {
 		f.writeBody(h, req)
 	}
-	return Fingerprint(h.Sum(b[:0])) // reuse b's buffer
+	return FullFingerprint(h.Sum(b[:0])) // reuse b's buffer
 }
 
 // CoveredHeaders returns the names of the headers that the fingerprint covers: the configured ones,
@@ -200,7 +202,7 @@ func mergeSort[T any](items, scratch []T, name func(*T) string) {
 
 // A ReplayScope is the digest of the request headers that must match for a response to be replayed.
 // It is zero if the rule has no replay_scope_headers.
-type ReplayScope [sha256.Size]byte
+type ReplayScope [16]byte
 
 // ReplayScope returns the digest of the rule's replay_scope_headers. The digest includes id, so
 // that credentials cannot be correlated across records. If the client has a verified token (subject
@@ -219,5 +221,6 @@ func (r *Rule) ReplayScope(id driver.ID, header Header, subject *Subject) Replay
 		}
 		b = appendHeader(b, name, header.Values(name))
 	}
-	return sha256.Sum256(b)
+	sum := sha256.Sum256(b)
+	return ReplayScope(sum[:])
 }

@@ -136,7 +136,7 @@ func TestFingerprintOfLongQuery(t *testing.T) {
 	for i := range 100 {
 		sorted, swapped = append(sorted, fmt.Sprintf("a=%d", i)), append(swapped, fmt.Sprintf("a=%d", i))
 	}
-	of := func(pieces []string) policy.Fingerprint {
+	of := func(pieces []string) policy.FullFingerprint {
 		return new(policy.DefaultRule().Fingerprint).Of(selector.Request{Method: "POST", Target: "/x?" + strings.Join(pieces, "&")})
 	}
 	if of(mixed) != of(sorted) {
@@ -184,13 +184,13 @@ func TestFingerprintIsUnambiguous(t *testing.T) {
 		{Method: "POST", Target: "/x", Body: []byte(`{"a":1}`)},
 		{Method: "POST", Target: "/x", Body: []byte(`{"a": 1}`)},
 	}
-	seen := map[policy.Fingerprint]int{}
+	seen := map[policy.FullFingerprint]int{}
 	for i, req := range requests {
 		got := f.Of(req)
 		if first, ok := seen[got]; ok {
 			t.Errorf("requests %d and %d share a fingerprint", first, i)
 		}
-		if got == (policy.Fingerprint{}) {
+		if got == (policy.FullFingerprint{}) {
 			t.Errorf("request %d has a zero fingerprint", i)
 		}
 		seen[got] = i
@@ -236,7 +236,7 @@ func TestFingerprintParts(t *testing.T) {
 func TestFingerprintCoversSemanticHeaders(t *testing.T) {
 	for _, parts := range [][]policy.Part{{"path"}, {"method", "path", "query", "body"}} {
 		f := policy.FingerprintRule{Enabled: true, Parts: parts, Body: policy.BodyAuto}
-		seen := map[policy.Fingerprint]string{}
+		seen := map[policy.FullFingerprint]string{}
 		for _, line := range []string{
 			"", "X-HTTP-Method-Override: DELETE", "X-HTTP-Method: DELETE", "X-Method-Override: DELETE", "SOAPAction: pay", "SOAPAction: refund",
 			"Content-Range: bytes 0-4/10", "Content-Range: bytes 5-9/10", "Upload-Offset: 5", "Destination: /a", "X-Amz-Copy-Source: /a",
@@ -254,14 +254,14 @@ func TestFingerprintCoversSemanticHeaders(t *testing.T) {
 func TestFingerprintDisabled(t *testing.T) {
 	off := policy.FingerprintRule{Parts: []policy.Part{policy.PartBody}, Headers: []string{"X-A"}}
 	none := off.Of(selector.Request{Method: "POST", Target: "/x", Body: []byte("b"), Header: headers("X-A: 1")})
-	if none != (policy.Fingerprint{}) {
+	if none != (policy.FullFingerprint{}) {
 		t.Errorf("disabled fingerprint = %x, want zero", none)
 	}
 	some := new(policy.DefaultRule().Fingerprint).Of(selector.Request{Method: "POST", Target: "/x"})
 	for _, tc := range []struct {
-		recorded, requested policy.Fingerprint
+		recorded, requested policy.FullFingerprint
 		want                bool
-	}{{some, some, true}, {some, policy.Fingerprint{1}, false}, {none, some, true}, {some, none, true}, {none, none, true}} {
+	}{{some, some, true}, {some, policy.FullFingerprint{1}, false}, {none, some, true}, {some, none, true}, {none, none, true}} {
 		if got := (&dedup.Record{Fingerprint: tc.recorded}).Matches(tc.requested); got != tc.want {
 			t.Errorf("record %x: Matches(%x) = %v, want %v", tc.recorded[:4], tc.requested[:4], got, tc.want)
 		}

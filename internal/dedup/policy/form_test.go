@@ -15,7 +15,7 @@ import (
 
 // formFingerprint returns the fingerprint of a body with fingerprint.body set to "auto". Each line
 // of contentType becomes a Content-Type header.
-func formFingerprint(contentType, body string) policy.Fingerprint {
+func formFingerprint(contentType, body string) policy.FullFingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyAuto}
 	var lines []string
 	for line := range strings.SplitSeq(contentType, "\n") {
@@ -62,10 +62,10 @@ func TestFingerprintOfURLEncodedForm(t *testing.T) {
 
 func TestFingerprintIgnoresFormFields(t *testing.T) {
 	r := newRule(t, func(r *policy.Rule) { r.Fingerprint.Ignore = []string{"x", "*.y"} })
-	of := func(contentType, body string) policy.Fingerprint {
+	of := func(contentType, body string) policy.FullFingerprint {
 		return r.Fingerprint.Of(post("/x", body, "Content-Type: "+contentType))
 	}
-	multi := func(name string) policy.Fingerprint {
+	multi := func(name string) policy.FullFingerprint {
 		return of(form(t, "B", field{"item", "", "", "tea"}, field{name, "", "", "1"}))
 	}
 	for name, ignored := range map[string]bool{"x": true, "buy.y": true, "X": false, "y": false, "buy.x": false, "x.y.z": false} {
@@ -185,7 +185,7 @@ func TestFingerprintOfAmbiguousMultipart(t *testing.T) {
 		"no colon":                 {"--B\r\nX\r\n" + part + "\r\n--B--", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			with := func(boundary string) policy.Fingerprint {
+			with := func(boundary string) policy.FullFingerprint {
 				return formFingerprint("multipart/form-data; boundary="+boundary, strings.ReplaceAll(tc.body, "B", boundary))
 			}
 			if tc.body == "" {

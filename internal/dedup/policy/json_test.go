@@ -11,13 +11,13 @@ import (
 )
 
 // jsonFingerprint returns the fingerprint of a body with fingerprint.body set to "json".
-func jsonFingerprint(body string, ignore ...string) policy.Fingerprint {
+func jsonFingerprint(body string, ignore ...string) policy.FullFingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyJSON, Ignore: ignore}
 	return f.Of(selector.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
 }
 
 // exactFingerprint returns the fingerprint of a body with fingerprint.body set to "exact".
-func exactFingerprint(body string) policy.Fingerprint {
+func exactFingerprint(body string) policy.FullFingerprint {
 	f := policy.FingerprintRule{Enabled: true, Parts: []policy.Part{policy.PartBody}, Body: policy.BodyExact}
 	return f.Of(selector.Request{Method: "POST", Target: "/x", Header: headers(), Body: []byte(body)})
 }

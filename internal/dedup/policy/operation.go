@@ -98,8 +98,7 @@ func (r *Rule) KeyLifetime() time.Duration {
 // that, and when a "fingerprint" source is reached but the client cannot be identified. The returned
 // operation then has no ID.
 //
-// A gzip body is decompressed, up to max_request_body, unless the request already has a key that 0.2.0
-// would have used.
+// A gzip body is decompressed, up to max_request_body, unless the request has a key without that.
 func (r *Rule) Operation(scope Scope, key Key, req selector.Request) (Operation, *rejection.Rejection) {
 	op, rej := r.operation(scope, key, req)
 	idIsFinal := !op.FromFingerprint || r.Fingerprint.Enabled
@@ -132,14 +131,16 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 		return Operation{}, rej
 	}
 	op := Operation{TTL: r.TTL, UnknownTTL: r.EffectiveUnknownTTL(), UndeliveredTTL: r.TTL, Target: req.Target, IdentityFrom: scope.IdentityFrom}
+	var full FullFingerprint
 	if r.Fingerprint.Enabled {
-		op.Fingerprint = r.FingerprintOf(req)
+		full = r.FingerprintOf(req)
+		op.Fingerprint = Fingerprint(full[:])
 	}
 	op.ReplayOnly = r.mayReachAnotherHandler(req)
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
-		derived, rej := r.derive(req, op.Fingerprint)
+		derived, rej := r.derive(req, full)
 		switch {
 		case rej != nil:
 			return Operation{}, rej
@@ -176,11 +177,11 @@ func (r *Rule) mayReachAnotherHandler(req selector.Request) bool {
 // FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query
 // and header conditions, because they may be the only difference between two rules with the same
 // path.
-func (r *Rule) FingerprintOf(req selector.Request) Fingerprint {
+func (r *Rule) FingerprintOf(req selector.Request) FullFingerprint {
 	parts := r.Fingerprint
 	parts.Enabled = r.UsesFingerprint()
 	f := parts.Of(req)
-	if len(r.Query)+len(r.Headers) == 0 || f == (Fingerprint{}) {
+	if len(r.Query)+len(r.Headers) == 0 || f == (FullFingerprint{}) {
 		return f
 	}
 	b := f[:]

@@ -90,8 +90,7 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 func TestEnvelopeRoundTrip(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string]string{
-		"plain":      "",
-		"compressed": ", compress_above: 128",
+		"compressed": "",
 		"encrypted":  ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}",
 	} {
 		t.Run(name, func(t *testing.T) {

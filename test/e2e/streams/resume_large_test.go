@@ -62,7 +62,7 @@ func TestLargeResponseVariants(t *testing.T) {
 		_, _ = w.Write(harness.RandomBody(1, size))
 	})
 	s := harness.RedisStore(t)
-	s.YAML += ", compress_above: 1KiB, encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"
+	s.YAML += ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"
 	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, max_response_body: 2MiB}`})
 	clients := harness.HTTPClients(t)
 	for i, c := range []struct {
