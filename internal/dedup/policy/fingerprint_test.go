@@ -262,7 +262,7 @@ func TestFingerprintDisabled(t *testing.T) {
 		recorded, requested policy.FullFingerprint
 		want                bool
 	}{{some, some, true}, {some, policy.FullFingerprint{1}, false}, {none, some, true}, {some, none, true}, {none, none, true}} {
-		if got := (&dedup.Record{Fingerprint: tc.recorded}).Matches(tc.requested); got != tc.want {
+		if got := (&dedup.Record{Fingerprint: policy.Fingerprint(tc.recorded[:])}).Matches(policy.Fingerprint(tc.requested[:])); got != tc.want {
 			t.Errorf("record %x: Matches(%x) = %v, want %v", tc.recorded[:4], tc.requested[:4], got, tc.want)
 		}
 	}
@@ -271,11 +271,11 @@ func TestFingerprintDisabled(t *testing.T) {
 func TestReplayScope(t *testing.T) {
 	r := newRule(t, func(r *policy.Rule) { r.ReplayScopeHeaders = []string{"Authorization", "Cookie"} })
 	golden := newRule(t, nil).ReplayScope("id-1", headers("authorization: Bearer x"), nil)
-	if got := hex.EncodeToString(golden[:]); got != "82445294a342f6cf4a15ba842fdddcf07b3951e3c9702d75f9f359807d6124a9" {
+	if got := hex.EncodeToString(golden[:]); got != "82445294a342f6cf4a15ba842fdddcf0" {
 		t.Errorf("replay scope changed to %s; retries would be rejected after an upgrade", got)
 	}
 	golden = r.ReplayScope("id-1", headers("Cookie: a=1", "Cookie: b=2"), nil)
-	if got := hex.EncodeToString(golden[:]); got != "11a51854adc338e5e5cf23de39ff5283fb896f9cce888c0b42081347ee1b0ee9" {
+	if got := hex.EncodeToString(golden[:]); got != "11a51854adc338e5e5cf23de39ff5283" {
 		t.Errorf("replay scope changed to %s; retries would be rejected after an upgrade", got)
 	}
 	seen := map[policy.ReplayScope]string{}

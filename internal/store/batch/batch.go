@@ -26,6 +26,8 @@ const (
 	// stalled ones.
 	nearLatency  = 2 * time.Millisecond
 	nearInterval = 5 * time.Millisecond
+	// workerLifetime is how long a goroutine is reused for Senders.
+	workerLifetime = time.Second
 	// MaxSize is the maximum number of calls in a batch.
 	MaxSize = 128
 )
@@ -41,7 +43,7 @@ var ErrNotSent = errors.New("not sent to the store")
 type Sender[T any] func(ctx context.Context, take func() []T)
 
 // A Batcher queues calls of type T for one server. It is safe for concurrent use and has no
-// goroutines while it is idle.
+// goroutines once it has been idle for a second.
 type Batcher[T any] struct {
 	// Connections, if set before the first call, returns the number of open connections. It is for
 	// Senders that cannot obtain a connection before they call take. Beyond the first few round trips,
@@ -51,6 +53,7 @@ type Batcher[T any] struct {
 	send        Sender[T]
 	timeout     time.Duration
 	maxInFlight int
+	wake        chan struct{} // idle workers receive from it
 
 	mu        sync.Mutex
 	queue     []*call[T]
@@ -59,6 +62,7 @@ type Batcher[T any] struct {
 	starting  bool          // the latest Sender has not called take yet
 	roundTrip time.Duration // moving average of the time from take until a Sender returns
 	fastest   time.Duration // shortest recent round trip
+	crowded   bool          // the latest batch had several calls
 	timerSet  bool          // dispatch will be called again
 }
 
@@ -72,7 +76,7 @@ type call[T any] struct {
 
 // New returns a Batcher that runs at most maxInFlight Senders concurrently, each with the given timeout.
 func New[T any](maxInFlight int, timeout time.Duration, send Sender[T]) *Batcher[T] {
-	return &Batcher[T]{send: send, timeout: timeout, maxInFlight: max(maxInFlight, 1), fastest: timeout}
+	return &Batcher[T]{send: send, timeout: timeout, maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{})}
 }
 
 // Do passes value to a Sender and waits for that Sender to return.
@@ -100,6 +104,21 @@ func (b *Batcher[T]) Do(ctx context.Context, value T) error {
 	}
 	b.queue = slices.DeleteFunc(b.queue, func(other *call[T]) bool { return other == c })
 	return fmt.Errorf("%w: %w", ErrNotSent, cmp.Or(ctx.Err(), context.DeadlineExceeded))
+}
+
+// TryAlone runs roundTrip on the caller's goroutine, in place of a Sender, if calls are arriving one at a
+// time and a connection is free. Otherwise it returns false, and the caller should use Do.
+func (b *Batcher[T]) TryAlone(roundTrip func()) bool {
+	b.mu.Lock()
+	if b.crowded || len(b.queue) > 0 || b.inFlight >= min(eager, b.maxInFlight) || b.allConnectionsBusy() {
+		b.mu.Unlock()
+		return false
+	}
+	b.inFlight, b.lastStart = b.inFlight+1, time.Now()
+	defer b.finish(1, b.lastStart)
+	b.mu.Unlock()
+	roundTrip()
+	return true
 }
 
 // Len returns the number of queued calls.
@@ -130,7 +149,11 @@ func (b *Batcher[T]) dispatch() {
 	switch {
 	case due:
 		b.inFlight, b.lastStart, b.starting = b.inFlight+1, now, true
-		go b.run()
+		select {
+		case b.wake <- struct{}{}:
+		default:
+			go b.work()
+		}
 	case !b.timerSet:
 		b.timerSet = true
 		time.AfterFunc(wait, func() {
@@ -152,6 +175,18 @@ func (b *Batcher[T]) interval() time.Duration {
 	return max(floor, b.roundTrip/time.Duration(b.maxInFlight))
 }
 
+// work runs Senders for a while. A new goroutine for each would have to grow its stack several times.
+func (b *Batcher[T]) work() {
+	for retire := time.After(workerLifetime); ; {
+		b.run()
+		select {
+		case <-b.wake:
+		case <-retire:
+			return
+		}
+	}
+}
+
 // run calls the Sender once.
 func (b *Batcher[T]) run() {
 	ctx, cancel := context.WithTimeout(context.Background(), b.timeout)
@@ -163,18 +198,23 @@ func (b *Batcher[T]) run() {
 		sent = time.Now()
 		return values
 	})
+	b.finish(len(calls), sent)
+	for _, c := range calls {
+		close(c.done)
+	}
+}
+
+// finish accounts for the end of a round trip with the given number of calls.
+func (b *Batcher[T]) finish(calls int, sent time.Time) {
 	b.mu.Lock()
+	defer b.mu.Unlock()
 	b.inFlight--
-	if len(calls) > 0 {
+	if calls > 0 {
 		took := min(time.Since(sent), b.timeout)
 		b.roundTrip += (took - b.roundTrip) / 8
 		b.fastest = min(took, b.fastest+(took-b.fastest)/64) // forget an old minimum slowly
 	}
 	b.dispatch()
-	b.mu.Unlock()
-	for _, c := range calls {
-		close(c.done)
-	}
 }
 
 // take removes up to MaxSize calls from the queue. It drops those whose context has ended, and those
@@ -191,7 +231,7 @@ func (b *Batcher[T]) take() (calls []*call[T], values []T) {
 			close(c.done)
 		}
 	}
-	b.queue, b.starting = slices.Delete(b.queue, 0, n), false
+	b.queue, b.starting, b.crowded = slices.Delete(b.queue, 0, n), false, n > 1
 	b.dispatch()
 	return calls, values
 }

@@ -59,7 +59,7 @@ func load(t *testing.T, b *batch.Batcher[*atomic.Int32], clients int) time.Durat
 }
 
 func TestLoneCallIsNotDelayed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := &server{latency: 100 * time.Microsecond}
 		if mean := load(t, batch.New(10, time.Second, s.send), 1); mean != s.latency {
 			t.Errorf("calls took %v, want %v", mean, s.latency)
@@ -69,7 +69,7 @@ func TestLoneCallIsNotDelayed(t *testing.T) {
 
 func TestAdaptsToLatency(t *testing.T) {
 	for _, latency := range []time.Duration{5 * time.Millisecond, 30 * time.Millisecond, 200 * time.Millisecond} {
-		synctest.Test(t, func(t *testing.T) {
+		inBubble(t, func(t *testing.T) {
 			s := &server{latency: latency}
 			mean := load(t, batch.New(10, time.Second, s.send), 512)
 			if mean > latency*5/4 || s.maxInFlight > 10 || s.largest > batch.MaxSize || s.roundTrips > 512*50/10 {
@@ -90,7 +90,7 @@ func TestTimeout(t *testing.T) {
 		"too little time left": {&server{connect: 40 * time.Second}, time.Minute, false},
 		"after sending":        {&server{latency: time.Second}, time.Millisecond, true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		inBubble(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), tc.timeout)
 			defer cancel()
 			executions := new(atomic.Int32)
@@ -105,7 +105,7 @@ func TestTimeout(t *testing.T) {
 
 // Stalled round trips delay other calls only if they use up the limit.
 func TestStalledRoundTrips(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		b := batch.New(4, time.Second, func(ctx context.Context, take func() []bool) {
 			if stalls := take(); len(stalls) > 0 && stalls[0] {
 				<-ctx.Done()
@@ -121,5 +121,58 @@ func TestStalledRoundTrips(t *testing.T) {
 			t.Error(err)
 		}
 		time.Sleep(time.Second)
+	})
+}
+
+// inBubble runs test with a fake clock, and fails if a worker outlives its lifetime.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute)
+		test(t)
+	})
+}
+
+// A round trip on the caller's goroutine counts toward the limit, and queued calls follow it.
+func TestTryAlone(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		b, executions := batch.New(1, time.Second, (&server{}).send), new(atomic.Int32)
+		ran := b.TryAlone(func() {
+			if b.TryAlone(func() {}) {
+				t.Error("a second round trip exceeded the limit")
+			}
+			for range 2 {
+				go func() { _ = b.Do(t.Context(), executions) }()
+			}
+			if synctest.Wait(); b.Len() != 2 {
+				t.Errorf("%d calls are queued, want 2", b.Len())
+			}
+		})
+		if synctest.Wait(); !ran || executions.Load() != 2 {
+			t.Errorf("TryAlone returned %v, and %d queued calls were sent; want true and 2", ran, executions.Load())
+		}
+		if b.TryAlone(func() {}) {
+			t.Error("a call ran alone although calls are arriving together")
+		}
+	})
+}
+
+func TestSharedTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		timeout := batch.Timeout{Duration: time.Second}
+		for range 100 {
+			ctx, cancel := timeout.Apply(context.Background())
+			if end, _ := ctx.Deadline(); ctx.Err() != nil || time.Until(end) < 990*time.Millisecond || time.Until(end) > time.Second {
+				t.Fatalf("the context has the error %v and %v left, want 99%% to 100%% of a second", ctx.Err(), time.Until(end))
+			}
+			cancel() // must not affect the next call
+			time.Sleep(3 * time.Millisecond)
+		}
+		parent, cancelParent := context.WithCancel(t.Context())
+		ctx, cancel := timeout.Apply(parent)
+		defer cancel()
+		if cancelParent(); ctx.Err() == nil {
+			t.Error("the context outlived its parent")
+		}
 	})
 }

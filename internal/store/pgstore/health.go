@@ -26,7 +26,7 @@ const (
 
 // health holds the state that Check reports.
 type health struct {
-	server atomic.Pointer[[]string] // warnings about the server's settings, cached once the table exists
+	server atomic.Pointer[[]driver.Warning] // warnings about the server's settings, cached once the table exists
 
 	mu       sync.Mutex
 	purgeErr error // first error since the last successful purge, or nil
@@ -46,12 +46,10 @@ func (s *Store) OnPurge(report func(took time.Duration, err error)) {
 // to the same server.
 func (s *Store) Check(ctx context.Context) (warnings []driver.Warning, _ error) {
 	h := &s.health
-	texts := h.server.Load()
-	if texts == nil {
-		texts = s.checkServer(ctx)
-	}
-	for _, text := range *texts {
-		warnings = append(warnings, driver.Warning{Text: text})
+	if cached := h.server.Load(); cached != nil {
+		warnings = slices.Clone(*cached)
+	} else {
+		warnings = s.checkServer(ctx)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -72,7 +70,11 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	if err := s.queryRow(ctx, s.sql.inspect, nil, &fsync, &standbys, &synchronous); err != nil {
 		return nil, nil, err
 	}
-	warnings = slices.Clone(*s.checkServer(ctx))
+	for _, w := range s.checkServer(ctx) {
+		if !w.Advisory {
+			warnings = append(warnings, w.Text)
+		}
+	}
 	replication := "unknown (no standby is connected)"
 	if synchronous {
 		replication = "synchronous"
@@ -83,23 +85,26 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	return []string{fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)}, warnings, nil
 }
 
-// checkServer returns warnings about server settings that can cause lost or duplicate claims.
-func (s *Store) checkServer(ctx context.Context) *[]string {
+// checkServer returns warnings about server settings that can cause lost or duplicate claims, and
+// an advisory one if the table lacks its optional index.
+func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	fsync, bidirectional := true, false
-	err := s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional)
-	var warnings []string
+	fsync, bidirectional, unindexed := true, false, false
+	err := s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional, &unindexed)
 	if !fsync {
-		warnings = append(warnings, "PostgreSQL may lose claims if its host crashes, because fsync is off. Lost claims cause duplicate executions; turn fsync on")
+		warnings = append(warnings, driver.Warning{Text: "PostgreSQL may lose claims if its host crashes, because fsync is off. Lost claims cause duplicate executions; turn fsync on"})
 	}
 	if bidirectional {
-		warnings = append(warnings, "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication")
+		warnings = append(warnings, driver.Warning{Text: "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication"})
+	}
+	if unindexed {
+		warnings = append(warnings, driver.Warning{Advisory: true, Text: "counting unknown outcomes reads the whole PostgreSQL table, which delays their alert; to add an index without blocking requests, run these statements one at a time: " + s.sql.addIndex})
 	}
 	if s.tableSeen.Load() && isConclusive(err) {
-		s.health.server.Store(&warnings)
+		s.health.server.Store(new(slices.Clone(warnings)))
 	}
-	return &warnings
+	return warnings
 }
 
 // isConclusive reports whether a query that ended with err succeeded, or got a lasting error from the server.

@@ -4,6 +4,7 @@ package pgstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ type Store struct {
 	timeout     time.Duration
 	linger      time.Duration // see defaultLinger
 	direct      atomic.Bool   // the latest transaction's connection had no pooler
+	slowIndex   atomic.Int64  // Unix time until which List avoids the partial index
 	autoMigrate bool
 	migration   singleflight.Group
 	// tableSeen is set once a query has found the table. If the table is dropped after that, the
@@ -145,14 +147,26 @@ const idLength = 43
 
 // List implements driver.Store. The cursor is the last ID of the previous page.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
+	unfinished := filter == driver.Claimed || filter == driver.Unknown
+	if unfinished && time.Now().Unix() >= s.slowIndex.Load() {
+		if page, next, err = s.list(ctx, filter, cursor, limit, true); !errors.Is(err, context.DeadlineExceeded) && !isLockTimeout(err) {
+			return page, next, err
+		}
+		// While a long transaction such as pg_dump is open, each finished claim stays in the partial index.
+		s.slowIndex.Store(time.Now().Add(time.Minute).Unix())
+	}
+	return s.list(ctx, filter, cursor, limit, false)
+}
+
+func (s *Store) list(ctx context.Context, filter driver.State, cursor string, limit int, useIndex bool) (page []driver.Entry, next string, err error) {
 	// IDs are printable ASCII, so "\x7f" sorts after all of them.
-	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit, filter == driver.Claimed || filter == driver.Unknown}
+	args := []any{s.prefix + cursor, s.prefix + "\x7f", driver.MaxListedData, limit, filter == driver.Claimed || filter == driver.Unknown, useIndex}
 	var rows []row
 	err = s.run(ctx, func(ctx context.Context) (bool, error) {
 		return s.queryAlone(ctx, func(ctx context.Context, conn *pgx.Conn) error {
 			var r row
 			rows = nil
-			return transact(ctx, conn, false, searchPath, step{s.sql.list, args, scanInto(r.columns(), func() { rows = append(rows, r) })})
+			return transact(ctx, conn, false, step{statement: s.sql.settings}, step{s.sql.list, args, scanInto(r.columns(), func() { rows = append(rows, r) })})
 		})
 	}, func() error {
 		for _, r := range rows {

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// createTable is the idempotent SQL that creates the table and its index. Later versions of
+// createTable is the idempotent SQL that creates the table and its indexes. Later versions of
 // idemproxy may only add to this schema, so that old and new instances can run side by side.
 //
 // IDs use the C collation, because an index with a locale's collation can be corrupted by a system
@@ -29,7 +29,18 @@ const createTable = `CREATE TABLE IF NOT EXISTS {table} (
   toast.autovacuum_vacuum_scale_factor = 0.01, toast.autovacuum_vacuum_threshold = 1000
 );
 CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
+-- This index is optional. To add it to a table that has rows without blocking requests, run:
+--   ` + addIndex + `
+DO $$ BEGIN IF NOT EXISTS (SELECT FROM {table}) THEN CREATE INDEX IF NOT EXISTS ` + unfinishedIndex + `; END IF; END $$;
 `
+
+// The partial index of claims and unknown outcomes lets List skip the records. An interrupted concurrent
+// build leaves an invalid index behind, so addIndex drops it first.
+const (
+	unfinishedIndex = `{unfinished} ON {table} (id) WHERE state <> 3`
+	addIndex        = `DROP INDEX CONCURRENTLY IF EXISTS {schema}.{unfinished}; CREATE INDEX CONCURRENTLY ` + unfinishedIndex + `;`
+	hasIndex        = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('{schema}.{unfinished}') AND indisvalid)`
+)
 
 // sqlMigrate creates the schema and table in one transaction, serialized by an advisory lock. It
 // avoids CREATE SCHEMA IF NOT EXISTS, which needs the CREATE privilege even if the schema exists.
@@ -90,9 +101,12 @@ USING ROWS FROM (unnest($1), unnest($2), unnest($3)) AS op (id, old_state, old_t
 
 	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
 	// (both exclusive), the size above which a row's data is omitted, the maximum number of rows,
-	// and whether to omit the data of all recorded responses.
-	sqlList = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT ($5 AND state = 3) THEN data END
-FROM {table} WHERE id > $1 AND id < $2 ORDER BY id LIMIT $4`
+	// whether to omit the data of recorded responses, and whether to skip them if an index allows it.
+	// Without the index, the search for a page of other rows could read the whole table.
+	sqlList = `(` + listRange + ` AND state <> 3 AND $6 AND ` + hasIndex + ` ORDER BY id LIMIT $4)
+UNION ALL (` + listRange + ` AND NOT ($6 AND ` + hasIndex + `) ORDER BY id LIMIT $4) ORDER BY id`
+	listRange = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT ($5 AND state = 3) THEN data END
+FROM {table} WHERE id > $1 AND id < $2`
 
 	// sqlPurge deletes expired rows, skipping locked ones. It takes a row limit and the expiration
 	// time to start from. It returns the number of rows deleted and their latest expiration time.
@@ -101,11 +115,12 @@ FROM {table} WHERE id > $1 AND id < $2 ORDER BY id LIMIT $4`
   ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING expires_at)
 SELECT count(*), coalesce(max(expires_at), $2) FROM gone`
 
-	// sqlCheck returns whether fsync is on, and whether the table may be replicated
-	// bidirectionally.
+	// sqlCheck returns whether fsync is on, whether the table may be replicated bidirectionally, and
+	// whether it lacks the partial index.
 	sqlCheck = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
   OR EXISTS (SELECT FROM pg_publication_tables WHERE format('"%s"."%s"', schemaname, tablename) = '{table}')
-  AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database()))`
+  AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())),
+  to_regclass('{table}') IS NOT NULL AND NOT ` + hasIndex
 
 	// sqlInspect returns the fsync setting, the number of standbys other than logical subscribers,
 	// and whether commits wait for a standby. It needs no privileges.
@@ -115,7 +130,7 @@ FROM pg_stat_replication r WHERE NOT EXISTS (SELECT FROM pg_replication_slots WH
 
 // statements holds the SQL for one table.
 type statements struct {
-	migrate                                    string
+	migrate, addIndex                          string
 	list, purge, check, inspect, settings, get *statement
 	write                                      map[writeKind]*statement
 }
@@ -125,7 +140,8 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 	const text, small, big, bytes = pgtype.TextArrayOID, pgtype.Int2ArrayOID, pgtype.Int8ArrayOID, pgtype.ByteaArrayOID
 	return statements{
 		migrate:  r.Replace(sqlMigrate),
-		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID),
+		addIndex: r.Replace(addIndex),
+		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID),
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
 		inspect:  newStatement("inspect", sqlInspect),
@@ -150,6 +166,6 @@ func Schema(name string) string {
 // the user, and behind a pooler another client may have changed it.
 func nameReplacer(table string) *strings.Replacer {
 	schema, name, _ := strings.Cut(table, ".")
-	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(),
+	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(), "{unfinished}", pgx.Identifier{name + "_unfinished"}.Sanitize(),
 		"{table}", pgx.Identifier{schema, name}.Sanitize(), "{index}", pgx.Identifier{name + "_expires_at"}.Sanitize())
 }

@@ -22,7 +22,7 @@ const (
 	// Restrict the search path so that other schemas cannot shadow built-in functions such as
 	// clock_timestamp.
 	sqlSearchPath = "SET LOCAL search_path = pg_catalog, pg_temp"
-	// sqlSettings replaces sqlSearchPath for Get and Swap, and returns the server's process ID first.
+	// sqlSettings replaces sqlSearchPath for Get, Swap, and List, and returns the server's process ID first.
 	// It makes the commit durable, and it makes every plan an index scan. Otherwise, a plan that
 	// was cached while the table was empty would scan the whole table. %d is the lock timeout in ms.
 	sqlSettings = `SELECT pg_catalog.pg_backend_pid(), ARRAY[pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),

@@ -42,7 +42,7 @@ func (s *Store) enableBatching(client redis.UniversalClient) {
 		}
 		large := min(max(conns/2, 1), budget.Current().LargeOperations())
 		h := &batchHook{client: client, large: make(chan struct{}, large)}
-		h.batcher = batch.New(conns-conns/2, s.timeout, h.send)
+		h.batcher = batch.New(conns-conns/2, s.timeout.Duration, h.send)
 		h.batcher.Connections = h.connections
 		client.AddHook(h)
 	}
@@ -67,6 +67,10 @@ func (h *batchHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 		case !ok:
 			return next(ctx, cmd)
 		case !isLarge(cmd):
+			var err error
+			if h.batcher.TryAlone(func() { err = next(ctx, cmd) }) {
+				return err
+			}
 			return h.enqueue(ctx, script)
 		}
 		select {

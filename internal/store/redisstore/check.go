@@ -75,7 +75,7 @@ func (s *Store) Usage() (usage []driver.Usage) {
 // Check implements driver.Checker. It checks each master's eviction policy, persistence, and role.
 // With Redis Cluster, it also verifies that each master accepts claims.
 func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration)
 	defer cancel()
 	masters, err := s.masters(ctx)
 	if err != nil {

@@ -32,7 +32,7 @@ func (s *Store) switchToCluster() {
 	single := s.client()
 	s.setClient(s.newCluster())
 	s.newCluster = nil
-	time.AfterFunc(2*s.timeout, func() { _ = single.Close() })
+	time.AfterFunc(2*s.timeout.Duration, func() { _ = single.Close() })
 }
 
 // soleMaster stands for the master's address in List cursors when the store does not use a Cluster.

@@ -26,17 +26,17 @@ func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 	return driver.Version{Token: cmp.Or(next.Token, expected.Token), State: cmp.Or(next.State, expected.State)}
 }
 
-// swapArgs returns the arguments for luaSwap.
-func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
+// appendSwapArgs appends the arguments for luaSwap.
+func appendSwapArgs(args []any, expected driver.Version, next driver.Entry) ([]any, error) {
 	if next.IsDelete() {
-		return []any{encodeVersion(expected), ""}, nil
+		return append(args, encodeVersion(expected), ""), nil
 	}
 	version := writtenVersion(expected, next)
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
 	written := encodeVersion(version)
-	args := append(make([]any, 0, 6), encodeVersion(expected), written)
+	args = append(args, encodeVersion(expected), written)
 	claims := version.State == driver.Claimed
 	keepsLease := claims && next.Lease == 0
 	partial := next.TTL == 0 || next.Data == nil || keepsLease
@@ -52,7 +52,7 @@ func swapArgs(expected driver.Version, next driver.Entry) ([]any, error) {
 		ttl = max(ttl, driver.Millis(next.Lease))
 		margin = ttl - driver.Millis(next.Lease)
 	}
-	value, digits := append(make([]byte, 0, headerLength+len(next.Data)), written...), strconv.FormatInt(margin, 10)
+	value, digits := append(make([]byte, 0, headerLength+len(next.Data)), written...), strconv.AppendInt(make([]byte, 0, 14), margin, 10)
 	value = append(append(value, "00000000000000"[len(digits):]...), digits...)
 	return append(args, ttl, append(value, next.Data...)), nil
 }

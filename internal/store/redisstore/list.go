@@ -26,7 +26,7 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	if cursor != "" && err != nil {
 		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
 	page, next, err := s.scan(ctx, filter, address, at, limit)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"idemproxy/internal/store/batch"
 	"idemproxy/internal/store/driver"
 )
 
@@ -26,7 +27,7 @@ type Store struct {
 	current            atomic.Pointer[redis.UniversalClient]
 	swap, get          *script
 	keyPrefix          string
-	timeout            time.Duration
+	timeout            batch.Timeout
 	waitReplicas       int
 	requireNoeviction  bool
 	declaredNoeviction bool // true if Config.EvictionPolicy is "noeviction"
@@ -45,7 +46,7 @@ type Store struct {
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
-		keyPrefix: keyPrefix, timeout: timeout,
+		keyPrefix: keyPrefix, timeout: batch.Timeout{Duration: timeout},
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
 		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
 	}
@@ -64,9 +65,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 // second round trip. Swap rejects new claims on a master that failed its configuration check, but
 // still allows all other changes.
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
-	args, err := swapArgs(expected, next)
+	args, err := appendSwapArgs(make([]any, 0, 6), expected, next)
 	if err != nil {
 		return found, false, driver.NotApplied(err)
 	}
@@ -135,7 +136,7 @@ const noSizeLimit = math.MaxInt
 
 // getUpTo fetches an entry, omitting its Data if the stored value exceeds the given size in bytes.
 func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Entry, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
 	reply, err := s.run(ctx, s.get, id, size)
 	if err != nil {

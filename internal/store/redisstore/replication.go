@@ -69,7 +69,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 	if err == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout/2)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout.Duration/2)
 	defer cancel()
 	rollback := driver.Entry{}
 	if expected.State != driver.Free {
@@ -77,7 +77,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		// claim's token.
 		rollback.State = driver.Unknown
 	}
-	args, rollbackErr := swapArgs(claim, rollback)
+	args, rollbackErr := appendSwapArgs(nil, claim, rollback)
 	if rollbackErr == nil {
 		_, rollbackErr = s.run(ctx, s.swap, id, args...)
 	}
@@ -131,14 +131,14 @@ func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version st
 	select {
 	case m.waits <- struct{}{}:
 		defer func() { <-m.waits }()
-	case <-time.After(s.timeout / 2):
+	case <-time.After(s.timeout.Duration / 2):
 		return "", errors.New("wait for replicas: too many connections are waiting for replicas (limit: half of pool_size)")
 	case <-ctx.Done():
 		return "", fmt.Errorf("wait for replicas: %w", ctx.Err())
 	}
 	pipe := master.Pipeline()
 	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)})
-	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout/2))
+	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout.Duration/2))
 	_, err = pipe.Exec(ctx)
 	n, _ := wait.Int()
 	m.replicated.Store(err == nil && n >= s.waitReplicas)

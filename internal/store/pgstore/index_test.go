@@ -1,0 +1,81 @@
+package pgstore_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"idemproxy/internal/setting"
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/pgstore"
+	"idemproxy/test/testenv"
+)
+
+// wantUnknownPages checks that a listing finds all 5 unknown outcomes in the given number of pages.
+func wantUnknownPages(t *testing.T, s *pgstore.Store, want int) {
+	t.Helper()
+	found, pages := 0, 0
+	for cursor := ""; pages == 0 || cursor != ""; pages++ {
+		page, next, err := s.List(t.Context(), driver.Unknown, cursor, 500)
+		if err != nil {
+			t.Fatal(err)
+		}
+		found, cursor = found+len(page), next
+	}
+	if found != 5 || pages != want {
+		t.Fatalf("found %d unknown outcomes in %d pages, want 5 in %d", found, pages, want)
+	}
+}
+
+// TestPartialIndex has its own server, because a concurrent index build waits for all transactions.
+func TestPartialIndex(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartPostgres(t)
+	s := open(t, server.URL(), "p:", nil)
+	wantState(t, s, "id", driver.Free) // creates the table
+	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT 'p:' || rpad(md5(n::text), 43, 'x'),
+		CASE WHEN n <= 5 THEN 1 + n % 2 ELSE 3 END, '', now(), now() + interval '1 hour', '' FROM generate_series(1, 4999) n`)
+	advice := func() (sql string) {
+		warnings, _ := open(t, server.URL(), "p:", nil).Check(t.Context())
+		for _, w := range warnings {
+			if w.Advisory {
+				_, sql, _ = strings.Cut(w.Text, ": ")
+			}
+		}
+		return sql
+	}
+	for _, damage := range []string{
+		"DROP INDEX idemproxy.idempotency_keys_unfinished",
+		"UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'idemproxy.idempotency_keys_unfinished'::regclass", // an interrupted build
+	} {
+		if wantUnknownPages(t, s, 1); advice() != "" {
+			t.Fatal("got a warning although the index exists")
+		}
+		server.Exec(damage)
+		server.Exec(pgstore.Schema("idemproxy.idempotency_keys")) // must not build the index, which would block writes
+		wantUnknownPages(t, s, 10)
+		for statement := range strings.SplitSeq(advice(), "; ") {
+			server.Exec(statement)
+		}
+	}
+	wantUnknownPages(t, s, 1)
+
+	// If a query with the index times out, the listing continues without it. This policy stalls
+	// every query that skips the records.
+	server.Exec(`CREATE ROLE reader LOGIN; GRANT USAGE ON SCHEMA idemproxy TO reader; GRANT SELECT ON idemproxy.idempotency_keys TO reader;
+		CREATE FUNCTION slow(state smallint) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+			IF state = 3 THEN PERFORM set_config('test.saw_record', 'yes', true);
+			ELSIF current_setting('test.saw_record', true) IS DISTINCT FROM 'yes' THEN PERFORM pg_sleep(60); END IF;
+			RETURN true; END $$;
+		ALTER TABLE idemproxy.idempotency_keys ENABLE ROW LEVEL SECURITY;
+		CREATE POLICY slow ON idemproxy.idempotency_keys USING (slow(state))`)
+	c := pgstore.DefaultConfig()
+	c.URL = setting.Secret(strings.Replace(server.URL(), "postgres@", "reader@", 1))
+	reader, err := pgstore.Open(c, "p:", 5*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	wantState(t, reader, "id", driver.Free)
+	wantUnknownPages(t, reader, 10)
+}
