@@ -26,7 +26,7 @@ func (b *bench) baselineTable(program string) string {
 			return
 		}
 		rate := compare(now.rate, old.rate)
-		t.add(name, b.formatRate(old), b.formatRate(now), rate.String(), compare(now.cpu, old.cpu).String(), rate.result())
+		t.add(name, formatCount(median(old.rate)), formatCount(median(now.rate)), rate.String(), compare(now.cpu, old.cpu).String(), rate.result())
 		if rate.result() == slower {
 			slow = append(slow, name)
 		}
@@ -34,6 +34,7 @@ func (b *bench) baselineTable(program string) string {
 	for _, s := range b.subjects {
 		if s.program == program {
 			add(s.current.name, &s.current.first, &s.first)
+			add(fmt.Sprintf("%s with %d clients", s.current.name, floorClients), &s.current.floor, &s.floor)
 			add(s.current.name+" replays", &s.current.retry, &s.retry)
 		}
 	}

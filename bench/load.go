@@ -60,8 +60,8 @@ func (b *bench) drive(ctx context.Context, s *subject, n int, d time.Duration, r
 	return err
 }
 
-// runRound benchmarks requests with new keys for duration d. It then benchmarks retries or, for a
-// remote store, the latency floor.
+// runRound benchmarks requests with new keys for duration d. With a remote store or a baseline, it
+// repeats that with floorClients clients. With a local store, it then benchmarks retries.
 func (b *bench) runRound(ctx context.Context, s *subject, d time.Duration) error {
 	return b.drive(ctx, s, clients, 2*d, func(l load) error {
 		send := (*client).pay
@@ -71,14 +71,16 @@ func (b *bench) runRound(ctx context.Context, s *subject, d time.Duration) error
 		if err := l.measure(ctx, min(d, rampTime), send, new(samples)); err != nil {
 			return err
 		}
-		switch err := l.measure(ctx, d, send, &s.first); {
-		case err != nil || s.path != guarded:
+		if err := l.measure(ctx, d, send, &s.first); err != nil || s.path != guarded {
 			return err
-		case s.remote:
-			return load{s, l.active[:floorClients]}.measure(ctx, d/2, send, &s.floor)
-		default:
-			return l.measure(ctx, d, (*client).retry, &s.retry)
 		}
+		if s.remote || len(b.baselines) > 0 {
+			few := load{s, l.active[:floorClients]}
+			if err := few.measure(ctx, d/2, send, &s.floor); err != nil || s.remote {
+				return err
+			}
+		}
+		return l.measure(ctx, d, (*client).retry, &s.retry)
 	})
 }
 
