@@ -29,7 +29,7 @@ type bench struct {
 	time     time.Duration // duration of one measurement
 	records  int           // number of records to preload into the "full" subject
 	write    bool
-	detail   bool // also measure added latency and storage per key
+	detail   bool // also measure added latency, compression, and storage per key
 	subjects []*subject
 
 	baselines []string // paths of other idemproxy binaries
@@ -41,6 +41,8 @@ type bench struct {
 	processes []*process
 	missing   []string // titles of subjects whose programs are not installed or too old
 	busy      float64  // fraction of the CPU used by other processes
+
+	compression []*subject // results of measureCompression
 }
 
 // prepare starts the upstream and the subjects.
@@ -93,14 +95,16 @@ func (b *bench) measure(ctx context.Context) error {
 			return err
 		}
 	}
+	if s := b.find("redis"); b.detail && s != nil {
+		if err := b.measureCompression(ctx, s); err != nil {
+			return err
+		}
+	}
 	for _, s := range b.subjects {
-		if b.detail && s.size != nil {
+		if s.preload > 0 || (b.detail && s.size != nil) {
 			if err := b.measureStorage(ctx, s); err != nil {
 				return err
 			}
-		}
-		if err := b.fill(ctx, s, s.preload); err != nil {
-			return err
 		}
 	}
 	return b.measureThroughput(ctx)

@@ -38,11 +38,29 @@ func TestBench(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Run("allocations", func(t *testing.T) { checkAllocations(t, b.subjects[1], b.subjects[2]) })
+	t.Run("storage", func(t *testing.T) { checkStorage(t, b) })
 	if err := b.measure(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.report(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// checkStorage checks the bytes per key in Redis against the limit for each response.
+func checkStorage(t *testing.T, b *bench) {
+	testenv.RequireProgram(t, "redis-server")
+	limits := map[*response]float64{minimal: 480, express: 700, rails: 900, payment: 1300, webhook: 270}
+	redis := (&bench{subjects: subjects(1)}).find("redis")
+	for _, r := range responses {
+		f, err := b.measureCopy(t.Context(), redis, r, serverSample/4)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("%s, %d-byte body: %.0f bytes per key", r.title, f.body, f.bytesPerKey)
+		if f.bytesPerKey <= 0 || f.bytesPerKey > limits[r] {
+			t.Errorf("%s: got %.0f bytes per key, want 1 to %.0f", r.title, f.bytesPerKey, limits[r])
+		}
 	}
 }
 

@@ -68,7 +68,7 @@ func parse(args []string) (*bench, error) {
 	flags.IntVar(&b.rounds, "rounds", fullRounds, "number of rounds")
 	flags.DurationVar(&b.time, "time", time.Second, "duration of one measurement")
 	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject")
-	flags.BoolVar(&b.detail, "detail", false, "with -only, also measure added latency and storage per key")
+	flags.BoolVar(&b.detail, "detail", false, "with -only, also measure added latency, compression, and storage per key")
 	flags.BoolVar(&b.write, "write", false, "update "+page+", its chart and the table in "+readme)
 	if err := flags.Parse(args); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +20,7 @@ func serve(addr string, handler http.Handler) error {
 }
 
 // newUpstream returns a handler for a fake payments API. Each POST creates a payment, and GET
-// /executions returns the number of payments created.
+// /executions returns the number of payments created. A POST's query string selects the response.
 func newUpstream() http.Handler {
 	var executions atomic.Int64
 	mux := http.NewServeMux()
@@ -27,15 +28,14 @@ func newUpstream() http.Handler {
 		fmt.Fprint(w, executions.Load())
 	})
 	mux.HandleFunc("POST /", func(w http.ResponseWriter, r *http.Request) {
-		if _, err := io.Copy(io.Discard, r.Body); err != nil {
+		i := slices.IndexFunc(responses, func(kind *response) bool { return kind.query == r.URL.RawQuery })
+		if _, err := io.Copy(io.Discard, r.Body); err != nil || i < 0 {
 			w.WriteHeader(http.StatusBadRequest)
 			return
 		}
-		w.Header().Set("Content-Type", "application/json")
-		w.Header().Set("Cache-Control", "no-store")
+		body := responses[i].build(w.Header(), executions.Add(1))
 		w.WriteHeader(http.StatusCreated)
-		fmt.Fprintf(w, `{"id":"pay_%012d","object":"payment","amount":1999,"currency":"eur","status":"succeeded",`+
-			`"customer":"cus_9s6XKzkNRiz8i3","description":"order 4711","livemode":false}`+"\n", executions.Add(1))
+		fmt.Fprint(w, body)
 	})
 	return mux
 }

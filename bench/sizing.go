@@ -74,10 +74,10 @@ func (c cost) localStorage(rate float64, ttl time.Duration) string {
 func (b *bench) sizingTable() string {
 	var t table
 	add := func(rate float64, title string, s, sized *subject, nodes func(cost, float64, time.Duration) string) {
-		if s == nil || sized == nil || sized.keys == 0 {
+		if s == nil || sized == nil || sized.footprints == nil {
 			return
 		}
-		c := s.costAt(rate, sized.bytesPerKey)
+		c := s.costAt(rate, sized.footprints[express].bytesPerKey)
 		instances, storeCores, basis := "1", "", "within the measured range"
 		if len(s.servers) > 0 {
 			instances, storeCores = formatCount(c.instances(rate)), formatCores(cores(rate, c.storeCPU))

@@ -5,16 +5,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
-	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"idemproxy/test/testenv"
 )
 
-// storageSample is the number of keys from which the storage per key is computed.
-const storageSample = 50_000
+// The numbers of keys from which the storage per key is computed.
+const (
+	serverSample = 12_500 // fills three quarters of Redis's hash tables, which is their average load
+	fileSample   = 50_000 // the file grows in large steps
+)
 
 // A gauge measures the size of a subject's store.
 type gauge struct {
@@ -22,42 +24,64 @@ type gauge struct {
 	read  func(ctx context.Context, s *subject) (bytes float64, err error)
 }
 
-// measureStorage computes the subject's storage per key. It needs a store in which nothing expires,
-// so unless the subject is preloaded anyway, it runs a temporary copy with a long TTL.
-func (b *bench) measureStorage(ctx context.Context, s *subject) error {
-	if s.preload > 0 {
-		return b.measureGrowth(ctx, s)
+// A footprint is the storage that one kind of response needs in one store.
+type footprint struct {
+	bytesPerKey float64
+	keys        int // number of keys measured
+	body        int // length of the response body
+}
+
+// measureStorage measures the footprint of every response in a shared store, or of the Express
+// response in a local store. A subject that needs preloading keeps the records.
+func (b *bench) measureStorage(ctx context.Context, s *subject) (err error) {
+	s.footprints = map[*response]footprint{}
+	switch {
+	case s.preload > 0:
+		s.footprints[express], err = b.measureGrowth(ctx, s, express)
+	case s.setup == nil:
+		s.footprints[express], err = b.measureCopy(ctx, s, express, fileSample)
+	default:
+		for _, r := range responses {
+			if s.footprints[r], err = b.measureCopy(ctx, s, r, serverSample); err != nil {
+				break
+			}
+		}
 	}
-	sample := &subject{
-		name: s.name + "-storage", path: s.path, store: s.store, setup: s.setup, program: s.program, size: s.size,
-		preload: min(b.records, storageSample),
-	}
-	defer b.stopFrom(len(b.processes))
-	if err := b.start(ctx, sample); err != nil {
-		return err
-	}
-	err := b.measureGrowth(ctx, sample)
-	s.keys, s.bytesPerKey = sample.keys, sample.bytesPerKey
 	return err
 }
 
-// measureGrowth preloads the subject's store and computes its growth per key.
-func (b *bench) measureGrowth(ctx context.Context, s *subject) error {
+// measureCopy measures a footprint in a temporary copy of s, whose store is empty and has a long TTL.
+func (b *bench) measureCopy(ctx context.Context, s *subject, r *response, keys int) (footprint, error) {
+	sample := &subject{
+		name: s.name + "-size-" + r.query, path: s.path, store: s.store, setup: s.setup, program: s.program, size: s.size,
+		preload: min(b.records, keys),
+	}
+	if r == webhook {
+		sample.file = "status.yaml"
+	}
+	defer b.stopFrom(len(b.processes))
+	if err := b.start(ctx, sample); err != nil {
+		return footprint{}, err
+	}
+	return b.measureGrowth(ctx, sample, r)
+}
+
+// measureGrowth preloads the subject's store with responses of kind r and computes its growth per key.
+func (b *bench) measureGrowth(ctx context.Context, s *subject, r *response) (footprint, error) {
 	before, err := s.size.read(ctx, s)
 	if err != nil {
-		return fmt.Errorf("%s: read the store's size: %w", s.name, err)
+		return footprint{}, fmt.Errorf("%s: read the store's size: %w", s.name, err)
 	}
-	existing := s.payments()
-	if err := b.fill(ctx, s, existing+s.preload); err != nil {
-		return err
+	filler := &subject{name: s.name, proxy: s.proxy, clients: r.clients()}
+	if err := b.fill(ctx, filler, s.preload); err != nil {
+		return footprint{}, err
 	}
 	after, err := s.size.read(ctx, s)
 	if err != nil {
-		return fmt.Errorf("%s: read the store's size: %w", s.name, err)
+		return footprint{}, fmt.Errorf("%s: read the store's size: %w", s.name, err)
 	}
-	s.keys = s.payments() - existing
-	s.bytesPerKey = (after - before) / float64(s.keys)
-	return nil
+	keys := filler.payments()
+	return footprint{(after - before) / float64(keys), keys, len(filler.clients[0].recorded)}, nil
 }
 
 func residentSize(_ context.Context, s *subject) (float64, error) {
@@ -73,20 +97,31 @@ func fileSize(_ context.Context, s *subject) (float64, error) {
 	return float64(info.Size()), nil
 }
 
+// redisSize leaves out the buffers for clients and the append-only file, which don't grow with the keys.
 func redisSize(ctx context.Context, s *subject) (float64, error) {
+	// Redis reports the size of client buffers with a delay, so free them instead. The proxy reconnects.
+	if _, err := redisDo(ctx, s.server().addr, "CLIENT KILL TYPE normal"); err != nil {
+		return 0, err
+	}
 	info, err := redisDo(ctx, s.server().addr, "INFO memory")
 	if err != nil {
 		return 0, err
 	}
-	found := regexp.MustCompile(`used_memory:(\d+)`).FindStringSubmatch(info)
-	if found == nil {
-		return 0, fmt.Errorf("no used_memory in %q", info)
+	var used, aofBuffer float64
+	for name, value := range map[string]*float64{"used_memory": &used, "mem_aof_buffer": &aofBuffer} {
+		_, rest, _ := strings.Cut(info, "\n"+name+":")
+		if _, err := fmt.Sscan(rest, value); err != nil {
+			return 0, fmt.Errorf("no %s in %q", name, info)
+		}
 	}
-	return strconv.ParseFloat(found[1], 64)
+	return used - aofBuffer, nil
 }
 
 func postgresSize(_ context.Context, s *subject) (bytes float64, err error) {
 	err = testenv.WithConn(postgresURL(s.server().addr), func(ctx context.Context, conn *pgx.Conn) error {
+		if _, err := conn.Exec(ctx, "VACUUM idemproxy.idempotency_keys"); err != nil {
+			return err
+		}
 		return conn.QueryRow(ctx, "SELECT pg_total_relation_size('idemproxy.idempotency_keys')::float8").Scan(&bytes)
 	})
 	return bytes, err

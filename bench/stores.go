@@ -74,7 +74,8 @@ func redisDo(ctx context.Context, addr, command string) (string, error) {
 	for arg := range strings.FieldsSeq(command) {
 		args = append(args, arg)
 	}
-	return client.Do(ctx, args...).Text()
+	reply, err := client.Do(ctx, args...).Result()
+	return fmt.Sprint(reply), err
 }
 
 // postgresServer sets up a PostgreSQL server with the default settings, which sync every commit.

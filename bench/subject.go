@@ -53,9 +53,9 @@ type subject struct {
 	retry             samples
 	floor             samples // initial requests from floorClients clients
 	paced             samples // initial requests at pacedRate
-	keys              int     // number of keys from which bytesPerKey was computed
-	bytesPerKey       float64
-	offered, rejected int // requests from overloadClients clients
+	offered, rejected int     // requests from overloadClients clients
+
+	footprints map[*response]footprint
 }
 
 //go:embed proxies
@@ -82,7 +82,7 @@ func subjects(records int) []*subject {
 		},
 		{
 			name: "redis", title: "idemproxy, Redis", path: guarded, store: onRedis, setup: redisServer("everysec"),
-			latency: true, size: &gauge{"Redis: `used_memory`", redisSize},
+			latency: true, size: &gauge{"Redis: `used_memory` without buffers", redisSize},
 		},
 		{name: "redis-fsync", title: "idemproxy, Redis with fsync", path: guarded, store: onRedis, setup: redisServer("always"), latency: true},
 		{name: "access-log", title: "idemproxy, Redis and access log", path: guarded, store: onRedis, setup: redisServer("everysec"), accessLog: true},
@@ -90,7 +90,7 @@ func subjects(records int) []*subject {
 		{name: "cluster", title: "idemproxy, Redis Cluster", path: guarded, store: onRedis, setup: redisCluster},
 		{
 			name: "postgres", title: "idemproxy, PostgreSQL", path: guarded, store: onPostgres, setup: postgresServer,
-			latency: true, size: &gauge{"PostgreSQL: table and indexes", postgresSize},
+			latency: true, size: &gauge{"PostgreSQL: table and indexes after `VACUUM`", postgresSize},
 		},
 		{name: "postgres-reconcile", title: "idemproxy, PostgreSQL and a reconciling route", path: guarded, file: "reconcile.yaml", store: onPostgres, setup: postgresServer},
 		{name: "pgbouncer", title: "idemproxy, PostgreSQL via PgBouncer", path: guarded, store: onPostgres, setup: pgBouncer},

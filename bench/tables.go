@@ -125,13 +125,19 @@ func (b *bench) latencyTable() string {
 func (b *bench) storageTable() string {
 	var t table
 	for _, s := range b.subjects {
-		if s.keys > 0 {
-			t.add(s.size.title, formatCount(s.bytesPerKey), formatCount(float64(s.keys)))
+		if s.footprints == nil {
+			continue
+		}
+		store := s.size.title
+		if s.current != nil {
+			store = s.title
+		}
+		for _, r := range responses {
+			if f, ok := s.footprints[r]; ok {
+				t.add(store, r.title, formatCount(float64(f.body)), formatCount(f.bytesPerKey), formatCount(float64(f.keys)))
+				store = ""
+			}
 		}
 	}
-	if len(t) == 0 {
-		return ""
-	}
-	return t.format("Store", "Bytes per key", "Keys measured") +
-		fmt.Sprintf("\nEach key holds a response with a body of %d bytes.\n", len(b.subjects[0].clients[0].recorded))
+	return t.format("Store", "Response", "Body bytes", "Bytes per key", "Keys measured")
 }

@@ -1,0 +1,6 @@
+server: {listen: "LISTEN"}
+admin: {listen: "ADMIN"}
+upstream: {url: "http://UPSTREAM"}
+log: {access: ACCESS}
+store: {STORE}
+routes: [{name: payments, path: /api/payments, ttl: TTL, record_response: status}]
