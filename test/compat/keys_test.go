@@ -3,8 +3,6 @@ package compat
 import (
 	"fmt"
 	"testing"
-
-	"idemproxy/test/e2e/harness"
 )
 
 const (
@@ -14,22 +12,24 @@ const (
 
 // keySettings covers the settings that determine a request's ID, its fingerprint, or what is recorded.
 var keySettings = map[string]string{
-	"version":                 `version: "2"`,
-	"tenant":                  `tenant_header: X-Account`,
-	"scope_by_route":          `scope_by_route: true`,
-	"scope_by_path":           `scope_by_path: true`,
-	"identity.from":           `identity: {from: [{header: X-Account}]}`,
-	"key from a cookie":       deriveFrom + `[{cookie: session}]`,
-	"key from several values": deriveFrom + `[{all: [{path: id}, {header: X-Account}]}]`,
-	"webhook":                 `preset: webhook, key_from: [{json: /id}]`,
-	"form with identity.from": formPreset + `, identity: {from: [{cookie: session}]}`,
-	"form with a header":      formPreset + `, identity_header: X-Account`,
-	"JSON fingerprint":        `fingerprint: {body: json, headers: [X-Account], cookies: [session]}`,
-	"reconciliation":          `methods: [POST], reference: {json: /id}, on_unknown_outcome: reconcile, reconcile: {url: "/find?id={reference}", match: /id}`,
-	"status only":             `record_response: status`,
+	"version":                  `version: "2"`,
+	"tenant":                   `tenant_header: X-Account`,
+	"scope_by_route":           `scope_by_route: true`,
+	"scope_by_path":            `scope_by_path: true`,
+	"identity.from":            `identity: {from: [{header: X-Account}]}`,
+	"key from a cookie":        deriveFrom + `[{cookie: session}]`,
+	"key from several values":  deriveFrom + `[{all: [{path: id}, {header: X-Account}]}]`,
+	"key from the fingerprint": deriveFrom + `[{fingerprint: 1h}], identity_header: X-Account`,
+	"webhook without an ID":    `preset: webhook, key_from: [{fingerprint: 1h}]`,
+	"webhook":                  `preset: webhook, key_from: [{json: /id}]`,
+	"form with identity.from":  formPreset + `, identity: {from: [{cookie: session}]}`,
+	"form with a header":       formPreset + `, identity_header: X-Account`,
+	"JSON fingerprint":         `fingerprint: {body: json, headers: [X-Account], cookies: [session]}`,
+	"reconciliation":           reconciliation,
+	"status only":              `record_response: status`,
 }
 
-// TestKeysAreUnchanged executes a request on one version and retries it on the other, which has the
+// TestKeysAreUnchanged executes a request on each version and retries it on the other, which has the
 // same configuration.
 func TestKeysAreUnchanged(t *testing.T) {
 	var routes string
@@ -39,15 +39,19 @@ func TestKeysAreUnchanged(t *testing.T) {
 		routes += fmt.Sprintf("\n  - {name: r%d, path: \"/r%d/{id}\", %s}", i, i, settings)
 		targets[name] = fmt.Sprintf("/r%d/a", i)
 	}
-	forEachDirection(t, routes, "", func(t *testing.T, p pair) {
+	forEachStore(t, routes, func(t *testing.T, p pair) {
 		for name, target := range targets {
 			t.Run(name, func(t *testing.T) {
-				req, client := event(target), harness.Unique("client")
-				req.Key, req.Header = harness.NewKey(), append(req.Header, "X-Account: "+client, "Cookie: session="+client)
-				p.writer.Send(t, req).WantFresh(t, 201)
-				if res := p.reader.Send(t, req); res.Status != 201 {
+				req := request(target)
+				p.old.Send(t, req).WantFresh(t, 201)
+				if res := p.current.Send(t, req); res.Status != 201 {
 					t.Errorf("want the recorded 201; the response:\n%s", res)
 				}
+				p.up.WantBodyExecutions(t, req.Body, 1)
+
+				req = request(target)
+				p.current.Send(t, req).WantFresh(t, 201)
+				wantUnreadable(t, p.old.Send(t, req))
 				p.up.WantBodyExecutions(t, req.Body, 1)
 			})
 		}

@@ -1,7 +1,7 @@
-// Package compat tests that this version and 0.2.0 can share a store, and that CHANGELOG.md
+// Package compat tests that this version and 0.3.0 can share a store, and that CHANGELOG.md
 // lists the settings in which they differ.
 //
-// Run the tests with `make test SUITE=compat`, which builds 0.2.0 from the git history and passes its
+// Run the tests with `make test SUITE=compat`, which builds 0.3.0 from the git history and passes its
 // path in TEST_OLD_PROGRAM.
 package compat
 

@@ -20,13 +20,11 @@ const (
 	operationsPerStage = 100
 )
 
-// TestUpgradeAndRollbackUnderLoad replaces two 0.2.0 instances with this version one at a time,
+// TestUpgradeAndRollbackUnderLoad replaces two 0.3.0 instances with this version one at a time,
 // and then rolls them back. Meanwhile, clients send every operation to both instances, and retry
-// operations from earlier stages.
+// operations from earlier stages. After a second upgrade, every operation must still have its result.
 func TestUpgradeAndRollbackUnderLoad(t *testing.T) {
-	for name, open := range map[string]func(*testing.T) harness.Store{"redis": harness.RedisStore, "postgres": harness.PostgresStore} {
-		t.Run(name, func(t *testing.T) { testUpgradeAndRollback(t, open(t)) })
-	}
+	harness.ForEachSharedStore(t, testUpgradeAndRollback)
 }
 
 func testUpgradeAndRollback(t *testing.T, s harness.Store) {
@@ -64,7 +62,7 @@ func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 			t.Fatalf("operation %d was executed %d times, want once", op, n)
 		}
 	}
-	t.Logf("%d operations were executed once each", total)
+	t.Logf("%d operations were executed once each, and 0.3.0 rejected %d retries as unreadable", total, l.unreadable.Load())
 }
 
 // An operation is a numbered request. The number determines how the upstream responds.
@@ -103,6 +101,7 @@ type load struct {
 	t                 *testing.T
 	instances         [2]atomic.Pointer[harness.Proxy]
 	started, finished atomic.Int64
+	unreadable        atomic.Int64 // retries that 0.3.0 rejected with record_unreadable
 }
 
 // start runs the clients and returns a function that stops them. A client stops at its first error.
@@ -140,17 +139,26 @@ func (l *load) next() error {
 }
 
 // send retries op on one instance until it gets a final response, and checks that response.
+// Only 0.3.0 may fail to read a record.
 func (l *load) send(op operation, instance int) error {
 	var res *harness.Response
 	var err error
+	var old bool
 	if !harness.Poll(func() bool {
-		res, err = harness.RoundTrip(l.instances[instance].Load().Addr, op.request())
-		return err == nil && res.Status != 503 && harness.ParseProblem(res).Code != "in_progress"
+		p := l.instances[instance].Load()
+		if res, err = harness.RoundTrip(p.Addr, op.request()); err != nil {
+			return false
+		}
+		code := harness.ParseProblem(res).Code
+		old = p.Binary == oldBinary()
+		return code == "record_unreadable" || res.Status != 503 && code != "in_progress"
 	}) {
 		return fmt.Errorf("operation %d got no final response; the last attempt returned %v, %w", op, res, err)
 	}
 	_, body := op.response()
 	switch code := harness.ParseProblem(res).Code; {
+	case old && code == "record_unreadable":
+		l.unreadable.Add(1)
 	case body == nil && code != "upstream_failed" && code != "outcome_unknown":
 		return fmt.Errorf("operation %d: want an unknown outcome, got:\n%s", op, res)
 	case body != nil && (res.Status != 201 || !bytes.Equal(res.Body, body)):

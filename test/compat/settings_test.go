@@ -17,20 +17,21 @@ import (
 )
 
 const (
-	rollbackHeading = "### Rolling back to 0.2.0"
+	rollbackHeading = "### Rolling back to 0.3.0"
 	removedHeading  = "### Removed"
 )
 
-// TestRollbackNotesListNewSettings checks that the tables in CHANGELOG.md list exactly the
-// settings, values, and combinations that this version accepts and 0.2.0 rejects.
+// TestRollbackNotesListNewSettings checks that the table in CHANGELOG.md lists exactly the
+// settings, values, and combinations that this version accepts and 0.3.0 rejects.
 func TestRollbackNotesListNewSettings(t *testing.T) {
+	t.Parallel()
 	old := readSchema(t, oldBinary())
 	want := slices.Concat(additions(old, readSchema(t, newBinary()), ""), newCombinations(t, old.Properties["routes"].Items))
 	slices.Sort(want)
 	listed := listedSettings(t)
 	for _, setting := range slices.Compact(want) {
 		if !listed[setting] {
-			t.Errorf("0.2.0 rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
+			t.Errorf("0.3.0 rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
 		}
 		delete(listed, setting)
 	}
@@ -39,7 +40,7 @@ func TestRollbackNotesListNewSettings(t *testing.T) {
 	}
 }
 
-// TestRemovedSettings checks that CHANGELOG.md lists each setting and value that only 0.2.0 has,
+// TestRemovedSettings checks that CHANGELOG.md lists each setting and value that only 0.3.0 has,
 // and that the error for a removed setting names its replacement.
 func TestRemovedSettings(t *testing.T) {
 	old := readSchema(t, oldBinary())
@@ -73,16 +74,16 @@ func changelogSection(t *testing.T, heading string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	latest, _, _ := strings.Cut(string(changelog), "\n## 0.2.0 ")
+	latest, _, _ := strings.Cut(string(changelog), "\n## 0.3.0 ")
 	_, section, _ := strings.Cut(latest, "\n"+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	return section
 }
 
-// listedSettings returns the comma-separated items in the first column of the rollback tables.
+// listedSettings returns the comma-separated items in the first column of the rollback table.
 func listedSettings(t *testing.T) map[string]bool {
 	t.Helper()
-	section := changelogSection(t, rollbackHeading) + changelogSection(t, "### Rolling back to 0.3.0") // 0.2.0 lacks those too
+	section := changelogSection(t, rollbackHeading)
 	listed := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(section, -1) {
 		for item := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
@@ -194,7 +195,7 @@ func choices(s *schema, path string) (all []choice) {
 	return all
 }
 
-// newCombinations returns the pairs of 0.2.0's route settings that only this version accepts. The
+// newCombinations returns the pairs of 0.3.0's route settings that only this version accepts. The
 // schema doesn't describe combinations, so both binaries validate a route for every pair.
 func newCombinations(t *testing.T, route *schema) (added []string) {
 	t.Helper()

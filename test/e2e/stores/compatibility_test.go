@@ -77,7 +77,7 @@ func postgresSnapshot(t *testing.T) snapshot {
 }
 
 // releasedResponses maps keys to response bodies. The sizes are chosen so that one body is stored
-// as is, one is compressed, and one is split into parts.
+// as is, one is compressible, and one is split into parts.
 var releasedResponses = map[string]string{"small": "paid", "middle": strings.Repeat("paid", 1000), "large": strings.Repeat("paid", 300_000)}
 
 func releasedRequest(key string) harness.Request {
@@ -90,7 +90,7 @@ func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(
 	t.Helper()
 	for _, more := range []string{"", ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"} {
 		p := harness.Start(t, harness.Config{
-			Store: harness.Store{YAML: s.YAML + ", compress_above: 1KiB" + more}, UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
+			Store: harness.Store{YAML: s.YAML + more}, UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
 			Defaults: fmt.Sprintf("identity_header: X-Account, max_response_body: 2MiB, ttl: %v, scope_by_route: %v", century, more != ""),
 		})
 		use(p)
