@@ -39,6 +39,19 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
+// An unreadable record is not a store outage, so a route that fails open must not forward the request,
+// even if the request matches only leniently.
+func TestUnreadableWebhookRecord(t *testing.T) {
+	t.Parallel()
+	s := harness.RedisStore(t)
+	up, p := harness.StartWithUpstream(t, s, harness.Created, "  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}], on_store_failure: pass-through}")
+	const event = `{"id": "evt_1"}`
+	p.Send(t, harness.Request{Target: "/hook", Body: event}).WantFresh(t, 201)
+	corruptRecord(t, p, s, func(b []byte) []byte { return b[:len(b)-1] })
+	p.Send(t, harness.Request{Target: "/hook/", Body: event}).WantRejected(t, 503, "record_unreadable")
+	up.WantExecutions(t, 1)
+}
+
 // corruptRecord rewrites the only record in s by passing it through the damage function.
 func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func([]byte) []byte) {
 	t.Helper()
@@ -66,14 +79,14 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 		db, err := bbolt.Open(filepath.Join(filepath.Dir(p.ConfigFile), "store", "idemproxy.db"), 0o600, &bbolt.Options{Timeout: harness.Timeout})
 		if err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error {
-				magic := []byte("IDR\x03") // with the version, because a random token or ID can contain the letters
+				route := []byte("\x12\x08payments") // the item that follows a record's version and time
 				entries := tx.Bucket([]byte("entries 1"))
 				cursor := entries.Cursor()
 				k, v := cursor.First()
-				for k != nil && !bytes.Contains(v, magic) { // skip the key settings
+				for k != nil && !bytes.Contains(v, route) { // skip the key settings
 					k, v = cursor.Next()
 				}
-				offset := bytes.Index(v, magic) // the record follows the entry's header
+				offset := bytes.Index(v, route) - 8 // the record follows the entry's header
 				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:offset]), damage(bytes.Clone(v[offset:]))...))
 			})
 		}
