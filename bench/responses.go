@@ -21,7 +21,7 @@ var (
 	express = &response{"express", "Express with helmet", expressResponse} // for sizing
 	rails   = &response{"rails", "Rails", railsResponse}
 	payment = &response{"payment", "Payment API", paymentResponse}
-	webhook = &response{"webhook", "Webhook, `record_response: status`", minimalResponse}
+	webhook = &response{"webhook", "Webhook, status only", minimalResponse}
 
 	responses = []*response{minimal, express, rails, payment, webhook}
 )
