@@ -71,6 +71,9 @@ func postKeys(t *testing.T, url, token string, clients, n, stopAt int) map[int]i
 	return statuses
 }
 
+// capacityBody is incompressible, so that it fills a store.
+var capacityBody = harness.RandomBody(0, 900_000)
+
 // capacityUpstream responds to /large with 900 kB, and to other paths with a 404 page of 4 kB.
 func capacityUpstream(w http.ResponseWriter, r *http.Request) {
 	size := 900_000
@@ -81,7 +84,7 @@ func capacityUpstream(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path != "/large" {
 		w.WriteHeader(http.StatusNotFound)
 	}
-	_, _ = w.Write(make([]byte, size))
+	_, _ = w.Write(capacityBody[:size])
 }
 
 // writeStoreFile returns a file store with n keys that expire at the given

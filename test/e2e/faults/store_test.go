@@ -222,7 +222,7 @@ func TestRepeatedStoreDisconnects(t *testing.T) {
 // claim even if the response exceeds the store's capacity. New claims are then rejected.
 func TestFullStoreCompletesExistingClaim(t *testing.T) {
 	t.Parallel()
-	large := strings.Repeat("0123456789abcdef", 8<<10)
+	large := string(harness.RandomBody(0, 128<<10))
 	up, p := harness.StartWithRawUpstream(t, harness.Store{YAML: "type: memory, memory: {max_bytes: 64KiB}"}, harness.RawResponse(fmt.Sprintf("HTTP/1.1 201 Created\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large)), harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	first := p.Send(t, req).WantFresh(t, 201)

@@ -163,9 +163,9 @@ func RawGated(g *Gate, then RawHandler) RawHandler {
 	}
 }
 
-// RawCreatedLarge returns a handler that responds with 201 and a 64 KiB body.
+// RawCreatedLarge returns a handler that responds with 201 and an incompressible 64 KiB body.
 func RawCreatedLarge() RawHandler {
-	large := strings.Repeat("0123456789abcdef", 4<<10)
+	large := RandomBody(0, 64<<10)
 	return RawResponse(fmt.Sprintf("HTTP/1.1 201 Created\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(large), large))
 }
 

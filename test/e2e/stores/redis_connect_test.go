@@ -46,7 +46,7 @@ func TestRedisSlowToConnect(t *testing.T) {
 			shim := testenv.StartShim(t, strings.TrimPrefix(redis.URL, "redis://"))
 			s := harness.RedisStoreAt(startSlowRelay(t, shim.Addr(), delay), 500*time.Millisecond)
 			up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
-			large := strings.Repeat("x", 20_000) // large commands use a dedicated connection
+			large := string(harness.RandomBody(0, 20_000)) // large commands use a dedicated connection
 			var reqs []harness.Request
 			for range 40 {
 				reqs = append(reqs, harness.Request{Key: harness.NewKey(), Body: harness.NewKey() + large})

@@ -76,7 +76,7 @@ func TestRedisAtMaxmemory(t *testing.T) {
 	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
 	done := harness.Request{Key: harness.NewKey(), Body: "done"}
 	recorded := p.SendAndReplay(t, done, 201)
-	large := strings.Repeat("0123456789abcdef", 50_000)
+	large := string(harness.RandomBody(0, 800_000))
 	var pending []harness.Pending
 	var gates []*harness.Gate
 	reqs := []harness.Request{{Key: harness.NewKey(), Body: "small"}, {Key: harness.NewKey(), Body: "large"}, {Key: harness.NewKey(), Body: "cut"}}
