@@ -5,7 +5,7 @@ import "regexp"
 // removedSettings maps the path of each setting that no longer exists to the advice for its users.
 // A route setting is listed once, under "defaults".
 var removedSettings = map[string]string{
-	"store.compress_above": "records above 256 bytes are compressed automatically, unless store.encryption is configured",
+	"store.compress_above": "records from 256 bytes to 64 KiB are compressed automatically, unless store.encryption is configured",
 	"server.status_path":   "a client learns the state of its key by retrying the request, and an operator by running `idemproxy keys show`",
 	"defaults.reconcile.release_after": "resolve the keys that a lookup does not find manually, or change your service to support `on_unknown_outcome: resend` " +
 		"(see docs/guides/exactly-once.md); release_after could execute a request twice, because an empty lookup does not prove that the request did not run",

@@ -21,7 +21,7 @@ func TestRemovedSettings(t *testing.T) {
 		{name: "variable of the defaults", variable: "IDEMPROXY_DEFAULTS_RECONCILE_RELEASE_AFTER", want: successor},
 		{name: "variable of a route", variable: "IDEMPROXY_ROUTES_12_RECONCILE_RELEASE_AFTER", want: successor},
 		{name: "not_found_status", text: "defaults:\n  reconcile:\n    not_found_status: 404", want: removed + "a lookup that finds no item keeps the key held"},
-		{name: "compress_above", text: "store:\n  compress_above: 1KiB", want: removed + "records above 256 bytes are compressed automatically"},
+		{name: "compress_above", text: "store:\n  compress_above: 1KiB", want: removed + "records from 256 bytes to 64 KiB are compressed automatically"},
 		{name: "other section", text: "admin:\n  status_path: /status", want: "admin.status_path: unknown setting"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
