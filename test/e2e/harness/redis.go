@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/redis/go-redis/v9"
 
 	"idemproxy/test/testenv"
@@ -67,3 +68,20 @@ func StartRedisReplica(t *testing.T, master *testenv.RedisServer) *testenv.Redis
 type discardLogger struct{}
 
 func (discardLogger) Printf(context.Context, string, ...any) {}
+
+// Decompressed returns a Redis value with its data decompressed, if the data is compressed.
+func Decompressed(t *testing.T, value string) string {
+	t.Helper()
+	const headerLength = 40
+	frame, compressed := strings.CutPrefix(value[min(len(value), headerLength):], "IDZ1")
+	if !compressed {
+		return value
+	}
+	decoder, _ := zstd.NewReader(nil) // fails only for invalid options
+	defer decoder.Close()
+	b, err := decoder.DecodeAll([]byte(frame), []byte(value[:headerLength]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}

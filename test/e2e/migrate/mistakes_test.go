@@ -141,7 +141,7 @@ func TestRestoreSkipsKeysOfTheOtherStore(t *testing.T) {
 	p.Send(t, lost).WantFresh(t, 201)
 	harness.Eventually(t, "a marker and a roster with both runs", func() bool {
 		roster := server.Client().Get(t.Context(), m.next.Store.Prefix+".roster").Val()
-		return markers() > before && strings.Count(roster, "started") == 2
+		return markers() > before && strings.Count(harness.Decompressed(t, roster), "started") == 2
 	})
 	server.Do("FLUSHALL")
 	p.AwaitLog(t, "log checkpoint", `"checkpoint":2`)

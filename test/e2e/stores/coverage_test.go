@@ -89,6 +89,7 @@ func TestRestoreNoticesQuietPeriod(t *testing.T) {
 		p.Reload()
 		harness.Eventually(t, "the next checkpoint", func() bool {
 			stored, _ := srv.Do("GET", cfg.Store.Prefix+".roster").(string)
+			stored = harness.Decompressed(t, stored)
 			return strings.Contains(stored, fmt.Sprintf(`"checkpoint":%d`, i+2))
 		})
 	}
