@@ -24,8 +24,8 @@ func (t *Timeout) Apply(parent context.Context) (context.Context, context.Cancel
 			return *ctx, func() {}
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), t.Duration)
-	_ = cancel // the deadline frees the context
+	ctx, cancel := context.WithTimeout(context.Background(), t.Duration) //nolint:gosec // the context is shared, and its deadline frees it
+	_ = cancel
 	t.latest.Store(&ctx)
 	return ctx, func() {}
 }
