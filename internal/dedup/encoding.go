@@ -26,8 +26,8 @@ const tagBody = 6
 // fields that appendFields encodes. Never reuse a tag. Tags below 16 take one byte instead of two.
 func (r *Record) items(header, trailer *[]byte) [28]any {
 	return [...]any{
-		1: &r.Time, 2: &r.Route, 3: (*digest)(&r.Fingerprint), 4: (*digest)(&r.ReplayScope),
-		5: &r.Status, tagBody: &r.Body, 7: header, 8: trailer,
+		1: &r.Time, 2: (*digest)(&r.Fingerprint), 3: (*digest)(&r.ReplayScope), // first, where stores don't compress
+		4: &r.Route, 5: &r.Status, tagBody: &r.Body, 7: header, 8: trailer,
 		9: (*string)(&r.slot.quota), 10: &r.slot.bucket,
 		16: &r.NotStored, 17: (*string)(&r.Cause), 18: &r.Parts.Count, 19: &r.Parts.Length, 20: &r.Parts.Sum,
 		21: (*string)(&r.redirect.from), 22: (*string)(&r.redirect.to),

@@ -48,7 +48,7 @@ func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte) {
 
 func FuzzEncodingRoundTrip(f *testing.F) {
 	encodings := allEncodings(f)
-	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", escapedMagic, string(encodings[0].encode("id", driver.Recorded, make([]byte, 1000)))} {
+	for _, prefix := range []string{"", "IDR", "IDZ1", "IDE1", "IDE1\xff", escapedMagic, splitMagic, string(encodings[0].encode("id", driver.Recorded, make([]byte, 1000)))} {
 		for _, zeros := range []uint16{0, 150, 255, 256, 1024, 65535} {
 			f.Add([]byte(prefix), zeros)
 		}

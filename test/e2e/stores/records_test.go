@@ -79,14 +79,14 @@ func corruptRecord(t *testing.T, p *harness.Proxy, s harness.Store, damage func(
 		db, err := bbolt.Open(filepath.Join(filepath.Dir(p.ConfigFile), "store", "idemproxy.db"), 0o600, &bbolt.Options{Timeout: harness.Timeout})
 		if err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error {
-				route := []byte("\x12\x08payments") // the item that follows a record's version and time
+				route := []byte("\x22\x08payments") // a record's item for its route
 				entries := tx.Bucket([]byte("entries 1"))
 				cursor := entries.Cursor()
 				k, v := cursor.First()
 				for k != nil && !bytes.Contains(v, route) { // skip the key settings
 					k, v = cursor.Next()
 				}
-				offset := bytes.Index(v, route) - 8 // the record follows the entry's header
+				offset := bytes.Index(v, route) // after the entry's header
 				return entries.Put(bytes.Clone(k), append(bytes.Clone(v[:offset]), damage(bytes.Clone(v[offset:]))...))
 			})
 		}
