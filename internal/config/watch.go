@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // Watch returns a channel that receives a value whenever the file changes or disappears. Watching
@@ -26,10 +27,7 @@ func Watch(ctx context.Context, file string) <-chan struct{} {
 			now := contents()
 			if now == last && now != reported {
 				reported = now
-				select {
-				case changed <- struct{}{}:
-				default: // a notification is already pending
-				}
+				task.Signal(changed, struct{}{})
 			}
 			last = now
 		}

@@ -8,6 +8,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // Minimum and maximum intervals at which waiting requests poll the store. The interval grows
@@ -139,12 +140,12 @@ func (w *waiters) share(id driver.ID, q *waitQueue, found driver.Entry, err erro
 func (w *waiters) wake(id driver.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if len(w.queues) == 0 {
+		return
+	}
 	for _, queueID := range [...]driver.ID{id, id + endQueueSuffix} {
 		if q := w.queues[queueID]; q != nil {
-			select {
-			case q.ended <- struct{}{}:
-			default:
-			}
+			task.Signal(q.ended, struct{}{})
 		}
 	}
 }

@@ -51,7 +51,7 @@ type Batcher[T any] struct {
 	Connections func() int
 
 	send        Sender[T]
-	timeout     time.Duration
+	timeout     Timeout
 	maxInFlight int
 	wake        chan struct{} // idle workers receive from it
 
@@ -76,7 +76,7 @@ type call[T any] struct {
 
 // New returns a Batcher that runs at most maxInFlight Senders concurrently, each with the given timeout.
 func New[T any](maxInFlight int, timeout time.Duration, send Sender[T]) *Batcher[T] {
-	return &Batcher[T]{send: send, timeout: timeout, maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{})}
+	return &Batcher[T]{send: send, timeout: Timeout{Duration: timeout}, maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{})}
 }
 
 // Do passes value to a Sender and waits for that Sender to return.
@@ -189,7 +189,7 @@ func (b *Batcher[T]) work() {
 
 // run calls the Sender once.
 func (b *Batcher[T]) run() {
-	ctx, cancel := context.WithTimeout(context.Background(), b.timeout)
+	ctx, cancel := b.timeout.Apply(context.Background())
 	defer cancel()
 	var calls []*call[T]
 	var sent time.Time
@@ -210,7 +210,7 @@ func (b *Batcher[T]) finish(calls int, sent time.Time) {
 	defer b.mu.Unlock()
 	b.inFlight--
 	if calls > 0 {
-		took := min(time.Since(sent), b.timeout)
+		took := min(time.Since(sent), b.timeout.Duration)
 		b.roundTrip += (took - b.roundTrip) / 8
 		b.fastest = min(took, b.fastest+(took-b.fastest)/64) // forget an old minimum slowly
 	}
@@ -222,7 +222,7 @@ func (b *Batcher[T]) finish(calls int, sent time.Time) {
 func (b *Batcher[T]) take() (calls []*call[T], values []T) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	n, oldest := min(len(b.queue), MaxSize), time.Now().Add(-b.timeout/2)
+	n, oldest := min(len(b.queue), MaxSize), time.Now().Add(-b.timeout.Duration/2)
 	calls, values = make([]*call[T], 0, n), make([]T, 0, n)
 	for _, c := range b.queue[:n] {
 		if c.sent = c.ctx.Err() == nil && c.queued.After(oldest); c.sent {

@@ -12,11 +12,9 @@ import (
 	"idemproxy/internal/store/batch"
 )
 
-const (
-	// largeArgument is the argument size in bytes at which a command counts as large. Large
-	// commands bypass batching so that they do not delay small ones.
-	largeArgument = 16 << 10
-)
+// largeArgument is the argument size in bytes at which a command counts as large. Large
+// commands bypass batching so that they do not delay small ones.
+const largeArgument = 16 << 10
 
 // A batchHook pipelines concurrent scripts for one server into shared round trips.
 //
@@ -129,8 +127,8 @@ func (*batchHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proc
 // isLarge reports whether cmd has a large argument or requests a large reply.
 func isLarge(cmd redis.Cmder) bool {
 	return slices.ContainsFunc(cmd.Args(), func(arg any) bool {
-		if b, ok := arg.([]byte); ok {
-			return len(b) >= largeArgument
+		if s, ok := arg.(*string); ok {
+			return len(*s) >= largeArgument
 		}
 		return arg == noSizeLimit
 	})

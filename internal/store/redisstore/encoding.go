@@ -26,35 +26,34 @@ func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 	return driver.Version{Token: cmp.Or(next.Token, expected.Token), State: cmp.Or(next.State, expected.State)}
 }
 
-// appendSwapArgs appends the arguments for luaSwap.
-func appendSwapArgs(args []any, expected driver.Version, next driver.Entry) ([]any, error) {
+// newSwap returns the invocation of luaSwap.
+func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry) (*invocation, error) {
+	in := s.newInvocation(s.swap, id)
+	in.expected = encodeVersion(expected)
 	if next.IsDelete() {
-		return append(args, encodeVersion(expected), ""), nil
+		return in.with(&in.expected, ""), nil
 	}
 	version := writtenVersion(expected, next)
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
-	written := encodeVersion(version)
-	args = append(args, encodeVersion(expected), written)
 	claims := version.State == driver.Claimed
 	keepsLease := claims && next.Lease == 0
 	partial := next.TTL == 0 || next.Data == nil || keepsLease
+	in.ttl = driver.Millis(next.TTL)
 	if expected.State != driver.Free && partial {
-		args = append(args, driver.Millis(next.TTL), append([]byte{}, next.Data...), driver.Millis(next.Lease))
-		if next.Data == nil {
-			args = append(args, 1)
-		}
-		return args, nil
+		in.value = string(next.Data)
+		return in.with(&in.expected, encodeVersion(version), &in.ttl, &in.value, driver.Millis(next.Lease), next.Data == nil), nil
 	}
-	ttl, margin := driver.Millis(next.TTL), int64(0)
+	var margin int64
 	if claims {
-		ttl = max(ttl, driver.Millis(next.Lease))
-		margin = ttl - driver.Millis(next.Lease)
+		in.ttl = max(in.ttl, driver.Millis(next.Lease))
+		margin = in.ttl - driver.Millis(next.Lease)
 	}
-	value, digits := append(make([]byte, 0, headerLength+len(next.Data)), written...), strconv.AppendInt(make([]byte, 0, 14), margin, 10)
-	value = append(append(value, "00000000000000"[len(digits):]...), digits...)
-	return append(args, ttl, append(value, next.Data...)), nil
+	digits := strconv.AppendInt(make([]byte, 0, 14), margin, 10)
+	in.value = "id2" + stateLetters[version.State:version.State+1] + string(version.Token) + "00000000000000"[len(digits):] + string(digits) + string(next.Data)
+	in.next = in.value[:versionLength]
+	return in.with(&in.expected, &in.next, &in.ttl, &in.value), nil
 }
 
 // decode parses the entry in a reply from luaGet or luaSwap.

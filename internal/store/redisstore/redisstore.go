@@ -67,7 +67,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
 	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
-	args, err := appendSwapArgs(make([]any, 0, 6), expected, next)
+	swap, err := s.newSwap(id, expected, next)
 	if err != nil {
 		return found, false, driver.NotApplied(err)
 	}
@@ -87,7 +87,7 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 			}
 		}
 	}
-	reply, err := s.run(ctx, s.swap, id, args...)
+	reply, err := s.run(ctx, swap)
 	if err != nil {
 		return found, false, err
 	}
@@ -138,7 +138,7 @@ const noSizeLimit = math.MaxInt
 func (s *Store) getUpTo(ctx context.Context, id driver.ID, size int) (driver.Entry, error) {
 	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
-	reply, err := s.run(ctx, s.get, id, size)
+	reply, err := s.run(ctx, s.newInvocation(s.get, id).with(size))
 	if err != nil {
 		return driver.Entry{}, err
 	}

@@ -77,9 +77,9 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		// claim's token.
 		rollback.State = driver.Unknown
 	}
-	args, rollbackErr := appendSwapArgs(nil, claim, rollback)
+	swap, rollbackErr := s.newSwap(id, claim, rollback)
 	if rollbackErr == nil {
-		_, rollbackErr = s.run(ctx, s.swap, id, args...)
+		_, rollbackErr = s.run(ctx, swap)
 	}
 	switch {
 	case rollbackErr != nil:

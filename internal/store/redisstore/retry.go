@@ -32,17 +32,16 @@ type onceCmd struct{ *redis.Cmd }
 func (onceCmd) NoRetry() bool { return true }
 
 // eval runs a script with EVALSHA and falls back to EVAL if the server has not cached the script.
-func (s *Store) eval(ctx context.Context, sc *script, key string, args []any) (any, error) {
-	reply, err := s.send(ctx, "evalsha", &sc.sha, key, args)
+func (s *Store) eval(ctx context.Context, in *invocation) (any, error) {
+	reply, err := s.send(ctx, in.args)
 	if err != nil && redis.HasErrorPrefix(err, "NOSCRIPT") {
-		return s.send(ctx, "eval", &sc.source, key, args)
+		return s.send(ctx, append([]any{"eval", in.script.source}, in.args[2:]...))
 	}
 	return reply, err
 }
 
-func (s *Store) send(ctx context.Context, command any, script *string, key string, args []any) (any, error) {
-	all := append(make([]any, 0, 9), command, script, 1, key)
-	cmd := redis.NewCmd(ctx, append(all, args...)...)
+func (s *Store) send(ctx context.Context, args []any) (any, error) {
+	cmd := redis.NewCmd(ctx, args...)
 	cmd.SetFirstKeyPos(3)
 	client := s.client()
 	err := client.Process(ctx, onceCmd{cmd})
@@ -58,13 +57,13 @@ func (s *Store) send(ctx context.Context, command any, script *string, key strin
 //
 // The error wraps driver.ErrNotApplied only if it is certain that no attempt was applied. A
 // rejected retry proves nothing about an earlier attempt whose reply was lost.
-func (s *Store) run(ctx context.Context, sc *script, id driver.ID, args ...any) (any, error) {
+func (s *Store) run(ctx context.Context, in *invocation) (any, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, err
 	}
 	maybeApplied := false
 	for attempt := 0; ; attempt++ {
-		reply, err := s.eval(ctx, sc, s.key(id), args)
+		reply, err := s.eval(ctx, in)
 		if err == nil {
 			return reply, nil
 		}

@@ -31,6 +31,29 @@ func newScript(source string) *script {
 	return &script{source, redis.NewScript(source).Hash()}
 }
 
+// An invocation is a script with its key and arguments.
+type invocation struct {
+	script *script
+	args   []any // the EVALSHA command
+
+	// args refers to these fields, because converting a value to an interface would allocate.
+	array                      [10]any
+	key, expected, next, value string
+	ttl                        int64
+}
+
+func (s *Store) newInvocation(sc *script, id driver.ID) *invocation {
+	in := &invocation{script: sc, key: s.key(id)}
+	in.args = in.array[:0]
+	return in.with("evalsha", &sc.sha, 1, &in.key)
+}
+
+// with appends arguments and returns in.
+func (in *invocation) with(args ...any) *invocation {
+	in.args = append(in.args, args...)
+	return in
+}
+
 // luaFail is prepended to every script. It defines the Lua function "fail", which converts an error
 // from redis.pcall into a reply for the client. Redis 6 prefixes the error code with a script
 // position, as in "@user_script: 5: -OOM …"; the function strips that prefix.
@@ -49,7 +72,7 @@ end
 //	3  the TTL in ms, or 0 to keep it
 //	4  the complete next entry, or only its Data in a partial update
 //	5  only in a partial update: the lease in ms, or 0 to keep it
-//	6  only in a partial update: 1 to keep the stored Data
+//	6  only in a partial update: 1 to keep the stored Data, otherwise 0
 //
 // It returns 1 on success. On a conflict it replies like luaGet with a limit of
 // driver.MaxListedData, so that a larger entry has to be fetched in a separate round trip.
@@ -90,7 +113,7 @@ if ARGV[5] then
     ttl = math.max(ttl, lease)
     margin = ttl - lease
   end
-  if ARGV[6] then value = string.sub(v, 41) end
+  if ARGV[6] == '1' then value = string.sub(v, 41) end
   value = next .. string.format('%014.0f', margin) .. value
 end
 local r = redis.pcall('SET', key, value, 'PX', ttl)
