@@ -29,7 +29,8 @@ func TestMain(m *testing.M) {
 
 func TestBench(t *testing.T) {
 	testenv.SkipShort(t, "builds the program")
-	b, err := parse([]string{"-only", "unguarded,memory,redis-reconcile", "-detail", "-rounds", "1", "-time", "100ms"})
+	testenv.RequireProgram(t, "redis-server")
+	b, err := parse([]string{"-only", "unguarded,memory,redis,redis-reconcile", "-detail", "-rounds", "1", "-time", "100ms", "-records", strconv.Itoa(serverSample / 4)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,28 +38,22 @@ func TestBench(t *testing.T) {
 	if err := b.prepare(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	t.Run("allocations", func(t *testing.T) { checkAllocations(t, b.subjects[1], b.subjects[2]) })
-	t.Run("storage", func(t *testing.T) { checkStorage(t, b) })
+	t.Run("allocations", func(t *testing.T) { checkAllocations(t, b) })
 	if err := b.measure(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	t.Run("storage", func(t *testing.T) { checkStorage(t, b.find("redis")) })
 	if err := b.report(); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // checkStorage checks the bytes per key in Redis against the limit for each response.
-func checkStorage(t *testing.T, b *bench) {
-	testenv.RequireProgram(t, "redis-server")
-	// The targets for minimal and payment are 480 and 1300. Both are still one allocator size class
-	// above that, so their limits only prevent a regression.
-	limits := map[*response]float64{minimal: 510, express: 700, rails: 900, payment: 1480, webhook: 270}
-	redis := (&bench{subjects: subjects(1)}).find("redis")
+func checkStorage(t *testing.T, redis *subject) {
+	// Redis rounds a value up to its allocator's next size class, so a few more bytes can add a fifth.
+	limits := map[*response]float64{minimal: 500, express: 700, rails: 900, payment: 1300, webhook: 270}
 	for _, r := range responses {
-		f, err := b.measureCopy(t.Context(), redis, r, serverSample/4)
-		if err != nil {
-			t.Fatal(err)
-		}
+		f := redis.footprints[r]
 		t.Logf("%s, %d-byte body: %.0f bytes per key", r.title, f.body, f.bytesPerKey)
 		if f.bytesPerKey <= 0 || f.bytesPerKey > limits[r] {
 			t.Errorf("%s: got %.0f bytes per key, want 1 to %.0f", r.title, f.bytesPerKey, limits[r])
@@ -69,11 +64,16 @@ func checkStorage(t *testing.T, b *bench) {
 // checkAllocations compares the heap allocations per request with a golden file. Unlike timings,
 // these counts hardly depend on the machine. The tolerance covers the proxy's periodic tasks, which
 // added up to three allocations per request on an overloaded machine.
-func checkAllocations(t *testing.T, unguarded, memory *subject) {
+func checkAllocations(t *testing.T, b *bench) {
 	const file, tolerance = "testdata/allocations.txt", 5
-	got := []int{allocsPerRequest(t, unguarded, (*client).pay), allocsPerRequest(t, memory, (*client).pay), allocsPerRequest(t, memory, (*client).retry)}
-	const format = "not guarded: %d\nfirst request: %d\nretry: %d\n"
-	text := fmt.Sprintf(format, got[0], got[1], got[2])
+	got := []int{
+		allocsPerRequest(t, b.find("unguarded"), (*client).pay),
+		allocsPerRequest(t, b.find("memory"), (*client).pay),
+		allocsPerRequest(t, b.find("memory"), (*client).retry),
+		allocsPerRequest(t, b.find("redis"), (*client).pay),
+	}
+	const format = "not guarded: %d\nfirst request: %d\nretry: %d\nfirst request with Redis: %d\n"
+	text := fmt.Sprintf(format, got[0], got[1], got[2], got[3])
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
@@ -83,8 +83,8 @@ func checkAllocations(t *testing.T, unguarded, memory *subject) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := make([]int, 3)
-	if _, err := fmt.Sscanf(string(old), format, &want[0], &want[1], &want[2]); err != nil {
+	want := make([]int, len(got))
+	if _, err := fmt.Sscanf(string(old), format, &want[0], &want[1], &want[2], &want[3]); err != nil {
 		t.Fatalf("bench/%s: %v", file, err)
 	}
 	for i := range got {
@@ -103,19 +103,21 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	// The proxy's allocation counter is inexact, so average over many requests. With n = 2000,
-	// results were off by three allocations per request.
-	const warmUp, n = 1000, 8000
-	before := 0.0
-	for i := range warmUp + n { // the warm-up requests fill the proxy's pools and are not counted
-		if i == warmUp {
-			before = mallocs(t, s)
+	// The proxy's allocation counter is inexact, and a background scan of the keys adds to it, so use the
+	// median of several averages.
+	const windows, n = 7, 1500
+	averages := make([]float64, windows)
+	for i := range averages {
+		before := mallocs(t, s)
+		for range n {
+			if err := send(c); err != nil {
+				t.Fatal(s.proxy.WithLog(err))
+			}
 		}
-		if err := send(c); err != nil {
-			t.Fatal(s.proxy.WithLog(err))
-		}
+		averages[i] = (mallocs(t, s) - before) / n
 	}
-	return int((mallocs(t, s)-before)/n + 0.5)
+	t.Logf("%s: %.1f", s.name, averages)
+	return int(median(averages) + 0.5)
 }
 
 // mallocs returns the proxy's total number of heap allocations.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/redis/go-redis/v9"
 
 	"idemproxy/test/testenv"
 )
@@ -99,14 +100,17 @@ func fileSize(_ context.Context, s *subject) (float64, error) {
 
 // redisSize leaves out the buffers for clients and the append-only file, which don't grow with the keys.
 func redisSize(ctx context.Context, s *subject) (float64, error) {
-	// Redis reports the size of client buffers with a delay, so free them instead. The proxy reconnects.
-	if _, err := redisDo(ctx, s.server().addr, "CLIENT KILL TYPE normal"); err != nil {
+	client := redis.NewClient(&redis.Options{Addr: s.server().addr, Protocol: 2, MaxRetries: -1})
+	defer client.Close()
+	// Redis reports the size of client buffers with a delay, so free them instead. The transaction keeps
+	// the proxy from reconnecting before the measurement.
+	tx := client.TxPipeline()
+	tx.ClientKillByFilter(ctx, "TYPE", "normal")
+	reply := tx.Info(ctx, "memory")
+	if _, err := tx.Exec(ctx); err != nil {
 		return 0, err
 	}
-	info, err := redisDo(ctx, s.server().addr, "INFO memory")
-	if err != nil {
-		return 0, err
-	}
+	info := reply.Val()
 	var used, aofBuffer float64
 	for name, value := range map[string]*float64{"used_memory": &used, "mem_aof_buffer": &aofBuffer} {
 		_, rest, _ := strings.Cut(info, "\n"+name+":")
