@@ -127,7 +127,7 @@ docker-e2e: ## build the image and run the Compose files under load (needs root;
 	test/rigs/docker-e2e.sh
 
 chart-sync: ## regenerate the chart's README, schema and copied files
-	cd test/deploy && UPDATE_GOLDEN=1 go test -count=1 -run 'TestCopies|TestSchemaEmbeds|TestReadme' ./chart
+	UPDATE_GOLDEN=1 scripts/release-tools.sh go -C test/deploy test -count=1 -run 'TestCopies|TestSchemaEmbeds|TestReadme' ./chart
 
 kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FULL=1 adds long scenarios (needs root)
 	test/rigs/kube-e2e.sh

@@ -20,7 +20,7 @@ suites='
   forms         the form recipes with real frameworks in Chromium (needs installed Debian packages)
   examples      the services in examples/ behind the proxy (needs installed Debian packages)
   clients       third-party clients; writes docs/guides/clients.md (needs installed Debian packages)
-  deploy        the chart, Dockerfile, Compose files and control page, without containers
+  deploy        the chart, Dockerfile, Compose files and control page, without containers (needs Helm or micromamba)
   abuse         attacks and heavy legitimate load against a proxy with limited memory'
 
 # By default, the binary and the tests are compiled like `make build`, so that they share its build cache.
@@ -83,7 +83,7 @@ integration_suite() {
 	run integration -run PgBouncer ./internal/store/pgstore
 }
 
-deploy_suite() { scripts/services.sh deploy go -C test/deploy test -json -count=1 -shuffle=on $(go -C test/deploy list ./... | grep -v '/forms$'); }
+deploy_suite() { scripts/services.sh deploy scripts/release-tools.sh go -C test/deploy test -json -count=1 -shuffle=on $(go -C test/deploy list ./... | grep -v '/forms$'); }
 
 npm_install() { # npm_install GROUP DIRECTORY PACKAGE...
 	scripts/services.sh "$1" npm install --silent --no-save --ignore-scripts --cache .cache/npm --prefix "$2" "${@:3}"

@@ -21,12 +21,9 @@ import (
 
 const root = "../../.."
 
-// helmBinary is built from this module's tool dependency and cached between runs.
-const helmBinary = root + "/.cache/test/helm"
-
 func TestMain(m *testing.M) {
-	if out, err := exec.Command("go", "build", "-o", helmBinary, "helm.sh/helm/v4/cmd/helm").CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build helm: %v\n%s", err, out)
+	if _, err := exec.LookPath("helm"); err != nil {
+		fmt.Fprintln(os.Stderr, "helm is not installed; install it, or install micromamba and run make test SUITE=deploy")
 		os.Exit(1)
 	}
 	m.Run()
@@ -35,7 +32,7 @@ func TestMain(m *testing.M) {
 // helm runs helm and returns its standard output.
 func helm(args ...string) (string, error) {
 	var errs strings.Builder
-	cmd := exec.Command(helmBinary, args...)
+	cmd := exec.Command("helm", args...)
 	cmd.Stderr = &errs
 	out, err := cmd.Output()
 	if err != nil {
