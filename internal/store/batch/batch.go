@@ -107,10 +107,12 @@ func (b *Batcher[T]) Do(ctx context.Context, value T) error {
 }
 
 // TryAlone runs roundTrip on the caller's goroutine, in place of a Sender, if calls are arriving one at a
-// time and a connection is free. Otherwise it returns false, and the caller should use Do.
+// time, the server is responsive, and a connection is free. Otherwise it returns false, and the caller
+// should use Do, which handles cancellation and slow connections better.
 func (b *Batcher[T]) TryAlone(roundTrip func()) bool {
 	b.mu.Lock()
-	if b.crowded || len(b.queue) > 0 || b.inFlight >= min(eager, b.maxInFlight) || b.allConnectionsBusy() {
+	alone := !b.crowded && len(b.queue) == 0 && b.inFlight < min(eager, b.maxInFlight)
+	if !alone || b.roundTrip > b.timeout.Duration/10 || b.allConnectionsBusy() {
 		b.mu.Unlock()
 		return false
 	}

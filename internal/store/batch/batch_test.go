@@ -134,6 +134,18 @@ func inBubble(t *testing.T, test func(*testing.T)) {
 }
 
 // A round trip on the caller's goroutine counts toward the limit, and queued calls follow it.
+func TestNoCallRunsAloneAfterATimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		b := batch.New(2, time.Second, new(server).send)
+		if !b.TryAlone(func() { time.Sleep(time.Second) }) || b.TryAlone(func() {}) {
+			t.Fatal("want only the first call to run alone")
+		}
+		if load(t, b, 1); !b.TryAlone(func() {}) {
+			t.Error("calls don't run alone although the server has recovered")
+		}
+	})
+}
+
 func TestTryAlone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b, executions := batch.New(1, time.Second, (&server{}).send), new(atomic.Int32)
