@@ -71,7 +71,9 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		return nil, nil, err
 	}
 	for _, w := range s.checkServer(ctx) {
-		if !w.Advisory {
+		if w.Advisory { // not a risk, so it must not make a strict check fail
+			settings = append(settings, w.Text)
+		} else {
 			warnings = append(warnings, w.Text)
 		}
 	}
@@ -82,7 +84,7 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		replication = "asynchronous"
 		warnings = append(warnings, "PostgreSQL forgets recent keys in a failover: synchronous_standby_names is empty")
 	}
-	return []string{fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)}, warnings, nil
+	return slices.Insert(settings, 0, fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)), warnings, nil
 }
 
 // checkServer returns warnings about server settings that can cause lost or duplicate claims, and
@@ -99,7 +101,7 @@ func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning) {
 		warnings = append(warnings, driver.Warning{Text: "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication"})
 	}
 	if unindexed {
-		warnings = append(warnings, driver.Warning{Advisory: true, Text: "counting unknown outcomes reads the whole PostgreSQL table, which delays their alert; to add an index without blocking requests, run these statements one at a time: " + s.sql.addIndex})
+		warnings = append(warnings, driver.Warning{Advisory: true, Text: "counting unknown outcomes reads the whole PostgreSQL table, which delays their alert; `idemproxy schema postgres` shows how to add the missing index without blocking requests"})
 	}
 	if s.tableSeen.Load() && isConclusive(err) {
 		s.health.server.Store(new(slices.Clone(warnings)))

@@ -1,6 +1,7 @@
 package pgstore_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,27 +36,32 @@ func TestPartialIndex(t *testing.T) {
 	wantState(t, s, "id", driver.Free) // creates the table
 	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT 'p:' || rpad(md5(n::text), 43, 'x'),
 		CASE WHEN n <= 5 THEN 1 + n % 2 ELSE 3 END, '', now(), now() + interval '1 hour', '' FROM generate_series(1, 4999) n`)
-	advice := func() (sql string) {
-		warnings, _ := open(t, server.URL(), "p:", nil).Check(t.Context())
-		for _, w := range warnings {
-			if w.Advisory {
-				_, sql, _ = strings.Cut(w.Text, ": ")
-			}
+	advised := func() bool {
+		s := open(t, server.URL(), "p:", nil)
+		warnings, _ := s.Check(t.Context())
+		advisory := slices.ContainsFunc(warnings, func(w driver.Warning) bool { return w.Advisory })
+		if settings, _, err := s.Inspect(t.Context()); err != nil || (len(settings) > 1) != advisory {
+			t.Errorf("Inspect returned %q, %v, but Check returned %v", settings, err, warnings)
 		}
-		return sql
+		return advisory
 	}
+	schema := pgstore.Schema("idemproxy.idempotency_keys")
 	for _, damage := range []string{
 		"DROP INDEX idemproxy.idempotency_keys_unfinished",
 		"UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'idemproxy.idempotency_keys_unfinished'::regclass", // an interrupted build
 	} {
-		if wantUnknownPages(t, s, 1); advice() != "" {
+		if wantUnknownPages(t, s, 1); advised() {
 			t.Fatal("got a warning although the index exists")
 		}
 		server.Exec(damage)
-		server.Exec(pgstore.Schema("idemproxy.idempotency_keys")) // must not build the index, which would block writes
-		wantUnknownPages(t, s, 10)
-		for statement := range strings.SplitSeq(advice(), "; ") {
-			server.Exec(statement)
+		server.Exec(schema) // must not build the index, which would block writes
+		if wantUnknownPages(t, s, 10); !advised() {
+			t.Fatal("got no warning although the index is missing")
+		}
+		for line := range strings.Lines(schema) {
+			if statement, ok := strings.CutPrefix(line, "--   "); ok {
+				server.Exec(statement)
+			}
 		}
 	}
 	wantUnknownPages(t, s, 1)

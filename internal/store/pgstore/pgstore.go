@@ -147,15 +147,15 @@ const idLength = 43
 
 // List implements driver.Store. The cursor is the last ID of the previous page.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
-	unfinished := filter == driver.Claimed || filter == driver.Unknown
-	if unfinished && time.Now().Unix() >= s.slowIndex.Load() {
-		if page, next, err = s.list(ctx, filter, cursor, limit, true); !errors.Is(err, context.DeadlineExceeded) && !isLockTimeout(err) {
-			return page, next, err
-		}
+	useIndex := (filter == driver.Claimed || filter == driver.Unknown) && time.Now().Unix() >= s.slowIndex.Load()
+	page, next, err = s.list(ctx, filter, cursor, limit, useIndex)
+	if timedOut := errors.Is(err, context.DeadlineExceeded) || isLockTimeout(err); useIndex && timedOut {
 		// While a long transaction such as pg_dump is open, each finished claim stays in the partial index.
-		s.slowIndex.Store(time.Now().Add(time.Minute).Unix())
+		if page, next, err = s.list(ctx, filter, cursor, limit, false); err == nil {
+			s.slowIndex.Store(time.Now().Add(time.Minute).Unix())
+		}
 	}
-	return s.list(ctx, filter, cursor, limit, false)
+	return page, next, err
 }
 
 func (s *Store) list(ctx context.Context, filter driver.State, cursor string, limit int, useIndex bool) (page []driver.Entry, next string, err error) {

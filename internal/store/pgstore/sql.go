@@ -29,16 +29,16 @@ const createTable = `CREATE TABLE IF NOT EXISTS {table} (
   toast.autovacuum_vacuum_scale_factor = 0.01, toast.autovacuum_vacuum_threshold = 1000
 );
 CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
--- This index is optional. To add it to a table that has rows without blocking requests, run:
---   ` + addIndex + `
+-- The next index is optional, and is created only for an empty table. To add it to a table in use, run
+-- these statements one at a time, outside a transaction. The first only cleans up a failed attempt.
+--   DROP INDEX CONCURRENTLY IF EXISTS {schema}.{unfinished};
+--   CREATE INDEX CONCURRENTLY ` + unfinishedIndex + `;
 DO $$ BEGIN IF NOT EXISTS (SELECT FROM {table}) THEN CREATE INDEX IF NOT EXISTS ` + unfinishedIndex + `; END IF; END $$;
 `
 
-// The partial index of claims and unknown outcomes lets List skip the records. An interrupted concurrent
-// build leaves an invalid index behind, so addIndex drops it first.
+// The partial index of claims and unknown outcomes lets List skip the records.
 const (
 	unfinishedIndex = `{unfinished} ON {table} (id) WHERE state <> 3`
-	addIndex        = `DROP INDEX CONCURRENTLY IF EXISTS {schema}.{unfinished}; CREATE INDEX CONCURRENTLY ` + unfinishedIndex + `;`
 	hasIndex        = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('{schema}.{unfinished}') AND indisvalid)`
 )
 
@@ -130,7 +130,7 @@ FROM pg_stat_replication r WHERE NOT EXISTS (SELECT FROM pg_replication_slots WH
 
 // statements holds the SQL for one table.
 type statements struct {
-	migrate, addIndex                          string
+	migrate                                    string
 	list, purge, check, inspect, settings, get *statement
 	write                                      map[writeKind]*statement
 }
@@ -140,7 +140,6 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 	const text, small, big, bytes = pgtype.TextArrayOID, pgtype.Int2ArrayOID, pgtype.Int8ArrayOID, pgtype.ByteaArrayOID
 	return statements{
 		migrate:  r.Replace(sqlMigrate),
-		addIndex: r.Replace(addIndex),
 		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID),
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
