@@ -32,7 +32,7 @@ func TestLoadBalancerIsNotThrottled(t *testing.T) {
 		}
 		select {
 		case <-all[(n-1)/streams]:
-			_, _ = w.Write(make([]byte, 10_000))
+			_, _ = w.Write(harness.RandomBody(int(n), 10_000))
 		case <-r.Context().Done():
 		}
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -128,7 +129,11 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	// Every execution has a unique body, even if two processes execute the same attempt.
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.executed.Add(1))
-	body := id + "\n" + strings.Repeat(id, len(id)*int(u.executed.Load()%40)) + "\n"
+	padding := []byte(strings.Repeat(id, len(id)*int(u.executed.Load()%40)))
+	if u.executed.Load()%2 == 0 { // incompressible, so that small stores fill up
+		rand.Read(padding)
+	}
+	body := id + "\n" + string(padding) + "\n"
 	_, status, location := nextHop(r.URL)
 	e := newExecution(r, stage)
 	e.delay, e.digest = u.delay(r, stage), digest(status, id, []byte(body))

@@ -72,14 +72,18 @@ func (discardLogger) Printf(context.Context, string, ...any) {}
 // Decompressed returns a Redis value with its data decompressed, if the data is compressed.
 func Decompressed(t *testing.T, value string) string {
 	t.Helper()
-	const headerLength = 40
+	const headerLength, verbatimHead = 40, 44
 	frame, compressed := strings.CutPrefix(value[min(len(value), headerLength):], "IDZ1")
 	if !compressed {
 		return value
 	}
+	head := value[:headerLength]
+	if rest, isRecord := strings.CutPrefix(frame, "\x01"); isRecord {
+		head, frame = head+rest[:verbatimHead], rest[verbatimHead:]
+	}
 	decoder, _ := zstd.NewReader(nil) // fails only for invalid options
 	defer decoder.Close()
-	b, err := decoder.DecodeAll([]byte(frame), []byte(value[:headerLength]))
+	b, err := decoder.DecodeAll([]byte(frame), []byte(head))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -125,6 +125,9 @@ func TestStoreContainsNoSecrets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if value = harness.Decompressed(t, value); !strings.Contains(value, "payments") {
+		t.Fatalf("cannot search the record %q, because not even its route is readable", value)
+	}
 	for _, secret := range secrets {
 		if strings.Contains(key, secret) || strings.Contains(value, secret) {
 			t.Errorf("Redis contains %q in plain text", secret)

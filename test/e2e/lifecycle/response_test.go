@@ -50,7 +50,7 @@ func TestOnlyTheStatusIsRecorded(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "store")
 	up, p := harness.StartWithUpstream(t, harness.FileStoreAt(file), harness.Created, statusOnlyRoute)
-	large := strings.Repeat("confidential", harness.MiB/4)
+	large := "confidential" + string(harness.RandomBody(1, 3*harness.MiB)) // compression would hide the word
 	for i, tc := range []struct {
 		contentType, body string
 		chunked           bool

@@ -123,7 +123,7 @@ func TestResolveFromLargeFile(t *testing.T) {
 			p.Send(t, orderRequest(strconv.Itoa(i))).WantRejected(t, 502, "upstream_failed")
 		}
 		table := exportKeys(t, p)
-		outcomes := [][]string{{"not-executed"}, {"executed"}, {"executed", "201", "", strings.Repeat("x", 16<<10)}}
+		outcomes := [][]string{{"not-executed"}, {"executed"}, {"executed", "201", "", fmt.Sprintf("%x", harness.RandomBody(1, 16<<10))}}
 		for i := range rows {
 			table.mark(strconv.Itoa(i), outcomes[i%len(outcomes)]...)
 		}

@@ -109,7 +109,7 @@ func TestEnvelopeRoundTrip(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			up, p := harness.StartWithUpstream(t, harness.Store{YAML: "type: memory" + settings}, harness.Created, "  - {name: pay, path: /pay, replay_scope_headers: [], max_response_body: 4MiB}")
-			for i, body := range []string{`{"ok":true}`, strings.Repeat("a", 60), strings.Repeat("IDZ1", 1<<19), strings.Repeat("IDE1", 1<<19)} {
+			for i, body := range []string{`{"ok":true}`, strings.Repeat("a", 60), strings.Repeat("text ", 2000), strings.Repeat("IDZ1", 1<<19), strings.Repeat("IDE1", 1<<19)} {
 				up.SetHandler(harness.Text(201, body))
 				req := harness.Request{Key: harness.NewKey()}
 				p.Send(t, req).WantFresh(t, 201)
