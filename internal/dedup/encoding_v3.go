@@ -11,7 +11,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// This file reads the records of idemproxy 0.3.0. Delete it in 0.5.0, together with Record.scopeV3.
+// This file reads the records of idemproxy 0.3.0. Delete it in 0.5.0, together with Record.scopeV3,
+// and replace the call of getChallenge with its first Get.
 //
 // Numbers are unsigned varints, and strings are length-prefixed:
 //

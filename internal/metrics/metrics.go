@@ -74,7 +74,7 @@ func New(version string) *Metrics {
 		FileReloadFailures: f.counter("file_reload_failures_total",
 			"Failed reloads of certificate, key, token, and error page files. A file that stays invalid is counted once a minute while it is in use."),
 		RecordSizes: f.histogram("records_bytes",
-			"Size in bytes of records written to the store.",
+			"Size in bytes of records written to the store, before compression.",
 			prometheus.ExponentialBuckets(256, 4, 9)).WithLabelValues(), // 256 B to 16 MiB
 		EvictedKeys: f.counter("store_evicted_keys_total",
 			"Keys evicted by the store server, including keys of other applications. A retry whose claim or record was evicted is executed again."),

@@ -98,7 +98,8 @@ func (r *Rule) KeyLifetime() time.Duration {
 // that, and when a "fingerprint" source is reached but the client cannot be identified. The returned
 // operation then has no ID.
 //
-// A gzip body is decompressed, up to max_request_body, unless the request has a key without that.
+// A gzip body is decompressed, up to max_request_body, only if the compressed request yields no key.
+// Otherwise, the IDs of existing keys would change.
 func (r *Rule) Operation(scope Scope, key Key, req selector.Request) (Operation, *rejection.Rejection) {
 	op, rej := r.operation(scope, key, req)
 	idIsFinal := !op.FromFingerprint || r.Fingerprint.Enabled
