@@ -11,6 +11,7 @@ export TEST_PROGRAM=$PWD/.cache/test/idemproxy         # built once for all pack
 
 suites='
   race          the default tests, with the race detector (needs a C compiler)
+  race-core     like race, but only the unit tests and the most concurrent end-to-end tests
   cover         the default tests, with a coverage report in .cache/cover
   integration   tests with other programs, such as nginx, PgBouncer and curl, and the documentation
   servers       the stores on other Redis and PostgreSQL versions (needs micromamba)
@@ -73,6 +74,11 @@ race_suite() {
 	run stores -p 3 -skip PgBouncer $(unit_packages)
 }
 
+race_core_suite() {
+	run stores -p 1 ./test/e2e/{faults,outage,streams}
+	run stores -p 3 -skip PgBouncer ./cmd/... ./internal/...
+}
+
 cover_suite() {
 	GOCOVERDIR=$PWD/.cache/cover/e2e run stores -p 3 ./test/e2e/...
 	run stores -p 3 -skip PgBouncer -coverpkg "$covered" -coverprofile .cache/cover/unit.out $(unit_packages)
@@ -98,6 +104,11 @@ race)
 	use_race
 	build
 	if [ $# = 1 ]; then summarize race_suite; else go_test stores -shuffle=on "${@:2}"; fi
+	;;
+race-core)
+	use_race
+	build
+	summarize race_core_suite
 	;;
 cover)
 	covered=./cmd/...,./internal/...
