@@ -74,8 +74,9 @@ func (f *FingerprintRule) Of(req selector.Request) FullFingerprint {
 	}
 	h := sha256.New()
 	h.Write(b)
-	if slices.Contains(f.Parts, PartBody) {
-		f.writeBody(h, req)
+	if slices.Contains(f.Parts, PartBody) && !f.writeParsedBody(h, req) {
+		h.Write(binary.AppendUvarint(append(b[:0], tagBody), uint64(len(req.Body)))) // like writeBytes, without allocating
+		h.Write(req.Body)
 	}
 	return FullFingerprint(h.Sum(b[:0])) // reuse b's buffer
 }
@@ -105,18 +106,16 @@ func withoutSession(path string, header Header) string {
 	return before + strings.TrimLeftFunc(after, func(c rune) bool { return c != ';' && c != '/' })
 }
 
-// writeBody hashes the body according to f.Body. A body that cannot be parsed as JSON or as a form
-// is hashed verbatim, under a different tag.
-func (f *FingerprintRule) writeBody(h hash.Hash, req selector.Request) {
+// writeParsedBody hashes the body as JSON or as a form, according to f.Body. It returns false if the body
+// must be hashed verbatim instead.
+func (f *FingerprintRule) writeParsedBody(h hash.Hash, req selector.Request) bool {
 	if f.Body == BodyJSON {
 		if value, ok := selector.CanonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {
 			writeBytes(h, tagJSON, value)
-			return
+			return true
 		}
 	}
-	if f.Body == BodyExact || !f.writeForm(h, req) {
-		writeBytes(h, tagBody, req.Body)
-	}
+	return f.Body != BodyExact && f.writeForm(h, req)
 }
 
 // writeBytes hashes b, prefixed with tag and its length.
