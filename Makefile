@@ -134,7 +134,7 @@ kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FUL
 
 check-release: ## check the GitHub workflows with actionlint, and .ci/run, the release scripts and the entry script with ShellCheck
 	scripts/release-tools.sh actionlint .github/workflows/*.yaml
-	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh test/rigs/release-e2e.sh scripts/version.sh .ci/run deploy/entrypoint/entrypoint.sh
+	scripts/release-tools.sh shellcheck --severity=warning scripts/release*.sh scripts/conda-env.sh test/rigs/release-e2e.sh scripts/version.sh .ci/run deploy/entrypoint/entrypoint.sh
 
 release-snapshot: ## build archives, packages and SBOMs in dist/release (needs micromamba, or GoReleaser and Syft)
 	VERSION=$(VERSION) scripts/release-tools.sh scripts/release.sh build

@@ -8,15 +8,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-tools=(goreleaser=2.11.2 syft=1.44.0 cosign=3.0.4 kubernetes-helm=4.2.0 actionlint=1.7.12 shellcheck=0.11.0)
-dir=$PWD/.cache/release-tools/$(printf '%s\n' "${tools[@]#*=}" | paste -sd - -)
-
-if [ ! -e "$dir/complete" ] && command -v micromamba >/dev/null; then
-	rm -rf "$dir"
-	micromamba create --quiet --yes --prefix "$dir" --override-channels --channel conda-forge "${tools[@]}" >&2
-	touch "$dir/complete"
-fi
-export PATH=$dir/bin:$PATH
+tools=$(scripts/conda-env.sh goreleaser=2.11.2 syft=1.44.0 cosign=3.0.4 kubernetes-helm=4.2.0 actionlint=1.7.12 shellcheck=0.11.0)
+export PATH=$tools:$PATH
 if ! command -v "$1" >/dev/null; then
 	echo "release-tools: $1 is not installed; install it, or install micromamba to have it fetched" >&2
 	exit 1

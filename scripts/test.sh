@@ -126,6 +126,7 @@ integration)
 	build
 	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 \
 		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 || [ "${CI:-}" != true ]
+	if traefik=$(scripts/conda-env.sh traefik=3.7.1); then PATH=$PATH:$traefik; fi # Debian has no package
 	summarize integration_suite
 	;;
 servers)

@@ -89,7 +89,7 @@ var untested = []string{
 	"docs/guides/reverse-proxies.md: nginx untested: TestDocumentedNginxLocation runs it",
 	"docs/guides/reverse-proxies.md: yaml untested: needs Envoy",
 	"docs/guides/reverse-proxies.md: yaml untested: needs Envoy",
-	"docs/guides/reverse-proxies.md: yaml untested: needs Traefik",
+	"docs/guides/reverse-proxies.md: yaml untested: TestAbandonedFormBehindProxies runs it",
 	"docs/guides/systemd.md: sh untested: it installs; test/deploy/systemd checks the unit",
 	"docs/operations/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }

@@ -44,9 +44,6 @@ func TestAbandonedFormBehindProxies(t *testing.T) {
 	for _, o := range frontProxies(t) {
 		t.Run(o.name, func(t *testing.T) {
 			t.Parallel()
-			if _, err := testenv.FindProgram(o.program); err != nil && o.program == "traefik" {
-				t.Skip("traefik is not installed, and Debian has no package for it")
-			}
 			checkAbandonedForm(t, o)
 		})
 	}

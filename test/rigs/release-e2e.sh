@@ -65,7 +65,7 @@ check_binary() {
 ARCHITECTURES='amd64 arm64' test/rigs/standins.sh golang
 mkdir -p "$SANDBOX/source/.cache"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --no-same-owner -C "$SANDBOX/source"
-ln -s "$PWD/.cache/release-tools" "$SANDBOX/source/.cache/"
+ln -s "$PWD/.cache/conda" "$SANDBOX/source/.cache/"
 cd "$SANDBOX"
 start_registry
 export COSIGN_PASSWORD='' GIT_CONFIG_GLOBAL=/dev/null HELM_CACHE_HOME=$SANDBOX/helm HELM_CONFIG_HOME=$SANDBOX/helm
