@@ -82,5 +82,5 @@ func New(reason Reason, format string, args ...any) *Rejection {
 
 // TooLarge returns the rejection for a request body that exceeds limit.
 func TooLarge(limit setting.Size) *Rejection {
-	return New(RequestTooLarge, "The request body is larger than %d bytes. The request was not forwarded.", int64(limit))
+	return New(RequestTooLarge, "The request body is larger than %d bytes (max_request_body). The request was not forwarded.", int64(limit))
 }

@@ -48,8 +48,8 @@ type Client interface {
 // An Account tracks the memory of one client connection or request.
 //
 // A limit alone would let one client lock out all others. When memory runs out, Limits therefore
-// closes idle connections and disconnects stalled clients. A client that behaves normally for its
-// protocol is not disconnected; see Limits.reclaim. An Account is safe for concurrent use.
+// closes idle connections and disconnects stalled clients. In a flood, a very short stall is
+// enough; see Limits.reclaim. An Account is safe for concurrent use.
 type Account struct {
 	// Reading and Writing measure how long the proxy has been waiting for the client. Idle does the
 	// same for a connection that has no request.
