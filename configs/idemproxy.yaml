@@ -108,7 +108,7 @@ store:
 
 log:
   level: info                # debug | info | warn | error
-  format: json               # json | console
+  format: json               # json | console; if it is not set, a terminal gets console
   access: true               # log every request that matches a route
 
 tracing:                     # OpenTelemetry spans for requests that match a route

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -24,7 +25,7 @@ func newDemo() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run the proxy in front of a sample payments API",
-		Long: `Run the proxy in front of a sample payments API, and print commands to try.
+		Long: `Run the proxy in front of a sample payments API, with a demo page and the status page.
 
 The sample API creates a charge for every POST to /payments. The demo keeps all state
 in memory. Use --api to run only the sample API as an upstream for your own configuration.`,
@@ -64,16 +65,19 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	if err != nil {
 		return fmt.Errorf("start sample API: %w", err)
 	}
-	api := sampleapi.NewServer(stdout)
+	api, mux := sampleapi.NewServer(stdout), http.NewServeMux()
+	mux.Handle("/", api.Handler)
+	api.Handler = mux
 	go api.Serve(upstream) //nolint:errcheck // Serve returns only after Close
 	defer api.Close()
 
-	cfg := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String())
-	err = daemon.Run(ctx, cfg, version, stderr, func(addr, adminAddr net.Addr) {
+	cfg, token := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String()), rand.Text()
+	err = daemon.Run(ctx, cfg, version, token, stderr, func(addr, controlAddr net.Addr) {
+		mux.Handle("GET /status", http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
 		if cfg.Server.Listen != listen {
 			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
 		}
-		printInstructions(stdout, addr.String(), adminAddr.String(), upstream.Addr().String())
+		fmt.Fprint(stdout, strings.ReplaceAll(demoBanner, "PROXY", "http://"+addr.String()))
 	})
 	if err != nil {
 		return err
@@ -87,17 +91,18 @@ func demoConfig(listen, upstream string) *config.Config {
 	cfg := config.Default()
 	cfg.Server.Listen = listen
 	cfg.Server.ShutdownGrace = 5 * time.Second
-	cfg.Admin.Listen = "127.0.0.1:0"
+	cfg.Admin.Listen, cfg.Control.Listen = "", "127.0.0.1:0"
 	cfg.Upstream.URL = upstream
 	cfg.Log = config.LogConfig{Level: config.LevelWarn, Format: config.FormatConsole}
 	rule := cfg.Defaults
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}
-	rule.Reference, rule.OnUnknownOutcome = selector.Selector{JSON: "/reference"}, policy.UnknownReconcile
-	rule.Reconcile = policy.Reconcile{URL: "/payments?reference={reference}", Items: "/data", Match: "/reference", Status: http.StatusCreated}
+	rule.Reference = selector.Selector{JSON: "/reference"}
+	resending := rule
+	resending.Name, resending.Path, resending.OnUnknownOutcome = "exactly-once", "/exactly-once/payments", policy.UnknownResend
 	model := cfg.Defaults
 	model.Name, model.Path, model.Methods = "model", "/v1/chat/completions", []string{http.MethodPost}
 	model.InFlight, model.EventIDs = policy.InFlightWait, true
-	cfg.Routes = append(cfg.Routes, rule, model)
+	cfg.Routes = append(cfg.Routes, rule, resending, model)
 	return &cfg
 }
 
@@ -112,46 +117,15 @@ func freeAddress(ctx context.Context, listen string) string {
 	return listen
 }
 
-func printInstructions(w io.Writer, listen, admin, upstream string) {
-	text := `idemproxy demo
+const demoBanner = `idemproxy is running in front of a sample API that charges for every request.
 
-  Proxy      PROXY/payments
-  Upstream   UPSTREAM/payments  (a sample payments API that charges for every POST)
-  Admin      ADMIN  (/metrics, /healthz, /readyz)
+  Demo         PROXY/
+  Status page  PROXY/status
 
-Open PROXY/ in a browser to pay twice with and without the proxy,
-or run these commands in another terminal:
+Open the demo in a browser, or run this twice and see only one charge below:
 
-  1. Make a payment. The upstream returns 201 with charge_no 1.
-     curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
-
-  2. Retry it. The proxy replays the same response, byte for byte, with
-     X-Idempotent-Replay: true. The retry never reaches the upstream.
-     curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
-
-  3. Reuse the key for a different payment. The proxy returns 422 key_reuse.
-     curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 5}'
-
-  4. Retry while a request is still running. The retry gets 409 in_progress, and the
-     original request then gets 201.
-     curl -s 'PROXY/payments?slow=3s' -H 'Idempotency-Key: order-2' -d '{"amount": 700}' & sleep 1; curl -i 'PROXY/payments?slow=3s' -H 'Idempotency-Key: order-2' -d '{"amount": 700}'; wait
-
-  5. Omit the key. The proxy returns 400 missing_key.
-     curl -i PROXY/payments -d '{"amount": 1}'
-
-  6. Count the charges. Only two of the six requests reached the upstream.
-     curl PROXY/payments
-
-  7. Lose the response after the charge. The client never sees the failure: the proxy
-     looks up the reference in the API and returns the charge with X-Idempotent-Reconciled: true.
-     curl -i 'PROXY/payments?drop=first' -H 'Idempotency-Key: order-3' -d '{"amount": 4200, "reference": "order-3"}'
-
-  8. Interrupt a streaming LLM response and watch it resume. Open this page in a browser:
-     PROXY/stream        (without the proxy: UPSTREAM/stream)
+  curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 
 Press Ctrl-C to stop.
 
 `
-	urls := strings.NewReplacer("PROXY", "http://"+listen, "UPSTREAM", "http://"+upstream, "ADMIN", "http://"+admin)
-	fmt.Fprint(w, urls.Replace(text))
-}

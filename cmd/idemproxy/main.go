@@ -68,7 +68,7 @@ func newRoot() *cobra.Command {
 		Short: "Make an HTTP service safe to retry",
 		Long: `idemproxy is a reverse proxy that makes an HTTP service safe to retry. It forwards the
 first request with a given Idempotency-Key to the upstream, records the response, and
-replays that response to every retry.
+replays that response to retries.
 
 Exit codes: 0 success, 1 runtime error, 2 invalid usage or configuration.`,
 		Example: `  # Try it with a sample API

@@ -46,7 +46,7 @@ const pauseExample = `  # Restart a local service
 
 func newPause() *cobra.Command {
 	var listen, address, tokenFile, ready string
-	var limit time.Duration
+	limit := time.Minute
 	var stdin bool
 	cmd := &cobra.Command{
 		Use:     "pause [flags] -- COMMAND [ARG...]",
@@ -84,7 +84,7 @@ func newPause() *cobra.Command {
 	cmd.Flags().StringVar(&address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
 	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` containing the control API token")
 	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")
-	cmd.Flags().DurationVar(&limit, "for", time.Minute, "maximum `duration` of the pause, up to 5m")
+	cmd.Flags().Var((*cli.Duration)(&limit), "for", "maximum `duration` of the pause, up to 5m")
 	cmd.Flags().BoolVar(&stdin, "stdin", false, "instead of running a command, print \"paused\" and wait until standard input is closed")
 	return cmd
 }

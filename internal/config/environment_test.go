@@ -42,7 +42,7 @@ func TestEnvironmentVariables(t *testing.T) {
 	for environment, want := range map[string]string{
 		"IDEMPROXY_CONFIG=/etc/idemproxy.yaml":                                                "",
 		"IDEMPROXY_PLACE=http://app":                                                          "url: http://app",
-		"IDEMPROXY_DEFAULTS_TTL=7d":                                                           "ttl: 168h",
+		"IDEMPROXY_DEFAULTS_TTL=7d":                                                           "ttl: 7d",
 		"IDEMPROXY_ROUTES_0_METHODS=POST, PATCH":                                              "- PATCH",
 		"IDEMPROXY_ROUTES_1_NAME=b\nIDEMPROXY_ROUTES_1_PATH=/b":                               "path: /b",
 		"IDEMPROXY_ROUTES_0_KEY_FROM_0_HEADER=X-Id\nIDEMPROXY_ROUTES_0_MISSING_HEADER=derive": "- header: X-Id",

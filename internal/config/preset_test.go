@@ -31,7 +31,7 @@ routes:
 	for _, want := range []Setting{
 		{"mismatch_status", int64(422), "default"},
 		{"lease", "5s", "built-in configuration:4:10"},
-		{"ttl", "768h", "preset webhook"},
+		{"ttl", "32d", "preset webhook"},
 		{"identity.headers", []any{}, "preset webhook"},
 		{"fingerprint.cookies", []any{}, "preset webhook"},
 		{"reconcile.url", "", "preset webhook"},

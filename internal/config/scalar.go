@@ -1,16 +1,15 @@
 package config
 
 import (
-	"cmp"
 	"encoding"
 	"errors"
 	"fmt"
 	"reflect"
 	"strconv"
-	"strings"
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/setting"
 )
 
 // setScalar parses text and stores the result in field, according to the field's type. Errors never
@@ -56,7 +55,7 @@ func setScalar(field reflect.Value, text string) error {
 }
 
 func setDuration(field reflect.Value, text string) error {
-	d, err := parseDuration(text)
+	d, err := setting.ParseDuration(text)
 	if err == nil {
 		field.SetInt(int64(d))
 		return nil
@@ -65,17 +64,6 @@ func setDuration(field reflect.Value, text string) error {
 		return errors.New("a duration needs a unit, as in 30s, 15m, or 24h")
 	}
 	return errors.New("invalid duration; use the units d, h, m, s, or ms, as in 7d, 1m30s, or 500ms")
-}
-
-// parseDuration is like time.ParseDuration, but also accepts a leading number of days, as in 1d12h.
-func parseDuration(text string) (time.Duration, error) {
-	before, rest, found := strings.Cut(text, "d")
-	days, err := strconv.ParseUint(before, 10, 16)
-	if !found || err != nil {
-		return time.ParseDuration(text)
-	}
-	d, err := time.ParseDuration(cmp.Or(rest, "0"))
-	return time.Duration(days)*24*time.Hour + d, err
 }
 
 // isScalar reports whether values of type t are written as a YAML scalar.

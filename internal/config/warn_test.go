@@ -91,7 +91,7 @@ func TestWarnings(t *testing.T) {
 		"observe mode":          {"routes: [{name: a, path: /a, replay_scope_headers: [], mode: observe}]", nil},
 		"inherited setting reported once": {
 			"defaults: {ttl: 10m}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, ttl: 59m59s}, {name: d, path: /d, ttl: 1h}]",
-			[]string{"1:17: warning: defaults.ttl: is only 10m0s", "2:77: warning: routes[2].ttl: is only 59m59s"},
+			[]string{"1:17: warning: defaults.ttl: is only 10m", "2:77: warning: routes[2].ttl: is only 59m59s"},
 		},
 		"effective in one route":      {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
 		"effective in no route":       {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.wait_timeout: has no effect unless"}},

@@ -13,6 +13,7 @@ import (
 
 	"idemproxy/internal/control/keyadmin"
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
 )
 
@@ -128,8 +129,8 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	}
 	for name, d := range map[string]*time.Duration{"older_than": &f.OlderThan, "since": &f.Since} {
 		if text := q.Get(name); text != "" {
-			if *d, err = time.ParseDuration(text); err != nil || *d <= 0 {
-				return f, "", 0, badRequest(name + ": must be a positive duration, such as 90m or 48h")
+			if *d, err = setting.ParseDuration(text); err != nil || *d <= 0 {
+				return f, "", 0, badRequest(name + ": must be a positive duration, such as 90m or 2d")
 			}
 		}
 	}

@@ -255,7 +255,7 @@ func (s *session) start(line string, port int) *process {
 	return p
 }
 
-var demoBannerRE = regexp.MustCompile(`(?s)Proxy +http://127\.0\.0\.1:(\d+).*Press Ctrl-C to stop`)
+var demoBannerRE = regexp.MustCompile(`(?s)Demo +http://127\.0\.0\.1:(\d+).*Press Ctrl-C to stop`)
 
 func (p *process) stop() {
 	if p == nil || !p.Running() {

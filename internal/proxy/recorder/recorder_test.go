@@ -196,7 +196,7 @@ func TestDisconnectsAndTimeouts(t *testing.T) {
 			r.wantReserved(0, 0)
 			r.send(100)
 			r.end(nil)
-		}, abandoned("idle for 1m0s")},
+		}, abandoned("idle for 1m")},
 		{"idle before the first byte", setup{}, func(r *recording) {
 			sleep(3 * timeout)
 			deliver(100)(r)
@@ -217,7 +217,7 @@ func TestDisconnectsAndTimeouts(t *testing.T) {
 				sleep(timeout / 2)
 			}
 			r.end(nil)
-		}, abandoned("took longer than 1h0m0s")},
+		}, abandoned("took longer than 1h")},
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
 )
 
@@ -51,7 +52,7 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	case r.Context().Err() != nil:
 		panic(http.ErrAbortHandler)
 	case ctx.Err() != nil && running > 0:
-		writeLine(w, http.StatusServiceUnavailable, fmt.Sprintf("requests still running after %v: %d; consider increasing server.shutdown_grace", limit, running))
+		writeLine(w, http.StatusServiceUnavailable, fmt.Sprintf("requests still running after %v: %d; consider increasing server.shutdown_grace", setting.FormatDuration(limit), running))
 	default:
 		writeLine(w, http.StatusOK, "no requests are running")
 	}

@@ -19,6 +19,7 @@ import (
 	"go.etcd.io/bbolt"
 	boltErrors "go.etcd.io/bbolt/errors"
 
+	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
 )
 
@@ -244,7 +245,7 @@ func (s *Store) Check(context.Context) (warnings []driver.Warning, err error) {
 		warnings = append(warnings, driver.Warning{Text: fmt.Sprintf("%s was created, which is expected on the first start. If the file existed before, stop the proxy and restore the file, or completed requests may be executed again", s.config.Path)})
 	}
 	if s.clockBehind >= time.Second {
-		warnings = append(warnings, driver.Warning{Text: fmt.Sprintf("the system clock is %v behind the modification time of %s; correct the clock and restart the proxy. Records written before the correction will expire early by that amount, so their requests may be executed again", s.clockBehind.Round(time.Second), s.config.Path)})
+		warnings = append(warnings, driver.Warning{Text: fmt.Sprintf("the system clock is %v behind the modification time of %s; correct the clock and restart the proxy. Records written before the correction will expire early by that amount, so their requests may be executed again", setting.FormatRounded(s.clockBehind), s.config.Path)})
 	}
 	return warnings, nil
 }

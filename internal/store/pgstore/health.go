@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
 )
 
@@ -59,7 +60,7 @@ func (s *Store) Check(ctx context.Context) (warnings []driver.Warning, _ error) 
 	// The caller suppresses repeats of an identical warning. Including the elapsed hours changes
 	// the text, so that this warning is logged once an hour.
 	hours := time.Since(h.since).Truncate(time.Hour)
-	text := fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", hours, h.purgeErr)
+	text := fmt.Sprintf("expired entries are not being deleted from PostgreSQL, so its disk will fill up (failing for %v): %v", setting.FormatDuration(hours), h.purgeErr)
 	return append(warnings, driver.Warning{Text: text}), nil
 }
 

@@ -41,21 +41,23 @@ func totalCharges(t *testing.T, url string) int {
 func TestDemoPayments(t *testing.T) {
 	t.Parallel()
 	url := startDemo(t)
-	b := open(t, url, "/", `network: Failed to load resource: the server responded with a status of 502 .*`)
+	b := open(t, url, "/", `network: Failed to load resource: the server responded with a status of (502|409) .*`)
 	for _, tc := range []struct {
 		card    string
 		steps   string // regular expression
 		charges int
+		others  int // charges for other payments
 	}{
-		{"#twice-unguarded", `^201: the API created .*\n201: the API created`, 2},
-		{"#twice-guarded", `^201: the API created .*\n201: idemproxy replayed`, 1},
-		{"#lost-unguarded", `^502: .*\n201: the API created`, 2},
-		{"#lost-guarded", `^201: idemproxy looked up order-\w+ in the API and recovered pay_\w+\.$`, 1},
+		{"#twice-unguarded", `^201: the API created .*\n201: the API created`, 2, 0},
+		{"#twice-guarded", `^201: the API created .*\n201: idemproxy replayed`, 1, 0},
+		{"#lost-unguarded", `^502: .*\n201: the API created`, 2, 0},
+		{"#lost-guarded", `^502: .*\n409: the outcome is unknown`, 1, 0},
+		{"#lost-resent", `^201: another customer.*\n201: .* idemproxy resent .*\n201: idemproxy replayed`, 1, 1},
 	} {
 		before := totalCharges(t, url)
 		b.click(tc.card + " button")
 		b.waitText(tc.card+" .charges", "charge")
-		if got := totalCharges(t, url) - before; got != tc.charges {
+		if got := totalCharges(t, url) - before - tc.others; got != tc.charges {
 			t.Fatalf("%s: got %d charges, want %d", tc.card, got, tc.charges)
 		}
 		b.waitText(tc.card+" .charges", fmt.Sprint(tc.charges, " charge"))

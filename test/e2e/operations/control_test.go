@@ -145,8 +145,8 @@ func TestControlStatus(t *testing.T) {
 			ttl = fmt.Sprint(setting.Value, " from ", setting.From)
 		}
 	}
-	if !strings.HasPrefix(ttl, "48h from "+p.ConfigFile+":") {
-		t.Errorf("got ttl %q, want 48h from the configuration file", ttl)
+	if !strings.HasPrefix(ttl, "2d from "+p.ConfigFile+":") {
+		t.Errorf("got ttl %q, want 2d from the configuration file", ttl)
 	}
 	g.Open()
 	first := running.Wait(t).WantFresh(t, 201)
@@ -199,7 +199,7 @@ func TestReadyWhileRequestsFail(t *testing.T) {
 	}
 	wantHealth("[]", "ready")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/pause?for=1m", ""), 200, "")
-	wantHealth("paused", "ready, but new requests are paused for up to 1m0s")
+	wantHealth("paused", "ready, but new requests are paused for up to 1m")
 	harness.DecodeControl[harness.Object](t, p.Call(t, "POST", "/resume", ""), 200, "")
 	wantHealth("[]", "ready")
 	up.Server.Close()

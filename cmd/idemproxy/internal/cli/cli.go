@@ -9,11 +9,16 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"idemproxy/internal/setting"
 )
 
 type usageError struct{ error }
@@ -81,3 +86,42 @@ func Sanitize(s string) string {
 		return c
 	}, s)
 }
+
+// Quote formats a value that a client chose. If the value has spaces, quotes, or unprintable
+// characters, it is quoted, so that it can neither control the terminal nor imitate other columns.
+func Quote(s string) string {
+	if quoted := strconv.Quote(s); quoted[1:len(quoted)-1] != s || strings.Contains(s, " ") {
+		return quoted
+	}
+	return s
+}
+
+// Width is the number of terminal columns that tables and paragraphs may use.
+const Width = 120
+
+// IsTerminal reports whether stream, which is a reader or a writer, is a terminal.
+func IsTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// A Duration is a flag value with the syntax of the configuration's durations, such as 7d.
+type Duration time.Duration
+
+// Set implements pflag.Value.
+func (d *Duration) Set(text string) error {
+	parsed, err := setting.ParseDuration(text)
+	*d = Duration(parsed)
+	return err
+}
+
+// String implements pflag.Value. It returns "0" for zero, so that the help shows no default.
+func (d *Duration) String() string {
+	if *d == 0 {
+		return "0"
+	}
+	return setting.FormatDuration(time.Duration(*d))
+}
+
+// Type implements pflag.Value.
+func (*Duration) Type() string { return "duration" }

@@ -39,7 +39,7 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 	add("server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
 	add("admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")
 	add("log.level", "log-level", "log `level`: debug, info, warn, or error (log.level, default info)")
-	add("log.format", "log-format", "log `format`: json or console (log.format, default json)")
+	add("log.format", "log-format", "log `format`: json or console (log.format, default console on a terminal, otherwise json)")
 }
 
 // Path returns the configuration file named by --config or the environment, or

@@ -22,16 +22,21 @@ import (
 	"idemproxy/internal/task"
 )
 
-// Run runs the proxy with a fixed configuration until ctx is canceled. It does not reload the
-// configuration or start a control listener. Once the proxy and admin listeners are bound, Run
-// passes their addresses to the ready callback.
-func Run(ctx context.Context, cfg *config.Config, version string, logOutput io.Writer, ready func(addr, adminAddr net.Addr)) error {
-	d := newDaemon(cfg, version, metrics.New(version), logOutput)
+// Run runs the proxy with a fixed configuration until ctx is canceled. The control listener accepts
+// controlToken. Once the listeners are bound, Run passes their addresses to the ready callback.
+func Run(ctx context.Context, cfg *config.Config, version, controlToken string, logOutput io.Writer, ready func(addr, controlAddr net.Addr)) error {
+	d := newDaemon(cfg, cfg.Log, version, metrics.New(version), logOutput)
 	defer d.close()
 	if err := d.start(ctx); err != nil {
 		return err
 	}
-	ready(d.proxy.Addr(), d.proxy.AdminAddr())
+	controlServer, err := d.startControl(controlToken)
+	if err != nil {
+		return err
+	}
+	defer controlServer.Close()
+	ready(d.proxy.Addr(), controlServer.Addr())
+	d.watchStores(ctx)
 	return d.proxy.Serve(ctx)
 }
 
@@ -42,6 +47,7 @@ type Daemon struct {
 	started time.Time
 	log     *zap.Logger
 	level   zap.AtomicLevel
+	console io.Writer // the log's output if serve uses the console format; otherwise nil
 	metrics *metrics.Metrics
 	config  configState
 	tasks   *task.Group
@@ -53,8 +59,8 @@ type Daemon struct {
 }
 
 // newDaemon returns a Daemon that has not been started.
-func newDaemon(cfg *config.Config, version string, m *metrics.Metrics, logOutput io.Writer) *Daemon {
-	log, level := newLogger(cfg.Log, logOutput)
+func newDaemon(cfg *config.Config, logConfig config.LogConfig, version string, m *metrics.Metrics, logOutput io.Writer) *Daemon {
+	log, level := newLogger(logConfig, logOutput)
 	return &Daemon{
 		version: version,
 		started: time.Now(),

@@ -16,17 +16,14 @@ import (
 
 // newLogger returns a logger that writes to w, and a handle for changing its level.
 func newLogger(cfg config.LogConfig, w io.Writer) (*zap.Logger, zap.AtomicLevel) {
-	level := zap.NewAtomicLevelAt(logLevel(cfg))
+	level, out := zap.NewAtomicLevelAt(logLevel(cfg)), zapcore.Lock(zapcore.AddSync(w))
+	if cfg.Format == config.FormatConsole {
+		return zap.New(consoleCore{LevelEnabler: level, out: out}), level
+	}
 	enc := zap.NewProductionEncoderConfig()
 	enc.TimeKey = "time"
 	enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-	encoder := zapcore.NewJSONEncoder(enc)
-	if cfg.Format == config.FormatConsole {
-		enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
-		enc.EncodeLevel = zapcore.CapitalLevelEncoder
-		encoder = zapcore.NewConsoleEncoder(enc)
-	}
-	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), level)), level
+	return zap.New(zapcore.NewCore(zapcore.NewJSONEncoder(enc), out, level)), level
 }
 
 func logLevel(cfg config.LogConfig) zapcore.Level {
