@@ -73,6 +73,7 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 
 	cfg, token := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String()), rand.Text()
 	err = daemon.Run(ctx, cfg, version, token, stderr, func(addr, controlAddr net.Addr) {
+		// Every visitor gets the token. The control listener is on loopback and has only sample data.
 		mux.Handle("GET /status", http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
 		if cfg.Server.Listen != listen {
 			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
