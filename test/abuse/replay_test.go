@@ -1,6 +1,7 @@
 package abuse
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"sync/atomic"
@@ -20,6 +21,32 @@ func TestUnreadReplays(t *testing.T) {
 				req := harness.Request{Target: "/export", Key: harness.NewKey()}
 				p.SendAndReplay(t, req, http.StatusOK)
 				for range 500 {
+					dialAttacker(t, p, string(req.Bytes()))
+				}
+				awaitPlateau(t, p)
+			})
+		})
+	}
+}
+
+// Each replay decompresses its own copy of the record, even if it is then rejected.
+func TestUnreadCompressedReplays(t *testing.T) {
+	body := bytes.Repeat([]byte("compressible "), 75_000)
+	for _, store := range []string{"memory", "redis"} {
+		t.Run(store, func(t *testing.T) {
+			var config harness.Config
+			if store == "redis" {
+				config = redisConfig(t, "")
+			}
+			config.Routes = "  - {name: export, path: /export}"
+			scenario{
+				Description: fmt.Sprintf("1,000 clients request the replay of a compressible 1 MB response in `%s` and read nothing", store),
+				Config:      config, Upstream: func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(body) },
+				MayReject: true,
+			}.run(t, func(p *harness.Proxy) {
+				req := harness.Request{Target: "/export", Key: harness.NewKey()}
+				p.SendAndReplay(t, req, http.StatusOK)
+				for range 1000 {
 					dialAttacker(t, p, string(req.Bytes()))
 				}
 				awaitPlateau(t, p)
