@@ -15,11 +15,11 @@ const day = 24 * time.Hour
 func ParseDuration(text string) (time.Duration, error) {
 	before, rest, found := strings.Cut(text, "d")
 	days, err := strconv.ParseUint(before, 10, 32)
-	if !found || err != nil {
+	if !found || err != nil || strings.ContainsAny(rest, "+-") {
 		return time.ParseDuration(text)
 	}
 	d, err := time.ParseDuration(cmp.Or(rest, "0"))
-	if time.Duration(days) > (math.MaxInt64-max(d, 0))/day {
+	if time.Duration(days) > (math.MaxInt64-d)/day {
 		return 0, errors.New("duration is too long")
 	}
 	return time.Duration(days)*day + d, err

@@ -27,7 +27,7 @@ func TestDurations(t *testing.T) {
 			t.Errorf("%s: got %v, %v; want %v", tc.exact, again, err, d)
 		}
 	}
-	for _, text := range []string{"", "d", "5", "1.5d", "-1d", "1d5", "106752d", "106751d24h"} {
+	for _, text := range []string{"", "d", "5", "1.5d", "-1d", "1d5", "1d-12h", "106752d", "106751d24h"} {
 		if d, err := setting.ParseDuration(text); err == nil {
 			t.Errorf("%q: got %v, want an error", text, d)
 		}
