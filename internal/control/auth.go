@@ -39,8 +39,8 @@ func readDigest(file string) (tokenDigest, error) {
 
 // authorize returns an error if r must be rejected.
 //
-// Cross-origin browser requests are always rejected. If no token is configured, the Host header is
-// checked to prevent DNS rebinding. For the local Unix socket, see authorizeLocal.
+// Cross-origin browser requests are rejected, except for links to the page. If no token is configured,
+// the Host header is checked to prevent DNS rebinding. For the local Unix socket, see authorizeLocal.
 func (s *Server) authorize(r *http.Request) error {
 	peer, local := r.Context().Value(http.LocalAddrContextKey).(localPeer)
 	switch {
@@ -48,15 +48,26 @@ func (s *Server) authorize(r *http.Request) error {
 		return s.authorizeLocal(r, peer)
 	case s.token == nil && !s.isOwnHost(r.Host):
 		return problemCode("wrong_host")
-	case isCrossOrigin(r):
+	case isCrossOrigin(r) && !opensPage(r):
 		return problemCode("cross_origin")
 	case s.token != nil && !isPage(r) && !s.hasToken(r):
 		return problemCode("unauthorized")
-	case s.token == nil && r.Method != http.MethodGet && r.Method != http.MethodHead:
+	case s.token == nil && !isReadOnly(r):
 		return problemCode("read_only")
 	default:
 		return nil
 	}
+}
+
+// isReadOnly reports whether r cannot change any state.
+func isReadOnly(r *http.Request) bool {
+	isLookup := r.Method == http.MethodPost && r.URL.Path == lookupPath
+	return r.Method == http.MethodGet || r.Method == http.MethodHead || isLookup
+}
+
+// opensPage reports whether r is a top-level navigation to the page. Frames have another destination.
+func opensPage(r *http.Request) bool {
+	return r.Method == http.MethodGet && r.URL.Path == "/" && r.Header.Get("Sec-Fetch-Dest") == "document"
 }
 
 // A localPeer describes the process at the other end of the local socket. It poses as the

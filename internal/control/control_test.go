@@ -31,7 +31,7 @@ type fakeProgram struct {
 func (p *fakeProgram) Routes() []Route {
 	rule := policy.DefaultRule()
 	rule.Name, rule.Path = "payments", "/pay"
-	return []Route{{Rule: &rule, Settings: p.settings}}
+	return []Route{{Rules: []*policy.Rule{&rule}, Settings: p.settings}}
 }
 
 func (p *fakeProgram) Conditions() (bool, []health.Condition) {
@@ -223,6 +223,12 @@ func TestPage(t *testing.T) {
 		c.wantResponse(t, 401, "unauthorized", "POST "+path, "")
 		c.wantResponse(t, 403, "cross_origin", "GET "+path, "", "Sec-Fetch-Site: cross-site")
 	}
+	const crossSite, topLevel = "Sec-Fetch-Site: cross-site", "Sec-Fetch-Dest: document"
+	if w := c.do("GET /", "", crossSite, topLevel); w.Code != 200 {
+		t.Errorf("link from another site: got status %d, want 200", w.Code)
+	}
+	c.wantResponse(t, 403, "cross_origin", "GET /", "", crossSite, "Sec-Fetch-Dest: iframe")
+	c.wantResponse(t, 403, "cross_origin", "GET /api/status", "", crossSite, topLevel)
 	index := c.do("GET /", "").Body.String()
 	if strings.Count(index, "<script") != 1 || !strings.Contains(index, `<script type="module" src="/page.js"></script>`) {
 		t.Errorf("want /page.js as the only script, got:\n%s", index)

@@ -20,6 +20,7 @@ type processStatus struct {
 	Uptime     int64              `json:"uptime_seconds"`
 	LogLevel   string             `json:"log_level"`
 	ReadOnly   bool               `json:"read_only"` // true if no token is configured
+	Upstream   string             `json:"upstream"`
 	Store      storeStatus        `json:"store"`
 	Passed     int64              `json:"passed_through"` // requests that match no route
 	Unguarded  int64              `json:"unmatched_keys"` // passed-through requests that have an idempotency key and an unsafe method
@@ -39,6 +40,7 @@ type routeStatus struct {
 	Methods []string `json:"methods"`
 	Host    string   `json:"host,omitempty"`
 	Path    string   `json:"path"`
+	Headers []string `json:"identity_headers"`
 	metrics.Counts
 	Settings  any `json:"settings"`
 	Guarantee any `json:"guarantee"`
@@ -57,14 +59,14 @@ func (s *Server) status(*http.Request) (any, error) {
 		Ready: ready, Conditions: conditions,
 		Version: s.Version, Go: runtime.Version(), Replica: s.Instance,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
-		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil,
+		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil, Upstream: s.Upstream,
 		Store:  storeStatus{s.StoreType, totals.Store, s.StoreGuarantee},
 		Passed: totals.Routes[""].Requests["passed_through"], Unguarded: totals.UnmatchedKeys, Routes: []routeStatus{},
 	}
 	for _, rt := range s.Program.Routes() {
-		rule := rt.Rule
+		rule := rt.Rules[0]
 		status.Routes = append(status.Routes, routeStatus{
-			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path,
+			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path, Headers: identityHeaders(rt.Rules),
 			Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}
