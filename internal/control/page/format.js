@@ -15,25 +15,16 @@ export function setText(e, text) {
   if (e.textContent !== text) e.textContent = text;
 }
 
-const units = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
+const units = [["d", 86400], ["h", 3600], ["m", 60], ["s", 1]];
 
-// formatDuration formats seconds as an approximate duration, such as "3 minutes" or "1 day 4
-// hours".
+// formatDuration rounds seconds to two units, such as "30d", "23h59m" or "5m3s". Days start at 48 hours.
 export function formatDuration(seconds) {
-  const s = Math.max(0, Math.round(seconds));
-  const part = (n, [name]) => n + " " + name + (n === 1 ? "" : "s");
-  // Use seconds for less than two minutes, because "1 minute" is too imprecise for 90 seconds.
-  const i = units.findIndex(([name, size]) => s >= size && (name !== "minute" || s === size || s >= 2 * size));
-  if (i < 0) return part(s, units[3]);
-  const size = units[i][1];
-  if (i < 2 && s < 10 * size) {
-    const smaller = units[i + 1][1];
-    const all = Math.round(s / smaller) * smaller; // round first to avoid "1 hour 60 minutes"
-    const rest = Math.round((all % size) / smaller);
-    return part(Math.floor(all / size), units[i]) + (rest ? " " + part(rest, units[i + 1]) : "");
-  }
-  const n = Math.round(s / size);
-  return i > 0 && i < 3 && n * size >= units[i - 1][1] ? part(1, units[i - 1]) : part(n, units[i]);
+  const largest = (s) => (s >= 2 * 86400 ? 0 : s >= 3600 ? 1 : 2);
+  const step = units[largest(seconds) + 1][1];
+  const s = Math.max(0, Math.round(seconds / step) * step);
+  const [[major, majorSize], [minor, minorSize]] = units.slice(largest(s));
+  const part = (n, unit) => (n > 0 ? n + unit : "");
+  return part(Math.floor(s / majorSize), major) + part(s % majorSize / minorSize, minor) || "0s";
 }
 
 // rate formats a number of requests per second.
@@ -45,7 +36,7 @@ export function rate(n) {
 
 export const count = (n) => n.toLocaleString("en-US");
 
-// relativeTime returns a time element such as "3 minutes ago", with the absolute time as its
+// relativeTime returns a time element such as "3m ago", with the absolute time as its
 // tooltip.
 export function relativeTime(iso, now) {
   const seconds = (now - Date.parse(iso)) / 1000;
@@ -61,7 +52,7 @@ const clock = new Intl.DateTimeFormat("en-US", {
 
 // clockTime returns a time element with the date and time in the browser's time zone, such as
 // "Dec 25, 19:37:32 UTC", for comparison with the upstream's logs.
-function clockTime(iso) {
+export function clockTime(iso) {
   const e = element("time", clock.format(new Date(iso)), "clock");
   e.dateTime = e.title = iso;
   return e;

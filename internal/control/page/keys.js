@@ -1,7 +1,7 @@
 // The lists of in-flight requests and of unknown outcomes, which can be searched and resolved
 // in bulk.
 
-import { byId, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
+import { byId, clockTime, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
 import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, setSearch, staleFor, total } from "./scan.js";
 import { confirmExecuted, confirmRelease, initResolve } from "./resolve.js";
 import { find, initLookup } from "./lookup.js";
@@ -11,16 +11,37 @@ const maxTotals = 5;
 
 let proxy; // {call, now, readOnly, refresh}
 
-// unknownRow returns the list item for an unknown outcome.
+// cell returns a table cell. Its label is shown on narrow screens, and its tooltip has any text that
+// does not fit.
+function cell(label, content, cls) {
+  const td = element("td", "", cls);
+  td.dataset.label = label;
+  if (content) td.append(content);
+  td.title = td.textContent;
+  return td;
+}
+
+// unknownRow returns the table row for an unknown outcome.
 function unknownRow(k) {
-  const li = element("li");
-  const label = element("label");
   const box = element("input");
   box.type = "checkbox";
   box.tabIndex = -1;
-  label.append(box, element("time"), element("strong", k.route || "unknown route"), element("span", k.cause || "unreadable"), requestDetails(k), element("code", k.key_hash, "hash"));
-  li.append(label);
-  return li;
+  box.ariaLabel = "Select " + (k.reference || k.key_hash.slice(0, 8));
+  const reference = cell("Reference", k.reference, "reference");
+  if (k.reference_inexact) reference.prepend(element("span", "(truncated or altered) ", "note"));
+  const row = element("tr");
+  row.append(
+    cell("", box), reference, cell("Request", [k.method, k.path].filter(Boolean).join(" ")),
+    cell("Route", k.route || "unknown route"), cell("Cause", k.cause || "unreadable"),
+    cell("Age", element("time")), cell("Claimed", k.since && clockTime(k.since)),
+    cell("Request ID", k.request_id), cell("Key hash", k.key_hash, "hash"),
+  );
+  row.addEventListener("click", (event) => {
+    if (event.target === box || !getSelection().isCollapsed) return; // selecting text does not select the key
+    box.focus();
+    box.click();
+  });
+  return row;
 }
 
 // inFlightRow returns the list item for an in-flight request.
@@ -39,34 +60,34 @@ function fill(list, keys, make, now) {
   const name = (k) => k.key_hash + " " + k.since + " " + k.cause; // a key that has changed gets a new row
   const names = new Set(keys.map(name));
   const rows = new Map();
-  for (const li of [...list.children]) {
-    if (names.has(li.dataset.name)) rows.set(li.dataset.name, li);
-    else li.remove();
+  for (const row of [...list.children]) {
+    if (names.has(row.dataset.name)) rows.set(row.dataset.name, row);
+    else row.remove();
   }
   let next = list.firstChild;
   for (const k of keys) {
-    let li = rows.get(name(k));
-    if (!li) {
-      li = make(k);
-      li.dataset.name = name(k);
-      li.key = k;
+    let row = rows.get(name(k));
+    if (!row) {
+      row = make(k);
+      row.dataset.name = name(k);
+      row.key = k;
     }
-    if (li === next) next = next.nextSibling;
-    else list.insertBefore(li, next);
-    const time = li.querySelector("time");
+    if (row === next) next = next.nextSibling;
+    else list.insertBefore(row, next);
+    const time = row.querySelector("time");
     const when = k.since ? relativeTime(k.since, now) : element("time", "unknown age");
     if (time.textContent !== when.textContent) time.replaceWith(when);
   }
 }
 
 const boxes = () => [...byId("keys").querySelectorAll("input")];
-const selected = () => boxes().filter((box) => box.checked).map((box) => box.closest("li").key);
+const selected = () => boxes().filter((box) => box.checked).map((box) => box.closest("tr").key);
 
 // showSelection updates the select-all checkbox and the action buttons.
 function showSelection() {
   const all = boxes();
   const n = selected().length;
-  byId("selection").hidden = all.length === 0;
+  byId("selection").hidden = byId("key-table").hidden = all.length === 0;
   byId("release").hidden = byId("executed").hidden = proxy.readOnly();
   byId("all").checked = n > 0 && n === all.length;
   byId("all").indeterminate = n > 0 && n < all.length;

@@ -7,6 +7,7 @@ const labels = { free: "no entry", "in-progress": "in flight", unknown: "unknown
 const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
 
 let proxy; // {call, now, readOnly, refresh}
+let routes = []; // from GET /api/status
 
 // describe returns a paragraph that explains the key's state.
 function describe(k) {
@@ -85,6 +86,7 @@ function showFound(k, note) {
   pill.dataset.tone = tones[k.state] || "neutral";
   line.append(pill, element("strong", k.route || ""));
   const parts = [line, describe(k), requestDetails(k), element("p", k.key_hash, "hash")];
+  if (k.key_source) line.append(element("span", "from " + k.key_source, "note"));
   if (note) parts.unshift(element("p", note, "done"));
   const held = k.state === "unknown" || k.state === "in-progress";
   if (held && proxy.readOnly()) parts.push(element("p", "Set control.token_file to resolve this key here.", "note"));
@@ -113,11 +115,52 @@ async function showResolved(k, note) {
   byId("found").focus();
 }
 
-async function lookUp(hash) {
+// showMatches shows the result of a lookup by key. If several keys match, the operator must choose.
+function showMatches({ keys, skipped }) {
+  const box = byId("found");
+  if (keys.length === 1) {
+    showFound(keys[0]);
+  } else if (keys.length === 0) {
+    box.replaceChildren(element("strong", "No entry for this key and identity"), element("p",
+      "This does not prove that the request was never executed. A typo, another route or identity, and an expired key give the same result. "
+      + "Keys derived from a fingerprint or from several values cannot be found this way.", "description"));
+  } else {
+    box.replaceChildren(element("strong", "This value matches several keys"), ...keys.map((k) => {
+      const button = element("button", "From " + k.key_source + ": " + labels[k.state], "choice");
+      button.addEventListener("click", () => find(k.key_hash));
+      return button;
+    }));
+  }
+  if (skipped) box.append(element("p", "One of the migration's two configurations was not searched. " + skipped, "error"));
+}
+
+// showIdentityFields shows an input for each header that identifies the selected route's clients.
+function showIdentityFields() {
+  const names = routes.find((r) => r.name === byId("key-route").value)?.identity_headers || [];
+  if (byId("identity").dataset.names === names.join()) return; // preserves the entered values
+  byId("identity").dataset.names = names.join();
+  byId("identity").replaceChildren(...names.map((name) => {
+    const label = element("label", name + " header ");
+    label.append(Object.assign(element("input"), { name, autocomplete: "off", autocapitalize: "off", spellcheck: false }));
+    return label;
+  }));
+}
+
+// setLookupRoutes sets the routes that the lookup form offers.
+export function setLookupRoutes(all) {
+  const select = byId("key-route");
+  const names = (list) => JSON.stringify(list.map((r) => r.name));
+  if (names(all) !== names(routes)) select.replaceChildren(...all.map((r) => new Option(r.name, r.name, false, r.name === select.value)));
+  routes = all;
+  showIdentityFields();
+}
+
+// lookUp waits for an API call, and passes its result to show or shows its error.
+async function lookUp(call, show) {
   const box = byId("found");
   box.setAttribute("aria-busy", "true");
   try {
-    showFound(await get(hash));
+    show(await call);
   } catch (error) {
     box.replaceChildren(element("p", error.message, "error"));
   }
@@ -127,15 +170,22 @@ async function lookUp(hash) {
 // find looks up a key by its hash and focuses the result.
 export async function find(hash) {
   byId("hash").value = hash;
-  await lookUp(hash);
+  await lookUp(get(hash), showFound);
   byId("found").focus();
 }
 
-// initLookup registers the event handler of the lookup form.
+// initLookup registers the event handlers of the lookup forms.
 export function initLookup(p) {
   proxy = p;
   byId("by-hash").addEventListener("submit", (event) => {
     event.preventDefault();
-    lookUp(byId("hash").value.trim());
+    lookUp(get(byId("hash").value.trim()), showFound);
+  });
+  byId("key-route").addEventListener("change", showIdentityFields);
+  byId("by-key").addEventListener("submit", (event) => {
+    event.preventDefault();
+    const headers = [...byId("identity").querySelectorAll("input")].map((input) => [input.name, input.value.trim()]).filter(([, value]) => value);
+    const body = { route: byId("key-route").value, key: byId("key").value.trim(), headers: Object.fromEntries(headers) };
+    lookUp(proxy.call("POST", "/api/lookup", body), showMatches);
   });
 }

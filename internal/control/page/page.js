@@ -1,13 +1,17 @@
 // The control page's entry point: authentication, status polling and the summary. The token is kept
-// only in memory.
+// in sessionStorage, so it survives a reload but is not shared with other tabs.
 
 import { byId, count, element, setText, rate, formatDuration } from "./format.js";
-import { pollInterval, meanLatency } from "./plot.js";
-import { formatGuarantee, gap, redraw, showRoutes } from "./routes.js";
+import { meanLatency } from "./plot.js";
+import { redraw, showGuarantee, showRoutes } from "./routes.js";
 import { confirmLoss } from "./resolve.js";
 import { listKeys, initKeys } from "./keys.js";
+import { setLookupRoutes } from "./lookup.js";
+import { fetchTraffic, secondsSince } from "./traffic.js";
 
-let token = "";
+const pollInterval = 2000; // milliseconds
+
+let token = withStorage((storage) => storage.getItem("token")) || "";
 let status; // the latest response of GET /api/status
 let lostSince; // when the proxy stopped responding
 let timer;
@@ -15,6 +19,29 @@ let polls = 0;
 let unknown;
 
 const lostData = () => status.conditions.some((t) => t.code === "data_loss");
+
+// withStorage calls use with the tab's storage. If the browser blocks storage, a reload signs out.
+function withStorage(use) {
+  try {
+    return use(sessionStorage);
+  } catch {
+    return undefined;
+  }
+}
+
+function setToken(value) {
+  token = value.replace(/[^ -~]/g, "?"); // fetch would throw, so the token would never be rejected
+  withStorage((storage) => (token ? storage.setItem("token", token) : storage.removeItem("token")));
+}
+
+// takeLinkToken takes the token from a link to /#token=VALUE, and reports whether there was one.
+function takeLinkToken() {
+  const value = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
+  if (!value) return false;
+  history.replaceState(null, "", location.pathname);
+  setToken(value);
+  return true;
+}
 
 // call sends a request to the control API. It returns the decoded JSON.
 async function call(method, path, body) {
@@ -36,7 +63,7 @@ async function call(method, path, body) {
 
 // lock shows the sign-in form. The rest of the page is hidden but keeps its state.
 function lock(message) {
-  token = "";
+  setToken("");
   clearTimeout(timer);
   const already = !byId("signin").hidden;
   if (byId("confirm").open) byId("confirm").close();
@@ -130,6 +157,28 @@ function show(all) {
   showStat("passed", "Unmatched requests", count(status.passed_through), outside, status.unmatched_keys > 0 ? "warn" : "");
   showLatency();
   showHealth();
+  setText(byId("upstream-url"), status.upstream);
+  showUpstream(...upstreamState());
+}
+
+// upstreamState returns a tone, a badge and the evidence. The proxy does not probe an idle upstream,
+// so only recent requests show that it works.
+function upstreamState() {
+  const has = (code) => status.conditions.some((t) => t.code === code);
+  if (has("upstream")) return ["bad", "unreachable", "A connection failed in the last 15s."];
+  if (has("upstream_down")) return ["bad", "down", "The upstream fails its probe."];
+  const recent = 18; // seconds; three samples
+  const executed = secondsSince("executed"), failed = secondsSince("failed");
+  if (failed < recent) return ["warn", "recent failures", (executed < recent ? "Some guarded" : "Guarded") + " requests failed in the last 20s."];
+  if (executed < recent) return ["good", "responding", "It responded to a guarded request in the last 20s."];
+  if (failed < executed) return ["neutral", "not verified", "A guarded request failed about " + formatDuration(failed) + " ago."];
+  return ["neutral", "not verified", executed < Infinity ? "It last executed a guarded request about " + formatDuration(executed) + " ago." : "Waiting for a guarded request to be executed."];
+}
+
+function showUpstream(tone, state, evidence) {
+  byId("upstream-state").dataset.tone = tone;
+  setText(byId("upstream-state"), state);
+  setText(byId("upstream-note"), evidence);
 }
 
 // showLatency shows the mean latency of the store, the proxy and the upstream.
@@ -175,8 +224,7 @@ function showHealth() {
 
 function showUnreachable() {
   lostSince ??= new Date();
-  gap();
-  redraw();
+  showUpstream("neutral", "not verified", "The proxy is not responding.");
   health("bad", "unreachable");
   notices([{ tone: "bad", text: "The proxy has not responded since " + lostSince.toLocaleTimeString() + ". The data below is stale. Retrying every two seconds." }]);
 }
@@ -187,6 +235,7 @@ async function poll() {
   let next;
   try {
     next = await call("GET", "/api/status");
+    await fetchTraffic(call, next.started);
   } catch (error) {
     if (error.status === 401) return;
     showUnreachable();
@@ -198,8 +247,9 @@ async function poll() {
   byId("signin").hidden = true;
   byId("open").hidden = false;
   byId("lock").hidden = status.read_only;
-  setText(byId("durability"), "Store " + formatGuarantee(status.store.guarantee));
-  const all = showRoutes(byId("routes"), status.routes, performance.now());
+  showGuarantee(byId("durability"), status.store.guarantee);
+  setLookupRoutes(status.routes);
+  const all = showRoutes(byId("routes"), status.routes);
   show(all);
   try {
     // Listing keys scans the store, so do it only on every other poll.
@@ -215,7 +265,7 @@ async function poll() {
 
 byId("token-form").addEventListener("submit", async (event) => {
   event.preventDefault();
-  token = byId("token").value.trim();
+  setToken(byId("token").value.trim());
   if (token === "") {
     lock("Enter the token.");
     return;
@@ -226,7 +276,10 @@ byId("token-form").addEventListener("submit", async (event) => {
   byId("token").value = "";
   byId("lock").focus();
 });
-byId("lock").addEventListener("click", () => location.reload()); // also discards all displayed data
+byId("lock").addEventListener("click", () => {
+  setToken("");
+  location.reload(); // discards all displayed data
+});
 byId("acknowledge").addEventListener("click", confirmLoss);
 initKeys({
   call,
@@ -235,4 +288,6 @@ initKeys({
   refresh: () => { polls = 0; return poll(); },
 });
 addEventListener("resize", redraw);
+addEventListener("hashchange", () => takeLinkToken() && poll());
+takeLinkToken();
 poll();

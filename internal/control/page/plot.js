@@ -1,14 +1,12 @@
 // A stacked area chart of a route's requests per second, by outcome.
 
 import { formatDuration } from "./format.js";
+import { seriesOf, span } from "./traffic.js";
 
 export const outcomes = [
   ["executed", "executed"], ["replayed", "replayed"], ["passed_through", "passed through"],
   ["rejected", "rejected"], ["released", "released"], ["failed", "failed"],
 ];
-export const pollInterval = 2000; // milliseconds
-export const points = 150; // five minutes
-const initialPoints = 30; // show only one minute at first, so that the first points are visible
 
 const height = 150;
 const margin = { left: 38, right: 8, top: 12, bottom: 20 };
@@ -26,58 +24,45 @@ export function ceiling(n) {
   return [1, 2, 5, 10].map((f) => f * ten).find((v) => v >= n);
 }
 
-const total = (point) => outcomes.reduce((sum, [o]) => sum + point[o], 0);
+const total = (point) => outcomes.reduce((sum, [o]) => sum + point.rate(o), 0);
 
-// runs splits a series at its gaps, so that nothing is drawn where data is missing.
-function runs(series) {
-  const all = [[]];
-  series.forEach((p, i) => {
-    if (p) all.at(-1).push([i, p]);
-    else if (all.at(-1).length) all.push([]);
-  });
-  return all.filter((run) => run.length > 0);
-}
-
-// plot draws a series into svg at its rendered width. The newest point is last, and null marks a
-// gap.
-export function plot(svg, series, name) {
+// plot draws the traffic of the named route into svg at its rendered width.
+export function plot(svg, name) {
+  const series = seriesOf(name);
   const width = Math.max(200, svg.clientWidth);
-  const top = ceiling(Math.max(1, ...series.filter(Boolean).map(total)));
+  const top = ceiling(Math.max(1, ...series.map(total)));
   const right = width - margin.right, bottom = height - margin.bottom;
-  const shown = series.length > initialPoints ? points : initialPoints;
-  const x = (i) => right - (series.length - 1 - i) * (right - margin.left) / (shown - 1);
+  const x = (age) => right - age * (right - margin.left) / span();
   const y = (v) => bottom - v * (bottom - margin.top) / top;
-  const waiting = series.filter(Boolean).length < 2;
+  const waiting = series.length === 0;
   const parts = [];
   for (const v of waiting ? [0, top] : [0, top / 2, top]) {
     parts.push(shape("line", { class: "grid", x1: margin.left, x2: right, y1: y(v), y2: y(v) }));
     parts.push(shape("text", { x: margin.left - 6, y: y(v) + 4, "text-anchor": "end" }, String(v)));
   }
-  parts.push(shape("text", { x: margin.left, y: height - 4 }, formatDuration(shown * pollInterval / 1000) + " ago"));
+  parts.push(shape("text", { x: margin.left, y: height - 4 }, formatDuration(span() / 1000) + " ago"));
   parts.push(shape("text", { x: right, y: height - 4, "text-anchor": "end" }, "now"));
-  for (const run of runs(series)) {
-    const floor = run.map(() => 0);
-    for (const [o] of outcomes) {
-      if (!run.some(([, p]) => p[o] > 0)) continue;
-      const below = run.map(([i], n) => x(i) + "," + y(floor[n])).reverse();
-      run.forEach(([, p], n) => { floor[n] += p[o]; });
-      const above = run.map(([i], n) => x(i) + "," + y(floor[n]));
-      parts.push(shape("polygon", { class: o, points: [...above, ...below].join(" ") }));
-    }
+  const stacked = series.map(() => 0);
+  const outline = () => series.flatMap((p, i) => [p.from, p.to].map((age) => x(age) + "," + y(stacked[i])));
+  for (const [o] of outcomes) {
+    if (!series.some((p) => p.rate(o) > 0)) continue;
+    const below = outline().reverse();
+    series.forEach((p, i) => { stacked[i] += p.rate(o); });
+    parts.push(shape("polygon", { class: o, points: [...outline(), ...below].join(" ") }));
   }
   if (waiting) {
     parts.push(shape("text", { class: "waiting", x: (margin.left + right) / 2, y: (margin.top + bottom) / 2 + 4, "text-anchor": "middle" }, "Collecting data…"));
   }
   svg.setAttribute("viewBox", "0 0 " + width + " " + height);
-  svg.setAttribute("aria-label", "Requests per second for " + name + " in the last " + formatDuration(shown * pollInterval / 1000) + "; axis maximum " + top);
+  svg.setAttribute("aria-label", "Requests per second for " + name + " in the last " + formatDuration(span() / 1000) + "; axis maximum " + top);
   svg.replaceChildren(...parts);
 }
 
 // latest returns the mean rates of the last ten seconds, which are stable enough to read.
-export function latest(series) {
-  const recent = series.slice(-5).filter(Boolean);
+export function latest(route) {
+  const recent = seriesOf(route).slice(-2);
   if (recent.length === 0) return undefined;
-  return Object.fromEntries(outcomes.map(([o]) => [o, recent.reduce((sum, p) => sum + p[o], 0) / recent.length]));
+  return Object.fromEntries(outcomes.map(([o]) => [o, recent.reduce((sum, p) => sum + p.rate(o), 0) / recent.length]));
 }
 
 const samples = new Map(); // the last minute of samples for each metric passed to meanLatency

@@ -1,47 +1,18 @@
 // The route cards, which show each route's traffic and effective settings.
 
 import { count, element, setText, rate } from "./format.js";
-import { latest, newPlot, outcomes, plot, points } from "./plot.js";
+import { latest, newPlot, outcomes, plot } from "./plot.js";
 
-const cards = new Map(); // route name → {box, series, last, at}
+const cards = new Map(); // route name → the card's elements
 const zero = () => Object.fromEntries(outcomes.map(([o]) => [o, 0]));
 const sum = (counts) => Object.values(counts || {}).reduce((a, b) => a + b, 0);
 
-// add appends the rates since the previous poll to the card's series, or null if the counters were
-// reset.
-function add(card, requests, now) {
-  if (card.last) {
-    const seconds = Math.max(0.001, (now - card.at) / 1000);
-    const point = zero();
-    let restarted = false; // counters decrease only when the process restarts
-    for (const o of Object.keys(point)) {
-      const more = (requests[o] || 0) - (card.last[o] || 0);
-      restarted = restarted || more < 0;
-      point[o] = Math.max(0, more) / seconds;
-    }
-    card.series.push(restarted ? null : point);
-    if (card.series.length > points) card.series.shift();
-  }
-  card.last = { ...requests };
-  card.at = now;
-}
-
-// gap records a failed poll as a gap, not a zero, in every plot. One gap per poll keeps the time
-// axis accurate.
-export function gap() {
-  for (const card of cards.values()) {
-    if (card.last || card.series.length > 0) card.series.push(null);
-    if (card.series.length > points) card.series.shift();
-    card.last = undefined;
-  }
-}
-
 function newCard() {
-  const card = { box: element("article", "", "card route"), series: [] };
+  const card = { box: element("article", "", "card route") };
   card.title = element("h3");
   card.mode = element("span", "", "pill");
   card.match = element("p", "", "match");
-  card.guarantee = element("p", "", "guarantee");
+  card.guarantee = element("div", "", "guarantee");
   card.svg = newPlot();
   const caption = element("figcaption", "requests per second, by outcome");
   const figure = element("figure");
@@ -76,7 +47,7 @@ function newCard() {
   line.append(card.title, card.mode);
   const data = element("div", "", "data");
   data.append(figure, legend);
-  card.box.append(line, card.match, card.guarantee, data, card.more, details);
+  card.box.append(line, card.match, data, card.more, card.guarantee, details);
   return card;
 }
 
@@ -104,7 +75,8 @@ function showRule(card, settings) {
       const name = element("th", s.path);
       name.scope = "row";
       const cell = element("td", value(s.value));
-      if (s.from !== "default") cell.append(element("span", s.from, "from"));
+      const inFile = /:\d+:\d+$/.test(s.from);
+      if (s.from !== "default" && !inFile) cell.append(element("span", s.from, "from"));
       row.append(name, cell);
       body.append(row);
     }
@@ -116,22 +88,29 @@ function showRule(card, settings) {
 const formatCounts = (counts) => Object.entries(counts || {}).filter(([, n]) => n > 0)
   .map(([reason, n]) => count(n) + " " + reason.replaceAll("_", " ")).join(", ");
 
-// formatGuarantee returns the text that validate prints for a route or the store, with one answer per line.
-export function formatGuarantee(g) {
+// showGuarantee shows the report that validate prints for a route or the store.
+export function showGuarantee(into, g) {
+  const text = JSON.stringify(g);
+  if (into.dataset.text === text) return; // preserves the user's text selection
+  into.dataset.text = text;
+  const summary = element("p");
+  summary.append(element("strong", g.match ? g.level : "Store"), " ", g.match ? g.terms : g.level + ": " + g.terms);
   const answers = { "can run twice if": g.can_run_twice_if, "may never run if": g.may_never_run_if, "replays go to": g.replays_go_to };
-  const lines = Object.entries(answers).filter(([, text]) => text).map(([label, text]) => label + " " + text.join("; "));
-  return [g.level + (g.match ? " " : ": ") + g.terms, ...lines].join("\n");
+  const list = element("dl");
+  for (const [label, clauses] of Object.entries(answers)) {
+    if (clauses?.length) list.append(element("dt", label), element("dd", clauses.join("; ")));
+  }
+  into.replaceChildren(summary, list);
 }
 
-function showCard(card, route, now) {
+function showCard(card, route) {
   setText(card.title, route.name);
   setText(card.mode, route.mode);
   card.mode.dataset.tone = route.mode === "enforce" ? "good" : "neutral";
   setText(card.match, route.guarantee.match);
-  setText(card.guarantee, formatGuarantee(route.guarantee));
-  add(card, route.requests || {}, now);
-  plot(card.svg, card.series, route.name);
-  const mean = latest(card.series) || zero();
+  showGuarantee(card.guarantee, route.guarantee);
+  plot(card.svg, route.name);
+  const mean = latest(route.name) || zero();
   for (const [o, { row, cells }] of card.numbers) {
     const all = (route.requests || {})[o] || 0;
     setText(cells[0], rate(mean[o]));
@@ -148,7 +127,7 @@ function showCard(card, route, now) {
 }
 
 // showRoutes renders a card for each route and returns the totals across all routes.
-export function showRoutes(into, routes, now) {
+export function showRoutes(into, routes) {
   const all = { rate: 0, replayed: 0, replayedErrors: 0, inFlight: 0, measured: false };
   const names = new Set(routes.map((r) => r.name));
   for (const [name, card] of cards) {
@@ -163,8 +142,8 @@ export function showRoutes(into, routes, now) {
       cards.set(route.name, card);
       into.append(card.box);
     }
-    showCard(card, route, now);
-    const point = latest(card.series);
+    showCard(card, route);
+    const point = latest(route.name);
     if (point) all.rate += sum(point);
     all.measured = all.measured || Boolean(point);
     all.replayed += (route.requests || {}).replayed || 0;
@@ -178,5 +157,5 @@ export function showRoutes(into, routes, now) {
 
 // redraw fits the plots to a new width.
 export function redraw() {
-  for (const [name, card] of cards) plot(card.svg, card.series, name);
+  for (const [name, card] of cards) plot(card.svg, name);
 }

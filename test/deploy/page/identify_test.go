@@ -69,7 +69,7 @@ func TestRequestDetails(t *testing.T) {
 	b.search("req-7f3a", "ORDER-1001")
 	b.search(js[string](b, "document.querySelector('#keys .hash').textContent"), "ORDER-1001")
 	b.until(`/\d\d:\d\d:\d\d/.test(document.querySelector('#keys .clock').textContent)`)
-	b.search("req-long", "Reference (truncated or altered)")
+	b.search("req-long", "(truncated or altered)")
 	b.search("<img", hostile)
 	b.click("#keys input")
 	b.click("#details")
@@ -105,7 +105,7 @@ func TestMarkExecuted(t *testing.T) {
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
 	b.waitRows(3)
-	b.click("#keys li:first-child input")
+	b.click("#keys tr:first-child input")
 	b.click("#details")
 	b.waitState("unknown")
 	b.click("#found > button:last-of-type")
@@ -159,7 +159,7 @@ func TestResolutionNamesCause(t *testing.T) {
 	b.signIn()
 	b.waitRows(1)
 	b.click("#keys input")
-	b.until(`document.querySelector('#keys li').key.cause = "", true`) // as if it was listed before the cause was recorded
+	b.until(`document.querySelector('#keys tr').key.cause = "", true`) // as if it was listed before the cause was recorded
 	b.click("#release")
 	b.click("#confirm-yes")
 	b.waitText("#confirm-error", "the key has changed")

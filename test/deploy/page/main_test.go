@@ -152,7 +152,7 @@ func start(t *testing.T, s setup) *proxy {
 		t.Fatal(err)
 	}
 	cmd := testenv.Command(suite.binary, "serve", "--config", filepath.Base(p.config))
-	cmd.Dir = dir // the page shows the file's path, and the screenshot must not have a temporary one
+	cmd.Dir = dir
 	cmd.Env = append(cmd.Env, "HOSTNAME=replica-1")
 	p.Process = testenv.StartProcess(t, cmd, testenv.Responds(p.admin+"/readyz", http.StatusOK))
 	return p

@@ -116,4 +116,5 @@ func TestWarnings(t *testing.T) {
 	b.waitText("#notices > [data-tone=bad]", "Requests have been failing since ")
 	b.waitText("#notices > [data-tone=bad]", ": the upstream is unreachable: connection refused.")
 	b.waitText("#health", "upstream unreachable")
+	b.waitText("#upstream-state", "unreachable")
 }

@@ -94,6 +94,13 @@ func TestTrafficOverview(t *testing.T) {
 	b.waitText("#routes .settings", "X-Account")
 	b.waitText("#routes details", "outcome")
 
+	for _, answer := range []string{"at most once", "can run twice if", "may never run if", "replays go to"} {
+		b.waitText("#routes .guarantee", answer)
+	}
+	if js[bool](b, "document.body.innerText.includes('idemproxy.yaml')") {
+		t.Error("the page shows a file position")
+	}
+
 	// Route names are rendered as text, not as markup.
 	if names := js[[]string](b, "[...document.querySelectorAll('#routes h3')].map((e) => e.textContent)"); !slices.Equal(names, []string{"payments", "orders", hostile}) {
 		t.Errorf("got route names %q, want them unchanged", names)

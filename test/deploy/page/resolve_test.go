@@ -31,7 +31,7 @@ func (p *proxy) unknownOutcomes(t *testing.T, n int, path, kind string) {
 // waitRows waits until n unknown outcomes are listed.
 func (b *tab) waitRows(n int) {
 	b.t.Helper()
-	b.until(fmt.Sprintf("document.querySelectorAll('#keys li').length === %d", n))
+	b.until(fmt.Sprintf("document.querySelectorAll('#keys tr').length === %d", n))
 }
 
 // tabTo presses Tab until the element with the given ID has the focus.
@@ -60,7 +60,7 @@ func TestManyUnknownOutcomes(t *testing.T) {
 	b.waitRows(1000)
 	b.waitText("#keys-note", "1,000 outcomes are unknown.")
 	b.waitText("#totals", "payments: 600 gateway")
-	b.waitText("#keys li:first-child", "orders") // the oldest key is listed first
+	b.waitText("#keys tr:first-child", "orders") // the oldest key is listed first
 	b.screenshot("many")
 
 	b.tabTo("filter-cause")
@@ -102,7 +102,7 @@ func TestRecordResponse(t *testing.T) {
 	b.press("ArrowDown")
 	b.typeText(" ")
 	b.waitText("#release", "Release 1 key…")
-	b.until("document.querySelectorAll('#keys li:last-child input:checked').length === 1")
+	b.until("document.querySelectorAll('#keys tr:last-child input:checked').length === 1")
 	js[bool](b, "document.querySelector('#all').focus() || true")
 	b.tabTo("release")
 	b.press("Enter")

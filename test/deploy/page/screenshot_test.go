@@ -42,7 +42,7 @@ func TestScreenshot(t *testing.T) {
 	}
 }
 
-// takeScreenshot captures the page after about 50 seconds of varying traffic.
+// takeScreenshot captures the page after about 55 seconds of varying traffic.
 func takeScreenshot(t *testing.T) []byte {
 	u := newUpstream(t)
 	twoRoutes := strings.Join(strings.Split(routes, "\n")[:3], "\n")
@@ -73,16 +73,17 @@ func takeScreenshot(t *testing.T) []byte {
 		}
 	})
 	up := func(seconds int) string {
-		return fmt.Sprintf("Number(/up (\\d+) second/.exec(document.querySelector('#build').textContent)?.[1] ?? 60) >= %d", seconds)
+		return fmt.Sprintf("Number(/up (\\d+)s/.exec(document.querySelector('#build').textContent)?.[1] ?? 60) >= %d", seconds)
 	}
 	b.until(up(30))
-	p.loseResponse(t, "drop-1", "/api/payments", "req-7f3a9c21", "ORDER-1001")
-	b.until(up(50))
+	for i := range 3 {
+		p.loseResponse(t, fmt.Sprint("drop-", i), "/api/payments", fmt.Sprint("req-7f3a", i), fmt.Sprint("ORDER-100", i))
+	}
+	b.until(up(55))
 	p.sendHanging(t, u, "/api/payments", "hang-1")
-	b.until("document.querySelectorAll('#keys li, #in-flight li').length === 2")
-	b.fill("#hash", js[string](b, "document.querySelector('#keys .hash').textContent"))
-	b.click("#by-hash button")
-	b.waitState("unknown")
+	b.until("document.querySelectorAll('#keys tr, #in-flight li').length === 4")
+	b.waitText("#summary-flight", "1")
+	b.click("#keys input")
 	js[bool](b, "document.activeElement.blur() || true")
 	b.resize(screenshotWidth, 700)
 	raw := b.screenshot("picture")
