@@ -21,8 +21,9 @@ type lookupRequest struct {
 }
 
 type lookupResult struct {
-	Keys    []keyadmin.Match `json:"keys"`
-	Skipped string           `json:"skipped,omitempty"` // why one of a migration's two rules was not searched
+	Keys      []keyadmin.Match `json:"keys"`
+	Ambiguous bool             `json:"ambiguous"`         // the value can name several keys, so even a single match may be the wrong one
+	Skipped   string           `json:"skipped,omitempty"` // why one of a migration's two rules was not searched
 }
 
 func (s *Server) lookup(r *http.Request) (any, error) {
@@ -47,7 +48,7 @@ func (s *Server) lookup(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	result := lookupResult{Keys: matches}
+	result := lookupResult{Keys: matches, Ambiguous: len(candidates) > 1}
 	if skipped != nil {
 		result.Skipped = skipped.Detail
 	}

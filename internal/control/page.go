@@ -49,6 +49,7 @@ func writePage(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", pagePolicy)
 	h.Set("X-Frame-Options", "DENY")
 	h.Set("Referrer-Policy", "no-referrer")
+	h.Set("Cross-Origin-Opener-Policy", "same-origin") // a site that links to the page cannot navigate it later
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	_, _ = w.Write(content) //nolint:gosec // one of the embedded files
 }

@@ -35,12 +35,12 @@ type storeStatus struct {
 
 // routeStatus describes an active route. Its counters are totals since the process started.
 type routeStatus struct {
-	Name    string   `json:"name"`
-	Mode    string   `json:"mode"`
-	Methods []string `json:"methods"`
-	Host    string   `json:"host,omitempty"`
-	Path    string   `json:"path"`
-	Headers []string `json:"identity_headers"`
+	Name            string   `json:"name"`
+	Mode            string   `json:"mode"`
+	Methods         []string `json:"methods"`
+	Host            string   `json:"host,omitempty"`
+	Path            string   `json:"path"`
+	IdentityHeaders []string `json:"identity_headers"`
 	metrics.Counts
 	Settings  any `json:"settings"`
 	Guarantee any `json:"guarantee"`
@@ -66,7 +66,7 @@ func (s *Server) status(*http.Request) (any, error) {
 	for _, rt := range s.Program.Routes() {
 		rule := rt.Rules[0]
 		status.Routes = append(status.Routes, routeStatus{
-			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path, Headers: identityHeaders(rt.Rules),
+			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path, IdentityHeaders: identityHeaders(rt.Rules),
 			Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}

@@ -115,17 +115,18 @@ async function showResolved(k, note) {
   byId("found").focus();
 }
 
-// showMatches shows the result of a lookup by key. If several keys match, the operator must choose.
-function showMatches({ keys, skipped }) {
+// showMatches shows the result of a lookup by key. If the value is ambiguous, the operator must choose.
+function showMatches({ keys, ambiguous, skipped }) {
   const box = byId("found");
-  if (keys.length === 1) {
+  if (keys.length === 1 && !ambiguous) {
     showFound(keys[0]);
   } else if (keys.length === 0) {
     box.replaceChildren(element("strong", "No entry for this key and identity"), element("p",
       "This does not prove that the request was never executed. A typo, another route or identity, and an expired key give the same result. "
       + "Keys derived from a fingerprint or from several values cannot be found this way.", "description"));
   } else {
-    box.replaceChildren(element("strong", "This value matches several keys"), ...keys.map((k) => {
+    const title = keys.length > 1 ? "This value matches several keys" : "This route has more than one key source. Is this the key you mean?";
+    box.replaceChildren(element("strong", title), ...keys.map((k) => {
       const button = element("button", "From " + k.key_source + ": " + labels[k.state], "choice");
       button.addEventListener("click", () => find(k.key_hash));
       return button;

@@ -167,7 +167,7 @@ function upstreamState() {
   const has = (code) => status.conditions.some((t) => t.code === code);
   if (has("upstream")) return ["bad", "unreachable", "A connection failed in the last 15s."];
   if (has("upstream_down")) return ["bad", "down", "The upstream fails its probe."];
-  const recent = 18; // seconds; three samples
+  const recent = 18; // seconds; three samples and their jitter, which the texts round up
   const executed = secondsSince("executed"), failed = secondsSince("failed");
   if (failed < recent) return ["warn", "recent failures", (executed < recent ? "Some guarded" : "Guarded") + " requests failed in the last 20s."];
   if (executed < recent) return ["good", "responding", "It responded to a guarded request in the last 20s."];

@@ -66,6 +66,21 @@ func TestDemoPayments(t *testing.T) {
 		}
 	}
 	b.checkAccessibility("payments")
+
+	// The visitor resolves the held key on the status page, and the next retry gets the recorded response.
+	before, status := totalCharges(t, url), openUnrestricted(t, url)
+	status.navigateBy("location.href = " + quote(js[string](b, "document.querySelector('.held a').href")))
+	status.waitText("#keys", js[string](b, "document.querySelector('.held code').textContent"))
+	status.click("#keys .hash")
+	status.waitState("unknown")
+	status.click("#found details summary")
+	status.click("#record button")
+	status.waitState("completed")
+	b.click(".held button")
+	b.waitText("#lost-guarded ol", "201: idemproxy replayed the response that you recorded")
+	if got := totalCharges(t, url); got != before {
+		t.Errorf("got %d charges after the retry, want %d", got, before)
+	}
 }
 
 // The demo's streaming page shows the complete response exactly once, even if the user

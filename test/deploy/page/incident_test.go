@@ -28,6 +28,8 @@ func TestLookUpByKey(t *testing.T) {
 	b.lookUp("drop-secret", "other")
 	b.waitText("#found", "does not prove")
 	b.lookUp("drop-secret", "acme")
+	b.waitText("#found", "Is this the key you mean?")
+	b.click("#found button")
 	b.waitState("unknown")
 
 	p.mustSend(t, 201, "/pay?id=drop-secret", "", "{}")
@@ -49,6 +51,9 @@ func TestOpenAfterIncident(t *testing.T) {
 		p.loseResponse(t, fmt.Sprint("drop-", i), "/api/payments/cards", fmt.Sprint("req-", i), fmt.Sprint("ORDER-", 1000+i))
 	}
 	b := open(t, p.control, "/#token="+token, "")
+	b.until(`fetch("/api/traffic", {headers: {Authorization: "Bearer " + sessionStorage.token}}).then((r) => r.json())
+		.then(({samples}) => samples.reduce((n, s) => n + (s.routes.payments?.failed ?? 0), 0) === 50)`)
+	b.navigateBy("location.reload()") // the whole incident is now in the past
 	b.waitRows(50)
 	b.until("document.querySelector('polygon.failed') !== null")
 	b.waitText("#upstream-note", "failed")
@@ -69,6 +74,9 @@ func TestUpstreamState(t *testing.T) {
 	b.waitText("#upstream-state", "not verified")
 	p.mustSend(t, 201, "/api/payments", "pay-1", "{}")
 	b.waitText("#upstream-state", "responding")
+	u.Close()
+	p.mustSend(t, 502, "/api/payments", "pay-2", "{}")
+	b.until("/unreachable|down/.test(document.querySelector('#upstream-state').textContent)")
 }
 
 // A link from another origin signs in. The token survives a reload, but not a sign-out or a rejection.
