@@ -29,7 +29,7 @@ func TestLookup(t *testing.T) {
 	c.wantResponse(t, 401, "unauthorized", call, valid)
 	c.wantResponse(t, 403, "cross_origin", call, valid, token, "Sec-Fetch-Site: same-site")
 	for body, want := range map[string]string{
-		valid:                                  `{"keys":[],"skipped":"This route identifies clients by bearer token`,
+		valid:                                  `{"keys":[],"ambiguous":false,"skipped":"This route identifies clients by bearer token`,
 		`{"route": "jwt", "key": "secret"}`:    "only by its key_hash",
 		`{"route": "secret", "key": "secret"}`: "configured route",
 		`{"route": "payments"}`:                "bad_request",

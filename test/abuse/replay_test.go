@@ -40,7 +40,7 @@ func TestUnreadCompressedReplays(t *testing.T) {
 			}
 			config.Routes = "  - {name: export, path: /export}"
 			scenario{
-				Description: fmt.Sprintf("1,000 clients request the replay of a compressible 1 MB response in `%s` and read nothing", store),
+				Description: fmt.Sprintf("1,000 clients request the replay of a compressible 1 MB response in %#q and read nothing", store),
 				Config:      config, Upstream: func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(body) },
 				MayReject: true,
 			}.run(t, func(p *harness.Proxy) {

@@ -49,7 +49,7 @@ export function confirmRelease(keys, onDone) {
 export function confirmExecuted(keys, onDone) {
   ask(keys, onDone, {
     title: "Mark " + (keys.length === 1 ? "this key" : count(keys.length) + " keys") + " as executed?",
-    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request but you do not have its response.",
+    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request but you do not have its response. To let retries succeed, record a response under Details instead.",
     button: "Mark as executed",
     resolution: { executed: true },
     summarize: (n) => "Marked " + count(n) + (n === 1 ? " key" : " keys") + " as executed.",

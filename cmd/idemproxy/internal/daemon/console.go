@@ -111,7 +111,7 @@ func (d *Daemon) printConfig(warnings []config.Diagnostic, guarantees []config.G
 	var report, remarks strings.Builder
 	_ = config.PrintGuarantees(&report, guarantees...) // a Builder never fails
 	for _, w := range warnings {
-		printWrapped(&remarks, w.Warning())
+		printWrapped(&remarks, strings.TrimPrefix(w.Warning(), builtinSource+": "))
 	}
 	if d.config.initial.Store.IsShared() {
 		fmt.Fprintln(&remarks, "note: in production, set log.format to json, because `idemproxy keys restore` cannot read this log")
