@@ -274,7 +274,8 @@ byId("token-form").addEventListener("submit", async (event) => {
   await poll();
   if (token === "" || lostSince) return;
   byId("token").value = "";
-  byId("lock").focus();
+  // The page has been usable while the keys were listed, so don't interrupt the operator.
+  if (!byId("open").contains(document.activeElement)) byId("lock").focus({ preventScroll: true });
 });
 byId("lock").addEventListener("click", () => {
   setToken("");
