@@ -20,7 +20,7 @@ func (v *result) write(commit string) error {
 	for _, n := range v.found[:mishandled] { // no configuration tolerates a mishandled key, so it has no column
 		found = append(found, n)
 	}
-	command := fmt.Sprintf("`make chaos CHAOS='-store %s -time %v -keys %d -faults %d -seed %d'`", v.name, v.time, v.keys, v.faults, v.seed)
+	command := fmt.Sprintf("`make chaos CHAOS='-store %s -time %v -keys %d -faults %d -clients %d -seed %d'`", v.name, v.time, v.keys, v.faults, v.clients, v.seed)
 	machine := fmt.Sprintf("%s, %d CPUs", runtime.GOOS, runtime.NumCPU())
 	type row struct {
 		page, table string
