@@ -330,11 +330,13 @@ func TestRollbackPeriod(t *testing.T) {
 // A releaseFailingStore fails every release while its failing field is set.
 type releaseFailingStore struct {
 	driver.Store
-	failing atomic.Bool
+	failing  atomic.Bool
+	failures atomic.Int64
 }
 
 func (s *releaseFailingStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	if next.State == driver.Free && s.failing.Load() {
+		s.failures.Add(1)
 		return driver.Entry{}, false, io.ErrUnexpectedEOF
 	}
 	return s.Store.Swap(ctx, id, seen, next)
@@ -393,6 +395,75 @@ func TestNewRollbackOvertakesRepeats(t *testing.T) {
 			t.Errorf("retry: got %s, want claimed", outcome(d))
 		}
 	})
+}
+
+// A slow store times out whole batches of claims. Their rollbacks must keep up, or the other instances
+// report unknown outcomes for requests that were never forwarded.
+func TestRollbacksKeepUpWithSlowStore(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		r := shortRule(t)
+		defer time.Sleep(time.Hour) // let the repeated rollbacks finish
+		ops := claimInDoubt(t, slowReleaseStore{store}, r, 500)
+		time.Sleep(30 * time.Second) // the default lease
+
+		other, blocked := dedup.NewLedger(store, "b"), 0
+		for _, op := range ops {
+			if outcome(other.Claim(t.Context(), r, op)) != "claimed" {
+				blocked++
+			}
+		}
+		if blocked > 0 {
+			t.Errorf("%d of %d keys are still blocked, want none", blocked, len(ops))
+		}
+	})
+}
+
+// A store that fails again is not flooded with releases, and no rollback is dropped.
+func TestRollbacksBackOffWhenStoreFails(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		s, r := &releaseFailingStore{Store: store}, shortRule(t)
+		defer time.Sleep(time.Hour) // let the repeated rollbacks finish
+		ops := claimInDoubt(t, slowReleaseStore{s}, r, 500)
+		time.Sleep(6 * time.Second) // all workers have started
+		s.failing.Store(true)
+		time.Sleep(3 * time.Second)
+		s.failures.Store(0)
+		time.Sleep(10 * time.Second)
+		if got := s.failures.Load(); got == 0 || got > 80 { // 8 workers, one release per second
+			t.Errorf("got %d releases in 10s, want 1 to 80", got)
+		}
+
+		s.failing.Store(false)
+		time.Sleep(30 * time.Second)
+		other := dedup.NewLedger(store, "b")
+		for i, op := range ops {
+			if d := other.Claim(t.Context(), r, op); outcome(d) != "claimed" {
+				t.Fatalf("retry of key %d: got %s, want claimed", i, outcome(d))
+			}
+		}
+	})
+}
+
+// claimInDoubt makes n claims that the store applies, but whose replies are lost.
+func claimInDoubt(t *testing.T, store driver.Store, r *policy.Rule, n int) (ops []policy.Operation) {
+	t.Helper()
+	ledger := dedup.NewLedger(claimLosingStore{store}, "a")
+	for i := range n {
+		ops = append(ops, newOperation(t, r, strconv.Itoa(i), ""))
+		ledger.Claim(t.Context(), r, ops[i])
+	}
+	return ops
+}
+
+// A claimLosingStore applies every claim, and then reports a timeout.
+type claimLosingStore struct{ driver.Store }
+
+func (s claimLosingStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	found, ok, err := s.Store.Swap(ctx, id, seen, next)
+	if next.State == driver.Claimed {
+		return driver.Entry{}, false, context.DeadlineExceeded
+	}
+	return found, ok, err
 }
 
 // A small response can still be recorded after the store was briefly full.

@@ -11,8 +11,11 @@ import (
 )
 
 const (
-	maxRollbacks       = 1 << 16 // each pending rollback uses about 300 bytes
-	maxRollbackWorkers = 8
+	maxRollbacks = 1 << 16 // each pending rollback uses about 300 bytes
+	// A store that is down gets only baseRollbackWorkers releases at a time. A slow one times out whole
+	// batches of claims, so workers are added while releases succeed and urgent ones are waiting.
+	baseRollbackWorkers = 8
+	maxRollbackWorkers  = 32 // more would crowd out the requests that wait for Redis replicas
 	// rollbackPeriod is the longest that a claim can be delayed on its way to the store and still
 	// be rolled back.
 	rollbackPeriod = time.Minute
@@ -81,13 +84,18 @@ func (l *Ledger) enqueue(next rollback) {
 	} else {
 		r.repeats = append(r.repeats, next)
 	}
-	if r.workers < maxRollbackWorkers {
+	l.addRollbackWorker(baseRollbackWorkers)
+}
+
+// addRollbackWorker starts a worker if fewer than limit are running. The caller must hold rollbacks.mu.
+func (l *Ledger) addRollbackWorker(limit int) {
+	if r := &l.rollbacks; r.workers < limit {
 		r.workers++
 		go l.runRollbacks()
 	}
 }
 
-// runRollbacks releases claims until both queues are empty.
+// runRollbacks releases claims until both queues are empty, or until fewer workers are needed.
 func (l *Ledger) runRollbacks() {
 	r := &l.rollbacks
 	r.mu.Lock()
@@ -115,6 +123,12 @@ func (l *Ledger) runRollbacks() {
 			})
 		default:
 			r.count--
+		}
+		if ok && len(r.urgent) > 0 {
+			l.addRollbackWorker(maxRollbackWorkers)
+		} else if r.workers > baseRollbackWorkers {
+			r.workers--
+			return // the other workers empty the queues
 		}
 	}
 	r.workers--
