@@ -85,7 +85,7 @@ chaos: ## inject faults on each store and check the guarantees; set flags in CHA
 
 SOAK ?= -time 5m -keys 100000 -faults 500 -write
 
-soak: ## run chaos on every store configuration and write test/chaos/README.md; set flags in SOAK (about two hours)
+soak: ## run chaos on every store configuration and write test/chaos/README.md; set flags in SOAK (two to four hours)
 	@$(RUN_CHAOS) -store all $(SOAK)
 
 chaos-selftest: ## verify that the chaos checker detects deliberately broken builds (mutants)
