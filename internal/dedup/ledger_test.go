@@ -418,7 +418,7 @@ func TestRollbacksKeepUpWithSlowStore(t *testing.T) {
 	})
 }
 
-// A store that fails again is not flooded with releases, and no rollback is dropped.
+// If the store fails during a backlog, the worker pool shrinks, and the rollbacks finish once it recovers.
 func TestRollbacksBackOffWhenStoreFails(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		s, r := &releaseFailingStore{Store: store}, shortRule(t)
@@ -447,7 +447,7 @@ func TestRollbacksBackOffWhenStoreFails(t *testing.T) {
 // claimInDoubt makes n claims that the store applies, but whose replies are lost.
 func claimInDoubt(t *testing.T, store driver.Store, r *policy.Rule, n int) (ops []policy.Operation) {
 	t.Helper()
-	ledger := dedup.NewLedger(claimLosingStore{store}, "a")
+	ledger := dedup.NewLedger(claimTimeoutStore{store}, "a")
 	for i := range n {
 		ops = append(ops, newOperation(t, r, strconv.Itoa(i), ""))
 		ledger.Claim(t.Context(), r, ops[i])
@@ -455,10 +455,10 @@ func claimInDoubt(t *testing.T, store driver.Store, r *policy.Rule, n int) (ops 
 	return ops
 }
 
-// A claimLosingStore applies every claim, and then reports a timeout.
-type claimLosingStore struct{ driver.Store }
+// A claimTimeoutStore applies every claim, and then reports a timeout.
+type claimTimeoutStore struct{ driver.Store }
 
-func (s claimLosingStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s claimTimeoutStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	found, ok, err := s.Store.Swap(ctx, id, seen, next)
 	if next.State == driver.Claimed {
 		return driver.Entry{}, false, context.DeadlineExceeded

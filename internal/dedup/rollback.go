@@ -12,8 +12,8 @@ import (
 
 const (
 	maxRollbacks = 1 << 16 // each pending rollback uses about 300 bytes
-	// A store that is down gets only baseRollbackWorkers releases at a time. A slow one times out whole
-	// batches of claims, so workers are added while releases succeed and urgent ones are waiting.
+	// The worker pool grows beyond baseRollbackWorkers only while there is a backlog and the store is
+	// responding. This lets it keep up with a slow store without flooding one that is down.
 	baseRollbackWorkers = 8
 	maxRollbackWorkers  = 32 // more would crowd out the requests that wait for Redis replicas
 	// rollbackPeriod is the longest that a claim can be delayed on its way to the store and still

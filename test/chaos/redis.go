@@ -114,7 +114,7 @@ func (r *run) failoverFaults() []fault {
 		_ = replica.expect("CLIENT KILL TYPE master", "") // the reply is a number, which expect reports as an error
 		wait(ctx, upTo(rng, lease))
 		master.kill()
-		// If the Sentinel has already promoted the replica, it has also saved the password in its file.
+		// A promotion may have saved the wrong password in the replica's redis.conf, so rewrite the file.
 		err = errors.Join(err, replica.expect(`CONFIG SET masterauth ""`, "OK"), replica.expect("CONFIG REWRITE", "OK"))
 		// Don't insist on the failover: a Sentinel that was recently paused does nothing for 30 seconds.
 		testenv.Poll(5*time.Second, func() bool { return sentinel.expect("INFO sentinel", "address="+replica.shim.Addr()) == nil })
