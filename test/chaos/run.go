@@ -173,7 +173,8 @@ func (r *run) awaitStore() error {
 	if r.healthy == nil {
 		return nil
 	}
-	return r.servers[len(r.servers)-1].Await(func() error { return r.healthy(r.servers) })
+	// Allow more than the usual time. After a failover late in a soak, the old master copies hundreds of megabytes.
+	return r.servers[len(r.servers)-1].AwaitWithin(5*time.Minute, func() error { return r.healthy(r.servers) })
 }
 
 // awaitInstances waits until all instances are ready.

@@ -74,8 +74,11 @@ func spawn(cmd *exec.Cmd, out io.Writer, log fmt.Stringer) (*Process, error) {
 }
 
 // Await polls check until it returns nil. It fails if the process exits or [Timeout] elapses first.
-func (p *Process) Await(check func() error) (err error) {
-	Poll(Timeout, func() bool {
+func (p *Process) Await(check func() error) error { return p.AwaitWithin(Timeout, check) }
+
+// AwaitWithin is like [Process.Await], with the given timeout.
+func (p *Process) AwaitWithin(timeout time.Duration, check func() error) (err error) {
+	Poll(timeout, func() bool {
 		err = check()
 		return err == nil || !p.Running()
 	})
