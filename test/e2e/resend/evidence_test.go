@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 func TestRouteHoldsWithoutEvidence(t *testing.T) {
@@ -20,6 +21,29 @@ func TestRouteHoldsWithoutEvidence(t *testing.T) {
 	wantUnknown(t, p.Send(t, unknown), false)
 	p.Send(t, failed).WantReplayOf(t, first)
 	s.want(t, unknown, 1, 1)
+}
+
+// To a new instance, a store that has lost the evidence looks like a service that has never provided any.
+func TestNewInstanceHoldsUntilLostEvidenceIsRestored(t *testing.T) {
+	t.Parallel()
+	redis := testenv.StartRedis(t)
+	store := harness.RedisStoreAt(redis.Addr(), harness.StoreTimeout)
+	s, running := start(t, store, route())
+	redis.Kill()
+	redis.Restart()
+	fresh := s.startProxy(t, store, route())
+	unknown, failed := s.dropResponse(t, fresh, newPayment()), newPayment()
+	first := s.sendWith(t, fresh, failed, harness.Text(404, "may have acted")).WantFresh(t, 404)
+
+	// A resend by the running instance restores the evidence, but only for later claims.
+	running.SendUntilFinal(t, newPayment()).WantFresh(t, 201)
+	running.Send(t, s.loseResponse(t, running, newPayment())).WantFresh(t, 201)
+	later := s.loseResponse(t, fresh, newPayment())
+	fresh.Send(t, later).WantFresh(t, 201)
+	wantUnknown(t, running.Send(t, unknown), false)
+	running.Send(t, failed).WantReplayOf(t, first)
+	s.want(t, unknown, 1, 1)
+	s.want(t, later, 2, 1)
 }
 
 func TestSuccessWithoutIDWithdrawsEvidence(t *testing.T) {
