@@ -173,7 +173,7 @@ func (r *run) awaitStore() error {
 	if r.healthy == nil {
 		return nil
 	}
-	// Allow more than the usual time. After a failover late in a soak, the old master copies hundreds of megabytes.
+	// A failover can require a full resynchronization, which is slow once the dataset is large.
 	return r.servers[len(r.servers)-1].AwaitWithin(5*time.Minute, func() error { return r.healthy(r.servers) })
 }
 
