@@ -18,6 +18,7 @@ store:
     url: ${REDIS_URL:-redis://redis:6379/0}
 
 defaults:
+  in_flight: reject          # a duplicate never waits, even if the first client has left
   header_name: idempotency-key # headerName; header names are case-insensitive
   ttl: 24h                   # ttlMs
   max_key_length: 255        # maxKeyLength

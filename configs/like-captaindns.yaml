@@ -31,6 +31,7 @@ routes:
     replay_scope_headers: [] # the API key is already part of the scope
     fingerprint:
       parts: [body]          # SHA-256 of the raw body
+    in_flight: reject        # a duplicate never waits, even if the first client has left
     mismatch_status: 409
     errors:
       codes: {key_reuse: IDEMPOTENCY_CONFLICT}

@@ -20,6 +20,7 @@ store:
     url: ${REDIS_URL:-redis://redis:6379/0}
 
 defaults:
+  in_flight: reject          # a duplicate never waits, even if the first client has left
   ttl: 24h                   # ttl: 86_400_000
   version: v1                # version: changing it invalidates all existing records
   scope_by_route: true       # action: the route name is part of the key

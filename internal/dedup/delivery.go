@@ -8,6 +8,21 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
+// MarkClientGone notes in the stored claim that its client has disconnected, so that a retry on any instance may
+// take the client's place. It makes one attempt. If that fails, retries get in_progress until the claim ends.
+//
+// MarkClientGone may run concurrently with any other method: it changes neither the lease nor the TTL, and has no
+// effect once the claim has ended.
+func (c *Claim) MarkClientGone() {
+	record, err := DecodeRecord(c.data) // encodeClaim would race with SetRedirect
+	if err != nil {
+		return
+	}
+	record.clientGone = true
+	// The store's metrics count a failure.
+	_, _, _ = c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), driver.Entry{Data: record.Encode()})
+}
+
 // A key derived from a fingerprint has a short TTL, called its window. An identical request that
 // arrives after the window is assumed to be a deliberate repeat. That assumption holds only if the
 // client saw the response. So if the client disconnects, the record is kept until the response is

@@ -134,11 +134,11 @@ func TestSlotIsHeldOnlyWhileExecuting(t *testing.T) {
 			t.Fatal("want only the first request to get the slot")
 		}
 	}
-	resume := first.BeginWaiting()
+	resume := first.BeginWaiting(limits.ForUpstream)
 	if !second.AdmitExecution() {
 		t.Fatal("a waiting request keeps its slot")
 	}
-	if second.BeginWaiting() != nil {
+	if second.BeginWaiting(limits.ForUpstream) != nil {
 		t.Fatal("more than max_concurrent requests are waiting")
 	}
 	resume()

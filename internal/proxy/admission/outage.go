@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/server/limits"
 	"idemproxy/internal/server/outage"
 )
 
@@ -58,7 +59,7 @@ func (a *Admission) AwaitNewKey(recheck time.Duration) *rejection.Rejection {
 	}
 	ctx, cancel := a.waitContext(min(recheck, time.Until(a.outageDeadline)))
 	defer cancel()
-	end := a.BeginWaiting()
+	end := a.BeginWaiting(limits.ForUpstream)
 	if end == nil {
 		cancel() // without a wait, only a probe that has already failed rejects the request
 	} else {
@@ -89,7 +90,7 @@ const maxRetryJitter = time.Second
 // if the upstream is not back within connect_timeout, the client disconnects, too many requests are waiting, or
 // the proxy shuts down.
 func (a *Admission) AwaitRetry() bool {
-	end := a.BeginWaiting()
+	end := a.BeginWaiting(limits.ForUpstream)
 	if end == nil {
 		return false
 	}

@@ -30,15 +30,15 @@ type Limits struct {
 
 	replaying atomic.Int64 // bytes of the replays that are waiting for a reservation
 
-	mu           sync.Mutex
-	config       Config
-	requests     int       // admitted requests that are not waiting
-	waiting      int       // requests that are currently waiting; see Reservation.BeginWaiting
-	waitingBytes int64     // reserved bytes that belong to waiting requests
-	reserved     int64     // total bytes reserved
-	queue        list.List // FIFO queue of *waiter
-	accounts     []*Account
-	clientBytes  int64 // total bytes of the accounts
+	mu          sync.Mutex
+	config      Config
+	requests    int       // admitted requests that are not waiting
+	waiting     load      // of all waiting requests; see Reservation.BeginWaiting
+	duplicates  load      // the part of waiting that waits ForOriginal
+	reserved    int64     // total bytes reserved
+	queue       list.List // FIFO queue of *waiter
+	accounts    []*Account
+	clientBytes int64 // total bytes of the accounts
 
 	byBytes, byBuffers ranking // for clientBytes and for reserved
 }
@@ -324,34 +324,5 @@ func (l *Limits) grant() {
 		}
 		l.queue.Remove(elem)
 		close(w.decided)
-	}
-}
-
-// BeginWaiting marks an admitted request as waiting for another request's response or for the
-// upstream. The caller must call the returned function when the wait is over.
-//
-// Waiting requests do not count against MaxConcurrent but have separate limits: at most
-// MaxConcurrent requests may wait, and their bodies may use at most half of the memory. They must
-// also fit within ShareCostly. If a limit is reached, BeginWaiting returns nil.
-func (r *Reservation) BeginWaiting() (end func()) {
-	l, bytes := r.limits, r.bytes
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	tooMany := l.config.MaxConcurrent > 0 && l.waiting >= l.config.MaxConcurrent
-	tooLarge := l.waitingBytes+bytes > int64(l.config.MaxBufferedBytes)/2
-	if tooMany || tooLarge || !l.ensureCapacity(0, ShareCostly) {
-		return nil
-	}
-	l.requests--
-	l.waiting++
-	l.waitingBytes += bytes
-	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		// The request count may briefly exceed MaxConcurrent here. That is acceptable because most
-		// requests finish right after waiting, and only one request per key is executed.
-		l.requests++
-		l.waiting--
-		l.waitingBytes -= bytes
 	}
 }

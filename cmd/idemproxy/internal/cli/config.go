@@ -12,10 +12,6 @@ import (
 	"idemproxy/internal/config"
 )
 
-// builtinConfig applies when no file is given. It guards every POST, PUT,
-// PATCH, and DELETE request that has an idempotency key.
-const builtinConfig = `routes: [{name: default, path: "/", missing_header: pass-through}]`
-
 // ConfigFlags holds the flags that locate and override the configuration. The
 // zero value is ready to use.
 type ConfigFlags struct {
@@ -46,10 +42,9 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 // "" if there is none.
 func (c *ConfigFlags) Path() string { return cmp.Or(c.File, os.Getenv(config.FileVariable)) }
 
-// Load loads and validates the configuration. If no file is specified, it uses a built-in route
-// that matches every path.
+// Load loads and validates the configuration.
 func (c *ConfigFlags) Load() (*config.Config, error) {
-	return config.Load(config.Sources{File: c.Path(), Text: builtinConfig, Flags: c.overrides})
+	return config.Load(config.Sources{File: c.Path(), Flags: c.overrides})
 }
 
 // LoadIgnoring is like Load, but ignores the errors in the settings whose paths satisfy ignore. It

@@ -1,0 +1,72 @@
+package limits
+
+// A WaitReason says what a request waits for.
+type WaitReason int
+
+// The reasons for a wait.
+const (
+	ForUpstream WaitReason = iota // the end of a pause or an outage
+	ForOriginal                   // the response to another request with the same key
+)
+
+// A load is what some waiting requests use.
+type load struct {
+	requests    int
+	bodyBytes   int64
+	clientBytes int64 // excludes the requests' connections
+}
+
+func (a load) plus(b load) load {
+	return load{a.requests + b.requests, a.bodyBytes + b.bodyBytes, a.clientBytes + b.clientBytes}
+}
+
+func (a load) minus(b load) load {
+	return load{a.requests - b.requests, a.bodyBytes - b.bodyBytes, a.clientBytes - b.clientBytes}
+}
+
+// BeginWaiting marks an admitted request as waiting. The caller must call the returned function when
+// the wait is over.
+//
+// Waiting requests do not count against MaxConcurrent but have separate limits: at most
+// MaxConcurrent requests may wait, and their bodies may use at most half of the memory. They must
+// also fit within ShareCostly. Duplicates get only half of each, so that new keys can still wait
+// for the upstream. If a limit is reached, BeginWaiting returns nil.
+func (r *Reservation) BeginWaiting(reason WaitReason) (end func()) {
+	l := r.limits
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	own := load{requests: 1, bodyBytes: r.bytes}
+	if r.account != nil {
+		own.clientBytes = r.account.bytes
+	}
+	var asDuplicate load
+	if reason == ForOriginal {
+		asDuplicate = own
+		if !l.fitsWaiting(l.duplicates.plus(own), 2) {
+			return nil
+		}
+	}
+	if !l.fitsWaiting(l.waiting.plus(own), 1) || !l.ensureCapacity(0, ShareCostly) {
+		return nil
+	}
+	l.requests--
+	l.waiting = l.waiting.plus(own)
+	l.duplicates = l.duplicates.plus(asDuplicate)
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		// The request count may briefly exceed MaxConcurrent here. That is acceptable because most
+		// requests finish right after waiting, and only one request per key is executed.
+		l.requests++
+		l.waiting = l.waiting.minus(own)
+		l.duplicates = l.duplicates.minus(asDuplicate)
+	}
+}
+
+// fitsWaiting reports whether total is within 1/divisor of the limits on waiting requests. l.mu must be held.
+func (l *Limits) fitsWaiting(total load, divisor int) bool {
+	tooMany := l.config.MaxConcurrent > 0 && total.requests > max(1, l.config.MaxConcurrent/divisor)
+	return !tooMany &&
+		total.bodyBytes <= int64(l.config.MaxBufferedBytes)/2/int64(divisor) &&
+		total.clientBytes <= l.limit(ShareCostly)/int64(divisor)
+}
