@@ -93,9 +93,9 @@ func TestWarnings(t *testing.T) {
 			"defaults: {ttl: 10m}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, ttl: 59m59s}, {name: d, path: /d, ttl: 1h}]",
 			[]string{"1:17: warning: defaults.ttl: is only 10m", "2:77: warning: routes[2].ttl: is only 59m59s"},
 		},
-		"effective in one route":      {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
-		"effective in no route":       {"defaults: {wait_timeout: 5s}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.wait_timeout: has no effect unless"}},
-		"ineffective but default":     {"routes: [{name: a, path: /a, wait_timeout: 10s, mismatch_status: 422, fingerprint: {enabled: false}}]", nil},
+		"effective in one route":      {"defaults: {wait_timeout: 5s, in_flight: reject}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
+		"effective in no route":       {"defaults: {wait_timeout: 5s, in_flight: reject}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.wait_timeout: has no effect while"}},
+		"ineffective but default":     {"routes: [{name: a, path: /a, in_flight: reject, wait_timeout: 1m, mismatch_status: 422, fingerprint: {enabled: false}}]", nil},
 		"off without other settings":  {"defaults: {lease: 10s}\nroutes: [{name: a, path: /a, methods: [POST], mode: off}]", nil},
 		"off, with other settings":    {"routes: [{name: a, path: /a, mode: off, ttl: 2h, identity: {headers: [X-A]}}]", []string{"1:36: warning: routes[0].mode: is off, so the route's other settings (identity, ttl) have no effect"}},
 		"uncommon method":             {"routes: [{name: a, path: /a, methods: [POST, PSOT]}]", []string{"1:46: warning: routes[0].methods[1]: PSOT is not a common HTTP method"}},
@@ -114,7 +114,7 @@ func TestWarnings(t *testing.T) {
 		"Redis with prefix":           {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
 		"PostgreSQL without prefix":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this postgres"}},
 		"PostgreSQL with own table":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
-		"no routes":                   {"", []string{"1:1: warning: routes: no routes are configured"}},
+		"no routes":                   {"routes: []", []string{"1:9: warning: routes: no routes are configured"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			warnings := otherWarnings(load(t, tc.text))

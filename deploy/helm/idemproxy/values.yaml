@@ -42,9 +42,9 @@ config:
     # -- Store type. Replicas can share `redis` and `postgres`; `memory` and `file` support only one
     # replica
     type: redis
-  # -- Routes to guard, such as `[{name: payments, path: /api/payments, identity_header: X-Account}]`.
-  # The default fails `validate --strict`, because it guards nothing
-  routes: []
+  # List the routes to guard, and how to identify their clients. Without `routes`, a built-in route guards
+  # every POST, PUT, PATCH and DELETE request that has a key, and fails `validate --strict` for lack of an identity.
+  # routes: [{name: payments, path: /api/payments, identity_header: X-Account}]
 # Changes the store or the key settings without duplicates; see docs/guides/kubernetes.md#migrating
 migrate:
   # -- Step 1 of a migration: the new `store`, `defaults` and `routes`, while `config` has the old ones.

@@ -231,3 +231,27 @@ func TestReleaseAndUnknownStatuses(t *testing.T) {
 	})
 	p.AwaitLog(t, `"outcome":"failed"`, `"status":503`, `"unknown":"gateway"`)
 }
+
+func TestReplayedErrorEndsRetries(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
+	cases := []struct {
+		status         int
+		sent, replayed string
+	}{{500, "true", "false"}, {409, "True", "false"}, {500, "", ""}, {500, "false", "false"}, {202, "true", "true"}}
+	for _, tc := range cases {
+		up.SetHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+			if tc.sent != "" {
+				w.Header().Set("X-Should-Retry", tc.sent)
+			}
+			w.WriteHeader(tc.status)
+		})
+		req := harness.Request{Key: harness.NewKey()}
+		first, replay := p.Send(t, req).WantFresh(t, tc.status), p.Send(t, req)
+		replay.WantEqual(t, first, harness.ReplayHeader, "X-Should-Retry")
+		if a, b := first.Get("X-Should-Retry"), replay.Get("X-Should-Retry"); a != tc.sent || b != tc.replayed {
+			t.Errorf("status %d: got X-Should-Retry %q and then %q, want %q and %q", tc.status, a, b, tc.sent, tc.replayed)
+		}
+	}
+	up.WantExecutions(t, len(cases))
+}

@@ -51,3 +51,18 @@ func TestEnvironmentAddsListElements(t *testing.T) {
 		}
 	}
 }
+
+func TestFileWithoutRoutes(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, "")
+	keyed := harness.Request{Target: "/any/path", Key: harness.NewKey()}
+	p.SendAndReplay(t, keyed, 201)
+	p.Send(t, harness.Request{}).WantFresh(t, 201)
+	up.WantExecutions(t, 2)
+
+	p.Reconfigure(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: "  []"})
+	p.Reload()
+	p.AwaitReloads(t, "ok", 1)
+	p.Send(t, keyed).WantFresh(t, 201)
+	up.WantExecutions(t, 3)
+}

@@ -153,10 +153,10 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	check(p.ConfigFile+":1:", "invalid YAML")
 
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // the proxy treats a file without routes as possibly truncated
-	check("the new configuration has no routes")
+	check("the new configuration lists no routes")
 
 	harness.WriteFile(t, p.ConfigFile, "")
-	check("the new configuration has no routes")
+	check("the new configuration lists no routes")
 
 	if err := os.Remove(p.ConfigFile); err != nil {
 		t.Fatal(err)

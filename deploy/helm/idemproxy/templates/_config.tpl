@@ -16,7 +16,7 @@
 {{/* The other configuration file during a migration, or nothing. Its store has the same defaults as the store in config. */}}
 {{- define "idemproxy.otherConfig" -}}
 {{- with or (.Values.migrate).to (.Values.migrate).from -}}
-{{- $other := merge (pick (deepCopy .) "store" "defaults" "routes") (dict "store" (dict "type" "redis") "routes" list) -}}
+{{- $other := merge (pick (deepCopy .) "store" "defaults" "routes") (dict "store" (dict "type" "redis")) -}}
 {{- toYaml (set $other "store" (include "idemproxy.storeConfig" (list $ $other) | fromYaml)) -}}
 {{- end -}}
 {{- end -}}
