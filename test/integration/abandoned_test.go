@@ -26,15 +26,21 @@ func frontProxies(t *testing.T) []otherProxy {
 	cert, key := harness.NewCA(t).Issue("front", "front")
 	server := strings.NewReplacer("listen 443", "listen FROM", "idemproxy:8080", "TO", "/tmp/certificate", cert, "/tmp/key", key).Replace(readFile(t, "deploy/docker/legacy/nginx.conf"))
 	nginx, _, _ := strings.Cut(nginxConfig, "server { listen")
-	traefik := strings.Replace(guideSnippet(t, "(?s)```yaml[^\n]*\n(http:\n  routers:.*?)```"), "9090", "ADMIN", 1)
 	return []otherProxy{
 		haproxy("HAProxy", ""),
 		haproxy("HAProxy HTTP2", guideSnippet(t, "`(proto h2 [^`]+)`")),
 		documentedNginx(t),
 		{name: "nginx of the legacy example", program: "nginx", args: "-e stderr -p DIR -c DIR/config", config: nginx + server + "}"},
 		nghttpxProxy,
-		{name: "Traefik", program: "traefik", args: "--entrypoints.web.address=FROM --providers.file.filename=DIR/config.yaml", config: traefik, suffix: ".yaml"},
+		documentedTraefik(t),
 	}
+}
+
+// documentedTraefik returns Traefik with the configuration of the reverse proxy guide.
+func documentedTraefik(t *testing.T) otherProxy {
+	t.Helper()
+	config := strings.Replace(guideSnippet(t, "(?s)```yaml[^\n]*\n(http:\n  routers:.*?)```"), "9090", "ADMIN", 1)
+	return otherProxy{name: "Traefik", program: "traefik", args: "--entrypoints.web.address=FROM --providers.file.filename=DIR/config.yaml", config: config, suffix: ".yaml"}
 }
 
 // The response to an abandoned form outlives the window only if the proxy in front of idemproxy

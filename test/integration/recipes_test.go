@@ -87,12 +87,13 @@ func runNodeClient(t *testing.T, script string, env ...string) string {
 	return string(out)
 }
 
-// startCaddy starts Caddy with its default proxy settings in front of backend and returns its address.
-func startCaddy(t *testing.T, backend string) string {
+// startCaddy starts Caddy in front of backend and returns its address. The options are subdirectives of reverse_proxy.
+func startCaddy(t *testing.T, backend string, options ...string) string {
 	t.Helper()
 	addr, dir := testenv.FreeAddr(), t.TempDir()
 	file := filepath.Join(dir, "Caddyfile")
-	harness.WriteFile(t, file, fmt.Sprintf("{\n\tadmin off\n}\n:%d {\n\tbind 127.0.0.1\n\treverse_proxy %s\n}\n", testenv.Port(addr), backend))
+	harness.WriteFile(t, file, fmt.Sprintf("{\n\tadmin off\n}\n:%d {\n\tbind 127.0.0.1\n\treverse_proxy %s {\n%s\n}\n}\n",
+		testenv.Port(addr), backend, strings.Join(options, "\n")))
 	cmd := exec.Command(testenv.RequireProgram(t, "caddy"), "run", "--config", file)
 	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+dir, "XDG_DATA_HOME="+dir)
 	testenv.StartProcess(t, cmd, testenv.Listens(addr))
