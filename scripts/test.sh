@@ -160,7 +160,7 @@ examples)
 clients)
 	prefer_race
 	build
-	npm_install clients .cache/clients axios axios-retry stripe
+	npm_install clients .cache/clients axios axios-retry got stripe
 	go_test clients -v -run '^TestClients$' ./test/integration -clients
 	;;
 deploy)

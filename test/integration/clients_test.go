@@ -24,7 +24,7 @@ var runClients = flag.Bool("clients", false, "run the third-party clients and re
 const clientDir = "testdata/clients"
 
 // clients lists the third-party clients, which run in clientDir. For each request, a client prints
-// the status and indicates whether the response is a replay.
+// the status and indicates whether the response is a replay. TIMEOUT_SECONDS sets its timeout.
 var clients = []struct{ name, file, version, command string }{
 	{"curl with `--retry`", "curl.sh", "curl --version", "bash curl.sh --http1.1"},
 	{"curl with `--retry`, HTTP/2", "curl.sh", "curl --version", "bash curl.sh --http2-prior-knowledge"},
@@ -32,6 +32,7 @@ var clients = []struct{ name, file, version, command string }{
 	{"Java, `HttpClient`", "Client.java", "java --version", "java Client.java"},
 	{"Node, `fetch`", "fetch.js", "node --version", "node fetch.js"},
 	{"axios with axios-retry", "axios.js", `node -p "require('axios').VERSION"`, "node axios.js"},
+	{"got with `retry`", "got.js", `node -p "require(process.env.NODE_PATH + '/got/package.json').version"`, "node got.js"},
 	{"Stripe for Node", "stripe.js", `node -p "require('stripe').PACKAGE_VERSION"`, "node stripe.js"},
 	{"requests with `Retry`", "retry.py", "/usr/bin/python3 -c 'import requests; print(requests.__version__)'", "/usr/bin/python3 retry.py"},
 	{"Ruby, `Net::HTTP`", "net_http.rb", "ruby --version", "ruby net_http.rb"},
@@ -106,13 +107,13 @@ func TestClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	head, _, _ := strings.Cut(string(page), "| Client |")
-	table := "| Client | Version | 409 `in_progress` | 503 | Broken connection |\n| --- | --- | --- | --- | --- |\n"
+	table := "| Client | Version | Timeout | 409 `in_progress` | 503 | Broken connection |\n| --- | --- | --- | --- | --- | --- |\n"
 	for _, c := range clients {
 		t.Run(c.name, func(t *testing.T) {
 			version := regexp.MustCompile(`\d+(\.\d+)+`).FindString(strings.Join(runInClientDir(t, c.version), " "))
 			checkBasics(t, c.name, c.command)
-			row := fmt.Sprintf("| [%s](../../test/integration/%s/%s) | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
-				onInProgress(t, c.command), onOverloaded(t, c.command), onConnectionCut(t, c.command))
+			row := fmt.Sprintf("| [%s](../../test/integration/%s/%s) | %s | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
+				onTimeout(t, c.command), onInProgress(t, c.command), onOverloaded(t, c.command), onConnectionCut(t, c.command))
 			if !strings.Contains(table, "/"+c.file+")") { // a program's other variants are tested but not listed
 				table += row
 			}
@@ -152,7 +153,32 @@ func checkBasics(t *testing.T, name, command string) {
 	}
 }
 
-// onInProgress reports how the client handles a 409 for a key that is in progress.
+// onTimeout reports how the client handles its own timeout while the upstream is still working. If the
+// client retries, the retry must wait and get the response.
+func onTimeout(t *testing.T, command string) string {
+	c := newClientFixture(t, "TIMEOUT_SECONDS=3 "+command, "")
+	g := harness.NewGate(t)
+	c.up.SetHandler(harness.Gated(g, respondOK))
+	results := c.send(t, "a-key", "tea")
+	g.AwaitArrival(t)
+	var isWaiting, wasRejected bool
+	harness.Eventually(t, "the client to retry or exit", func() bool {
+		isWaiting = c.Metric(t, `idemproxy_waiting{route="all"}`) > 0
+		wasRejected = strings.Contains(c.Log.String(), `"in_progress"`)
+		return isWaiting || wasRejected || len(results) > 0
+	})
+	g.Open()
+	cell := c.outcome(t, results, 1)
+	switch {
+	case wasRejected:
+		t.Errorf("the retry after a timeout got 409 in_progress; the client's outcome is %q", cell)
+	case isWaiting && cell != "retries":
+		t.Errorf("the retry after a timeout got %q, want 200", cell)
+	}
+	return cell
+}
+
+// onInProgress reports how the client handles a 409 for a key whose first client is still connected.
 func onInProgress(t *testing.T, command string) string {
 	c, g := newClientFixture(t, command, ""), harness.NewGate(t)
 	c.up.SetHandler(harness.Gated(g, respondOK))

@@ -3,11 +3,13 @@ const http = require('http');
 const axios = require('axios');
 const { default: axiosRetry, isNetworkError, retryAfter } = require('axios-retry');
 
-const client = axios.create({ httpAgent: new http.Agent({ keepAlive: true }), validateStatus: (status) => status < 400 });
+const timeout = 1000 * (process.env.TIMEOUT_SECONDS ?? 60);
+const client = axios.create({ timeout, httpAgent: new http.Agent({ keepAlive: true }), validateStatus: (status) => status < 400 });
 axiosRetry(client, {
   retries: 5,
+  shouldResetTimeout: true, // otherwise, all attempts share one timeout
   retryDelay: (n, error) => retryAfter(error) || 100 * n,
-  retryCondition: (error) => isNetworkError(error) || [409, 503].includes(error.response?.status),
+  retryCondition: (error) => isNetworkError(error) || error.code === 'ECONNABORTED' || [409, 503].includes(error.response?.status),
 });
 
 async function main([url, ...args]) {

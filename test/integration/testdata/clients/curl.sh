@@ -8,7 +8,7 @@ while [ $# -gt 0 ]; do
 	*) form=(-d "item=$2") ;;
 	esac
 	# shellcheck disable=SC2206 # word splitting is intended
-	all+=(--next $options --retry 5 -sS -w '\n= %{http_code} %header{x-idempotent-replay}\n' -H "Idempotency-Key: $1" "${form[@]}" "$url")
+	all+=(--next $options --retry 5 --max-time "${TIMEOUT_SECONDS:-60}" -sS -w '\n= %{http_code} %header{x-idempotent-replay}\n' -H "Idempotency-Key: $1" "${form[@]}" "$url")
 	options=
 	shift 2
 done

@@ -8,7 +8,8 @@ async function main([url, ...args]) {
       body.append('file', new Blob([fs.readFileSync(args[i + 1])]), 'file');
     }
     try {
-      const res = await fetch(url, { method: 'POST', headers: { 'Idempotency-Key': args[i] }, body });
+      const signal = AbortSignal.timeout(1000 * (process.env.TIMEOUT_SECONDS ?? 60));
+      const res = await fetch(url, { method: 'POST', headers: { 'Idempotency-Key': args[i] }, body, signal });
       await res.text();
       console.log(res.status, res.headers.get('X-Idempotent-Replay') ?? '');
     } catch {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -34,6 +35,11 @@ func main() {
 		}
 		var header metadata.MD
 		ctx := metadata.AppendToOutgoingContext(context.Background(), "idempotency-key", os.Args[i])
+		if timeout, err := time.ParseDuration(os.Getenv("TIMEOUT_SECONDS") + "s"); err == nil {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, timeout) // one deadline for all attempts
+			defer cancel()
+		}
 		if err := conn.Invoke(ctx, "/shop.Till/Pay", wrapperspb.String(item), new(wrapperspb.StringValue), grpc.Header(&header)); err != nil {
 			fmt.Println(status.Code(err))
 			continue

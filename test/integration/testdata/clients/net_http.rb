@@ -1,7 +1,7 @@
 require 'net/http'
 
 uri = URI(ARGV.shift)
-http = Net::HTTP.start(uri.host, uri.port)
+http = Net::HTTP.start(uri.host, uri.port, read_timeout: ENV.fetch('TIMEOUT_SECONDS', 60).to_i)
 ARGV.each_slice(2) do |key, item|
   request = Net::HTTP::Post.new(uri, 'Idempotency-Key' => key)
   if item.include?('/')
@@ -12,7 +12,7 @@ ARGV.each_slice(2) do |key, item|
   begin
     response = http.request(request)
     puts "#{response.code} #{response['X-Idempotent-Replay']}"
-  rescue EOFError, SystemCallError
+  rescue EOFError, SystemCallError, Net::ReadTimeout
     puts 'error'
   end
 end

@@ -3,7 +3,8 @@ const Stripe = require('stripe');
 
 async function main([url, ...args]) {
   const { protocol, hostname, port } = new URL(url);
-  const stripe = new Stripe('sk_test_0123456789abcdef', { protocol: protocol.slice(0, -1), host: hostname, port, telemetry: false, maxNetworkRetries: 5 });
+  const timeout = 1000 * (process.env.TIMEOUT_SECONDS ?? 60);
+  const stripe = new Stripe('sk_test_0123456789abcdef', { protocol: protocol.slice(0, -1), host: hostname, port, telemetry: false, maxNetworkRetries: 5, timeout });
   for (let i = 0; i < args.length; i += 2) {
     const options = { idempotencyKey: args[i] };
     const sent = args[i + 1].includes('/')
