@@ -127,6 +127,10 @@ Open the demo in a browser, or run this twice and see only one charge below:
 
   curl -i PROXY/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 
+This client times out on a slow payment, retries, and gets the result of one charge:
+
+  curl 'PROXY/payments?slow=4s' -m 2 --retry 3 -H 'Idempotency-Key: order-2' -d '{"amount": 500}'
+
 Press Ctrl-C to stop.
 
 `

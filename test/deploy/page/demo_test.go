@@ -37,7 +37,7 @@ func totalCharges(t *testing.T, url string) int {
 }
 
 // On the demo's first page, a repeated payment is charged twice without the proxy and once with it,
-// even if the first response is lost.
+// even if the client times out or the first response is lost.
 func TestDemoPayments(t *testing.T) {
 	t.Parallel()
 	url := startDemo(t)
@@ -50,6 +50,8 @@ func TestDemoPayments(t *testing.T) {
 	}{
 		{"#twice-unguarded", `^201: the API created .*\n201: the API created`, 2, 0},
 		{"#twice-guarded", `^201: the API created .*\n201: idemproxy replayed`, 1, 0},
+		{"#timeout-unguarded", `^Timeout: .*\n201: the API created .*$`, 2, 0},
+		{"#timeout-guarded", `^Timeout: .*\n201: the retry waited .* pay_\w+\.$`, 1, 0},
 		{"#lost-unguarded", `^502: .*\n201: the API created`, 2, 0},
 		{"#lost-guarded", `^502: .*\n409: the outcome is unknown`, 1, 0},
 		{"#lost-resent", `^201: another customer.*\n201: .* idemproxy resent .*\n201: idemproxy replayed`, 1, 1},
