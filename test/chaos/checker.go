@@ -84,6 +84,7 @@ type result struct {
 	found                          [anomalyCount]int
 	reconciliation                 reconciliation
 	resending                      resending
+	reattaching                    reattaching
 	saved                          int // number of histories saved
 }
 
@@ -112,6 +113,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
 			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend,
 		}
+		v.reattaching.add(h)
 		if err := v.add(key, h); err != nil {
 			return nil, err
 		}
@@ -217,6 +219,7 @@ func (v *result) String() string {
 	summary := strings.Join(found, ", ")
 	summary += fmt.Sprintf("\n  %d requests recovered by the proxy's own retry, %d got the gateway's 502 while the upstream was down",
 		v.ownRetries, v.stages[stageName(stageNoBackend)])
+	summary += "\n  " + v.reattaching.String()
 	if v.reconciliation.keys > 0 {
 		summary += "\n  " + v.reconciliation.String()
 	}
@@ -263,5 +266,5 @@ func (v *result) err() error {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
-	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr())
+	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr(), v.reattachErr())
 }

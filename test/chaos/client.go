@@ -28,6 +28,8 @@ type attempt struct {
 	phase       phase // the instance's phase when the attempt began
 	otherBody   bool  // the body differs from the first body sent with this key
 	slow        bool  // the upstream responds only after the client has disconnected
+	timedOut    bool  // the client disconnected because its own timeout elapsed
+	replaces    int   // number of the timed-out attempt that this one immediately follows, or 0
 	begin, end  int64
 	unsent      bool   // the connection was refused
 	status      int    // 0 if no complete response arrived
@@ -135,11 +137,15 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 		if rng.IntN(20) == 0 {
 			timeout = upTo(rng, 20*time.Millisecond)
 		}
-		if a.slow = op.fingerprint && rng.IntN(3) == 0; a.slow {
+		if a.slow = op.fingerprint && rng.IntN(3) == 0 || op.inFlight == inFlightDefault && rng.IntN(15) == 0; a.slow {
 			timeout = upTo(rng, disconnectMargin)
 		}
 		a.instance = rng.IntN(len(c.instances))
-		return c.send(a, timeout)
+		result := c.send(a, timeout)
+		if result.timedOut && op.inFlight == inFlightDefault && rng.IntN(3) > 0 {
+			return c.retryImmediately(result, rng)
+		}
+		return result
 	}
 	for try, tries, persist := 0, 1+rng.IntN(4), false; try < tries || persist; try++ {
 		a := send(first)
@@ -178,6 +184,7 @@ func (c *clients) send(a attempt, timeout time.Duration) attempt {
 	a.begin = time.Now().UnixNano()
 	c.exchange(c.request(ctx, a), &a)
 	a.end = time.Now().UnixNano()
+	a.timedOut = a.status == 0 && ctx.Err() != nil
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.attempts[a.key] = append(c.attempts[a.key], a)

@@ -31,22 +31,28 @@ upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: CONNECT_TIMEOUT, respons
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
 defaults: {IDENTITY ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
-routes:
-  - {name: reject, path: /reject}
-  - {name: wait, path: /wait, in_flight: wait, wait_timeout: 2s}
-  - {name: reject-fingerprint, path: /reject/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}]}
-  - {name: wait-fingerprint, path: /wait/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}], in_flight: wait, wait_timeout: 2s}
-  - {name: reject-reconcile, path: /reject/reconcile, RECONCILE}
-  - {name: wait-reconcile, path: /wait/reconcile, RECONCILE, in_flight: wait, wait_timeout: 2s}
-  - {name: reject-resend, path: /reject/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504]}
-  - {name: wait-resend, path: /wait/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504], in_flight: wait, wait_timeout: 2s}
-`
+routes:ROUTES`
+
+// routeKinds is repeated for each in_flight policy, whose name replaces NAME.
+const routeKinds = `
+  - {name: NAME, path: /NAME, IN_FLIGHT}
+  - {name: NAME-fingerprint, path: /NAME/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}], IN_FLIGHT}
+  - {name: NAME-reconcile, path: /NAME/reconcile, RECONCILE, IN_FLIGHT}
+  - {name: NAME-resend, path: /NAME/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504], IN_FLIGHT}`
+
+// routes returns the text that replaces ROUTES in the configuration.
+func routes() string {
+	with := func(name inFlight, settings string) string {
+		return strings.NewReplacer("NAME", string(name), "IN_FLIGHT", settings, "RECONCILE", reconcileSettings).Replace(routeKinds)
+	}
+	return with(inFlightDefault, "wait_timeout: 2s") + with(inFlightReject, "in_flight: reject") + with(inFlightWait, "in_flight: wait, wait_timeout: 2s") + "\n"
+}
 
 // identitySetting replaces IDENTITY in the configuration, except in the old file of a migration.
 // The fingerprint routes are invalid without an identity, so they always have one.
 const identitySetting = "identity_header: X-Account,"
 
-// reconcileSettings replaces RECONCILE in the configuration.
+// reconcileSettings replaces RECONCILE in routeKinds.
 const reconcileSettings = `methods: [POST], reference: {header: X-Key}, on_unknown_outcome: reconcile,
      reconcile: {url: "/items?reference={reference}", items: /data, match: /reference, status: 201}`
 
@@ -118,7 +124,7 @@ func (r *run) configuration(p *instance, section, server, identity string) strin
 	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
 		"CONNECT_TIMEOUT", connectTimeout.String(), "WINDOW", fingerprintWindow.String(), "IDENTITY", identity).
-		Replace(strings.NewReplacer("SECTION", section, "RECONCILE", reconcileSettings).Replace(configuration))
+		Replace(strings.NewReplacer("SECTION", section, "ROUTES", routes()).Replace(configuration))
 }
 
 // reload changes the TTL in the instance's configuration file and waits until the instance has

@@ -14,7 +14,8 @@ import (
 // Until then, the proxy has no evidence that the service deduplicates, and holds unknown outcomes.
 func (c *clients) warmUp(ctx context.Context) error {
 	const tries = 10 // the first requests may time out on a busy machine
-	for _, op := range []operation{{resend: true}, {resend: true, wait: true}} {
+	for _, routes := range []inFlight{inFlightDefault, inFlightReject, inFlightWait} {
+		op := operation{resend: true, inFlight: routes}
 		var a attempt
 		for try := 0; !a.committed(); try++ {
 			if try == tries {

@@ -11,14 +11,24 @@ type operation struct {
 	fingerprint bool // clients send no key, and the proxy derives one
 	reconcile   bool // the route has on_unknown_outcome: reconcile
 	resend      bool // the route has on_unknown_outcome: resend
-	wait        bool // the route has in_flight: wait
+	inFlight    inFlight
 }
+
+// An inFlight names the routes that share an in_flight policy.
+type inFlight string
+
+const (
+	inFlightDefault inFlight = "default" // in_flight is not set, which means reattach
+	inFlightReject  inFlight = "reject"
+	inFlightWait    inFlight = "wait"
+)
 
 // operation returns the operation for a key number. Keys 2n and 2n+1 represent two accounts that
 // use the same Idempotency-Key, so they get the same operation.
 func (c *clients) operation(key int) operation {
 	shared := key / 2
-	op := operation{wait: shared%4 == 0, reconcile: c.only == reconcile, resend: c.only == resend}
+	policies := [...]inFlight{inFlightWait, inFlightDefault, inFlightReject, inFlightDefault}
+	op := operation{inFlight: policies[shared%4], reconcile: c.only == reconcile, resend: c.only == resend}
 	switch eighth := shared / 4 % 8; {
 	case !c.keepsClaims:
 	case eighth == 0 && (c.only == "" || op.resend):
@@ -33,10 +43,7 @@ func (c *clients) operation(key int) operation {
 
 // target returns the path and query of a hop. Hop 0 is the original request.
 func (op operation) target(hop int) string {
-	path := "/reject"
-	if op.wait {
-		path = "/wait"
-	}
+	path := "/" + string(op.inFlight)
 	if op.fingerprint {
 		path += "/fingerprint"
 	}

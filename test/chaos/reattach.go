@@ -1,0 +1,76 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+)
+
+// retryImmediately repeats an attempt that timed out, without a backoff.
+func (c *clients) retryImmediately(timedOut attempt, rng *rand.Rand) attempt {
+	retry := attempt{key: timedOut.key, hop: timedOut.hop, otherBody: timedOut.otherBody, replaces: timedOut.number, instance: rng.IntN(len(c.instances))}
+	return c.send(retry, responseTimeout)
+}
+
+// reattachMargin is how long before the upstream's response a retry must be sent to count. A later retry
+// could find the record without waiting.
+const reattachMargin = 500 * time.Millisecond
+
+// reattaching counts the immediate retries of requests that were still running.
+type reattaching struct {
+	retries    int
+	paused     int // reached a paused instance, and are not counted below
+	reattached int // got the response to the request that timed out
+	rejected   int // got in_progress
+}
+
+func (r *reattaching) add(h *history) {
+	for _, a := range h.attempts {
+		i := slices.IndexFunc(h.executions, func(e execution) bool {
+			return e.attempt == a.replaces && max(a.begin, e.at)+int64(reattachMargin) < e.respondedAt()
+		})
+		if a.replaces == 0 || i < 0 {
+			continue
+		}
+		r.retries++
+		if h.pausedDuring(a) {
+			r.paused++
+			continue
+		}
+		count(&r.reattached, a.replay && a.digest == h.executions[i].digest)
+		count(&r.rejected, a.code == "in_progress")
+	}
+}
+
+// pausedDuring reports whether an attempt's instance was paused during the attempt. A pause can hide a disconnect, or
+// delay a retry until it finds the record without waiting.
+func (h *history) pausedDuring(a attempt) bool {
+	return slices.ContainsFunc(h.events, func(ev event) bool {
+		return strings.HasPrefix(ev.name, "instance paused") && ev.instance == a.instance && ev.from <= a.end && a.begin <= ev.to
+	})
+}
+
+func (r *reattaching) String() string {
+	return fmt.Sprintf("%d immediate retries of a running request: %d reattached, %d got in_progress, %d reached a paused instance",
+		r.retries, r.reattached, r.rejected, r.paused)
+}
+
+// reattachErr fails a run in which too few retries reattached. It ignores the retries that ended
+// otherwise, such as with an unknown outcome, because their number depends only on the faults.
+func (v *result) reattachErr() error {
+	const (
+		enoughKeys    = 1000
+		enoughRetries = 20
+	)
+	switch r := &v.reattaching; {
+	case v.only != resend && v.keyCount >= enoughKeys && r.retries == 0:
+		return errors.New("inconclusive run: no client retried immediately while its request was running")
+	case v.only != resend && r.retries-r.paused >= enoughRetries && 3*r.reattached <= r.rejected:
+		return fmt.Errorf("only %d immediate retries reattached, and %d got in_progress", r.reattached, r.rejected)
+	default:
+		return nil
+	}
+}
