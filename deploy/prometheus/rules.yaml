@@ -166,8 +166,8 @@ groups:
         annotations:
           summary: 'Many requests on route {{ $labels.route }} are rejected with {{ $labels.reason }}.'
           description: >-
-            Clients get 409 or 422. First find the client in the access log by route and code. in_progress: it retries before the upstream
-            has responded, or the wait queue is full. key_reuse: it sends the same key for different requests. replay_scope: its credentials
+            Clients get 409 or 422. First find the client in the access log by route and code. in_progress: it sends concurrent duplicates,
+            its disconnects don't reach the proxy, or the wait queue is full. key_reuse: it sends the same key for different requests. replay_scope: its credentials
             changed between attempts. response_not_stored: the request was executed, but its response was not kept.
           runbook: docs/operations/troubleshooting.md#many-conflicts
 

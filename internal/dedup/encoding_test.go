@@ -20,14 +20,14 @@ func TestEveryItem(t *testing.T) {
 		Header: Fields{
 			"A": {"b"}, "Accept-Ranges": {"bytes"}, "Allow": {"x"}, "Content-Length": {"2"}, "Date": {"Thu, 01 Jan 1970 00:00:01 GMT"},
 		},
-		Instance: "i", hold: 8 * time.Millisecond, ttl: 9 * time.Millisecond, evidence: 10, slot: quotaSlot{"q", 7}, redirect: redirectLink{"f", "t"},
+		Instance: "i", hold: 8 * time.Millisecond, ttl: 9 * time.Millisecond, evidence: 10, clientGone: true, slot: quotaSlot{"q", 7}, redirect: redirectLink{"f", "t"},
 		Request: policy.RequestInfo{Method: "M", Path: "/", RequestID: "d", Reference: "e", ReferenceSource: "s", ReferenceUnreliable: true},
 	}
 	const want = "\x04\x08\xd0\x0f\x12\x03\x01\x00\x02\x1a\x01\x03\x22\x01r\x28\xc9\x01" + // tags 1 to 5
 		"\x3a\x0c\x00\x01A\x01b\x04\x0c\x01x\x03\x02\x01\x42\x03\x01\x01T" + // header and trailer
 		"\x4a\x01q\x50\x07\x5a\x01i\x60\x08\x68\x09\x72\x01M\x7a\x01/" + // 9 to 15
 		"\x80\x01\x01\x8a\x01\x01c\x90\x01\x04\x98\x01\x05\xa0\x01\x06\xaa\x01\x01f\xb2\x01\x01t" + // 16 to 22
-		"\xb8\x01\x0a\xc2\x01\x01d\xca\x01\x01e\xd2\x01\x01s\xd8\x01\x01" + // 23 to 27
+		"\xb8\x01\x0a\xc2\x01\x01d\xca\x01\x01e\xd2\x01\x01s\xd8\x01\x01\xe0\x01\x01" + // 23 to 28
 		"\x32\x02ok"
 	b := r.Encode()
 	if got := string(b[:len(b)-4]); got != want {

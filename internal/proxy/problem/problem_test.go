@@ -32,6 +32,7 @@ func TestEveryReason(t *testing.T) {
 		want := map[string]any{
 			"type": "urn:idemproxy:problem:" + string(reason), "title": tmpl.title, "status": float64(statuses()[reason]),
 			"detail": "Some detail.", "code": string(reason), "error": tmpl.summary,
+			"message": "Some detail.", "error_description": "Some detail.",
 		}
 		if w.Code != statuses()[reason] || !maps.Equal(body, want) {
 			t.Errorf("got %d %v, want %v", w.Code, body, want)

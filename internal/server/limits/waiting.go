@@ -9,6 +9,9 @@ const (
 	ForOriginal                   // the response to another request with the same key
 )
 
+// duplicateDivisor gives duplicates half of what waiting requests may use.
+const duplicateDivisor = 2
+
 // A load is what some waiting requests use.
 type load struct {
 	requests    int
@@ -42,7 +45,7 @@ func (r *Reservation) BeginWaiting(reason WaitReason) (end func()) {
 	var asDuplicate load
 	if reason == ForOriginal {
 		asDuplicate = own
-		if !l.fitsWaiting(l.duplicates.plus(own), 2) {
+		if !l.fitsWaiting(l.duplicates.plus(own), duplicateDivisor) {
 			return nil
 		}
 	}

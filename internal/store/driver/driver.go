@@ -7,7 +7,7 @@
 //	operation  expected version  next entry
 //	claim      Version{}         Entry{State: Claimed, Token: t, Lease: l, TTL: d, Data: b}
 //	renew      {t, Claimed}      Entry{Lease: l}
-//	annotate   {t, Claimed}      Entry{Data: b}
+//	mark       {t, Claimed}      Entry{Data: b}
 //	complete   {t, Claimed}      Entry{State: Recorded, TTL: d, Data: b}
 //	give up    {t, Claimed}      Entry{State: Unknown}
 //	release    {t, Claimed}      Entry{}

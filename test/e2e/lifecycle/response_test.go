@@ -106,9 +106,10 @@ func TestStatusOnlyStreamOutlivesItsClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	conn.Close()
-	p.Send(t, req).WantRejected(t, 409, "in_progress")
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1) // the disconnect marks the claim
+	retry := p.StartWaiters(t, 1, req)[0]
 	gate.Open()
-	wantBareReplay(t, p.SendUntilFinal(t, req), 200)
+	wantBareReplay(t, retry.Wait(t), 200)
 	up.WantExecutions(t, 1)
 }
 

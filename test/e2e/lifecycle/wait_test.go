@@ -308,7 +308,7 @@ func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 		}
 		harness.Created(w, r)
 	})
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.WithLimits(strings.ReplaceAll(harness.WaitingRoute, "path: /pay", "path: /pay, max_request_body: 64KiB"), "max_concurrent: 5, max_buffered_bytes: 256KiB")})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.WithLimits(strings.ReplaceAll(harness.WaitingRoute, "path: /pay", "path: /pay, max_request_body: 64KiB"), "max_concurrent: 10, max_buffered_bytes: 512KiB")})
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 30<<10)}
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
@@ -318,7 +318,7 @@ func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	for range 4 {
 		all = append(all, p.StartWaiters(t, 1, req)...)
 	}
-	p.Send(t, req).WantRejected(t, 409, "in_progress") // a fifth waiter would exceed half of max_buffered_bytes
+	p.Send(t, req).WantRejected(t, 409, "in_progress") // a fifth waiter would exceed a quarter of max_buffered_bytes
 	for range 3 {
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 	}
@@ -339,7 +339,7 @@ func TestWaitersReleaseMemory(t *testing.T) {
 	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		harness.Gated(gates[r.Body[0]], harness.Created)(w, r)
 	})
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.WithLimits(strings.ReplaceAll(harness.WaitingRoute, "path: /pay", "path: /pay, max_request_body: 64KiB"), "max_buffered_bytes: 256KiB")})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.WithLimits(strings.ReplaceAll(harness.WaitingRoute, "path: /pay", "path: /pay, max_request_body: 64KiB"), "max_buffered_bytes: 512KiB")})
 	var replayed float64
 	for letter, g := range gates {
 		req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat(string(letter), 30<<10)}
