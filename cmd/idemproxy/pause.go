@@ -32,8 +32,9 @@ On Linux, root and the proxy's user can pause the local instance without any fla
 other instances, pass --control and --token-file.
 
 By default, the upstream is ready when a connection to it stays open for one second and
-upstream.health_path responds. Without that setting, / must respond if it did before. With
---ready, it is ready when the given path returns a status other than 404, 502, 503, or 504.
+upstream.health_path passes the probe. Without that setting, / must respond if it did before.
+With --ready, it is ready when the given path returns a status other than 404, 500, 502, 503,
+or 504. These requests have the Host of the latest guarded request that succeeded.
 
 Exit codes: the exit code of COMMAND, or 1 if COMMAND was not run or the upstream did not
 become ready.`

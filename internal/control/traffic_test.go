@@ -15,7 +15,7 @@ func TestTrafficHistory(t *testing.T) {
 		var h trafficHistory
 		go h.record(t.Context(), m)
 		for range 2 * maxSamples {
-			m.Route("busy").Failed(0)
+			m.Route("busy").Failed("", 0)
 			time.Sleep(sampleInterval)
 			synctest.Wait()
 		}

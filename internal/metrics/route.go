@@ -15,7 +15,7 @@ import (
 type Route struct {
 	PassedThrough, LostLeases, ClientsGone  prometheus.Counter
 	Recovered, Resends, MissingOperationIDs prometheus.Counter
-	ReplayedErrors                          prometheus.Counter
+	RecordedErrors, ReplayedErrors          prometheus.Counter
 	InFlight, Waiting, Unrecorded           prometheus.Gauge
 
 	UnknownOutcomes               Counters // by one of Causes
@@ -68,6 +68,7 @@ func newRoute(f factory) *Route {
 			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
 			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}).WithLabelValues(),
 		replays:        f.counter("replays_total", "Requests served from a recorded response without reaching the upstream."),
+		RecordedErrors: f.counter("recorded_errors_total", "Responses with a 5xx status that were recorded, so that every retry gets the same error."),
 		ReplayedErrors: f.counter("replayed_errors_total", "Replays of a response with a 5xx status."),
 		conflicts: f.counters("conflicts_total",
 			"Requests rejected because they conflict with the stored state of their key.", "reason", conflicts...),
@@ -149,8 +150,13 @@ func (r *Route) Released(overhead, upstream time.Duration) {
 }
 
 // Failed counts a guarded request for which the upstream was unreachable, failed, timed out, or
-// returned a status in unknown_statuses.
-func (r *Route) Failed(overhead time.Duration) { r.failed.observe(overhead) }
+// returned a status in unknown_statuses. The reason is the error code of the response, if any.
+func (r *Route) Failed(reason string, overhead time.Duration) {
+	r.failed.observe(overhead)
+	if reason == "upstream_unreachable" { // the same error as after a failed probe, so one series counts both
+		r.rejects.Inc(reason)
+	}
+}
 
 // ForwardsUnknownRetries records whether the route's policy is to forward the retry of an unknown outcome.
 func (r *Route) ForwardsUnknownRetries(forwards bool) { setFlag(r.forwardsUnknown, forwards) }

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -19,11 +21,32 @@ const (
 	probeOpenTime = time.Second
 	// probeTimeout limits one probe.
 	probeTimeout = 10 * time.Second
+	// probeReadTime and probeReadSize limit how much of the response body a probe reads.
+	probeReadTime = 50 * time.Millisecond
+	probeReadSize = 256 << 10
 )
+
+// A Target is what a probe copies from a client's request, so that it reaches the same service.
+type Target struct {
+	Host  string // empty for the host of upstream.url
+	HTTPS bool   // X-Forwarded-Proto is https; without that, many services answer with a redirect
+	HTTP2 bool   // a gRPC service may accept nothing else
+}
+
+// TargetOf returns the target of an outbound request.
+func (u *Upstream) TargetOf(req *http.Request) Target {
+	proto, _, _ := strings.Cut(req.Header.Get("X-Forwarded-Proto"), ",")
+	t := Target{HTTPS: strings.EqualFold(proto, "https"), HTTP2: u.usesHTTP2(req)}
+	if u.config.PreserveHost {
+		t.Host = req.Host
+	}
+	return t
+}
 
 // A Readiness says when a restarted upstream is ready.
 type Readiness struct {
-	// Path, if set, must return a status other than 404, 502, 503, or 504. Otherwise, a new connection must stay open.
+	Target Target
+	// Path, if set, must return a status other than 404, 500, 502, 503, or 504. Otherwise, a new connection must stay open.
 	Path string
 	// Probe means that without Path, a probe must pass as well, because a gateway accepts connections without its service.
 	Probe bool
@@ -33,49 +56,63 @@ type Readiness struct {
 func (u *Upstream) WaitReady(ctx context.Context, r Readiness) error {
 	return redial(ctx, func() (retry bool, err error) {
 		if r.Path != "" {
-			err = u.probeGet(ctx, "", r.Path, http.StatusNotFound)
+			err = u.probeGet(ctx, r.Target, r.Path, http.StatusNotFound, http.StatusInternalServerError)
 		} else if err = u.probeConn(ctx); err == nil && r.Probe {
-			err = u.probeGet(ctx, "", u.healthPath())
+			err = u.probeHealth(ctx, r.Target)
 		}
 		return err != nil, err
 	})
 }
 
 // HasUsefulProbe reports whether a probe shows that the service is up: health_path is set, or "/" passes now.
-func (u *Upstream) HasUsefulProbe(ctx context.Context) bool {
+func (u *Upstream) HasUsefulProbe(ctx context.Context, t Target) bool {
 	if u.config.HealthPath != "" {
 		return u.config.HealthPath != NoProbe
 	}
-	return u.Probe(ctx, "") == nil
+	return u.Probe(ctx, t) == nil
 }
 
-func (u *Upstream) healthPath() string { return cmp.Or(u.config.HealthPath, "/") }
-
-// Probe sends a GET request for health_path, or else for "/". It fails on status 502, 503, or 504, on a connection
-// error, or if no header arrives within probeTimeout. An empty host selects that of upstream.url. The error
-// contains no client data.
-func (u *Upstream) Probe(ctx context.Context, host string) error {
-	if err := u.probeGet(context.WithValue(ctx, dialOnceKey{}, true), host, u.healthPath()); err != nil {
+// Probe sends a GET request for health_path, or else for "/". It fails on status 502, 503, or 504, on 500 from
+// health_path, on a connection error, or if no header arrives within probeTimeout. The error contains no client data.
+func (u *Upstream) Probe(ctx context.Context, t Target) error {
+	if err := u.probeHealth(context.WithValue(ctx, dialOnceKey{}, true), t); err != nil {
 		return RedactError(err)
 	}
 	return nil
 }
 
+func (u *Upstream) probeHealth(ctx context.Context, t Target) error {
+	if u.config.HealthPath == "" { // "/" may answer 500 while the service works
+		return u.probeGet(ctx, t, "/")
+	}
+	return u.probeGet(ctx, t, u.config.HealthPath, http.StatusInternalServerError)
+}
+
 // probeGet fails if a GET request for path gets no response, a gateway error, or one of the given statuses.
-func (u *Upstream) probeGet(ctx context.Context, host, path string, failures ...int) error {
+func (u *Upstream) probeGet(ctx context.Context, t Target, path string, failures ...int) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.URL.String()+path, nil)
 	if err != nil {
 		return err
 	}
-	req.Host = cmp.Or(host, req.Host)
+	req.Host = cmp.Or(t.Host, req.Host)
 	req.Header.Set("User-Agent", "idemproxy-probe")
-	res, err := u.Unguarded.RoundTrip(req)
+	if t.HTTPS {
+		req.Header.Set("X-Forwarded-Proto", "https")
+	}
+	transport := u.Unguarded
+	if t.HTTP2 {
+		transport = u.unguardedHTTP2
+	}
+	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
+	// Closing an unread body resets the connection, which some servers log as an error.
+	defer time.AfterFunc(probeReadTime, cancel).Stop()
+	_, _ = io.CopyN(io.Discard, res.Body, probeReadSize)
 	if slices.Contains(append(failures, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout), res.StatusCode) {
 		return fmt.Errorf("probe returned status %d", res.StatusCode)
 	}

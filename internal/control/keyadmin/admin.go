@@ -60,7 +60,7 @@ var ErrNotAudited = errors.New("the change was applied, but the audit log could 
 type Filter struct {
 	State     dedup.KeyState
 	Route     string
-	Reference string        // only keys that are in progress or unknown have a reference
+	Reference string        // a completed key has a reference only if its status is 5xx
 	Cause     string        // cause of an unknown outcome
 	Status    int           // status code of the recorded response
 	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock

@@ -29,15 +29,6 @@ func (a *Admission) host() string {
 	return ""
 }
 
-// UpstreamFailed reports that the upstream has left the request's outcome unknown.
-func (a *Admission) UpstreamFailed() { a.controller.Outages.Failed(a.host()) }
-
-// UpstreamSucceeded reports that the service has handled the request, which was sent at the given time.
-func (a *Admission) UpstreamSucceeded(sent time.Time) { a.controller.Outages.Succeeded(a.host(), sent) }
-
-// UpstreamRejected is like UpstreamSucceeded, for an error response that leaves no unknown outcome.
-func (a *Admission) UpstreamRejected(sent time.Time) { a.controller.Outages.Rejected(a.host(), sent) }
-
 // AdmitNewKey reports whether the request may claim a free key and be forwarded now. It may not during a
 // pause or an outage, whose end the caller awaits with AwaitNewKey.
 func (a *Admission) AdmitNewKey() bool {

@@ -10,15 +10,15 @@ import (
 // staleAfter is how long a host is still reported as down after its latest probe. Without traffic there are no probes.
 const staleAfter = 15 * time.Second
 
-// advice returns a suggestion to set health_path if probing "/" has proved useless for h, and otherwise "".
+// advice returns a suggestion about health_path if the probe has proved useless for h, and otherwise "".
 func (d *Detector) advice(h *host) string {
 	switch {
-	case !d.options.DefaultPath:
-		return ""
-	case h.state == ignoring && h.nextProbe.After(h.probeBegan): // a probe has failed since the success
+	case h.state == distrusted && h.nextProbe.After(h.probeBegan): // a probe has failed since the success
 		return "GET / fails although the service works, so outages are not detected; set upstream.health_path"
-	case h.falseAlarms == maxFalseAlarms && time.Since(h.lastFailure) < quietPeriod:
-		return "requests keep failing although GET / works; if a gateway answers it without the service, set upstream.health_path"
+	case h.failures.falseAlarms == maxFalseAlarms && h.failures.isRecent():
+		return "requests keep failing although the probe passes; if a gateway answers it without the service, set upstream.health_path to a path that reaches the service"
+	case h.state == up && h.errorsInARow >= manyErrors && h.serverErrors.isRecent():
+		return "requests keep getting 500 although the probe passes; if a dependency such as the database is down, upstream.health_path should check it"
 	default:
 		return ""
 	}
@@ -30,7 +30,7 @@ func (d *Detector) Conditions() []health.Condition {
 	defer d.mu.Unlock()
 	var outage, probe health.Condition
 	for _, h := range d.hosts {
-		if !d.isReal(h) {
+		if !d.mayBeGenuine(h) {
 			continue
 		}
 		if h.state == down && time.Since(h.probeBegan) < staleAfter {

@@ -1,6 +1,10 @@
 package outage
 
-import "time"
+import (
+	"time"
+
+	"idemproxy/internal/upstream"
+)
 
 // A trial is a new key that is forwarded although the probe fails. A false alarm is a failed request after
 // which the probe passes.
@@ -13,38 +17,44 @@ const (
 	// hungProbe is how long a probe may run before another starts beside it. A gateway may still be connecting
 	// to a dead backend when the new one is ready.
 	hungProbe = time.Second
+	// maxRootProbes limits the concurrent probes of "/", which may be slow enough to occupy all of the service's workers.
+	maxRootProbes = 2
 	// The time between two trials doubles from firstTrial to maxTrialInterval.
 	firstTrial, maxTrialInterval = 4 * time.Second, 30 * time.Second
 	// maxFalseAlarms limits how many failures in a row can be ignored. With a probe after every failure, the probes
 	// would take the turns of the live backends in a round robin, and leave the dead one to real requests.
 	maxFalseAlarms = 7
-	// maxUnluckyProbes is how many probes may fail in a false alarm, because they too can reach a dead backend.
-	maxUnluckyProbes = 2
+	// maxBriefFailures is how many probes may fail in a false alarm, because they too can reach a dead backend.
+	maxBriefFailures = 2
 	// quietPeriod is how long after the last failure the false alarms are forgotten.
 	quietPeriod = time.Minute
+	// manyErrors is the number of 500 responses in a row that suggests an outage which the probe does not show.
+	manyErrors = 20
 )
 
 type state int
 
 const (
-	up       state = iota
-	down           // the latest probe has failed
-	ignoring       // a request has succeeded while the probe was failing, and the probe has not passed since
+	up         state = iota
+	down             // the latest probe has failed
+	distrusted       // a request has succeeded while the probe was failing, and the probe has not passed since
 )
 
 // A host is what a Detector knows about one value of the Host header. Detector.mu guards its fields.
 type host struct {
-	name     string
+	target   upstream.Target // for probes, unless a request has succeeded on the host
 	state    state
 	since    time.Time // when the first of the failed probes began; valid unless the state is up
 	lastUsed time.Time
 	waiters  int // running calls to Detector.Await
 
-	failures    int // of requests, in a row
-	lastFailure time.Time
-	falseAlarms int // each raises the number of failures that start a probe
+	// The counts are separate, because sporadic 500s must not delay the probe after a restart.
+	failures     failureCount // unknown outcomes; a success restarts the count
+	serverErrors failureCount // the service's own 5xx responses
+	lastFailure  time.Time    // of any kind
+	errorsInARow int          // 500 responses since the latest success
 
-	alarm time.Time // when failures called for a probe; zero once a probe has passed
+	alarm time.Time // since when new keys wait briefly for a probe; zero once a probe has passed
 
 	probes       int           // running
 	probed       chan struct{} // closed and replaced whenever a probe ends
@@ -57,15 +67,28 @@ type host struct {
 	nextTrial  time.Time
 }
 
-// countFailure records a failed request, and reports whether it calls for a probe.
-func (h *host) countFailure() bool {
-	now := time.Now()
-	if now.Sub(h.lastFailure) > quietPeriod {
-		h.falseAlarms = 0
+// A failureCount decides which failed requests start a probe. Each false alarm raises the number that it skips.
+type failureCount struct {
+	count       int
+	falseAlarms int
+	last        time.Time
+}
+
+// add records a failed request, and reports whether it calls for a probe.
+func (c *failureCount) add() bool {
+	if !c.isRecent() {
+		c.falseAlarms = 0
 	}
-	h.lastFailure, h.lastUsed = now, now
-	h.failures++
-	return h.failures > h.falseAlarms
+	c.last = time.Now()
+	c.count++
+	return c.count > c.falseAlarms
+}
+
+func (c *failureCount) isRecent() bool { return time.Since(c.last) <= quietPeriod }
+
+func (c *failureCount) addFalseAlarm() {
+	c.count = 0
+	c.falseAlarms = min(c.falseAlarms+1, maxFalseAlarms)
 }
 
 func (h *host) raiseAlarm() {
@@ -77,7 +100,7 @@ func (h *host) raiseAlarm() {
 // probeGrace returns how much longer new keys wait for the running probe. It is at most 0 if they don't.
 func (h *host) probeGrace() time.Duration {
 	switch {
-	case h.probes == 0, h.state == ignoring:
+	case h.probes == 0, h.state == distrusted:
 		return 0
 	case h.state == down:
 		return maxProbeGrace - time.Since(h.probeBegan)
@@ -87,37 +110,50 @@ func (h *host) probeGrace() time.Duration {
 }
 
 func (h *host) probePassed(began time.Time) {
-	alarmed := !h.alarm.IsZero() // otherwise the probe was only for a retry
-	wasBrief := h.state != ignoring && h.failedProbes <= maxUnluckyProbes && !h.wasDownLong()
+	alarmed := !h.alarm.IsZero() && h.failures.count > 0 // otherwise, no unknown outcome has called for the probe
+	wasBrief := h.state != distrusted && h.failedProbes <= maxBriefFailures && !h.wasDownLong()
 	if alarmed && wasBrief {
-		h.falseAlarms = min(h.falseAlarms+1, maxFalseAlarms)
+		h.failures.addFalseAlarm()
 	}
-	if alarmed || h.state != up {
-		h.failures = 0
+	if !wasBrief {
+		h.serverErrors = failureCount{}
+		h.errorsInARow = 0
 	}
-	h.state, h.lastPass, h.failedProbes = up, began, 0
-	h.alarm, h.nextProbe, h.trialBegan = time.Time{}, time.Time{}, time.Time{}
+	if h.state != up {
+		h.failures.count = 0
+	}
+	h.state = up
+	h.lastPass = began
+	h.failedProbes = 0
+	h.alarm = time.Time{}
+	h.nextProbe = time.Time{}
+	h.trialBegan = time.Time{}
 }
 
 // wasDownLong reports whether the host has been down for longer than unlucky probes explain. Without
 // traffic, even a long outage has few probes.
 func (h *host) wasDownLong() bool {
-	return h.state == down && time.Since(h.since) > (maxUnluckyProbes+2)*probeInterval
+	return h.state == down && time.Since(h.since) > (maxBriefFailures+2)*probeInterval
 }
 
 func (h *host) probeFailed(began time.Time) {
 	now := time.Now()
 	if h.state == up {
-		h.state, h.since, h.nextTrial = down, began, now.Add(firstTrial)
+		h.state = down
+		h.since = began
+		h.nextTrial = now.Add(firstTrial)
 	}
 	h.failedProbes++
 	h.nextProbe = now.Add(probeInterval)
-	if h.state == ignoring { // back off, but notice soon if the probe was only late to recover
+	if h.state == distrusted { // back off, but notice soon if the probe was only late to recover
 		h.nextProbe = now.Add(min(now.Sub(h.since), time.Minute))
 	}
 }
 
-func (h *host) ignoreProbe() { h.state, h.nextProbe = ignoring, time.Time{} }
+func (h *host) distrustProbe() {
+	h.state = distrusted
+	h.nextProbe = time.Time{}
+}
 
 // takeTrial reports whether the caller may forward its request to find out whether the probe is wrong.
 func (h *host) takeTrial() bool {
@@ -125,7 +161,8 @@ func (h *host) takeTrial() bool {
 	if now.Before(h.nextTrial) || h.probeGrace() > 0 {
 		return false
 	}
-	h.trialBegan, h.nextTrial = now, now.Add(min(now.Sub(h.since)+firstTrial, maxTrialInterval))
+	h.trialBegan = now
+	h.nextTrial = now.Add(min(now.Sub(h.since)+firstTrial, maxTrialInterval))
 	return true
 }
 

@@ -2,12 +2,16 @@
 //
 // A gateway without a backend accepts requests and answers 502, and each such answer leaves an unknown outcome.
 // Counting these failures would let one client's bad requests stop all others. A failure therefore only starts
-// a probe, which has nothing from the client but its Host, and only a failed probe makes new keys wait.
+// a probe, which has nothing from the client but its upstream.Target, and only a failed probe makes new keys wait.
+//
+// A health_path is the operator's declaration, so it is trusted as a load balancer would trust it. "/" is only a
+// guess, so it is probed after fewer kinds of failure, and requests that succeed overrule it.
 package outage
 
 import (
 	"context"
 	"hash/maphash"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,12 +20,13 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"idemproxy/internal/task"
+	"idemproxy/internal/upstream"
 )
 
 // Options configures a Detector.
 type Options struct {
-	// Probe returns an error if the upstream does not serve the given Host. If it is nil, nothing is detected.
-	Probe func(ctx context.Context, host string) error
+	// Probe returns an error if the upstream does not serve the given target. If it is nil, nothing is detected.
+	Probe func(ctx context.Context, t upstream.Target) error
 	// DefaultPath means that the probe requests "/", which may fail while the service works.
 	DefaultPath bool
 	Serving     context.Context // probes stop when it is done
@@ -36,8 +41,18 @@ type Detector struct {
 	used    atomic.Bool // a request has failed; until then, no request takes the lock
 	served  servedSet
 
-	mu    sync.Mutex
-	hosts map[string]*host // hosts on which a request has failed
+	suggestedForErrors, suggestedForRoot sync.Once // see failedWithDefaultPath
+
+	mu     sync.Mutex
+	hosts  map[string]*host // hosts on which a request has failed, or which were used during another's outage
+	latest latestOutage
+}
+
+// A latestOutage describes the outage of the host that went down most recently.
+type latestOutage struct {
+	began     time.Time
+	confirmed time.Time       // when a probe of any host that is down last failed
+	target    upstream.Target // of that probe
 }
 
 // NewDetector returns a Detector that considers every host to be up.
@@ -47,18 +62,83 @@ func NewDetector(o Options) *Detector {
 	return d
 }
 
-// Failed reports that a guarded request for the named host has left an unknown outcome. It does not block.
-func (d *Detector) Failed(name string) {
+// A Failure describes a guarded request that has left an unknown outcome, or got a 5xx response.
+type Failure struct {
+	Target    upstream.Target
+	Status    int  // 0 if there was no response
+	Unknown   bool // the outcome is unknown
+	TimedOut  bool // the proxy's own timeout has ended the request
+	RootRoute bool // the route matches only "/", so a probe of that path would reach its handler
+}
+
+// Failed reports a failure, which may start a probe. It does not block.
+func (d *Detector) Failed(f Failure) {
 	if d.options.Probe == nil {
 		return
 	}
 	d.used.Store(true)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if h := d.track(name); h != nil && h.countFailure() {
+	h := d.track(f.Target)
+	if h == nil {
+		return
+	}
+	h.target = f.Target
+	h.lastUsed = time.Now()
+	h.lastFailure = h.lastUsed
+	if f.Status == http.StatusInternalServerError {
+		h.errorsInARow++
+	}
+	if d.options.DefaultPath {
+		d.failedWithDefaultPath(h, f)
+	} else {
+		d.failedWithHealthPath(h, f)
+	}
+}
+
+// failedWithHealthPath probes after any failure, but never beside a running probe, because clients can cause
+// failures. The service's own errors are too common to make new keys wait for the result. d.mu must be held.
+func (d *Detector) failedWithHealthPath(h *host, f Failure) {
+	if f.Unknown && f.Status != http.StatusInternalServerError {
+		if h.failures.add() {
+			h.raiseAlarm()
+			if h.probes == 0 {
+				d.probe(h)
+			}
+		}
+		return
+	}
+	if h.serverErrors.add() && h.probes == 0 && time.Since(h.probeBegan) >= probeInterval {
+		h.serverErrors.addFalseAlarm() // host.probePassed undoes this after a real outage
+		d.probe(h)
+	}
+}
+
+// failedWithDefaultPath probes "/" only if the service or its gateway has left an unknown outcome. d.mu must be held.
+func (d *Detector) failedWithDefaultPath(h *host, f Failure) {
+	if h.errorsInARow >= manyErrors {
+		d.suggest(&d.suggestedForErrors, "the service keeps answering 500; if it does so while its database is down, set upstream.health_path to a path that checks the database")
+	}
+	switch {
+	case !f.Unknown, f.TimedOut:
+	case f.RootRoute:
+		d.suggest(&d.suggestedForRoot, "a request failed on a route for /, so probing / could run its handler; to detect this route's outages, set upstream.health_path")
+	case h.failures.add():
 		h.raiseAlarm()
 		d.probe(h)
 	}
+}
+
+func (d *Detector) suggest(once *sync.Once, hint string) {
+	once.Do(func() { d.options.Log.Warn("outages may go unnoticed", zap.String("hint", hint)) })
+}
+
+// LatestTarget returns the target of the latest request that has succeeded, or the zero Target.
+func (d *Detector) LatestTarget() (t upstream.Target) {
+	if latest := d.served.latest.Load(); latest != nil {
+		t = *latest
+	}
+	return t
 }
 
 // update calls f with d.mu held if a request has failed on the named host.
@@ -75,14 +155,15 @@ func (d *Detector) update(name string, f func(*host)) {
 }
 
 // Succeeded reports that the service has handled a guarded request that was sent at the given time.
-func (d *Detector) Succeeded(name string, sent time.Time) {
-	d.served.add(name)
-	d.update(name, func(h *host) {
-		h.failures = 0
+func (d *Detector) Succeeded(t upstream.Target, sent time.Time) {
+	d.served.add(t)
+	d.update(t.Host, func(h *host) {
+		h.failures.count = 0
+		h.errorsInARow = 0
 		if h.isTrial(sent) {
-			h.ignoreProbe()
+			h.distrustProbe()
 		}
-		if h.state == ignoring {
+		if h.state == distrusted {
 			d.probe(h)
 		}
 	})
@@ -99,9 +180,32 @@ func (d *Detector) Rejected(name string, sent time.Time) {
 }
 
 // MustWait reports whether a new key for the named host must call Await before it is claimed.
-func (d *Detector) MustWait(name string) (must bool) {
-	d.update(name, func(h *host) { must = h.state == down || h.probeGrace() > 0 })
-	return must
+func (d *Detector) MustWait(name string) bool {
+	if !d.used.Load() {
+		return false
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.latest.confirmed) < staleAfter {
+		d.probeAfterOutage(name)
+	}
+	h := d.hosts[name]
+	if h == nil {
+		return false
+	}
+	h.lastUsed = time.Now()
+	return h.state == down || h.probeGrace() > 0
+}
+
+// probeAfterOutage probes the named host if another has gone down since its last probe. They probably share a
+// service, so this saves each host from losing a key of its own. d.mu must be held.
+func (d *Detector) probeAfterOutage(name string) {
+	target := d.latest.target
+	target.Host = name
+	if h := d.track(target); h != nil && h.state == up && h.probeBegan.Before(d.latest.began) {
+		h.raiseAlarm()
+		d.probe(h)
+	}
 }
 
 // A Waiter is the kind of request that waits for the upstream.
@@ -120,7 +224,9 @@ func (d *Detector) Await(ctx context.Context, name string, w Waiter) bool {
 	var h *host
 	var lastFailure, graceEnd time.Time
 	d.update(name, func(found *host) {
-		h, lastFailure, graceEnd = found, found.lastFailure, time.Now().Add(found.probeGrace())
+		h = found
+		lastFailure = h.lastFailure
+		graceEnd = time.Now().Add(h.probeGrace())
 		h.waiters++ // prevents its eviction
 	})
 	if h == nil {
@@ -169,7 +275,7 @@ func (d *Detector) delayNewKey(ctx context.Context, h *host, graceEnd time.Time)
 // such retry, so it needs a probe even if false alarms have suppressed the usual one.
 func (d *Detector) delayRetry(h *host, failed time.Time) time.Duration {
 	isBack := h.state == up && !h.lastPass.Before(failed)
-	if isBack || h.state == ignoring {
+	if isBack || h.state == distrusted {
 		return 0
 	}
 	d.probe(h)
@@ -180,14 +286,21 @@ func (d *Detector) delayRetry(h *host, failed time.Time) time.Duration {
 func (d *Detector) probe(h *host) {
 	began := time.Now()
 	busy := h.probes > 0 && began.Sub(h.probeBegan) < hungProbe
-	if busy || began.Before(h.nextProbe) {
+	crowded := d.options.DefaultPath && h.probes >= maxRootProbes
+	if busy || crowded || began.Before(h.nextProbe) {
 		return
 	}
-	h.probes, h.probeBegan = h.probes+1, began
+	// A failed request may be one that the service cannot handle, such as HTTP/1.1 for a gRPC service.
+	if served := d.served.get(h.target.Host); served != nil {
+		h.target = *served
+	}
+	target := h.target
+	h.probes++
+	h.probeBegan = began
 	d.options.Background.Go(func(context.Context) {
 		var err error
 		defer func() { d.endProbe(h, began, err) }() // even after a panic
-		err = d.options.Probe(d.options.Serving, h.name)
+		err = d.options.Probe(d.options.Serving, target)
 	})
 }
 
@@ -196,7 +309,8 @@ func (d *Detector) endProbe(h *host, began time.Time, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	close(h.probed)
-	h.probes, h.probed = h.probes-1, make(chan struct{})
+	h.probes--
+	h.probed = make(chan struct{})
 	if overtaken := began.Before(h.lastPass); overtaken || d.options.Serving.Err() != nil {
 		return
 	}
@@ -206,9 +320,17 @@ func (d *Detector) endProbe(h *host, began time.Time, err error) {
 	} else {
 		h.probeFailed(began)
 	}
-	if d.isReal(h) {
-		d.logChange(h, before, err)
+	if !d.mayBeGenuine(h) {
+		return
 	}
+	if h.state == down {
+		if before == up {
+			d.latest.began = began
+		}
+		d.latest.confirmed = time.Now()
+		d.latest.target = h.target
+	}
+	d.logChange(h, before, err)
 }
 
 func (d *Detector) logChange(h *host, before state, err error) {

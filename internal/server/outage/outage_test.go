@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"idemproxy/internal/task"
+	"idemproxy/internal/upstream"
 )
 
 const shop = "shop.example"
@@ -28,6 +29,7 @@ type fixture struct {
 	down    map[string]bool
 	latency time.Duration
 	probes  int
+	probed  upstream.Target // by the latest probe
 }
 
 func run(t *testing.T, defaultPath bool, test func(*fixture)) {
@@ -38,10 +40,11 @@ func run(t *testing.T, defaultPath bool, test func(*fixture)) {
 	})
 }
 
-func (f *fixture) probe(ctx context.Context, host string) error {
+func (f *fixture) probe(ctx context.Context, t upstream.Target) error {
 	f.mu.Lock()
 	f.probes++
-	down, latency := f.down[host], f.latency
+	f.probed = t
+	down, latency := f.down[t.Host], f.latency
 	f.mu.Unlock()
 	select {
 	case <-time.After(latency):
@@ -61,13 +64,13 @@ func (f *fixture) setDown(host string, down bool) {
 
 // fail reports a failed request, and lets any probe run.
 func (f *fixture) fail(host string) {
-	f.Failed(host)
+	f.Failed(Failure{Target: upstream.Target{Host: host}, Status: 502, Unknown: true})
 	synctest.Wait()
 }
 
 func (f *fixture) succeed(host string) {
 	time.Sleep(time.Millisecond)
-	f.Succeeded(host, time.Now())
+	f.Succeeded(upstream.Target{Host: host}, time.Now())
 	synctest.Wait()
 }
 
@@ -116,7 +119,8 @@ func TestNewKeysWaitUntilProbePasses(t *testing.T) {
 		f.succeed(shop)
 		f.wantProbes(0)
 		f.crash(shop)
-		if !f.MustWait(shop) || f.MustWait("other.example") {
+		f.MustWait("other.example") // starts its probe
+		if synctest.Wait(); !f.MustWait(shop) || f.MustWait("other.example") {
 			t.Fatal("want only the failed host to hold new keys")
 		}
 		f.wantConditions("upstream_down")
@@ -239,7 +243,7 @@ func TestRetryNeedsProbeDespiteFalseAlarm(t *testing.T) {
 			f.fail(shop)
 			f.wantWait(Retry, time.Minute, 0, 0, true)
 		}
-		if n := f.hosts[shop].falseAlarms; n != 1 {
+		if n := f.hosts[shop].failures.falseAlarms; n != 1 {
 			t.Fatalf("got %d false alarms, want 1", n)
 		}
 		f.succeed(shop)
@@ -298,6 +302,135 @@ func TestTableIsLimited(t *testing.T) {
 		f.succeed(long)
 		if f.crash(long); len(f.hosts) != maxHosts || f.MustWait(long) {
 			t.Fatalf("got %d hosts, want %d without an overlong one", len(f.hosts), maxHosts)
+		}
+	})
+}
+
+// answer500 reports a recorded 500, and lets any probe run.
+func (f *fixture) answer500() {
+	f.Failed(Failure{Target: upstream.Target{Host: shop}, Status: 500})
+	synctest.Wait()
+}
+
+func TestWhichFailuresStartAProbe(t *testing.T) {
+	for name, tc := range map[string]struct {
+		failure             Failure
+		withRoot, withCheck int
+	}{
+		"broken connection": {Failure{Unknown: true}, 1, 1},
+		"unknown 500":       {Failure{Unknown: true, Status: 500}, 1, 1},
+		"recorded 500":      {Failure{Status: 500}, 0, 1},
+		"released 503":      {Failure{Status: 503}, 0, 1},
+		"timeout":           {Failure{Unknown: true, TimedOut: true}, 0, 1},
+		"route for /":       {Failure{Unknown: true, RootRoute: true}, 0, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for defaultPath, want := range map[bool]int{true: tc.withRoot, false: tc.withCheck} {
+				run(t, defaultPath, func(f *fixture) {
+					f.Failed(tc.failure)
+					f.wantProbes(want)
+				})
+			}
+		})
+	}
+}
+
+func TestServerErrorsStartFewProbes(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		for i, errors := range []int{1, 2, 3, 4, 5, 6, 7, 8, 8} {
+			for range errors {
+				f.wantProbes(i)
+				time.Sleep(probeInterval)
+				f.answer500()
+			}
+			f.wantProbes(i + 1)
+		}
+		f.wantConditions("probe")
+		f.succeed(shop)
+		f.wantConditions()
+		for range 1000 {
+			time.Sleep(time.Millisecond)
+			f.answer500()
+		}
+		f.wantProbes(9 + 5)
+		if f.crash(shop); !f.MustWait(shop) {
+			t.Fatal("the 500s have hidden a restart")
+		}
+		f.wantWait(NewKey, time.Second, time.Second, time.Second, false)
+		f.setDown(shop, false)
+		f.wantWait(NewKey, time.Minute, 0, probeInterval, true)
+		time.Sleep(probeInterval)
+		f.setDown(shop, true)
+		if f.answer500(); !f.MustWait(shop) {
+			t.Fatal("500s are still skipped after a real outage")
+		}
+	})
+}
+
+func TestNewKeysDoNotWaitForProbeAfter500(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		f.latency = 9 * time.Second
+		for range 80 {
+			if f.answer500(); f.MustWait(shop) {
+				t.Fatal("a new key must wait")
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		f.fail(shop)
+		f.wantProbes(1)
+	})
+}
+
+func TestSlowRootIsProbedAtMostTwiceAtATime(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.crash(shop)
+		f.latency = 10 * time.Second
+		for range 3 {
+			f.await(NewKey, 3*time.Second)
+		}
+		f.wantProbes(1 + maxRootProbes)
+	})
+}
+
+func TestOutageHasOtherHostsProbed(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		const healthy, broken = "healthy.example", "broken.example"
+		f.succeed(shop)
+		f.setDown(broken, true)
+		f.crash(shop)
+		for range 3 {
+			f.MustWait(healthy)
+			f.MustWait(broken)
+			synctest.Wait()
+		}
+		f.wantProbes(3)
+		if f.MustWait(healthy) || !f.MustWait(broken) {
+			t.Fatal("want only a host's own failed probe to hold its keys")
+		}
+		if f.crash(healthy); !f.MustWait(healthy) {
+			t.Fatal("the extra probe has counted as a false alarm")
+		}
+		time.Sleep(staleAfter)
+		f.MustWait("late.example")
+		f.wantProbes(4)
+	})
+}
+
+func TestProbeCopiesLatestSuccessOfItsHost(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		grpc, plain := upstream.Target{Host: shop, HTTPS: true, HTTP2: true}, upstream.Target{Host: shop}
+		probeAfter := func(failed upstream.Target) upstream.Target {
+			time.Sleep(2 * quietPeriod)
+			f.Failed(Failure{Target: failed, Unknown: true})
+			synctest.Wait()
+			return f.probed
+		}
+		if got := probeAfter(plain); got != plain {
+			t.Errorf("before any success, probed %+v, want the failed request's %+v", got, plain)
+		}
+		f.Succeeded(grpc, time.Now())
+		if got := probeAfter(plain); got != grpc || f.LatestTarget() != grpc {
+			t.Errorf("probed %+v, and a pause would probe %+v, want %+v", got, f.LatestTarget(), grpc)
 		}
 	})
 }

@@ -2,7 +2,11 @@ package outage
 
 import (
 	"hash/maphash"
+	"strings"
 	"sync/atomic"
+	"time"
+
+	"idemproxy/internal/upstream"
 )
 
 // Clients choose the Host, so the table of hosts is limited. A host that the service has never served may be
@@ -13,56 +17,80 @@ const (
 	maxHostLength    = 253 + len(":65535") // RFC 1035, section 2.3.4
 )
 
-// A servedSet remembers the hosts on which a request has succeeded. It has a fixed size and takes no lock,
+// A servedSet remembers the target of each host's latest success. It has a fixed size and takes no lock,
 // because every request adds to it. A host may displace another until that one's next success.
 type servedSet struct {
-	seed   maphash.Seed
-	hashes [1024]atomic.Uint64
-	any    atomic.Bool
+	seed    maphash.Seed
+	targets [1024]atomic.Pointer[upstream.Target]
+	latest  atomic.Pointer[upstream.Target] // of any host; nil until a request has succeeded
 }
 
-func (s *servedSet) slot(name string) (*atomic.Uint64, uint64) {
-	hash := maphash.String(s.seed, name)
-	return &s.hashes[hash%uint64(len(s.hashes))], hash
+func (s *servedSet) slot(name string) *atomic.Pointer[upstream.Target] {
+	return &s.targets[maphash.String(s.seed, name)%uint64(len(s.targets))]
 }
 
-func (s *servedSet) add(name string) {
-	if slot, hash := s.slot(name); slot.Load() != hash {
-		slot.Store(hash)
-		s.any.Store(true)
+func (s *servedSet) add(t upstream.Target) {
+	if len(t.Host) > maxHostLength {
+		return
+	}
+	slot := s.slot(t.Host)
+	stored := slot.Load()
+	if stored == nil || *stored != t {
+		stored = new(t)
+		stored.Host = strings.Clone(t.Host) // it may be part of a long request line
+		slot.Store(stored)
+	}
+	if s.latest.Load() != stored {
+		s.latest.Store(stored)
 	}
 }
 
-func (s *servedSet) has(name string) bool {
-	slot, hash := s.slot(name)
-	return slot.Load() == hash
+// get returns the target of the named host's latest success, or nil.
+func (s *servedSet) get(name string) *upstream.Target {
+	if t := s.slot(name).Load(); t != nil && t.Host == name {
+		return t
+	}
+	return nil
 }
 
-// isReal reports whether h is worth an operator's attention. On a new instance, every host is.
-func (d *Detector) isReal(h *host) bool { return d.served.has(h.name) || !d.served.any.Load() }
+func (s *servedSet) has(name string) bool { return s.get(name) != nil }
 
-// track returns the entry of the named host, which it adds if possible. Otherwise, it returns nil. d.mu must be held.
-func (d *Detector) track(name string) *host {
-	if h := d.hosts[name]; h != nil || len(name) > maxHostLength {
+// mayBeGenuine reports whether h is worth an operator's attention, because the service has served it. On a new
+// instance, every host is.
+func (d *Detector) mayBeGenuine(h *host) bool {
+	return d.served.has(h.target.Host) || d.served.latest.Load() == nil
+}
+
+// track returns the entry of t's host, which it adds with that target if possible. Otherwise, it returns nil.
+// d.mu must be held.
+func (d *Detector) track(t upstream.Target) *host {
+	if h := d.hosts[t.Host]; h != nil || len(t.Host) > maxHostLength {
 		return h
 	}
-	limit, served := maxUnservedHosts, d.served.has(name)
-	if served {
-		limit = maxHosts
-	}
-	if len(d.hosts) >= limit && !d.evict(served) {
+	served := d.served.has(t.Host)
+	full := len(d.hosts) >= maxHosts || !served && d.countUnserved() >= maxUnservedHosts
+	if full && !d.evict(served) {
 		return nil
 	}
-	h := &host{name: name, probed: make(chan struct{})}
-	d.hosts[name] = h
+	h := &host{target: t, lastUsed: time.Now(), probed: make(chan struct{})}
+	d.hosts[t.Host] = h
 	return h
+}
+
+func (d *Detector) countUnserved() (n int) {
+	for name := range d.hosts {
+		if !d.served.has(name) {
+			n++
+		}
+	}
+	return n
 }
 
 // evict removes the least recently used host that is idle, and reports whether there was one. d.mu must be held.
 func (d *Detector) evict(evenIfServed bool) bool {
 	var oldest *host
 	for _, h := range d.hosts {
-		protected := !evenIfServed && d.served.has(h.name)
+		protected := !evenIfServed && d.served.has(h.target.Host)
 		if h.waiters > 0 || h.probes > 0 || protected {
 			continue
 		}
@@ -71,7 +99,7 @@ func (d *Detector) evict(evenIfServed bool) bool {
 		}
 	}
 	if oldest != nil {
-		delete(d.hosts, oldest.name)
+		delete(d.hosts, oldest.target.Host)
 	}
 	return oldest != nil
 }

@@ -71,6 +71,8 @@ func (a *paymentsAPI) register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /unguarded/payments", a.charge)
 	mux.HandleFunc(exactlyOncePattern, a.charge)
 	mux.HandleFunc("GET /payments", a.query)
+	// A real service would also check its database here.
+	mux.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 }
 
 func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
