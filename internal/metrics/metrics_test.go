@@ -67,7 +67,10 @@ func TestEvents(t *testing.T) {
 			},
 		},
 		"failed, outcome unknown": {
-			func(_ *metrics.Metrics, r *metrics.Route) { r.Failed("", ms); r.UnknownOutcomes.Inc(metrics.CauseTimeout) },
+			func(_ *metrics.Metrics, r *metrics.Route) {
+				r.Failed("", ms)
+				r.UnknownOutcomes.Inc(metrics.CauseTimeout)
+			},
 			map[string]float64{
 				"idemproxy_requests_total{outcome=failed,route=payments}":        1,
 				"idemproxy_overhead_seconds{outcome=failed,route=payments}":      1,

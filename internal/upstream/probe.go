@@ -102,7 +102,7 @@ func (u *Upstream) probeGet(ctx context.Context, t Target, path string, failures
 		req.Header.Set("X-Forwarded-Proto", "https")
 	}
 	transport := u.Unguarded
-	if t.HTTP2 {
+	if t.HTTP2 && u.tls != nil { // otherwise, upstream.url decides
 		transport = u.unguardedHTTP2
 	}
 	res, err := transport.RoundTrip(req)

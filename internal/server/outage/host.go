@@ -57,6 +57,7 @@ type host struct {
 	alarm time.Time // since when new keys wait briefly for a probe; zero once a probe has passed
 
 	probes       int           // running
+	swept        bool          // Detector.sweeping counts one of them
 	probed       chan struct{} // closed and replaced whenever a probe ends
 	probeBegan   time.Time     // of the latest probe
 	lastPass     time.Time     // when the latest probe that passed began

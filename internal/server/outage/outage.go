@@ -43,9 +43,10 @@ type Detector struct {
 
 	suggestedForErrors, suggestedForRoot sync.Once // see failedWithDefaultPath
 
-	mu     sync.Mutex
-	hosts  map[string]*host // hosts on which a request has failed, or which were used during another's outage
-	latest latestOutage
+	mu       sync.Mutex
+	hosts    map[string]*host // hosts on which a request has failed, or which were used during another's outage
+	latest   latestOutage
+	sweeping int // running probes that probeAfterOutage has started
 }
 
 // A latestOutage describes the outage of the host that went down most recently.
@@ -200,12 +201,19 @@ func (d *Detector) MustWait(name string) bool {
 // probeAfterOutage probes the named host if another has gone down since its last probe. They probably share a
 // service, so this saves each host from losing a key of its own. d.mu must be held.
 func (d *Detector) probeAfterOutage(name string) {
+	if d.options.DefaultPath && d.sweeping >= maxRootProbes { // the hosts share the service's workers too
+		return
+	}
 	target := d.latest.target
 	target.Host = name
-	if h := d.track(target); h != nil && h.state == up && h.probeBegan.Before(d.latest.began) {
-		h.raiseAlarm()
-		d.probe(h)
+	h := d.track(target)
+	if h == nil || h.state != up || h.probes > 0 || !h.probeBegan.Before(d.latest.began) {
+		return
 	}
+	h.raiseAlarm()
+	d.probe(h)
+	h.swept = true
+	d.sweeping++
 }
 
 // A Waiter is the kind of request that waits for the upstream.
@@ -299,17 +307,21 @@ func (d *Detector) probe(h *host) {
 	h.probeBegan = began
 	d.options.Background.Go(func(context.Context) {
 		var err error
-		defer func() { d.endProbe(h, began, err) }() // even after a panic
+		defer func() { d.endProbe(h, target, began, err) }() // even after a panic
 		err = d.options.Probe(d.options.Serving, target)
 	})
 }
 
 // endProbe applies the result of a probe. The log omits the host, which is client data.
-func (d *Detector) endProbe(h *host, began time.Time, err error) {
+func (d *Detector) endProbe(h *host, target upstream.Target, began time.Time, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	close(h.probed)
 	h.probes--
+	if h.swept {
+		h.swept = false
+		d.sweeping--
+	}
 	h.probed = make(chan struct{})
 	if overtaken := began.Before(h.lastPass); overtaken || d.options.Serving.Err() != nil {
 		return
@@ -319,6 +331,7 @@ func (d *Detector) endProbe(h *host, began time.Time, err error) {
 		h.probePassed(began)
 	} else {
 		h.probeFailed(began)
+		h.target.HTTP2 = !h.target.HTTP2 // without a success to copy, the HTTP version is a guess
 	}
 	if !d.mayBeGenuine(h) {
 		return
@@ -328,7 +341,7 @@ func (d *Detector) endProbe(h *host, began time.Time, err error) {
 			d.latest.began = began
 		}
 		d.latest.confirmed = time.Now()
-		d.latest.target = h.target
+		d.latest.target = target
 	}
 	d.logChange(h, before, err)
 }

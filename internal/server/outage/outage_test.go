@@ -434,3 +434,31 @@ func TestProbeCopiesLatestSuccessOfItsHost(t *testing.T) {
 		}
 	})
 }
+
+// On a new instance, one HTTP/1.1 request to a gRPC service must not leave the probe failing for good.
+func TestProbeTriesBothHTTPVersionsBeforeAnySuccess(t *testing.T) {
+	run(t, false, func(f *fixture) {
+		f.options.Probe = func(_ context.Context, t upstream.Target) error {
+			if !t.HTTP2 {
+				return errors.New("no application protocol")
+			}
+			return nil
+		}
+		f.fail(shop)
+		f.wantWait(NewKey, time.Minute, 0, 2*probeInterval, true)
+	})
+}
+
+func TestSlowRootIsNotProbedOnAllHostsAtOnce(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.crash(shop)
+		f.latency = 2 * time.Second
+		for round := range 2 {
+			for i := range 24 {
+				f.MustWait(fmt.Sprint(i))
+			}
+			f.wantProbes(1 + (round+1)*maxRootProbes)
+			time.Sleep(f.latency + time.Millisecond)
+		}
+	})
+}

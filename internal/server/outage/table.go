@@ -10,10 +10,10 @@ import (
 )
 
 // Clients choose the Host, so the table of hosts is limited. A host that the service has never served may be
-// made up, and gets only a small part of it.
+// made up, and gets only a part of it.
 const (
 	maxHosts         = 256
-	maxUnservedHosts = 16
+	maxUnservedHosts = maxHosts / 2
 	maxHostLength    = 253 + len(":65535") // RFC 1035, section 2.3.4
 )
 
