@@ -6,6 +6,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://127.0.0.1:8000}
+  health_path: /health/ # add a view that queries the database; new keys wait while it fails
 
 store:
   type: file

@@ -6,6 +6,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://127.0.0.1:8000}
+  health_path: /up # new keys wait while it fails; check the database in a DiagnosingHealth listener
 
 store:
   type: file

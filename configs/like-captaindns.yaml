@@ -9,6 +9,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://api:3000}
+  health_path: /health       # should check the database; new keys wait while it fails
 
 store:
   type: redis

@@ -12,6 +12,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://commands:3000}
+  health_path: /health       # should check the database; new keys wait while it fails
 
 store:
   type: redis                # new RedisIdempotencyStore(client, …)

@@ -11,6 +11,7 @@ server:
 
 upstream:
   url: ${UPSTREAM_URL:-http://api:3000}
+  health_path: /health       # should check the database; new keys wait while it fails
 
 store:
   type: redis

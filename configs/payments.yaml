@@ -12,6 +12,7 @@ server:
 
 upstream:
   url: ${UPSTREAM_URL:-http://payments-api:3000}
+  health_path: /health       # should check the database; new keys wait while it fails
   response_timeout: 60s      # card networks can be slow
 
 store:

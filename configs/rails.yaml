@@ -6,6 +6,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://127.0.0.1:3000}
+  health_path: /up # new keys wait while it fails; Rails doesn't check the database here, so add an action that does
 
 store:
   type: file

@@ -8,6 +8,7 @@
 
 upstream:
   url: ${UPSTREAM_URL:-http://webhooks:3000}
+  health_path: /health       # should check the database; new keys wait while it fails
 
 store:
   type: redis

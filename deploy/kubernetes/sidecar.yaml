@@ -12,7 +12,7 @@ metadata:
 data:
   idemproxy.yaml: |
     server: {listen: ":18080"} # fixed by the container's environment; repeated here for `idemproxy validate`
-    upstream: {url: http://127.0.0.1:8080}
+    upstream: {url: http://127.0.0.1:8080, health_path: /health}
     store:
       type: redis
       key_prefix: "shop:" # must be unique per upstream on a shared Redis

@@ -78,6 +78,39 @@ groups:
             the route's lookup keeps missing operations that succeeded, or a successful response lacked Idempotency-Operation.
           runbook: docs/operations/troubleshooting.md#automatic-recovery-fails
 
+      # The window is no longer than `for`, so a slow restart, which clients survive by retrying, does not fire this alert.
+      - alert: IdemproxyUpstreamDown
+        expr: sum by (job, route) (rate(idemproxy_rejects_total{reason="upstream_unreachable"}[3m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: 'New keys on route {{ $labels.route }} are rejected because the upstream is unreachable or fails its probe.'
+          description: >-
+            Clients get 502 upstream_unreachable and can safely retry. First check the service and its database. If both work, request
+            upstream.health_path yourself, because new keys are rejected until it passes.
+          runbook: docs/operations/troubleshooting.md#the-upstream-is-down
+
+      # An outage of 3 seconds fails 1% of the requests in 5 minutes. A route's usual errors don't fire this alert: their share must
+      # be at least twice that of the previous hour, or 5%.
+      - alert: IdemproxyManyRecordedErrors
+        expr: |
+          sum by (job, route) (increase(idemproxy_recorded_errors_total[5m])) > 20
+            and sum by (job, route) (rate(idemproxy_recorded_errors_total[5m]))
+              > 0.005 * sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
+            unless sum by (job, route) (rate(idemproxy_recorded_errors_total[5m]))
+              / sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
+              < clamp_max(2 * sum by (job, route) (rate(idemproxy_recorded_errors_total[1h] offset 5m))
+                / sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[1h] offset 5m)), 0.05)
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Route {{ $labels.route }} has recorded a burst of 5xx responses.'
+          description: >-
+            Clients that retry get the same error until the key expires, even after this alert has cleared. First list the keys with
+            `idemproxy keys list --status 500 --since 1h` and check their references against the service's database. Then purge those
+            that took no effect.
+          runbook: docs/operations/troubleshooting.md#many-errors-were-recorded
+
       - alert: IdemproxyStoreDown
         expr: |
           sum by (job, instance) (rate(idemproxy_store_failures_total{op="claim"}[2m]))

@@ -292,3 +292,63 @@ tests:
                 the store. Do not restart the proxy: it may hold responses that are not yet stored. If IdemproxyStoreDataLoss also fires,
                 follow its runbook, because a missing PostgreSQL table returns only when you run `idemproxy keys restore`.
               runbook: docs/operations/troubleshooting.md#the-store-is-down
+
+  - name: rejected keys fire an alert if the upstream stays down, but not after one slow restart
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_rejects_total{job="p",route="down",reason="upstream_unreachable"}', values: '0x10 100+100x9 1000x20'}
+      - {series: 'idemproxy_rejects_total{job="p",route="restart",reason="upstream_unreachable"}', values: '0x10 100x30'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 13m
+        exp_samples: []
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyUpstreamDown",route="down"}', value: 1}
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: []
+
+  - name: a database outage of 3 seconds at 20 requests a second fires an alert, and so does a long one
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_requests_total{job="p",route="brief",outcome="executed"}', values: '0+1200x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="brief"}', values: '0x69 60x50'}
+      - {series: 'idemproxy_requests_total{job="p",route="noisy",outcome="executed"}', values: '0+1200x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="noisy"}', values: '0+2x69 200+2x50'}
+      - {series: 'idemproxy_requests_total{job="p",route="long",outcome="executed"}', values: '0+1200x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="long"}', values: '0x69 1200+1200x50'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 69m
+        exp_samples: []
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 71m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyManyRecordedErrors",route="brief"}', value: 1}
+          - {labels: '{alertname="IdemproxyManyRecordedErrors",route="noisy"}', value: 1}
+          - {labels: '{alertname="IdemproxyManyRecordedErrors",route="long"}', value: 1}
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 120m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyManyRecordedErrors",route="long"}', value: 1}
+
+  - name: sporadic 500s fire no alert
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_requests_total{job="p",route="busy",outcome="executed"}', values: '0+60000x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="busy"}', values: '0+60x120'}
+      - {series: 'idemproxy_requests_total{job="p",route="flaky",outcome="executed"}', values: '0+60000x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="flaky"}', values: '0+600x120'}
+      - {series: 'idemproxy_requests_total{job="p",route="quiet",outcome="executed"}', values: '0+10x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="quiet"}', values: '0x69 5x50'}
+      - {series: 'idemproxy_requests_total{job="p",route="blip",outcome="executed"}', values: '0+60000x120'}
+      - {series: 'idemproxy_recorded_errors_total{job="p",route="blip"}', values: '0x69 30x50'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: []
+      - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
+        eval_time: 71m
+        exp_samples: []

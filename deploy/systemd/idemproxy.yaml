@@ -3,6 +3,7 @@
 upstream:
   url: http://127.0.0.1:3000 # your service
   connect_timeout: 15s # how long a restart of the service may take; requests wait meanwhile
+  health_path: /health # should check your service's database; new keys wait while it fails
 store:
   type: file # stored in /var/lib/idemproxy, so keys survive restarts
 # This file fails `validate --strict` until you choose how to identify your clients.

@@ -8,6 +8,7 @@ server:
 
 upstream:
   connect_timeout: 15s     # how long a restart of the service may take; requests wait meanwhile
+  health_path: /health     # should check the database; new keys wait while it fails
   response_timeout: 30s
 
 store:

@@ -19,6 +19,8 @@ groups:
     expr: "sum by (route) (rate(idemproxy_replays_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_10_1
     expr: "sum by (route) (rate(idemproxy_replayed_errors_total{job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_10_2
+    expr: "sum by (route) (rate(idemproxy_recorded_errors_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_11_0
     expr: "sum by (route, reason) (rate(idemproxy_conflicts_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_12_0

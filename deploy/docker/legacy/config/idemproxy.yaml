@@ -5,6 +5,7 @@ server:
 
 upstream:
   url: http://shop:80
+  health_path: /index.php       # a fast page that needs the database; new keys wait while it fails
   keep_alive: false             # legacy servers may drop requests on keep-alive connections, or block on them
   connect_timeout: 15s          # how long a restart of the shop may take; requests wait meanwhile
   response_timeout: 150s        # must exceed PHP's max_execution_time and the payment provider's latency

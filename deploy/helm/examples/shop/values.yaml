@@ -14,7 +14,7 @@ idemproxy:
   config:
     server: {listen: ":18080"} # applications often use the defaults, 8080 and 9090
     admin: {listen: ":19090"}
-    upstream: {url: http://127.0.0.1:8080}
+    upstream: {url: http://127.0.0.1:8080, health_path: /health}
     # This example fails `validate --strict` until you choose how to identify your clients.
     routes:
       - {name: payments, path: /payments, methods: [POST]}
