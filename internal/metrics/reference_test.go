@@ -24,6 +24,7 @@ func entries() [][2]string {
 		{"not_ready"},
 		{"requests_total"},
 		{"replays_total", "Errors are replayed too."},
+		{"recorded_errors_total", "A burst usually means that the database of the service was down."},
 		{"replayed_errors_total", "Their operations may never have run, and retries with the same key can't change that."},
 		{"conflicts_total"},
 		{"rejects_total"},
