@@ -43,7 +43,10 @@ type service struct {
 	paid     map[string]bool              // by request body
 }
 
-var badGateway = harness.Text(502, "the gateway's page")
+var (
+	badGateway  = harness.Text(502, "the gateway's page")
+	serverError = harness.Text(500, "the database is down")
+)
 
 // start starts a service and a proxy that has seen one payment succeed.
 func start(t *testing.T, c harness.Config) *service {
@@ -151,5 +154,39 @@ func wantFirstError(t *testing.T, res *harness.Response) {
 	t.Helper()
 	if res.WantFresh(t, 502); string(res.Body) != "the gateway's page" || res.Get("Idempotency-Not-Forwarded") != "" {
 		t.Fatalf("want the first attempt's response; the response:\n%s", res)
+	}
+}
+
+// wantNoProbe checks that no probe has been sent. It first sends a new key, which would wait for a running probe.
+func (s *service) wantNoProbe(t *testing.T, target string) {
+	t.Helper()
+	req := s.newPayment()
+	req.Target = target
+	s.Send(t, req)
+	s.Stop()
+	if n := len(s.Probes()); n > 0 {
+		t.Errorf("got %d probes, want none", n)
+	}
+}
+
+// wantNewKeyToWait checks that a new key waits until restore is called, and is then executed once.
+func (s *service) wantNewKeyToWait(t *testing.T, req harness.Request, restore func()) {
+	t.Helper()
+	s.awaitDown(t)
+	pending := s.SendAsync(req)
+	s.awaitWaiting(t, 1)
+	restore()
+	pending.Wait(t).WantFresh(t, 201)
+	s.wantAttempts(t, req, 1)
+}
+
+func (s *service) restart() { s.down.Store(false) }
+
+// wantLogged stops the proxy and checks how often its log contains text.
+func (s *service) wantLogged(t *testing.T, text string, want int) {
+	t.Helper()
+	s.Stop()
+	if got := strings.Count(s.Log.String(), text); got != want {
+		t.Errorf("the log contains %q %d times, want %d", text, got, want)
 	}
 }

@@ -101,14 +101,7 @@ func TestNoProbe(t *testing.T) {
 	off := start(t, harness.Config{Routes: holdRoute, Upstream: "health_path: none"})
 	off.Send(t, off.newPayment(off.crash))
 	wantFirstError(t, off.Send(t, off.newPayment()))
-
-	slow := start(t, harness.Config{Routes: with(holdRoute, "response_timeout: 2s"), Upstream: patient})
-	slow.Send(t, slow.newPayment(harness.Gated(harness.NewGate(t), slow.pay))).WantRejected(t, 504, "upstream_timeout")
-	for _, s := range []*service{off, slow} {
-		if s.Stop(); len(s.Probes()) > 0 {
-			t.Errorf("got %d probes, want none", len(s.Probes()))
-		}
-	}
+	off.wantNoProbe(t, "/pay")
 }
 
 func TestRootThatAlwaysFails(t *testing.T) {
@@ -120,7 +113,7 @@ func TestRootThatAlwaysFails(t *testing.T) {
 	for _, pending := range []harness.Pending{s.SendAsync(s.newPayment()), s.SendAsync(s.newPayment())} {
 		pending.Wait(t).WantFresh(t, 201)
 	}
-	s.AwaitLog(t, "upstream probe is unreliable", "health_path")
+	s.AwaitLog(t, "upstream probe is unreliable", "GET / fails", "health_path")
 }
 
 func TestMadeUpHostStopsNoOther(t *testing.T) {

@@ -1,0 +1,177 @@
+package outage
+
+import (
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestServerErrorFailsOnlyHealthPath(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s.SetProbeHandler(serverError)
+	s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
+	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
+
+	// The proxy's own retry waits until a probe has passed.
+	root := start(t, harness.Config{Routes: resendRoute, Upstream: "connect_timeout: 5m"})
+	root.SetProbeHandler(serverError)
+	root.Send(t, root.newPayment(badGateway)).WantFresh(t, 201)
+	root.wantLogged(t, "upstream is down", 0)
+}
+
+func TestPauseOutlastsServerErrorFromHealthPath(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	harness.DecodeControl[harness.Object](t, s.Call(t, "POST", "/pause?for=4m", ""), 200, "")
+	var probes atomic.Int64
+	const failures = 2
+	untilReady := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if probes.Load() <= failures {
+			serverError(w, r)
+			return
+		}
+		s.pay(w, r)
+	}
+	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if probes.Add(1) <= failures {
+			serverError(w, r)
+		}
+	})
+	pending := s.SendAsync(s.newPayment(untilReady))
+	harness.DecodeControl[harness.Object](t, s.Call(t, "POST", "/resume", ""), 200, "")
+	pending.Wait(t).WantFresh(t, 201)
+}
+
+func TestPauseEndsDespiteServerErrorFromRoot(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute})
+	harness.DecodeControl[harness.Object](t, s.Call(t, "POST", "/pause?for=4m", ""), 200, "")
+	s.SetProbeHandler(serverError)
+	harness.DecodeControl[harness.Object](t, s.Call(t, "POST", "/resume", ""), 200, "")
+	s.Send(t, s.newPayment()).WantFresh(t, 201)
+}
+
+// A probe after every 500 would take each turn of the healthy backend, and all requests would fail.
+func TestProbesLeaveHealthyBackendToRequests(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	var turns atomic.Int64
+	roundRobin := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if turns.Add(1)%2 == 1 {
+			serverError(w, r)
+		}
+	}
+	s.SetProbeHandler(roundRobin)
+	failed := 0
+	for range 24 {
+		if s.Send(t, s.newPayment(roundRobin)).Status != 200 {
+			failed++
+		}
+		time.Sleep(220 * time.Millisecond) // faster requests would be protected by the limit of five probes a second
+	}
+	t.Logf("%d of 24 requests failed, with %d probes", failed, len(s.Probes()))
+	if failed > 18 || len(s.Probes()) == 0 {
+		t.Error("want some probes, and at most 18 failures; 12 requests fail without probes")
+	}
+}
+
+func TestSporadicServerErrorsDoNotHideRestart(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	harness.Eventually(t, "enough passed probes to skip the most errors", func() bool {
+		s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
+		s.Send(t, s.newPayment()).WantFresh(t, 201)
+		return len(s.Probes()) >= 7
+	})
+	for range 20 { // lets the last probe end
+		s.Send(t, s.newPayment()).WantFresh(t, 201)
+	}
+	wantFirstError(t, s.Send(t, s.newPayment(s.crash)))
+	s.wantNewKeyToWait(t, s.newPayment(), s.restart)
+}
+
+func TestFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
+	for name, c := range map[string]struct {
+		settings string
+		probes   int // the flood lasts until this many have been sent
+	}{"without health_path": {}, "with health_path": {"health_path: /health", 4}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := start(t, harness.Config{Routes: holdRoute, Upstream: c.settings})
+			// This takes long enough for new keys to arrive during each probe.
+			s.SetProbeHandler(func(http.ResponseWriter, *harness.UpstreamRequest) { time.Sleep(30 * time.Millisecond) })
+			healthy := 1 // sent by start
+			for ; healthy < 30 || len(s.Probes()) < c.probes; healthy++ {
+				if healthy == 2000 {
+					t.Fatalf("got %d probes, want %d", len(s.Probes()), c.probes)
+				}
+				var flood sync.WaitGroup
+				for range 8 {
+					flood.Go(func() {
+						if res, err := harness.RoundTrip(s.Proxy.Addr, s.newPayment(serverError)); err != nil || res.Status != 500 {
+							t.Errorf("got %v, %v; want the service's 500", res, err)
+						}
+					})
+				}
+				res := s.Send(t, s.newPayment())
+				flood.Wait()
+				res.WantFresh(t, 201)
+			}
+			s.wantLogged(t, `"waited"`, 0)
+			if got := strings.Count(s.Log.String(), `"status":201`); got != healthy {
+				t.Errorf("%d of %d healthy operations were logged", got, healthy)
+			}
+			if n := len(s.Probes()); c.probes == 0 && n > 0 {
+				t.Errorf("got %d probes of /, want none", n)
+			}
+		})
+	}
+}
+
+func TestHealthPathIsSuggestedOnce(t *testing.T) {
+	t.Parallel()
+	const suggestion = "set upstream.health_path to a path that checks the database"
+	for inARow, want := range map[int]int{10: 0, 60: 1} {
+		s := start(t, harness.Config{Routes: holdRoute})
+		for i := 1; i <= 120; i++ {
+			s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
+			if i%inARow == 0 {
+				s.Send(t, s.newPayment()).WantFresh(t, 201)
+			}
+		}
+		s.wantLogged(t, suggestion, want)
+	}
+}
+
+func TestRecordedErrorsAreCounted(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: with(holdRoute, "release_statuses: [507]")})
+	for _, status := range []int{400, 500, 501} {
+		s.SendAndReplay(t, s.newPayment(harness.Text(status, "")), status)
+	}
+	s.Send(t, s.newPayment(harness.Text(507, ""))).WantFresh(t, 507)
+	wantFirstError(t, s.Send(t, s.newPayment(badGateway)))
+	s.AwaitMetrics(t, map[string]float64{
+		`recorded_errors_total{route="payments"}`:                  2,
+		`replayed_errors_total{route="payments"}`:                  2,
+		`unknown_outcomes_total{cause="gateway",route="payments"}`: 1,
+	})
+}
+
+func TestRefusedConnectionCountsAsUnreachable(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: "connect_timeout: 2s, keep_alive: false, health_path: none"})
+	s.Send(t, s.newPayment(harness.DropConnection())).WantRejected(t, 502, "upstream_failed")
+	s.Server.Close()
+	s.Send(t, s.newPayment()).WantRejected(t, 502, "upstream_unreachable")
+	s.AwaitMetrics(t, map[string]float64{
+		`rejects_total{reason="upstream_unreachable",route="payments"}`: 1,
+		`requests_total{outcome="failed",route="payments"}`:             2,
+	})
+}

@@ -1,0 +1,126 @@
+package outage
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+func TestTimeoutStartsProbeOnlyWithHealthPath(t *testing.T) {
+	t.Parallel()
+	freeze := func(t *testing.T, settings string) *service {
+		t.Helper()
+		s := start(t, harness.Config{Routes: with(holdRoute, "response_timeout: 2s"), Upstream: settings})
+		s.SetProbeHandler(badGateway)
+		s.Send(t, s.newPayment(harness.Gated(harness.NewGate(t), s.pay))).WantRejected(t, 504, "upstream_timeout")
+		return s
+	}
+	t.Run("with health_path", func(t *testing.T) {
+		t.Parallel()
+		s := freeze(t, patient)
+		s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
+	})
+	t.Run("without health_path", func(t *testing.T) {
+		t.Parallel()
+		freeze(t, "").wantNoProbe(t, "/pay")
+	})
+}
+
+func TestWarningIfGatewayAnswersProbe(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"", patient} {
+		s := start(t, harness.Config{Routes: holdRoute, Upstream: settings})
+		s.SetProbeHandler(harness.Text(401, "password required"))
+		s.down.Store(true)
+		harness.Eventually(t, "the warning", func() bool {
+			wantFirstError(t, s.Send(t, s.newPayment()))
+			return strings.Contains(s.Log.String(), "requests keep failing although the probe passes")
+		})
+		if status := string(s.Call(t, "GET", "/api/status", "").Body); !strings.Contains(status, "requests keep failing") {
+			t.Errorf("the status does not show the warning: %s", status)
+		}
+	}
+}
+
+// WordPress serves its API at the path /, but GET / runs no API handler.
+func TestRequestForRootOnCatchAllRouteStartsProbe(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: `  - {name: payments, path: /}`, Upstream: "connect_timeout: 5m"})
+	lost := s.newPayment(s.crash)
+	lost.Target = "/?rest_route=/wc/v3/orders"
+	wantFirstError(t, s.Send(t, lost))
+	next := s.newPayment()
+	next.Target = lost.Target
+	s.wantNewKeyToWait(t, next, s.restart)
+}
+
+func TestRouteForRootNeedsHealthPath(t *testing.T) {
+	t.Parallel()
+	const hint = "to detect this route's outages, set upstream.health_path"
+	crash := func(settings string) *service {
+		s := start(t, harness.Config{Routes: holdRoute + "\n" + `  - {name: function, path: "/{$}"}`, Upstream: settings})
+		req := s.newPayment(s.crash)
+		req.Target = "/"
+		wantFirstError(t, s.Send(t, req))
+		return s
+	}
+	s := crash("")
+	s.wantNoProbe(t, "/")
+	s.wantLogged(t, hint, 1)
+
+	s = crash(patient)
+	s.awaitDown(t)
+	s.wantLogged(t, hint, 0)
+}
+
+// The gateway redirects plain HTTP without asking the service, so such a probe would always pass.
+func TestProbeIsNotRedirectedToHTTPS(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		switch {
+		case r.Header.Get("X-Forwarded-Proto") != "https":
+			w.Header().Set("Location", "https://"+r.Host+r.Target)
+			w.WriteHeader(301)
+		case s.down.Load():
+			badGateway(w, r)
+		}
+	})
+	secure := func(req harness.Request) harness.Request {
+		req.Header = []string{"X-Forwarded-Proto: https"}
+		return req
+	}
+	s.Send(t, secure(s.newPayment())).WantFresh(t, 201)
+	wantFirstError(t, s.Send(t, secure(s.newPayment(s.crash))))
+	s.wantNewKeyToWait(t, secure(s.newPayment()), s.restart)
+}
+
+// Closing a connection with unread data resets it, which some servers log as an error.
+func TestProbeReadsTheBody(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: resendRoute})
+	var closedCleanly atomic.Bool
+	s.SetProbeHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close()
+		page := strings.Repeat("x", 40<<10)
+		_, writeErr := fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", len(page), page)
+		if _, err := io.Copy(io.Discard, conn); writeErr == nil && err == nil {
+			closedCleanly.Store(true)
+		}
+	})
+	// A probe reads only briefly, so it may give up on a busy machine.
+	harness.Eventually(t, "a probe that ends without a reset", func() bool {
+		s.Send(t, s.newPayment(badGateway)).WantFresh(t, 201)
+		return closedCleanly.Load()
+	})
+}
