@@ -8,6 +8,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/verdict"
+	"idemproxy/internal/server/outage"
 )
 
 // If a route can recover an unknown outcome, the proxy makes the first retry itself while the client waits. The
@@ -57,7 +58,11 @@ func (x *exchange) perform(claim *dedup.Claim) {
 	}
 	first := x.outcome
 	x.outcome, x.proof = outcome{id: first.id, result: failed}, nil // a proof would say that nothing was forwarded
-	if x.admission.AwaitRetry() {
+	waiter := outage.Retry
+	if x.route.rule.MatchesOnlyRoot() {
+		waiter = outage.RootRetry
+	}
+	if x.admission.AwaitRetry(waiter) {
 		x.retry()
 	}
 	x.outcome.mergeFirstAttempt(first, x.w.status != 0)

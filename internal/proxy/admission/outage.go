@@ -21,7 +21,7 @@ func Unreachable(err error) *rejection.Rejection {
 	}
 }
 
-// host returns the Host that the upstream receives, or "" if that is the host of upstream.url.
+// host returns the upstream.Target.Host that the request will have once it is forwarded.
 func (a *Admission) host() string {
 	if a.controller.PreserveHost {
 		return a.request.Host
@@ -80,22 +80,22 @@ const maxRetryJitter = time.Second
 // AwaitRetry waits until the proxy may retry a request that has just failed, and reports whether it may. It gives up
 // if the upstream is not back within connect_timeout, the client disconnects, too many requests are waiting, or
 // the proxy shuts down.
-func (a *Admission) AwaitRetry() bool {
+func (a *Admission) AwaitRetry(w outage.Waiter) bool {
 	end := a.BeginWaiting(limits.ForUpstream)
 	if end == nil {
 		return false
 	}
 	// The outage may be noticed only during the jitter, through the failures of other requests.
 	deadline := time.Now().Add(a.controller.ConnectTimeout)
-	isBack := a.awaitBack(deadline) && a.sleep(rand.N(maxRetryJitter)) && a.awaitBack(deadline)
+	isBack := a.awaitBack(w, deadline) && a.sleep(rand.N(maxRetryJitter)) && a.awaitBack(w, deadline)
 	end()
 	return isBack && a.awaitGate() == nil
 }
 
-func (a *Admission) awaitBack(deadline time.Time) bool {
+func (a *Admission) awaitBack(w outage.Waiter, deadline time.Time) bool {
 	ctx, cancel := a.waitContext(time.Until(deadline))
 	defer cancel()
-	return a.controller.Outages.Await(ctx, a.host(), outage.Retry)
+	return a.controller.Outages.Await(ctx, a.host(), w)
 }
 
 // sleep reports whether d has passed without a disconnect or a shutdown.

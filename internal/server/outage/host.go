@@ -56,13 +56,13 @@ type host struct {
 
 	alarm time.Time // since when new keys wait briefly for a probe; zero once a probe has passed
 
-	probes       int           // running
-	swept        bool          // Detector.sweeping counts one of them
-	probed       chan struct{} // closed and replaced whenever a probe ends
-	probeBegan   time.Time     // of the latest probe
-	lastPass     time.Time     // when the latest probe that passed began
-	failedProbes int           // in a row
-	nextProbe    time.Time
+	probes        int           // running
+	hasExtraProbe bool          // Detector.extraProbes counts one of them
+	probed        chan struct{} // closed and replaced whenever a probe ends
+	probeBegan    time.Time     // of the latest probe
+	lastPass      time.Time     // when the latest probe that passed began
+	failedProbes  int           // in a row
+	nextProbe     time.Time
 
 	trialBegan time.Time // of the latest trial in this outage; zero if there was none
 	nextTrial  time.Time

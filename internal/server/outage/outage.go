@@ -43,10 +43,10 @@ type Detector struct {
 
 	suggestedForErrors, suggestedForRoot sync.Once // see failedWithDefaultPath
 
-	mu       sync.Mutex
-	hosts    map[string]*host // hosts on which a request has failed, or which were used during another's outage
-	latest   latestOutage
-	sweeping int // running probes that probeAfterOutage has started
+	mu          sync.Mutex
+	hosts       map[string]*host // hosts on which a request has failed, or which were used during another's outage
+	latest      latestOutage
+	extraProbes int // running probes that probeAfterOutage has started
 }
 
 // A latestOutage describes the outage of the host that went down most recently.
@@ -97,8 +97,9 @@ func (d *Detector) Failed(f Failure) {
 	}
 }
 
-// failedWithHealthPath probes after any failure, but never beside a running probe, because clients can cause
-// failures. The service's own errors are too common to make new keys wait for the result. d.mu must be held.
+// failedWithHealthPath lets any kind of failure start a probe, but never beside a running one, because clients
+// can cause failures. The service's own errors are too common to make new keys wait for the result. That includes
+// a 500 which leaves an unknown outcome, as on a route that resends. d.mu must be held.
 func (d *Detector) failedWithHealthPath(h *host, f Failure) {
 	if f.Unknown && f.Status != http.StatusInternalServerError {
 		if h.failures.add() {
@@ -110,7 +111,7 @@ func (d *Detector) failedWithHealthPath(h *host, f Failure) {
 		return
 	}
 	if h.serverErrors.add() && h.probes == 0 && time.Since(h.probeBegan) >= probeInterval {
-		h.serverErrors.addFalseAlarm() // host.probePassed undoes this after a real outage
+		h.serverErrors.addFalseAlarm() // presumed; host.probePassed undoes this after a long outage
 		d.probe(h)
 	}
 }
@@ -142,7 +143,7 @@ func (d *Detector) LatestTarget() (t upstream.Target) {
 	return t
 }
 
-// update calls f with d.mu held if a request has failed on the named host.
+// update calls f with d.mu held if the named host is tracked.
 func (d *Detector) update(name string, f func(*host)) {
 	if !d.used.Load() {
 		return
@@ -201,7 +202,7 @@ func (d *Detector) MustWait(name string) bool {
 // probeAfterOutage probes the named host if another has gone down since its last probe. They probably share a
 // service, so this saves each host from losing a key of its own. d.mu must be held.
 func (d *Detector) probeAfterOutage(name string) {
-	if d.options.DefaultPath && d.sweeping >= maxRootProbes { // the hosts share the service's workers too
+	if d.options.DefaultPath && d.extraProbes >= maxRootProbes { // the hosts share the service's workers too
 		return
 	}
 	target := d.latest.target
@@ -211,9 +212,9 @@ func (d *Detector) probeAfterOutage(name string) {
 		return
 	}
 	h.raiseAlarm()
-	d.probe(h)
-	h.swept = true
-	d.sweeping++
+	d.probe(h) // always starts one for an idle host that is up
+	h.hasExtraProbe = true
+	d.extraProbes++
 }
 
 // A Waiter is the kind of request that waits for the upstream.
@@ -224,11 +225,16 @@ const (
 	NewKey Waiter = iota
 	// Retry is the proxy's own retry of a request that has just failed. It waits until a new probe has passed.
 	Retry
+	// RootRetry is like Retry, after a Failure with RootRoute. Without health_path, it does not wait.
+	RootRetry
 )
 
 // Await waits until a request for the named host may be forwarded, and reports whether it may. It keeps probing
 // meanwhile. If ctx is done first, a new key may still be forwarded unless a probe has failed.
 func (d *Detector) Await(ctx context.Context, name string, w Waiter) bool {
+	if w == RootRetry && d.options.DefaultPath {
+		return true
+	}
 	var h *host
 	var lastFailure, graceEnd time.Time
 	d.update(name, func(found *host) {
@@ -318,9 +324,9 @@ func (d *Detector) endProbe(h *host, target upstream.Target, began time.Time, er
 	defer d.mu.Unlock()
 	close(h.probed)
 	h.probes--
-	if h.swept {
-		h.swept = false
-		d.sweeping--
+	if h.hasExtraProbe {
+		h.hasExtraProbe = false
+		d.extraProbes--
 	}
 	h.probed = make(chan struct{})
 	if overtaken := began.Before(h.lastPass); overtaken || d.options.Serving.Err() != nil {

@@ -215,3 +215,24 @@ func TestStatusOfUnknownOutcome(t *testing.T) {
 	s.Send(t, held)
 	want(s.Send(t, held), 503, "false")
 }
+
+// The proxy's own retry normally waits for a probe, which on this route would run the handler.
+func TestOwnRetryDoesNotProbeRootRoute(t *testing.T) {
+	t.Parallel()
+	echo := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if r.Seq == 2 {
+			badGateway(w, r)
+			return
+		}
+		w.Header().Set(operationHeader, r.Header.Get(operationHeader))
+		harness.Created(w, r)
+	}
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), echo, `  - {name: payments, path: "/{$}", on_unknown_outcome: resend}`)
+	for range 2 {
+		p.Send(t, harness.Request{Target: "/", Key: harness.NewKey()}).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, 3)
+	if n := len(up.Probes()); n != 0 {
+		t.Errorf("got %d probes, want none", n)
+	}
+}
