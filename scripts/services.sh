@@ -41,6 +41,9 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
+			/usr/lib/python3/dist-packages/flask python3-flask
+			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
+			/usr/lib/python3/dist-packages/psycopg2 python3-psycopg2
 			apache2 libapache2-mod-php
 			caddy caddy
 			curl curl
