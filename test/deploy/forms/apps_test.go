@@ -12,7 +12,10 @@ import (
 
 // An app is a running copy of an application in testdata. For each submission that it accepts, the
 // application appends the submitted text to the file "rows".
-type app struct{ name, dir, addr string }
+type app struct {
+	name, dir, addr string
+	database        *testenv.Process // nil except for WordPress
+}
 
 // newApp copies an application to a temporary directory. The installed path must exist.
 func newApp(t *testing.T, name, installed string) *app {
@@ -64,7 +67,7 @@ func startWordPress(t *testing.T) *app {
 	data, database := filepath.Join(a.dir, "mysql"), testenv.FreeAddr()
 	must(t, os.MkdirAll(filepath.Join(data, "wordpress"), 0o700))
 	host, port, _ := strings.Cut(database, ":")
-	serve(t, a.dir, database, testenv.RequireProgram(t, "mariadbd"), "--no-defaults", "--user=root", "--skip-grant-tables",
+	a.database = serve(t, a.dir, database, testenv.RequireProgram(t, "mariadbd"), "--no-defaults", "--user=root", "--skip-grant-tables",
 		"--skip-innodb", "--default-storage-engine=MyISAM", "--datadir="+data, "--socket=mysql.sock", "--bind-address="+host, "--port="+port)
 	t.Setenv("DB_HOST", database)
 	if out, err := exec.Command("/usr/bin/php", filepath.Join(a.dir, "install.php")).CombinedOutput(); err != nil || len(out) > 0 {

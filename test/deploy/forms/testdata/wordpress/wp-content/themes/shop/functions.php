@@ -16,6 +16,10 @@ function place_order()
 
 add_action('admin_post_place_order', 'place_order');
 add_action('admin_post_nopriv_place_order', 'place_order');
+add_action('admin_post_nopriv_pay', function () {
+    add_row($_POST['item']);
+    status_header(201);
+});
 add_action('comment_post', fn ($id) => add_row(get_comment($id)->comment_content));
 
 // All test visitors have the same IP address, so WordPress would throttle their comments.
