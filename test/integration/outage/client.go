@@ -4,6 +4,7 @@
 package outage
 
 import (
+	"crypto/rand"
 	"fmt"
 	"io"
 	"net/http"
@@ -40,15 +41,15 @@ type Client struct {
 }
 
 type operation struct {
-	item, host string
-	attempts   int
-	succeeded  bool
+	item, key, host string
+	attempts        int
+	succeeded       bool
 }
 
 // Start begins n operations concurrently.
 func (c *Client) Start(t *testing.T, n int) {
 	for range n {
-		op := &operation{item: fmt.Sprintf("order-%04d", len(c.operations))}
+		op := &operation{item: fmt.Sprintf("order-%04d", len(c.operations)), key: rand.Text()}
 		if len(c.Hosts) > 0 {
 			op.host = c.Hosts[len(c.operations)%len(c.Hosts)]
 		}
@@ -73,7 +74,7 @@ func (c *Client) attempt(t *testing.T, op *operation) (retry bool) {
 	req.Host = op.host
 	req.Close = true
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	req.Header.Set("Idempotency-Key", "key-of-the-operation-"+op.item)
+	req.Header.Set("Idempotency-Key", op.key)
 	res, err := (&http.Client{Timeout: testenv.Timeout}).Do(req)
 	if err != nil {
 		return true
