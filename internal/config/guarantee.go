@@ -63,16 +63,17 @@ func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
 	}
 	for _, g := range guarantees {
 		fmt.Fprintf(&out, "%-*s  %s\n", width, g.Name, g.Summary())
-		writeAnswer(&out, "can run twice if", g.CanRunTwiceIf)
-		writeAnswer(&out, "may never run if", g.MayNeverRunIf)
-		writeAnswer(&out, "replays go to", g.ReplaysGoTo)
+		writeAnswer(&out, "can run twice if", ";", g.CanRunTwiceIf)
+		writeAnswer(&out, "may never run if", ";", g.MayNeverRunIf)
+		writeAnswer(&out, "replays go to", ";", g.ReplaysGoTo)
+		writeAnswer(&out, "shares keys with", ",", g.SharesKeysWith)
 	}
 	_, err := io.WriteString(w, out.String())
 	return err
 }
 
 // writeAnswer writes a label and its clauses, unless there are none. It never breaks a clause.
-func writeAnswer(out *strings.Builder, label string, clauses []string) {
+func writeAnswer(out *strings.Builder, label, separator string, clauses []string) {
 	if len(clauses) == 0 {
 		return
 	}
@@ -80,10 +81,10 @@ func writeAnswer(out *strings.Builder, label string, clauses []string) {
 	line := fmt.Sprintf(format, label, clauses[0])
 	for _, clause := range clauses[1:] {
 		if len(line)+len("; ")+len(clause) < reportWidth {
-			line += "; " + clause
+			line += separator + " " + clause
 			continue
 		}
-		out.WriteString(line + ";\n")
+		out.WriteString(line + separator + "\n")
 		line = fmt.Sprintf(format, "", clause)
 	}
 	out.WriteString(line + "\n")

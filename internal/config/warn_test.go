@@ -46,13 +46,13 @@ func TestDefaultStoreWarning(t *testing.T) {
 
 func TestRotatingIdentityWarning(t *testing.T) {
 	for settings, want := range map[string]string{
-		"identity_header: authorization":                        "identity_header",
-		"tenant_header: X-Tenant-Token":                         "tenant_header",
-		"identity: {headers: [X-Account, Proxy-Authorization]}": "identity.headers[1]",
-		"identity: {headers: [Cookie]}":                         "identity.headers[0]",
-		"identity: {from: [{cookie: connect.sid}]}":             "identity.from[0]",
-		"identity: {from: [{form: csrfmiddlewaretoken}]}":       "identity.from[0]",
-		"identity: {jwt: {claim: jti, jwks_file: f}}":           "identity.jwt.claim",
+		"identity_header: authorization":                           "identity_header",
+		"tenant_header: X-Tenant-Token":                            "tenant_header",
+		"identity: {headers: [X-Account, Proxy-Authorization]}":    "identity.headers[1]",
+		"identity: {headers: [Cookie]}":                            "identity.headers[0]",
+		"identity: {from: [{cookie: connect.sid}]}":                "identity.from[0]",
+		"identity: {from: [{form: csrfmiddlewaretoken}]}":          "identity.from[0]",
+		"identity: {jwt: {claim: jti, jwks_file: f, audience: a}}": "identity.jwt.claim",
 		"identity_header: Authorization, methods: [POST], missing_header: derive, key_from: [{fingerprint: 9s}]": "identity_header",
 		"identity_header: Authorization, identity: {permanent: true}":                                            "",
 		"identity_header: Authorization, preset: form":                                                           "",
@@ -83,12 +83,13 @@ func TestWarnings(t *testing.T) {
 		text string
 		want []string // expected prefix of each warning, after the file name
 	}{
-		"no warnings":           {"routes: [{name: a, path: /a}]", nil},
-		"no identity, no scope": {"routes:\n- {name: a, path: /a, replay_scope_headers: []}", []string{"2:45: warning: routes[0].replay_scope_headers: is empty and clients are not identified"}},
-		"identity header":       {"routes: [{name: a, path: /a, replay_scope_headers: [], identity_header: X-A}]", nil},
-		"identity token":        {"routes: [{name: a, path: /a, replay_scope_headers: [], identity: {jwt: {claim: sub, jwks_file: f}}}]", nil},
-		"tenant header":         {"routes: [{name: a, path: /a, replay_scope_headers: [], tenant_header: X-T}]", nil},
-		"observe mode":          {"routes: [{name: a, path: /a, replay_scope_headers: [], mode: observe}]", nil},
+		"no warnings":            {"routes: [{name: a, path: /a}]", nil},
+		"no identity, no scope":  {"routes:\n- {name: a, path: /a, replay_scope_headers: []}", []string{"2:45: warning: routes[0].replay_scope_headers: is empty and clients are not identified"}},
+		"identity header":        {"routes: [{name: a, path: /a, replay_scope_headers: [], identity_header: X-A}]", nil},
+		"identity token":         {"routes: [{name: a, path: /a, replay_scope_headers: [], identity: {jwt: {claim: sub, audience: a, jwks_file: f}}}]", nil},
+		"token without audience": {"routes: [{name: a, path: /a, replay_scope_headers: [], identity: {jwt: {claim: sub, jwks_file: f}}}]", []string{"1:72: warning: routes[0].identity.jwt.audience: is not set"}},
+		"tenant header":          {"routes: [{name: a, path: /a, replay_scope_headers: [], tenant_header: X-T}]", nil},
+		"observe mode":           {"routes: [{name: a, path: /a, replay_scope_headers: [], mode: observe}]", nil},
 		"inherited setting reported once": {
 			"defaults: {ttl: 10m}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, ttl: 59m59s}, {name: d, path: /d, ttl: 1h}]",
 			[]string{"1:17: warning: defaults.ttl: is only 10m", "2:77: warning: routes[2].ttl: is only 59m59s"},

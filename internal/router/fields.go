@@ -8,6 +8,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"idemproxy/internal/dedup/policy"
 )
 
 // A field is a query parameter, form field, or header.
@@ -31,6 +33,14 @@ func appendNameKey(key []byte, name string) []byte {
 		key = utf8.AppendRune(key, foldCase(c))
 	}
 	return key
+}
+
+// plainHeaderName replaces any punctuation in a header's name with hyphens, and may change its case.
+func plainHeaderName(name string) string {
+	if policy.HasOtherPunctuation(name) {
+		return policy.FoldHeaderName(name)
+	}
+	return name // without an allocation
 }
 
 // appendValueKey is like appendNameKey, but for values.
@@ -83,7 +93,11 @@ type conditionGroup struct {
 }
 
 func (x conditionIndex) add(wanted field, header bool) condition {
-	c := condition{fieldName{string(appendNameKey(nil, wanted.name)), header}, wanted}
+	name := wanted.name
+	if header {
+		name = plainHeaderName(name)
+	}
+	c := condition{fieldName{string(appendNameKey(nil, name)), header}, wanted}
 	if x[c.key] == nil {
 		x[c.key] = &conditionGroup{c.fieldName, map[string][]condition{}}
 	}
@@ -142,7 +156,7 @@ func (rs *Router) scanHeader(seen Fields, h http.Header) {
 		seen.record(group, f, appendValueKey(make([]byte, 0, keySize), f.value))
 	}
 	for name, values := range h {
-		group := rs.headers.named(name)
+		group := rs.headers.named(plainHeaderName(name))
 		if group == nil {
 			continue
 		}

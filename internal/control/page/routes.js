@@ -95,7 +95,7 @@ export function showGuarantee(into, g) {
   into.dataset.text = text;
   const summary = element("p");
   summary.append(element("strong", g.match ? g.level : "Store"), " ", g.match ? g.terms : g.level + ": " + g.terms);
-  const answers = { "can run twice if": g.can_run_twice_if, "may never run if": g.may_never_run_if, "replays go to": g.replays_go_to };
+  const answers = { "can run twice if": g.can_run_twice_if, "may never run if": g.may_never_run_if, "replays go to": g.replays_go_to, "shares keys with": g.shares_keys_with };
   const list = element("dl");
   for (const [label, clauses] of Object.entries(answers)) {
     if (clauses?.length) list.append(element("dt", label), element("dd", clauses.join("; ")));

@@ -1,0 +1,33 @@
+package policy
+
+import (
+	"net"
+	"strings"
+	"unicode"
+)
+
+// FoldHeaderName returns name in lowercase and with hyphens for all punctuation. CGI and similar interfaces
+// cannot tell apart the names that have the same result: PHP reads X.Account as X-Account.
+func FoldHeaderName(name string) string {
+	return strings.Map(func(c rune) rune {
+		if isOtherPunctuation(c) {
+			return '-'
+		}
+		return unicode.ToLower(c)
+	}, name)
+}
+
+// HasOtherPunctuation reports whether a header name has punctuation other than hyphens.
+func HasOtherPunctuation(name string) bool { return strings.ContainsFunc(name, isOtherPunctuation) }
+
+func isOtherPunctuation(c rune) bool {
+	return c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c)
+}
+
+// CleanHost lowercases h and strips its port, IPv6 brackets, and trailing dot.
+func CleanHost(h string) string {
+	if host, _, err := net.SplitHostPort(h); err == nil {
+		h = host
+	}
+	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
+}
