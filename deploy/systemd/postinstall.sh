@@ -7,8 +7,27 @@ systemctl daemon-reload
 pid=$(systemctl show --property=MainPID --value idemproxy.service)
 [ "${pid:-0}" != 0 ] || exit 0
 
-# Restart only if the new binary accepts the configuration in the running service's environment.
-if xargs -0 sh -c 'exec env -i "$@" /usr/bin/idemproxy validate' sh <"/proc/$pid/environ" >/dev/null; then
+# validate runs the new binary with the running service's user, groups, mounts, and environment.
+#
+# The service can rewrite its environment, so only entries like NAME=value are kept: env would take
+# any other for an option or a command. nsenter changes the user itself, so that no program from the
+# service's mounts runs as root.
+validate() {
+	uid=$(awk '$1 == "Uid:" { print $2 }' "/proc/$pid/status")
+	gid=$(awk '$1 == "Gid:" { print $2 }' "/proc/$pid/status")
+	groups=$(awk '$1 == "Groups:" { for (i = 2; i <= NF; i++) printf ",%s", $i }' "/proc/$pid/status")
+	setpriv --no-new-privs --regid="$gid" --groups="$gid$groups" \
+		nsenter --target="$pid" --mount --wd --setuid="$uid" \
+		xargs -0 sh -c '
+			for entry; do
+				shift
+				case $entry in [A-Za-z_]*=*) set -- "$@" "$entry" ;; esac
+			done
+			exec env -i "$@" /usr/bin/idemproxy validate' sh <"/proc/$pid/environ"
+}
+
+# Restart only if the new binary accepts the configuration.
+if validate >/dev/null; then
 	systemctl try-restart idemproxy.service || true # systemctl reports the error; don't fail the installation
 else
 	echo "idemproxy: the new version rejects the configuration (see above). The old version is still running." >&2

@@ -88,6 +88,15 @@ func (m machine) run(commands string, want ...string) string {
 	return out
 }
 
+// overwriteEnvironment replaces the start of a process's environment with entry, as a compromised
+// service could. Field 50 of /proc/PID/stat is the environment's address.
+func (m machine) overwriteEnvironment(pid, entry string) {
+	m.t.Helper()
+	m.run(fmt.Sprintf(`cd /proc/%s
+		printf '%%s\0' %q | dd of=mem bs=1 seek="$(cut -d ' ' -f 50 stat)" conv=notrunc status=none
+		head -z -n 1 environ`, pid, entry), entry)
+}
+
 // makePackage builds a .deb like the one in .goreleaser.yaml, without documentation or completions.
 func makePackage(t *testing.T) string {
 	t.Helper()
@@ -144,12 +153,19 @@ func TestPackage(t *testing.T) {
 	m.run("echo 'nonsense: 1' >>" + file + "; ! systemctl reload idemproxy")
 	m.run(status, "previous configuration")
 	m.run(install, file, "nonsense: unknown setting", "run: systemctl restart idemproxy")
+	// Neither entry may replace the validation. Both would succeed, and so cause a restart.
+	for _, entry := range []string{"true", "--split-string=true"} {
+		m.overwriteEnvironment(old, entry)
+		m.run(install, "nonsense: unknown setting")
+	}
+	m.run("sed -i /nonsense/d " + file + "; chmod 600 " + file) // valid, but only root can read it
+	m.run(install, "permission denied")
 	m.run(ready, "ready")
 	if m.run(pid) != old {
 		t.Error("the upgrade stopped the old version, although the new one rejects the configuration")
 	}
 
-	m.run("sed -i /nonsense/d " + file)
+	m.run("chmod 644 " + file)
 	m.run(install)
 	m.run(ready, "ready")
 	if now := m.run(pid); now == old || now == "0" {
