@@ -16,7 +16,7 @@ validate() {
 	uid=$(awk '$1 == "Uid:" { print $2 }' "/proc/$pid/status")
 	gid=$(awk '$1 == "Gid:" { print $2 }' "/proc/$pid/status")
 	groups=$(awk '$1 == "Groups:" { for (i = 2; i <= NF; i++) printf ",%s", $i }' "/proc/$pid/status")
-	setpriv --no-new-privs --regid="$gid" --groups="$gid$groups" \
+	env -i PATH="$PATH" setpriv --no-new-privs --regid="$gid" --groups="$gid$groups" \
 		nsenter --target="$pid" --mount --wd --setuid="$uid" \
 		xargs -0 sh -c '
 			for entry; do
@@ -30,6 +30,6 @@ validate() {
 if validate >/dev/null; then
 	systemctl try-restart idemproxy.service || true # systemctl reports the error; don't fail the installation
 else
-	echo "idemproxy: the new version rejects the configuration (see above). The old version is still running." >&2
+	echo "idemproxy: the new version rejects the configuration, or could not check it (see above). The old version is still running." >&2
 	echo "Correct the configuration, then run: systemctl restart idemproxy" >&2
 fi
