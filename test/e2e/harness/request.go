@@ -15,6 +15,7 @@ import (
 type Request struct {
 	Method string   // POST if empty
 	Target string   // "/pay" if empty
+	Host   string   // "service.example" if empty
 	Key    string   // Idempotency-Key; omitted if empty
 	Header []string // complete "Name: value" lines
 	Body   string
@@ -37,7 +38,7 @@ func (r Request) Bytes() []byte {
 		return s
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s %s %s\r\nHost: service.example\r\n", or(r.Method, "POST"), or(r.Target, "/pay"), or(r.Proto, "HTTP/1.1"))
+	fmt.Fprintf(&b, "%s %s %s\r\nHost: %s\r\n", or(r.Method, "POST"), or(r.Target, "/pay"), or(r.Proto, "HTTP/1.1"), or(r.Host, "service.example"))
 	if r.Key != "" {
 		fmt.Fprintf(&b, "Idempotency-Key: %s\r\n", r.Key)
 	}

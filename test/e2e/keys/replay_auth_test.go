@@ -89,6 +89,7 @@ func TestReplayAuthRequest(t *testing.T) {
 	p := startWithReplayAuth(t, up, auth, "")
 	k := harness.NewKey()
 	r := paymentRequest(k, "X-Forwarded-Uri: /public", "X-Forwarded-Method: GET", "X-Original-URL: http://service.example/public", "X_Forwarded_Uri: /public", "X_Original_URL: /public",
+		"X.Forwarded.Uri: /public", "X~Original+URL: /public", "X.Trace: 1",
 		"Cookie: c=1", "X-Hop: 1", "Connection: X-Hop, keep-alive, Idempotency-Key", "TE: trailers", "Accept: text/plain", "Expect: ")
 	first := p.Send(t, r).WantFresh(t, 201)
 	p.Send(t, r).WantReplayOf(t, first)
@@ -101,6 +102,7 @@ func TestReplayAuthRequest(t *testing.T) {
 		"X-Forwarded-Method": "POST", "X-Forwarded-Uri": "/pay/a%2Fb?x=1&y=2", "X-Forwarded-Host": "service.example", "X-Forwarded-Proto": "http", "X-Forwarded-For": "127.0.0.1",
 		"X-Original-Method": "POST", "X-Original-Uri": "/pay/a%2Fb?x=1&y=2", "X-Original-Url": "http://service.example/pay/a%2Fb?x=1&y=2",
 		"X-Hop": "", "Te": "", "Connection": "", "Content-Length": "", "Expect": "", "Transfer-Encoding": "", "X_forwarded_uri": "", "X_original_url": "",
+		"X.Forwarded.Uri": "", "X~Original+URL": "", "X.Trace": "1",
 	} {
 		if values := got.Header.Values(name); strings.Join(values, "|") != want {
 			t.Errorf("%s: got %q, want %q", name, values, want)

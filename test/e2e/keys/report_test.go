@@ -266,8 +266,10 @@ func (t *trial) otherUser(fault string, lacking ...string) {
 	if got.User == "ann" {
 		t.require("leaked to another user", !excluded)
 	}
-	sameScope := strings.Contains(t.report.Terms, "X-Shop") // the report names the tenant as the scope of a key
-	if t.effects(p) == 0 && !sameScope {
+	if got.User == "ann" && strings.Contains(t.report.Terms, "X-Shop") {
+		t.require("leaked within a tenant", states(t.report.Replays, "same X-Shop", "not told apart"))
+	}
+	if t.effects(p) == 0 {
 		t.require("lost to another user", states(t.report.Never, "another client") || states(t.report.Never, "repeats a recent request"))
 	}
 	if fault == "" || got.User != "bob" || t.report.Level != "at most once" {
@@ -281,6 +283,23 @@ func (t *trial) otherUser(fault string, lacking ...string) {
 	t.send(second, "504")
 	if _, got := t.send(second, ""); got.User == "ann" && strings.Contains(same, "query user") {
 		t.require("leaked by a lookup", states(t.report.Replays, "lookup does not carry the query user"))
+	}
+}
+
+// impostor sends another user's request with all of that user's values, except for a token.
+func (t *trial) impostor() {
+	p := t.newPayment()
+	victim := t.attempt(p, 1).without("Authorization")
+	if status, _ := t.send(victim, ""); status != http.StatusCreated {
+		return // the route requires a token
+	}
+	forged := victim
+	forged.User = "bob"
+	_, got := t.send(forged, "")
+	for name := range victim.values {
+		if got.User == "ann" && strings.Contains(t.report.Terms, name) && name != "Authorization" {
+			t.require("leaked to an impostor", states(t.report.Replays, "does not verify", name))
+		}
 	}
 }
 
@@ -329,13 +348,14 @@ func TestReportStatesEveryHarm(t *testing.T) {
 			r.otherUser("")
 			r.otherUser("", "Authorization")
 			r.otherUser("lost", "Authorization", "X-Account")
+			r.impostor()
 			r.otherOperation("body", func(p *payment) { p.Amount++ })
 			r.otherOperation("path", func(p *payment) { p.Path += "/refund" })
 			r.declined()
 		})
 	}
 	t.Logf("%d routes: %v", len(routes), harms)
-	if len(harms) != 13 {
+	if len(harms) != 15 {
 		t.Errorf("only these kinds of harm have occurred, so the others are untested: %v", harms)
 	}
 }

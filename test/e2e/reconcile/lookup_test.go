@@ -157,11 +157,11 @@ func TestLookupHeaders(t *testing.T) {
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery))
 	pay := s.newPayment("Authorization: Bearer "+harness.APIKey, "Cookie: session=old").loseResponse(t, p)
 	dropped := []string{
-		"X-Original-Url", "X_Original_Url", "X-Rewrite-Url", "X-Forwarded-Uri", "X-Original-Method", "If-None-Match",
+		"X-Original-Url", "X_Original_Url", "X.Original.Url", "X~Rewrite+Url", "X-Rewrite-Url", "X-Forwarded-Uri", "X-Original-Method", "If-None-Match",
 		"If-Modified-Since", "If-Match", "If-Range", "Range", "Prefer", "Content-Language", "Keep-Alive",
 	}
 	pay.Header[1] = "Cookie: session=new"
-	pay.Header = append(pay.Header, "Cache-Control: max-stale", "Accept-Encoding: br", "X-Forwarded-Host: evil.test")
+	pay.Header = append(pay.Header, "Cache-Control: max-stale", "Accept-Encoding: br", "X-Forwarded-Host: evil.test", "X.Trace: 1")
 	for _, name := range dropped {
 		pay.Header = append(pay.Header, name+": x")
 	}
@@ -175,7 +175,7 @@ func TestLookupHeaders(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"Authorization": "Bearer " + harness.APIKey, "Cookie": "session=new",
-		"Cache-Control": "no-cache, no-store", "Accept-Encoding": "identity",
+		"Cache-Control": "no-cache, no-store", "Accept-Encoding": "identity", "X.Trace": "1",
 	} {
 		if got := lookup.Header.Get(name); got != want {
 			t.Errorf("the lookup has %s %q, want %q", name, got, want)

@@ -151,9 +151,11 @@ func TestOverriddenMethodIsNotReconciled(t *testing.T) {
 		})
 	}
 
-	disguised := s.newPayment("X_HTTP_Method_Override: DELETE")
-	p.Send(t, disguised.Request).WantRejected(t, 400, "bad_request")
-	disguised.wantExecutions(t, 0)
+	for _, name := range []string{"X_HTTP_Method_Override", "X.HTTP.Method.Override"} {
+		disguised := s.newPayment(name + ": DELETE")
+		p.Send(t, disguised.Request).WantRejected(t, 400, "bad_request")
+		disguised.wantExecutions(t, 0)
+	}
 
 	ordinary := s.newPayment()
 	ordinary.Target = "/pay?payment_method=card"
