@@ -225,7 +225,8 @@ func rejectedRoutes(t *testing.T, binary string, routes [][]choice) map[int]bool
 	t.Helper()
 	config := "upstream: {url: http://app}\nroutes:\n"
 	for i, route := range routes {
-		config += fmt.Sprintf("  - {name: r%d, path: /r%d, %s}\n", i, i, flowYAML(route))
+		// The version separates the routes' keys, so that no route is rejected because of another.
+		config += fmt.Sprintf("  - {name: r%d, path: /r%[1]d, version: v%[1]d, %s}\n", i, flowYAML(route))
 	}
 	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
 	harness.WriteFile(t, file, config)
