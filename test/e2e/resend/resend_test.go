@@ -265,9 +265,10 @@ func TestAbandonedResendIsRecorded(t *testing.T) {
 	req, gate := s.loseResponse(t, p, newPayment()), harness.NewGate(t)
 	s.SetHandler(harness.Gated(gate, s.pay))
 	harness.NewFrameClient(t, p).Abandon(t, 1, req, gate)
-	p.Send(t, req).WantRejected(t, 409, "in_progress")
+	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1) // the disconnect marks the claim
+	retry := p.StartWaiters(t, 1, req)[0]
 	gate.Open()
-	if res := p.SendUntilFinal(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
+	if res := retry.Wait(t); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
 		t.Errorf("got\n%s\nwant a replayed 201", res)
 	}
 	s.want(t, req, 2, 1)
