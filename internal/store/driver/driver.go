@@ -120,6 +120,8 @@ var (
 	ErrUnsafe = errors.New("store may lose claims")
 	// ErrNoTable means that the database responds, but the store's table does not exist.
 	ErrNoTable = errors.New("the table is missing")
+	// ErrNotReplicated means that a writable server has applied a change to a marker, but a failover may lose it.
+	ErrNotReplicated = errors.New("not replicated")
 	// ErrNotApplied guarantees that the failed call changed nothing. It accompanies another error
 	// that describes the failure.
 	ErrNotApplied = errors.New("not applied")
@@ -178,6 +180,10 @@ const (
 // unpadded base64url (RFC 4648, section 5), so it reveals nothing that the client sent. All other
 // IDs are internal and begin with a dot.
 type ID string
+
+// MarkerPrefix begins the IDs of the entries that detect data loss. A store must acknowledge a write to them only
+// once it is as safe as a claim, because a later loss of that write is reported as a loss of keys.
+const MarkerPrefix = ".marker."
 
 // A Token is a fencing token: 128 random bits in unpadded base64url. Swap rejects a holder whose
 // token has been replaced.

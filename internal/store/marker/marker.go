@@ -75,7 +75,7 @@ type marker struct {
 }
 
 func newMarker(store driver.Store) *marker {
-	return &marker{store: store, id: ".marker." + driver.ID(driver.NewToken()), nextToken: driver.NewToken()}
+	return &marker{store: store, id: driver.MarkerPrefix + driver.ID(driver.NewToken()), nextToken: driver.NewToken()}
 }
 
 // advance increments the counter, and reports whether the store has lost the previous value.
@@ -95,10 +95,15 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	}
 	// Confirm the loss with a write, which a lagging read-only replica rejects. The write keeps the
 	// old counter under a new token, so if its reply is lost, the next call finds the same loss.
-	_, swapped, err = m.write(ctx, found.Version(), driver.NewToken(), loss.Found, loss.From)
-	if errors.Is(err, driver.ErrFull) {
-		m.version, m.counter = found.Version(), loss.Found
-	} else if !swapped {
+	token := driver.NewToken()
+	switch _, swapped, err = m.write(ctx, found.Version(), token, loss.Found, loss.From); {
+	case errors.Is(err, driver.ErrFull):
+		m.version = found.Version()
+		m.counter = loss.Found
+	case errors.Is(err, driver.ErrNotReplicated): // the loss is real even if no replica answers
+		m.version = driver.Version{Token: token, State: driver.Recorded}
+		m.counter = loss.Found
+	case !swapped:
 		return Loss{}, false
 	}
 	mayHaveExpired := found.State == driver.Free && time.Since(loss.LastWrite) >= maxOutage
@@ -113,7 +118,10 @@ func (m *marker) write(ctx context.Context, expected driver.Version, token drive
 	}
 	if swapped {
 		// Round(0) selects the wall clock, which keeps running while the machine is suspended.
-		m.version, m.counter, m.lastWrite, m.nextToken = next.Version(), counter, time.Now().Round(0), driver.NewToken()
+		m.lastWrite = time.Now().Round(0)
+		m.version = next.Version()
+		m.counter = counter
+		m.nextToken = driver.NewToken()
 		m.tableLost = false
 	}
 	return found, swapped, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"idemproxy/internal/store/driver"
@@ -14,7 +15,7 @@ import (
 // repeats the change on the new master if there was a failover.
 //
 // Renewals and unknown outcomes don't wait, because losing them leaves a claim that becomes an
-// unknown outcome anyway. Neither do reads, or changes to internal entries other than claims.
+// unknown outcome anyway. Neither do reads, or changes to internal entries other than claims and markers.
 // Replays and running requests therefore keep working while the replicas are unreachable.
 
 // probeReplicas runs before a claim is written to a free ID. Unless the latest WAIT succeeded, it
@@ -38,6 +39,10 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 	switch written := writtenVersion(expected, next); {
 	case isNewClaim(expected, next):
 		return s.confirmClaim(ctx, id, expected, written)
+	case s.waitReplicas > 0 && strings.HasPrefix(string(id), driver.MarkerPrefix):
+		if err := s.confirmVersion(ctx, id, written); err != nil {
+			return fmt.Errorf("%w: %w", driver.ErrNotReplicated, err)
+		}
 	case s.waitReplicas == 0 || !driver.IsListed(id):
 		return nil
 	case next.IsDelete():
