@@ -1,7 +1,7 @@
 package compat
 
 import (
-	"path/filepath"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -9,115 +9,102 @@ import (
 	"idemproxy/test/testenv"
 )
 
-// forEachDirection runs a test twice, once with each version as the writer of a bookkeeping entry.
-func forEachDirection(t *testing.T, routes string, test func(t *testing.T, p pair, writer, reader *harness.ControlledProxy)) {
-	t.Helper()
-	t.Parallel()
-	t.Run("old to new", func(t *testing.T) {
-		t.Parallel()
-		p := startPair(t, harness.Config{Store: harness.RedisStore(t), Routes: routes}, "")
-		test(t, p, p.old, p.current)
-	})
-	t.Run("new to old", func(t *testing.T) {
-		t.Parallel()
-		p := startPair(t, harness.Config{Store: harness.RedisStore(t), Routes: routes}, "")
-		test(t, p, p.current, p.old)
-	})
-}
-
 func TestBookkeepingIsShared(t *testing.T) {
 	const routes = sharedRoutes + "\n  - {name: quota, path: /quota, scope_by_route: true, max_live_keys_per_scope: 1}"
-	forEachDirection(t, routes, func(t *testing.T, p pair, writer, reader *harness.ControlledProxy) {
-		t.Run("resend evidence", func(t *testing.T) {
-			writer.Send(t, request("/resend")).WantFresh(t, 201)
-			reader.Send(t, p.lose(t, reader, request("/resend"))).WantFresh(t, 201)
-		})
+	forEachPair(t, harness.Config{Routes: routes}, func(t *testing.T, p pair) {
 		t.Run("quota", func(t *testing.T) {
-			p.lose(t, writer, request("/quota"))
-			reader.Send(t, request("/quota")).WantRejected(t, 429, "too_many_keys")
-			wantOK(t, resolveOnlyUnknown(t, p.current, `"not_executed": true`))
-			reader.Send(t, request("/quota")).WantFresh(t, 201)
+			p.lose(t, p.writer, request("/quota"))
+			p.reader.Send(t, request("/quota")).WantRejected(t, 429, "too_many_keys")
+			wantOK(t, resolveOnlyUnknown(t, p.reader, `"not_executed": true`))
+			p.reader.Send(t, request("/quota")).WantFresh(t, 201)
 		})
 		t.Run("audit log", func(t *testing.T) {
 			const purges = 5 // enough for the log to be compressed
 			for range purges {
-				writer.Send(t, payment()).WantFresh(t, 201)
-				writer.PurgeKeys(t, "route=payments")
+				p.writer.Send(t, payment()).WantFresh(t, 201)
+				p.writer.PurgeKeys(t, "route=payments")
 			}
-			reader.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="purge"}`: purges})
+			p.reader.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="purge"}`: purges})
 		})
 	})
 }
 
 func TestKeySettingsAreShared(t *testing.T) {
 	t.Parallel()
-	for writer, reader := range map[string]string{oldBinary(): newBinary(), newBinary(): oldBinary()} {
+	forEachDirection(t, func(t *testing.T, writer, reader string) {
 		cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: harness.NewUpstream(t, serve).URL, Routes: sharedRoutes}
-		p := start(t, writer, cfg)
-		p.Send(t, payment()).WantFresh(t, 201)
+		start(t, writer, cfg).Send(t, payment()).WantFresh(t, 201)
+		unchanged := writeConfig(t, cfg)
 		cfg.Routes = strings.Replace(cfg.Routes, "X-Account", "X-User", 1)
-		changed := filepath.Join(t.TempDir(), "changed.yaml")
-		harness.WriteFile(t, changed, cfg.YAML("127.0.0.1:1", "127.0.0.1:2"))
-		harness.Eventually(t, reader+" to reject the changed identity", func() bool {
+		changed := writeConfig(t, cfg)
+		harness.Eventually(t, "the changed identity to be rejected", func() bool {
 			out, err := command(reader, "validate", "--check-store", changed).CombinedOutput()
 			return err != nil && strings.Contains(string(out), "key settings changed")
 		})
-		if out, err := command(reader, "validate", "--check-store", p.ConfigFile).CombinedOutput(); err != nil {
-			t.Errorf("%s rejects the unchanged configuration: %v\n%s", reader, err, out)
+		if out, err := command(reader, "validate", "--check-store", unchanged).CombinedOutput(); err != nil {
+			t.Errorf("the unchanged configuration is rejected: %v\n%s", err, out)
 		}
-	}
+	})
 }
 
-// An instance that starts after a data loss can learn about it only from the other version's entry.
+// TestDataLossIsShared empties the store under one version. The other version, which starts afterward, learns about
+// the loss from the store, and restores the keys from the first version's log.
 func TestDataLossIsShared(t *testing.T) {
 	t.Parallel()
-	for name, binaries := range map[string][2]string{"old to new": {oldBinary(), newBinary()}, "new to old": {newBinary(), oldBinary()}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			srv := testenv.StartRedis(t)
-			cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: harness.NewUpstream(t, serve).URL, Routes: harness.PaymentsRoute}
-			writer := start(t, binaries[0], cfg)
-			harness.Eventually(t, "the marker", func() bool {
-				markers, _ := srv.Do("KEYS", "*.marker.*").([]any)
-				return len(markers) == 1
-			})
-			srv.Do("FLUSHALL")
-			writer.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
-			start(t, binaries[1], cfg).AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
+	forEachDirection(t, func(t *testing.T, writer, reader string) {
+		t.Parallel()
+		srv := testenv.StartRedis(t)
+		up := harness.NewUpstream(t, serve)
+		cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: sharedRoutes}
+		p := pair{up: up, writer: start(t, writer, cfg)}
+		completed := payment()
+		p.writer.Send(t, completed).WantFresh(t, 201)
+		unknown := p.lose(t, p.writer, payment())
+		harness.Eventually(t, "the access log and the marker", func() bool {
+			markers, _ := srv.Do("KEYS", "*.marker.*").([]any)
+			return len(markers) == 1 && strings.Count(p.writer.Log.String(), `"msg":"request"`) == 2
 		})
-	}
+		srv.Do("FLUSHALL")
+		p.writer.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
+		p.reader = start(t, reader, cfg)
+		p.reader.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
+
+		// The old version restores the keys, but exits with 1 if it cannot tell that the log is complete.
+		restore := command(reader, "keys", "restore", "-c", writeConfig(t, cfg))
+		restore.Stdin = strings.NewReader(p.writer.Log.String())
+		out, err := restore.CombinedOutput()
+		t.Logf("keys restore: %v\n%s", err, out)
+		for _, proxy := range []*harness.ControlledProxy{p.writer, p.reader} {
+			proxy.Send(t, completed).WantRejected(t, 409, "response_not_stored")
+			proxy.Send(t, unknown).WantRejected(t, 409, "outcome_unknown")
+			list, err := command(proxy.Binary, "keys", "list", "-c", writeConfig(t, cfg), "--json").Output()
+			if err != nil || strings.Count(string(list), "key_hash") != 2 {
+				t.Errorf("want two keys and no internal entry from %s, got %v: %s", proxy.Binary, err, list)
+			}
+		}
+		up.WantExecutions(t, 2)
+	})
 }
 
-// The new version restores keys from the old version's log, and the old version rejects their retries.
-func TestOldVersionHonorsRestoredKeys(t *testing.T) {
+// TestMigrationAcrossVersions runs one version on each store of a migration.
+func TestMigrationAcrossVersions(t *testing.T) {
 	t.Parallel()
-	srv, up := testenv.StartRedis(t), harness.NewUpstream(t, harness.Created)
-	cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: sharedRoutes}
-	old, current := start(t, oldBinary(), cfg), start(t, newBinary(), cfg)
-	completed, unknown := payment(), payment()
-	old.Send(t, completed).WantFresh(t, 201)
-	up.SetHandler(harness.DropConnection())
-	old.Send(t, unknown)
-	up.SetHandler(harness.Created)
-	harness.Eventually(t, "the access log and both markers", func() bool {
-		markers, _ := srv.Do("KEYS", "*.marker.*").([]any)
-		return len(markers) == 2 && strings.Count(old.Log.String(), `"msg":"request"`) == 2
+	forEachDirection(t, func(t *testing.T, writer, reader string) {
+		up := harness.NewUpstream(t, serve)
+		from := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+		to := from
+		to.Store = harness.PostgresStore(t)
+		fromFile := writeConfig(t, from)
+		from.Migrate = fmt.Sprintf("to: %q", writeConfig(t, to))
+		to.Migrate = fmt.Sprintf("from: %q", fromFile)
+		p := pair{up, start(t, writer, from), start(t, reader, to)}
+		both := []*harness.ControlledProxy{p.writer, p.reader}
+		for i, proxy := range both {
+			req := payment()
+			first := proxy.Send(t, req).WantFresh(t, 201)
+			both[1-i].Send(t, req).WantReplayOf(t, first)
+			both[1-i].Send(t, p.lose(t, proxy, payment())).WantRejected(t, 409, "outcome_unknown")
+		}
+		up.WantExecutions(t, 4)
 	})
-	srv.Do("FLUSHALL")
-	current.AwaitMetrics(t, map[string]float64{"store_data_loss_unacknowledged": 1})
-
-	restore := harness.Command("keys", "restore", "-c", current.ConfigFile, "--accept-gaps") // the input lacks the new version's log
-	restore.Stdin = strings.NewReader(old.Log.String())
-	if out, err := restore.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	wantUnreadable(t, old.Send(t, completed))
-	current.Send(t, completed).WantRejected(t, 409, "response_not_stored")
-	old.Send(t, unknown).WantRejected(t, 409, "outcome_unknown")
-	up.WantExecutions(t, 2)
-
-	list := testenv.Command(oldBinary(), "keys", "list", "-c", old.ConfigFile, "--state", "unreadable", "--json")
-	if out, err := list.Output(); err != nil || strings.Count(string(out), "key_hash") != 1 {
-		t.Errorf("want one key and no internal entry, got %v: %s", err, out)
-	}
 }

@@ -3,6 +3,7 @@ package compat
 import (
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,11 +14,13 @@ import (
 const sharedRoutes = `
   - {name: payments, path: /pay, identity_header: X-Account, max_response_body: 4MiB}
   - {name: waiting, path: /wait, in_flight: wait, wait_timeout: 60s}
-  - {name: events, path: /events, scope_by_route: true, missing_header: derive, key_from: [{json: /id}]}
+  - {name: webhook, path: /webhook, preset: webhook, key_from: [{json: /id}]}
   - {name: hops, path: /hops/}
   - {name: release, path: /release, on_unknown_outcome: release}
   - {name: resend, path: /resend, on_unknown_outcome: resend}
   - {name: reconcile, path: /reconcile, ` + reconciliation + `}`
+
+var sharedConfig = harness.Config{Routes: sharedRoutes}
 
 const reconciliation = `methods: [POST], reference: {json: /id}, on_unknown_outcome: reconcile, reconcile: {url: "/find?id={reference}", match: /id}`
 
@@ -51,7 +54,8 @@ func event(target string) harness.Request {
 
 // request returns a new request that has a key, an identity, and credentials for any of the routes.
 func request(target string) harness.Request {
-	req, client := event(target), harness.Unique("client")
+	req := event(target)
+	client := harness.Unique("client")
 	req.Key = harness.NewKey()
 	req.Header = append(req.Header, "X-Account: "+client, "Cookie: session="+client, "Authorization: Bearer "+harness.APIKey)
 	return req
@@ -85,29 +89,42 @@ func serve(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	}
 }
 
-// A pair is an instance of 0.3.0 and an instance of this version that share a store and an upstream.
+// forEachDirection runs a test twice, once with each version's binary as the writer.
+func forEachDirection(t *testing.T, test func(t *testing.T, writer, reader string)) {
+	t.Helper()
+	t.Run("old to new", func(t *testing.T) { test(t, oldBinary(), newBinary()) })
+	t.Run("new to old", func(t *testing.T) { test(t, newBinary(), oldBinary()) })
+}
+
+// A pair is an instance of each version. The two share a store and an upstream.
 type pair struct {
-	up           *harness.Upstream
-	old, current *harness.ControlledProxy
+	up             *harness.Upstream
+	writer, reader *harness.ControlledProxy
 }
 
-// startPair starts both versions. It appends oldSettings to the store section of 0.3.0.
-func startPair(t *testing.T, cfg harness.Config, oldSettings string) pair {
+// forEachPair runs a test in both directions, on Redis and on PostgreSQL. It appends cfg.Store.YAML to the
+// store's settings.
+func forEachPair(t *testing.T, cfg harness.Config, test func(*testing.T, pair)) {
 	t.Helper()
-	up := harness.NewUpstream(t, serve)
-	cfg.UpstreamURL = up.URL
-	old := cfg
-	old.Binary = oldBinary()
-	old.Store.YAML += oldSettings
-	return pair{up, harness.StartWithControl(t, old), harness.StartWithControl(t, cfg)}
-}
-
-// forEachStore runs a test with a pair on Redis, and with another on PostgreSQL.
-func forEachStore(t *testing.T, routes string, test func(*testing.T, pair)) {
-	t.Helper()
-	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		test(t, startPair(t, harness.Config{Store: s, Routes: routes}, ""))
+	t.Parallel()
+	forEachDirection(t, func(t *testing.T, writer, reader string) {
+		harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
+			up := harness.NewUpstream(t, serve)
+			s.YAML += cfg.Store.YAML
+			shared := cfg
+			shared.Store = s
+			shared.UpstreamURL = up.URL
+			test(t, pair{up, start(t, writer, shared), start(t, reader, shared)})
+		})
 	})
+}
+
+// writeConfig writes cfg to a file that no instance serves, and returns its path.
+func writeConfig(t *testing.T, cfg harness.Config) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+	harness.WriteFile(t, file, cfg.YAML("127.0.0.1:1", "127.0.0.1:2"))
+	return file
 }
 
 // sendWith sends req while the upstream responds with h.

@@ -3,6 +3,8 @@ package compat
 import (
 	"fmt"
 	"testing"
+
+	"idemproxy/test/e2e/harness"
 )
 
 const (
@@ -29,8 +31,7 @@ var keySettings = map[string]string{
 	"status only":              `record_response: status`,
 }
 
-// TestKeysAreUnchanged executes a request on each version and retries it on the other, which has the
-// same configuration.
+// TestKeysAreUnchanged executes a request on one version and retries it on the other.
 func TestKeysAreUnchanged(t *testing.T) {
 	var routes string
 	targets := map[string]string{}
@@ -39,21 +40,28 @@ func TestKeysAreUnchanged(t *testing.T) {
 		routes += fmt.Sprintf("\n  - {name: r%d, path: \"/r%d/{id}\", %s}", i, i, settings)
 		targets[name] = fmt.Sprintf("/r%d/a", i)
 	}
-	forEachStore(t, routes, func(t *testing.T, p pair) {
+	forEachPair(t, harness.Config{Routes: routes}, func(t *testing.T, p pair) {
 		for name, target := range targets {
 			t.Run(name, func(t *testing.T) {
 				req := request(target)
-				p.old.Send(t, req).WantFresh(t, 201)
-				if res := p.current.Send(t, req); res.Status != 201 {
+				p.writer.Send(t, req).WantFresh(t, 201)
+				if res := p.reader.Send(t, req); res.Status != 201 {
 					t.Errorf("want the recorded 201; the response:\n%s", res)
 				}
 				p.up.WantBodyExecutions(t, req.Body, 1)
-
-				req = request(target)
-				p.current.Send(t, req).WantFresh(t, 201)
-				wantUnreadable(t, p.old.Send(t, req))
-				p.up.WantBodyExecutions(t, req.Body, 1)
 			})
 		}
+	})
+}
+
+// A placeholder is the only value whose key differs: the old version uses it, and this version uses the next source.
+func TestPlaceholderKeysDiffer(t *testing.T) {
+	const routes = `  - {name: events, path: /events, ` + deriveFrom + `[{json: /id}, {header: X-Account}]}`
+	forEachPair(t, harness.Config{Routes: routes}, func(t *testing.T, p pair) {
+		req := request("/events")
+		req.Body = `{"id":"undefined"}`
+		p.writer.SendAndReplay(t, req, 201)
+		p.reader.SendAndReplay(t, req, 201)
+		p.up.WantExecutions(t, 2)
 	})
 }

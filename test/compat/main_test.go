@@ -1,7 +1,7 @@
-// Package compat tests that this version and 0.3.0 can share a store, and that CHANGELOG.md
-// lists the settings in which they differ.
+// Package compat tests that this version and 0.4.0 can share a store, that each reads all of the
+// other's keys, and that CHANGELOG.md lists the settings in which they differ.
 //
-// Run the tests with `make test SUITE=compat`, which builds 0.3.0 from the git history and passes its
+// Run the tests with `make test SUITE=compat`, which builds 0.4.0 from the git history and passes its
 // path in TEST_OLD_PROGRAM.
 package compat
 
@@ -12,6 +12,8 @@ import (
 
 	"idemproxy/test/e2e/harness"
 )
+
+const oldVersion = "0.4.0"
 
 func TestMain(m *testing.M) {
 	if oldBinary() == "" {
@@ -25,8 +27,8 @@ func oldBinary() string { return os.Getenv("TEST_OLD_PROGRAM") }
 func newBinary() string { return harness.Suite.Binary }
 
 // start runs the given binary with cfg.
-func start(t *testing.T, binary string, cfg harness.Config) *harness.Proxy {
+func start(t *testing.T, binary string, cfg harness.Config) *harness.ControlledProxy {
 	t.Helper()
 	cfg.Binary = binary
-	return harness.Start(t, cfg)
+	return harness.StartWithControl(t, cfg)
 }

@@ -20,9 +20,9 @@ const (
 	operationsPerStage = 100
 )
 
-// TestUpgradeAndRollbackUnderLoad replaces two 0.3.0 instances with this version one at a time,
+// TestUpgradeAndRollbackUnderLoad replaces two 0.4.0 instances with this version one at a time,
 // and then rolls them back. Meanwhile, clients send every operation to both instances, and retry
-// operations from earlier stages. After a second upgrade, every operation must still have its result.
+// operations from earlier stages. Afterward, both versions must have every result.
 func TestUpgradeAndRollbackUnderLoad(t *testing.T) {
 	harness.ForEachSharedStore(t, testUpgradeAndRollback)
 }
@@ -32,21 +32,21 @@ func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: sharedRoutes, Server: "shutdown_grace: 50s", Log: "level: warn"}
 	l := &load{t: t}
 	for i := range l.instances {
-		l.instances[i].Store(start(t, oldBinary(), cfg))
+		l.instances[i].Store(start(t, oldBinary(), cfg).Proxy)
 	}
 	stop := l.start()
 	defer stop()
 	l.awaitStage()
 	for _, binary := range []string{newBinary(), oldBinary()} {
 		for i := range l.instances {
-			l.instances[i].Swap(start(t, binary, cfg)).Stop()
+			l.instances[i].Swap(start(t, binary, cfg).Proxy).Stop()
 			l.awaitStage()
 		}
 	}
 	stop()
 
 	// Retry everything once more on each version.
-	l.instances[1].Swap(start(t, newBinary(), cfg)).Stop()
+	l.instances[1].Swap(start(t, newBinary(), cfg).Proxy).Stop()
 	total := operation(l.started.Load())
 	for op := range total {
 		if err := errors.Join(l.send(op, 0), l.send(op, 1)); err != nil {
@@ -62,7 +62,7 @@ func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 			t.Fatalf("operation %d was executed %d times, want once", op, n)
 		}
 	}
-	t.Logf("%d operations were executed once each, and 0.3.0 rejected %d retries as unreadable", total, l.unreadable.Load())
+	t.Logf("%d operations were executed once each", total)
 }
 
 // An operation is a numbered request. The number determines how the upstream responds.
@@ -101,7 +101,6 @@ type load struct {
 	t                 *testing.T
 	instances         [2]atomic.Pointer[harness.Proxy]
 	started, finished atomic.Int64
-	unreadable        atomic.Int64 // retries that 0.3.0 rejected with record_unreadable
 }
 
 // start runs the clients and returns a function that stops them. A client stops at its first error.
@@ -129,7 +128,8 @@ func (l *load) start() (stop func()) {
 // of the new operations race for their claim, and the rest alternate between the instances.
 func (l *load) next() error {
 	op := operation(l.started.Add(1) - 1)
-	first, result := int(op%2), make(chan error, 1)
+	first := int(op % 2)
+	result := make(chan error, 1)
 	if op%4 < 2 {
 		go func() { result <- l.send(op, first) }()
 	} else {
@@ -139,26 +139,21 @@ func (l *load) next() error {
 }
 
 // send retries op on one instance until it gets a final response, and checks that response.
-// Only 0.3.0 may fail to read a record.
 func (l *load) send(op operation, instance int) error {
 	var res *harness.Response
 	var err error
-	var old bool
 	if !harness.Poll(func() bool {
 		p := l.instances[instance].Load()
 		if res, err = harness.RoundTrip(p.Addr, op.request()); err != nil {
 			return false
 		}
 		code := harness.ParseProblem(res).Code
-		old = p.Binary == oldBinary()
 		return code == "record_unreadable" || res.Status != 503 && code != "in_progress"
 	}) {
 		return fmt.Errorf("operation %d got no final response; the last attempt returned %v, %w", op, res, err)
 	}
 	_, body := op.response()
 	switch code := harness.ParseProblem(res).Code; {
-	case old && code == "record_unreadable":
-		l.unreadable.Add(1)
 	case body == nil && code != "upstream_failed" && code != "outcome_unknown":
 		return fmt.Errorf("operation %d: want an unknown outcome, got:\n%s", op, res)
 	case body != nil && (res.Status != 201 || !bytes.Equal(res.Body, body)):

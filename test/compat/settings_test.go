@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	rollbackHeading = "### Rolling back to 0.3.0"
+	rollbackHeading = "### Rolling back to " + oldVersion
 	removedHeading  = "### Removed"
 )
 
-// TestRollbackNotesListNewSettings checks that the table in CHANGELOG.md lists exactly the
-// settings, values, and combinations that this version accepts and 0.3.0 rejects.
-func TestRollbackNotesListNewSettings(t *testing.T) {
+// TestChangelogListsNewSettings checks that the table in CHANGELOG.md lists exactly the
+// settings, values, and combinations that this version accepts and 0.4.0 rejects.
+func TestChangelogListsNewSettings(t *testing.T) {
 	t.Parallel()
 	old := readSchema(t, oldBinary())
 	want := slices.Concat(additions(old, readSchema(t, newBinary()), ""), newCombinations(t, old.Properties["routes"].Items))
@@ -31,7 +31,7 @@ func TestRollbackNotesListNewSettings(t *testing.T) {
 	listed := listedSettings(t)
 	for _, setting := range slices.Compact(want) {
 		if !listed[setting] {
-			t.Errorf("0.3.0 rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
+			t.Errorf("the old version rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
 		}
 		delete(listed, setting)
 	}
@@ -40,9 +40,9 @@ func TestRollbackNotesListNewSettings(t *testing.T) {
 	}
 }
 
-// TestRemovedSettings checks that CHANGELOG.md lists each setting and value that only 0.3.0 has,
+// TestChangelogListsRemovedSettings checks that CHANGELOG.md lists each setting and value that only 0.4.0 has,
 // and that the error for a removed setting names its replacement.
-func TestRemovedSettings(t *testing.T) {
+func TestChangelogListsRemovedSettings(t *testing.T) {
 	old := readSchema(t, oldBinary())
 	removed := additions(readSchema(t, newBinary()), old, "")
 	slices.Sort(removed)
@@ -67,17 +67,23 @@ func TestRemovedSettings(t *testing.T) {
 	}
 }
 
-// changelogSection returns the text under a heading in the latest version's part of CHANGELOG.md.
+// changelogSection returns the text under a heading of CHANGELOG.md, for all versions after the old one.
 func changelogSection(t *testing.T, heading string) string {
 	t.Helper()
 	changelog, err := os.ReadFile("../../CHANGELOG.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	latest, _, _ := strings.Cut(string(changelog), "\n## 0.3.0 ")
-	_, section, _ := strings.Cut(latest, "\n"+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n##")
-	return section
+	newer, _, found := strings.Cut(string(changelog), "\n## "+oldVersion+" ")
+	if !found {
+		t.Fatalf("CHANGELOG.md has no heading for %s", oldVersion)
+	}
+	var text string
+	for _, rest := range strings.Split(newer, "\n"+heading+"\n")[1:] {
+		section, _, _ := strings.Cut(rest, "\n##")
+		text += section
+	}
+	return text
 }
 
 // listedSettings returns the comma-separated items in the first column of the rollback table.
@@ -195,7 +201,7 @@ func choices(s *schema, path string) (all []choice) {
 	return all
 }
 
-// newCombinations returns the pairs of 0.3.0's route settings that only this version accepts. The
+// newCombinations returns the pairs of 0.4.0's route settings that only this version accepts. The
 // schema doesn't describe combinations, so both binaries validate a route for every pair.
 func newCombinations(t *testing.T, route *schema) (added []string) {
 	t.Helper()
@@ -260,7 +266,11 @@ func flowYAML(settings []choice) string {
 		}
 	}
 	for section, nested := range sections {
-		fields = append(fields, section+": {"+flowYAML(nested)+"}")
+		if list, ok := strings.CutSuffix(section, "[]"); ok {
+			fields = append(fields, list+": [{"+flowYAML(nested)+"}]")
+		} else {
+			fields = append(fields, section+": {"+flowYAML(nested)+"}")
+		}
 	}
 	return strings.Join(fields, ", ")
 }

@@ -2,7 +2,6 @@ package compat
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -19,22 +18,17 @@ func TestAmbiguousRoutesUpgradeAndMigrate(t *testing.T) {
   - {name: north, host: north.example.com, path: /pay, identity_header: X-Account%s}
   - {name: south, host: south.example.com, path: /pay, identity_header: X-Account%[1]s}`, setting)}
 		}
-		write := func(cfg harness.Config) string {
-			file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-			harness.WriteFile(t, file, cfg.YAML("127.0.0.1:1", "127.0.0.1:2"))
-			return file
-		}
 		ambiguous := with("")
-		if exit, _, stderr := harness.Run(t, "validate", write(ambiguous)); exit != 2 || !strings.Contains(stderr, "shares its keys") {
+		if exit, _, stderr := harness.Run(t, "validate", writeConfig(t, ambiguous)); exit != 2 || !strings.Contains(stderr, "shares its keys") {
 			t.Fatalf("got exit code %d, want the old file to be rejected:\n%s", exit, stderr)
 		}
 		shared := with(", scope_by_route: false")
 		separate := with(", scope_by_route: true")
 		separate.Store = harness.RedisStore(t) // a migration needs a second store or prefix
 		step1 := shared
-		step1.Migrate = fmt.Sprintf("to: %q", write(separate))
+		step1.Migrate = fmt.Sprintf("to: %q", writeConfig(t, separate))
 		step2 := separate
-		step2.Migrate = fmt.Sprintf("from: %q", write(shared))
+		step2.Migrate = fmt.Sprintf("from: %q", writeConfig(t, shared))
 
 		// Each instance replays everything that its predecessors have executed.
 		var requests []harness.Request
