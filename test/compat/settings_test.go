@@ -21,14 +21,23 @@ const (
 	removedHeading  = "### Removed"
 )
 
-// TestChangelogListsNewSettings checks that the table in CHANGELOG.md lists exactly the
-// settings, values, and combinations that this version accepts and 0.4.0 rejects.
 func TestChangelogListsNewSettings(t *testing.T) {
+	wantRollbackTable(t, additions(readSchema(t, oldBinary()), readSchema(t, newBinary()), ""), false)
+}
+
+// This test validates thousands of routes, so its name keeps it out of the quick `-run TestChangelog`.
+func TestNewCombinationsAreListed(t *testing.T) {
 	t.Parallel()
-	old := readSchema(t, oldBinary())
-	want := slices.Concat(additions(old, readSchema(t, newBinary()), ""), newCombinations(t, old.Properties["routes"].Items))
+	wantRollbackTable(t, newCombinations(t, readSchema(t, oldBinary()).Properties["routes"].Items), true)
+}
+
+// wantRollbackTable checks that the rollback table in CHANGELOG.md lists exactly the items in want, which only this
+// version accepts. It compares either the table's combinations or its single settings and values.
+func wantRollbackTable(t *testing.T, want []string, combinations bool) {
+	t.Helper()
 	slices.Sort(want)
 	listed := listedSettings(t)
+	maps.DeleteFunc(listed, func(item string, _ bool) bool { return strings.Contains(item, " with ") != combinations })
 	for _, setting := range slices.Compact(want) {
 		if !listed[setting] {
 			t.Errorf("the old version rejects %q; add it to the first column of a table under %q in CHANGELOG.md", setting, rollbackHeading)
