@@ -93,6 +93,60 @@ func TestNoDataLossIsReportedForAnIntactStore(t *testing.T) {
 	})
 }
 
+// In a planned failover, Sentinel promotes the replica while the old master still accepts writes.
+// No replica acknowledges those writes, so their loss is not a loss of keys.
+func TestPlannedRedisFailoverIsNotDataLoss(t *testing.T) {
+	t.Parallel()
+	master := testenv.StartRedis(t)
+	replica := harness.StartRedisReplica(t, master)
+	shim := testenv.StartShim(t, master.Addr())
+	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(shim.Addr(), harness.StoreTimeout, "wait_replicas: 1"), harness.Created, harness.PaymentsRoute)
+	req := harness.Request{Key: harness.NewKey()}
+	first := p.SendAndReplay(t, req, 201)
+	awaitMarkerChange(t, replica)
+
+	replica.Do("replicaof", "no", "one")
+	awaitMarkerChange(t, master)
+	awaitMarkerWrites(t, p)
+	failOver(t, shim, master, replica)
+	awaitMarkerChange(t, replica)
+	awaitMarkerChange(t, replica) // the previous write has been judged
+	if losses := p.Metric(t, "idemproxy_"+dataLosses); losses != 0 {
+		t.Errorf("got %v reports of data loss, want none", losses)
+	}
+	p.SendUntilFinal(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 1)
+}
+
+// awaitMarkerChange waits until the only marker on srv has a new value.
+func awaitMarkerChange(t *testing.T, srv *testenv.RedisServer) {
+	t.Helper()
+	read := func() (value string) {
+		for _, key := range srv.Client().Keys(t.Context(), "*.marker.*").Val() {
+			value = srv.Client().Get(t.Context(), key).Val()
+		}
+		return value
+	}
+	before := read()
+	harness.Eventually(t, "the marker to change", func() bool { return read() != before })
+}
+
+func TestDataLossIsReportedWithoutReplicas(t *testing.T) {
+	t.Parallel()
+	master := testenv.StartRedis(t)
+	replica := harness.StartRedisReplica(t, master)
+	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(master.Addr(), harness.StoreTimeout, "wait_replicas: 1"), harness.Created, harness.PaymentsRoute)
+	awaitMarkerChange(t, replica)
+	awaitMarkerChange(t, replica) // the previous write has been acknowledged
+	replica.Kill()
+	master.Do("FLUSHALL")
+	p.AwaitLog(t, "store lost data")
+	awaitMarkerChange(t, master)
+	harness.StartRedisReplica(t, master)
+	awaitMarkerChange(t, master)
+	p.AwaitMetrics(t, map[string]float64{dataLosses: 1})
+}
+
 func TestRedisWithoutAOFIsReportedWhenFirstReached(t *testing.T) {
 	t.Parallel()
 	srv := testenv.StartRedis(t, "--save", "3600 1", "--rename-command", "config", "")
