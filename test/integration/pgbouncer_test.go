@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -61,5 +63,29 @@ func TestPostgresIgnoresSearchPath(t *testing.T) {
 			other.Send(t, req).WantReplayOf(t, first)
 		}
 		up.WantBodyExecutions(t, req.Body, 1)
+	}
+}
+
+func TestSlowPgBouncerLosesNothing(t *testing.T) {
+	t.Parallel()
+	for name, s := range map[string]harness.SlowStore{
+		"longer than the lease": {Duration: 14 * time.Second},
+		"instance is killed":    {Duration: 8 * time.Second, Kill: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server := testenv.StartPostgres(t)
+			bouncer, err := url.Parse(testenv.StartPgBouncerWithPool(t, server, 20))
+			if err != nil {
+				t.Fatal(err)
+			}
+			shim := testenv.StartShim(t, bouncer.Host)
+			s.Store = harness.PostgresStoreOn(server, time.Second).Via(shim.Addr(), time.Second)
+			s.SetDelay = shim.DelayReplies
+			s.Keys = 160
+			s.Arrival = 2 * time.Second
+			s.Lease = 8 * time.Second
+			s.Run(t)
+		})
 	}
 }

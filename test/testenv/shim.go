@@ -26,6 +26,7 @@ type Shim struct {
 
 	accepted, trips, lost, held atomic.Int64
 	scriptDelay                 atomic.Int64 // a time.Duration
+	replyDelay                  atomic.Int64 // a time.Duration
 	holdLarge                   atomic.Bool
 
 	mu       sync.Mutex
@@ -156,6 +157,9 @@ func (s *Shim) LoseNextReplyFunc(stall bool, matches func(request []byte) bool) 
 // DelayScripts delays each Redis EVALSHA request by d.
 func (s *Shim) DelayScripts(d time.Duration) { s.scriptDelay.Store(int64(d)) }
 
+// DelayReplies delays each reply by d. The server still executes requests immediately.
+func (s *Shim) DelayReplies(d time.Duration) { s.replyDelay.Store(int64(d)) }
+
 // HoldLarge stalls replies of 32 KiB or more. The returned function restores normal relaying and
 // closes all connections.
 func (s *Shim) HoldLarge() (release func()) {
@@ -252,6 +256,7 @@ func (s *Shim) relayReplies(client, server net.Conn, pending *atomic.Pointer[los
 			s.held.Add(1)
 			break
 		}
+		time.Sleep(time.Duration(s.replyDelay.Load()))
 		if s.OnReply != nil && !s.OnReply(reply) {
 			break
 		}
