@@ -84,7 +84,9 @@ func TestBlackholedStoreConnection(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		relay := newLaggyRelay(t, s.Addr, 0)
 		size := map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]
-		up, p := harness.StartWithUpstream(t, s.Via(relay.addr, 500*time.Millisecond, size), harness.Created, harness.PaymentsRoute)
+		up, p := harness.StartWithUpstream(t, s.Via(relay.addr, 2*time.Second, size), harness.Created, harness.PaymentsRoute)
+		// Only a PostgreSQL connection whose latest transaction took less than half of the timeout is replaced promptly.
+		p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "warm"}).WantFresh(t, 201)
 		relay.lost.Store(relay.count.Load())
 		start := time.Now()
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantRejected(t, 503, "store_unavailable")
