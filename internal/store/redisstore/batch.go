@@ -97,7 +97,10 @@ func (h *batchHook) send(ctx context.Context, take func() []*redis.Cmd) {
 	// go-redis cannot reserve a connection before it has the commands, and PoolTimeout does not cover
 	// dialing. Give up early, so that the callers learn that nothing was sent before they time out.
 	// Cancellation does not affect a pipeline that already has its connection.
-	ctx, cancel := context.WithCancel(ctx)
+	//
+	// Only ReadTimeout and WriteTimeout limit the rest. A new connection may need part of the batch's
+	// time for the dial and for SELECT. If the batch's deadline then closed it, none would ever get warm.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer time.AfterFunc(h.client.Options().PoolTimeout, cancel).Stop()
 

@@ -73,11 +73,12 @@ func (s *Store) Usage() (usage []driver.Usage) {
 }
 
 // Check implements driver.Checker. It checks each master's eviction policy, persistence, and role.
-// With Redis Cluster, it also verifies that each master accepts claims.
+// With Redis Cluster, it also verifies that each master accepts claims. Each step has its own
+// timeout, because the number of round trips grows with the number of masters.
 func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration)
+	discovery, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration)
 	defer cancel()
-	masters, err := s.masters(ctx)
+	masters, err := s.masters(discovery)
 	if err != nil {
 		return nil, fmt.Errorf("find masters: %w", err)
 	}
@@ -100,6 +101,8 @@ func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
 // checkMaster checks a master's configuration and stores the result, which determines whether new
 // claims are allowed on that master. It uses INFO because managed services often disable CONFIG.
 func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings []driver.Warning, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration) // a new connection may need SELECT first
+	defer cancel()
 	checkedAt, opened := time.Now(), s.connections.Load()
 	text, err := client.Info(ctx).Result()
 	reply := serverReply(err)

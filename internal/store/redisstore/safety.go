@@ -81,13 +81,25 @@ func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	}
 	select {
 	case m.checking <- struct{}{}:
-		defer func() { <-m.checking }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for the maxmemory-policy check: %w", ctx.Err())
 	}
 	if v := m.verdict.Load(); v.connections >= opened {
+		<-m.checking
 		return v.err
 	}
-	_, err = s.checkMaster(ctx, master)
-	return err
+	// The check outlives ctx. Ending it early would close its connection, and the replacement would
+	// require another check.
+	done := make(chan error, 1)
+	go func() {
+		_, err := s.checkMaster(context.WithoutCancel(ctx), master)
+		<-m.checking
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("wait for the maxmemory-policy check: %w", ctx.Err())
+	}
 }
