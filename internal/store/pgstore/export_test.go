@@ -37,3 +37,6 @@ func (s *Store) PreparedStatements(t *testing.T) (n int) {
 
 // SetLinger sets how long a transaction may outlive its timeout. Call it before using the store.
 func (s *Store) SetLinger(d time.Duration) { s.linger = d }
+
+// LifetimeJitter returns the period over which connections that were opened together expire.
+func (s *Store) LifetimeJitter() time.Duration { return s.pool.Config().MaxConnLifetimeJitter }

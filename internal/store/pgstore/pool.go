@@ -1,6 +1,7 @@
 package pgstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,6 +50,8 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		return nil, err
 	}
 	pool.MaxConns = int32(c.MaxConns)
+	// Connections that were opened together must not expire together, or calls would wait for a handshake.
+	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// Do not ping connections before use. If a connection is broken, Store.run retries the
 	// statement.
 	pool.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
