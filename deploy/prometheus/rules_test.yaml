@@ -208,6 +208,34 @@ tests:
       - {expr: 'sum by (route) (ALERTS)', eval_time: 22m, exp_samples: [{labels: '{route="lookup"}', value: 1}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}
 
+  - name: failed reads count, and successful reads do not hide failed claims
+    interval: 1m
+    input_series:
+      # Every read fails, so no claim is sent.
+      - {series: 'idemproxy_store_failures_total{job="reads",instance="a",op="get"}', values: '0+60x20'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="reads",instance="a",op="get"}', values: '0+60x20'}
+      - {series: 'idemproxy_store_failures_total{job="reads",instance="a",op="claim"}', values: '0+0x20'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="reads",instance="a",op="claim"}', values: '0+0x20'}
+      # Each new key makes one successful read and one failed claim.
+      - {series: 'idemproxy_store_failures_total{job="writes",instance="a",op="get"}', values: '0+0x20'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="writes",instance="a",op="get"}', values: '0+60x20'}
+      - {series: 'idemproxy_store_failures_total{job="writes",instance="a",op="claim"}', values: '0+60x20'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="writes",instance="a",op="claim"}', values: '0+60x20'}
+      - {series: 'idemproxy_store_failures_total{job="some-reads",instance="a",op="get"}', values: '0+2x20'}
+      - {series: 'idemproxy_store_duration_seconds_count{job="some-reads",instance="a",op="get"}', values: '0+60x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="IdemproxyStoreDown",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="reads", instance="a"}', value: 1}
+          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="writes", instance="a"}', value: 1}
+      - expr: 'sum by (job, op) (ALERTS{alertname="IdemproxyStoreDegraded",alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{job="reads", op="get"}', value: 1}
+          - {labels: '{job="writes", op="claim"}', value: 1}
+          - {labels: '{job="some-reads", op="get"}', value: 1}
+
   - name: a repaired outage is not reported as a degraded store, but a flapping store is
     interval: 1m
     input_series:

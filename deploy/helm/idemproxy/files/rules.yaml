@@ -111,10 +111,12 @@ groups:
             that took no effect.
           runbook: docs/operations/troubleshooting.md#many-errors-were-recorded
 
+      # After a failed claim, each key is read first. Reads and claims are compared separately, because when only writes fail,
+      # exactly half of both together would.
       - alert: IdemproxyStoreDown
         expr: |
-          sum by (job, instance) (rate(idemproxy_store_failures_total{op="claim"}[2m]))
-            > 0.5 * sum by (job, instance) (rate(idemproxy_store_duration_seconds_count{op="claim"}[2m]))
+          sum by (job, instance) (sum by (job, instance, op) (rate(idemproxy_store_failures_total{op=~"claim|get"}[2m]))
+            > 0.5 * sum by (job, instance, op) (rate(idemproxy_store_duration_seconds_count{op=~"claim|get"}[2m])))
             or max by (job, instance) (idemproxy_store_unavailable) == 1
             or sum by (job, instance) (idemproxy_unrecorded) > 0
         for: 1m
@@ -130,8 +132,8 @@ groups:
       # IdemproxyStoreDown reports an outage. The windows are shorter than `for`, so its failures age out before this alert can fire.
       - alert: IdemproxyStoreDegraded
         expr: |
-          (sum by (job, op) (increase(idemproxy_store_failures_total{op=~"claim|renew|complete|release|shared"}[5m]))
-            > 0.01 * sum by (job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|renew|complete|release|shared"}[5m]))
+          (sum by (job, op) (increase(idemproxy_store_failures_total{op=~"claim|get|renew|complete|release|shared"}[5m]))
+            > 0.01 * sum by (job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|get|renew|complete|release|shared"}[5m]))
             or histogram_quantile(0.99, sum by (job, op, le) (rate(idemproxy_store_duration_seconds_bucket{op=~"claim|complete"}[5m]))) > 0.25
             or label_replace(time() - max by (job) (idemproxy_unresolved_scan_timestamp_seconds) > 3000
               and on (job) idemproxy_unresolved_scan_timestamp_seconds offset 20m, "op", "list", "", ""))
