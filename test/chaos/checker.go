@@ -111,7 +111,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 		executions := slices.DeleteFunc(slices.Clone(received[key]), func(e execution) bool { return !e.executed() })
 		h := &history{
 			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
-			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend,
+			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend, patient: op.patient,
 		}
 		v.reattaching.add(h)
 		if err := v.add(key, h); err != nil {

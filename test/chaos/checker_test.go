@@ -119,3 +119,45 @@ func TestOnlyInterruptedStreamsMayBecomeUnknown(t *testing.T) {
 		}
 	}
 }
+
+func TestDropped(t *testing.T) {
+	const second = int64(time.Second)
+	during := func(name string, e effect, instance int, from, to int64) []event {
+		return []event{{fault{name: name, effect: e}, instance, from * second, to * second}}
+	}
+	for name, c := range map[string]struct {
+		events []event
+		change func(*history)
+		want   bool
+	}{
+		"no fault":                    {want: true},
+		"slow store":                  {events: during(slowStoreName, cutsOffInstance, 0, 0, 20), want: true},
+		"short partition":             {events: during("store paused", cutsOffAll, 2, 1, 2), want: true},
+		"another instance is cut off": {events: during("instance paused", cutsOffInstance, 1, 0, 20), want: true},
+		"crash afterward":             {events: during("instance killed", stopsInstance, 0, 16, 17), want: true},
+		"crash beforehand":            {events: during("instance killed", stopsInstance, 0, -3, -2), want: true},
+		"upstream is cut off":         {events: during("upstream: requests lost", noEffect, 0, 0, 20), want: true},
+		"long partition":              {events: during("store paused", cutsOffAll, 2, 1, 14)},
+		"frozen instance":             {events: during("instance paused", cutsOffInstance, 0, 1, 14)},
+		"stalled connections":         {events: during("store: requests lost", cutsOffInstance, 0, -3, -2)},
+		"crash":                       {events: during("instance killed", stopsInstance, 0, 1, 2)},
+		"rollout":                     {events: during("instance drained", replacesInstance, 0, 1, 2)},
+		"another kind of key":         {change: func(h *history) { h.patient = false }},
+		"still held":                  {change: func(h *history) { h.executions = nil }},
+		"never told to give up":       {change: func(h *history) { h.attempts[1].code = "in_progress" }},
+		"released after a 429":        {change: func(h *history) { h.received = []execution{{at: second, stage: stageBusy}} }},
+	} {
+		executions := []execution{{attempt: 2, at: 30 * second}}
+		h := history{patient: true, events: c.events, received: executions, executions: executions, attempts: []attempt{
+			{end: second, status: 503, code: "store_unavailable"},
+			{number: 1, instance: 1, begin: 14 * second, end: 15 * second, status: 409, code: "outcome_unknown"},
+			{number: 2, begin: 30 * second, end: 31 * second, status: 201},
+		}}
+		if c.change != nil {
+			c.change(&h)
+		}
+		if got := slices.Contains(h.anomalies(), dropped); got != c.want {
+			t.Errorf("%s: dropped is %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -80,6 +80,7 @@ type clients struct {
 	instances   []*instance
 	keepsClaims bool   // neither the store nor the policy gives up a claim
 	migrates    bool   // see storage.migratesTo
+	slowStore   bool   // see storage.testsSlowStore
 	only        policy // see storage.only
 	http        *http.Client
 	sent        atomic.Int64
@@ -96,7 +97,7 @@ func (c *clients) keyCount() int {
 }
 
 func newClients(r *run) *clients {
-	return &clients{instances: r.instances, keepsClaims: r.atMostOnce() && !r.forgets, migrates: r.migrates(), only: r.only, http: &http.Client{
+	return &clients{instances: r.instances, slowStore: r.testsSlowStore(), keepsClaims: r.atMostOnce() && !r.forgets, migrates: r.migrates(), only: r.only, http: &http.Client{
 		Transport: &http.Transport{MaxIdleConnsPerHost: 1024, DisableCompression: true, IdleConnTimeout: 10 * time.Second},
 		// Each hop is a separate attempt.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -170,6 +171,9 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 
 // persists reports whether a client retries after the attempt a, even if it would otherwise give up.
 func (op operation) persists(a attempt, try int) bool {
+	if op.patient {
+		return !a.final()
+	}
 	if op.resend {
 		return !a.committed() && !a.abandoned()
 	}

@@ -92,6 +92,9 @@ func (r *run) storeFaults() []fault {
 			}
 			return s.fill(ctx, upTo(rng, lease))
 		}})
+	if r.testsSlowStore() {
+		faults = append(faults, n.slowStore())
+	}
 	if r.flushes {
 		faults = append(faults, fault{"store flushed", cutsOffAll, func(_ context.Context, _ *instance, rng *rand.Rand) error {
 			s := anyServer(rng)

@@ -20,6 +20,7 @@ type history struct {
 	fingerprint bool        // the key is derived from a fingerprint
 	reconciles  bool        // on_unknown_outcome is set to "reconcile"
 	resends     bool        // on_unknown_outcome is set to "resend"
+	patient     bool        // see patientLease
 }
 
 // An anomaly is a kind of guarantee violation. test/chaos/README.md defines each one.
@@ -33,11 +34,12 @@ const (
 	forgotten
 	contradictory
 	mishandled
+	dropped
 	anomalyCount
 )
 
 func (a anomaly) String() string {
-	return [...]string{"executed twice", "changed", "stuck", "rejected without cause", "forgotten", "contradictory", "mishandled"}[a]
+	return [...]string{"executed twice", "changed", "stuck", "rejected without cause", "forgotten", "contradictory", "mishandled", "dropped"}[a]
 }
 
 // anomalies returns the anomalies found in any of a key's hops, in sorted order.
@@ -58,6 +60,9 @@ func (h *history) anomalies() (all []anomaly) {
 	}
 	if h.mishandled() {
 		all = append(all, mishandled)
+	}
+	if h.dropped() {
+		all = append(all, dropped)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -38,12 +38,13 @@ const routeKinds = `
   - {name: NAME, path: /NAME, IN_FLIGHT}
   - {name: NAME-fingerprint, path: /NAME/fingerprint, identity_header: X-Account, missing_header: derive, key_from: [{fingerprint: WINDOW}], IN_FLIGHT}
   - {name: NAME-reconcile, path: /NAME/reconcile, RECONCILE, IN_FLIGHT}
+  - {name: NAME-patient, path: /NAME/patient, lease: PATIENT, IN_FLIGHT}
   - {name: NAME-resend, path: /NAME/resend, on_unknown_outcome: resend, unknown_statuses: [500, 502, 503, 504], IN_FLIGHT}`
 
 // routes returns the text that replaces ROUTES in the configuration.
 func routes() string {
 	with := func(name inFlight, settings string) string {
-		return strings.NewReplacer("NAME", string(name), "IN_FLIGHT", settings, "RECONCILE", reconcileSettings).Replace(routeKinds)
+		return strings.NewReplacer("NAME", string(name), "IN_FLIGHT", settings, "RECONCILE", reconcileSettings, "PATIENT", patientLease.String()).Replace(routeKinds)
 	}
 	return with(inFlightDefault, "wait_timeout: 2s") + with(inFlightReject, "in_flight: reject") + with(inFlightWait, "in_flight: wait, wait_timeout: 2s") + "\n"
 }

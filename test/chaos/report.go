@@ -17,7 +17,7 @@ var summarized = []string{"postgres", "redis", "redis-sentinel", "file", "redis-
 // write updates this store's rows in the documentation's tables.
 func (v *result) write(commit string) error {
 	found := []any{v.keyCount, v.faultCount}
-	for _, n := range v.found[:mishandled] { // no configuration tolerates a mishandled key, so it has no column
+	for _, n := range v.found[:mishandled] { // no configuration tolerates a mishandled or dropped key, so they have no columns
 		found = append(found, n)
 	}
 	command := fmt.Sprintf("`make chaos CHAOS='-store %s -time %v -keys %d -faults %d -clients %d -seed %d'`", v.name, v.time, v.keys, v.faults, v.clients, v.seed)

@@ -13,6 +13,7 @@ import (
 type impairment struct {
 	oneIn         int           // affects one in every oneIn chunks of data; 0 disables the impairment
 	delay         time.Duration // delays requests and replies
+	replyDelay    time.Duration // delays only replies
 	late          time.Duration // delays requests and delivers them even if the sender has disconnected
 	losesRequests bool          // drops a request and all later ones on its connection
 	losesReplies  bool          // drops a reply and all later ones on its connection
@@ -51,7 +52,7 @@ func (s *shim) onReply([]byte) bool {
 	if !w.hits() {
 		return true
 	}
-	time.Sleep(w.delay)
+	time.Sleep(w.delay + w.replyDelay)
 	return !w.losesReplies
 }
 

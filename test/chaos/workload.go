@@ -11,6 +11,7 @@ type operation struct {
 	fingerprint bool // clients send no key, and the proxy derives one
 	reconcile   bool // the route has on_unknown_outcome: reconcile
 	resend      bool // the route has on_unknown_outcome: resend
+	patient     bool // see patientLease
 	inFlight    inFlight
 }
 
@@ -37,6 +38,8 @@ func (c *clients) operation(key int) operation {
 		op.fingerprint = true
 	case eighth == 2 && c.only == "":
 		op.reconcile = true
+	case eighth == 3 && c.slowStore:
+		op.patient = true
 	}
 	return op
 }
@@ -52,6 +55,9 @@ func (op operation) target(hop int) string {
 	}
 	if op.resend {
 		path += "/resend"
+	}
+	if op.patient {
+		path += "/patient"
 	}
 	return hopTarget(path, hop, op.redirects)
 }
