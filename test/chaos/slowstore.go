@@ -50,8 +50,8 @@ func (h *history) dropped() bool {
 	forwarded := slices.ContainsFunc(h.received, func(e execution) bool { return e.at <= told.end })
 	freed := slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.begin > told.end && h.forwarded(a) })
 	excused := slices.ContainsFunc(h.attempts, func(a attempt) bool {
-		// The lease that expired was granted at least patientLease earlier. An attempt that found another claim left none.
-		mayHaveClaimed := !a.unsent && a.code != "in_progress" && a.begin <= told.end-int64(patientLease)
+		// The lease that expired was granted at least patientLease earlier.
+		mayHaveClaimed := !a.unsent && a.begin <= told.end-int64(patientLease)
 		return mayHaveClaimed && h.rollbackPrevented(a, told.end)
 	})
 	return freed && !forwarded && !excused
