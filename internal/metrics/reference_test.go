@@ -49,7 +49,7 @@ func entries() [][2]string {
 		{"store_unavailable", "`/readyz` and the log give the reason."},
 		{"store_usage_ratio", "Above 0.8, add [capacity](../operations/stores.md#capacity)."},
 		{"store_duration_seconds"},
-		{"store_failures_total", "`claim`: requests are rejected, or forwarded unguarded with `on_store_failure: pass-through`. `complete`: responses are not recorded yet. `renew`: leases may expire."},
+		{"store_failures_total", "`claim`, and often `get`: requests are rejected, or forwarded unguarded with `on_store_failure: pass-through`. `complete`: responses are not recorded yet. `renew`: leases may expire."},
 		{"store_evicted_keys_total", "Set the Redis `maxmemory-policy` to `noeviction`."},
 		{"store_data_loss_unacknowledged", "[Restore the forgotten keys](../operations/troubleshooting.md#the-store-lost-data)."},
 		{"store_data_loss_total"},
