@@ -98,13 +98,13 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))
 }
 
-var errNotReplicated = errors.New("the change was lost before it was replicated")
+var errChangeLost = errors.New("the change was lost before it was replicated")
 
 // confirmVersion checks that the replicas have the written version of an entry.
 func (s *Store) confirmVersion(ctx context.Context, id driver.ID, written driver.Version) error {
 	version, err := s.replicatedVersion(ctx, id)
 	if err == nil && version != encodeVersion(written) {
-		return errNotReplicated
+		return errChangeLost
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (s *Store) confirmRemoval(ctx context.Context, id driver.ID, removed driver
 	expiredClaim := driver.Version{Token: removed.Token, State: driver.Claimed}
 	isExpiredClaim := removed.State == driver.Unknown && version == encodeVersion(expiredClaim)
 	if version == encodeVersion(removed) || isExpiredClaim {
-		return errNotReplicated
+		return errChangeLost
 	}
 	return nil
 }
