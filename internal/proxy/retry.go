@@ -2,11 +2,10 @@ package proxy
 
 import (
 	"errors"
-	"maps"
-	"net/http"
+	"fmt"
 
 	"idemproxy/internal/dedup"
-	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/recovery"
 	"idemproxy/internal/proxy/verdict"
 	"idemproxy/internal/server/outage"
 )
@@ -15,41 +14,6 @@ import (
 // client does not know of that retry, so it would take any error for the answer to its own request, and a 401 or a
 // 503 for proof that nothing was executed. It therefore gets either the operation's result or the first error.
 
-// A withheldError is the error of a first attempt, which the client does not get during the proxy's own retry.
-type withheldError struct {
-	respond func() // sends the error
-	body    []byte // of the request
-}
-
-// isOwnRetry reports whether the request is in the proxy's own retry, which must send no error to the client.
-func (x *exchange) isOwnRetry() bool { return x.withheld != nil }
-
-// errWithheld reports a response that is not delivered, or not yet, because of the proxy's own retry.
-var errWithheld = errors.New("the response is withheld from the client")
-
-// mayRetry reports whether the proxy retries the request if it ends with the current verdict. It does so only once
-// for each key, because the request may be what crashes the upstream. A timeout, a 500, a 503, and a 504 suggest
-// that the upstream is running but struggling, so they are left to the client.
-func (e *execution) mayRetry() bool {
-	v := e.verdict
-	broken := v.Cause == metrics.CauseConnection || v.Cause == metrics.CauseReset
-	crashed := broken || v.Status == http.StatusBadGateway
-	repeatable := crashed && !e.claim.Resends() && !e.bodyFreed
-	return v.Action == verdict.MarkUnknown && repeatable && e.attempt.Recoverable()
-}
-
-// withhold keeps the upstream's buffered error response for the case that the retry fails.
-func (e *execution) withhold(res *http.Response, body []byte) error {
-	w, status, header := e.w, res.StatusCode, res.Header
-	delete(header, "Trailer")
-	e.withheld = &withheldError{body: e.body.Bytes(), respond: func() {
-		maps.Copy(w.Header(), header)
-		w.WriteHeader(status)
-		_, _ = w.Write(body) // fails only if the client has disconnected
-	}}
-	return errWithheld
-}
-
 // perform executes a claimed request, and retries it if execute has withheld its failure.
 func (x *exchange) perform(claim *dedup.Claim) {
 	x.execute(claim, x.admission.TakeBody())
@@ -57,7 +21,8 @@ func (x *exchange) perform(claim *dedup.Claim) {
 		return
 	}
 	first := x.outcome
-	x.outcome, x.proof = outcome{id: first.id, result: failed}, nil // a proof would say that nothing was forwarded
+	x.outcome = outcome{id: first.id, result: failed}
+	x.proof = nil // it would say that nothing was forwarded
 	waiter := outage.Retry
 	if x.route.rule.MatchesOnlyRoot() {
 		waiter = outage.RootRetry
@@ -80,6 +45,7 @@ func (x *exchange) retry() {
 	if x.outcome.err = x.beginAttempt(); x.outcome.err != nil {
 		return
 	}
+	x.attempt = ownRetry{x.attempt}
 	d, _ := x.peek()
 	if d.RevealsResponse() && !x.authorizeReplay(d) {
 		return
@@ -97,16 +63,35 @@ func (x *exchange) retry() {
 	}
 }
 
+// An ownRetry is an attempt whose response reaches the client only if it is recorded as the operation's result.
+type ownRetry struct{ recovery.Attempt }
+
+// Review implements recovery.Attempt.
+func (a ownRetry) Review(claim *dedup.Claim, v verdict.Verdict) verdict.Verdict {
+	v = a.Attempt.Review(claim, v)
+	v.Inconclusive = v.Inconclusive || v.Action != verdict.Record
+	return v
+}
+
 // mergeFirstAttempt turns o, the outcome of the proxy's own retry, into that of the whole request. responded
 // reports whether the retry has answered the client.
 func (o *outcome) mergeFirstAttempt(first outcome, responded bool) {
-	o.upload, o.wait, o.forwarded = first.upload, first.wait, first.forwarded
+	o.upload = first.upload
+	o.wait = first.wait
+	o.forwarded = first.forwarded
 	o.upstream += first.upstream
 	o.leaseLost = o.leaseLost || first.leaseLost
+	if o.result == rejected && o.err == nil {
+		o.err = fmt.Errorf("the proxy's own retry was rejected: %s", o.reason)
+	}
 	switch {
 	case !responded:
-		o.result, o.reason, o.unknown, o.err = failed, first.reason, first.unknown, errors.Join(first.err, o.err)
+		o.result = failed
+		o.reason = first.reason
+		o.unknown = first.unknown
+		o.err = errors.Join(first.err, o.err)
 	case o.result != failed:
-		o.result, o.recovered = executed, first.unknown
+		o.result = executed
+		o.recovered = first.unknown
 	}
 }

@@ -106,7 +106,7 @@ func TestBodyRejections(t *testing.T) {
 	first, second := f.read(600<<10), f.begin(post(strings.Repeat("x", 600<<10)))
 	_, rej = second.ReadBody(setting.MiB)
 	wantReason(t, rej, rejection.Overloaded)
-	first.Forwarded(0)
+	first.FreeRequestBody(0)
 	second.Free()
 	f.read(600 << 10)
 }
