@@ -1,5 +1,5 @@
 // Package compat tests that this version and 0.4.0 can share a store, that each reads all of the
-// other's keys, and that CHANGELOG.md lists the settings in which they differ.
+// other's keys, and that CHANGELOG.md lists the combinations of settings in which they differ.
 //
 // Run the tests with `make test SUITE=compat`, which builds 0.4.0 from the git history and passes its
 // path in TEST_OLD_PROGRAM.
@@ -10,10 +10,11 @@ import (
 	"os"
 	"testing"
 
+	"idemproxy/test/changelog"
 	"idemproxy/test/e2e/harness"
 )
 
-const oldVersion = "0.4.0"
+const oldVersion = changelog.PreviousVersion
 
 func TestMain(m *testing.M) {
 	if oldBinary() == "" {

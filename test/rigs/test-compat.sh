@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Builds version 0.4.0 from the git history, and runs test/compat against it and bin/idemproxy.
 # Arguments are passed to go test. Run it with `make test SUITE=compat`, which builds bin/idemproxy first.
-# `scripts/test.sh compat -run TestChangelog` only compares CHANGELOG.md with the two schemas, and starts no server.
 #
 # A checkout without that history skips the test, even if CI=true.
 set -euo pipefail
