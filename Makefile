@@ -9,7 +9,7 @@ TOOL    := go tool -modfile=tools/go.mod
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help build install image run test cover abuse clients lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist chart-sync kube-e2e bench restart-table chaos soak chaos-selftest fuzz clean
+.PHONY: help build install image run generate test cover abuse clients lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist kube-e2e bench restart-table chaos soak chaos-selftest fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,6 +44,16 @@ image: ## build the container image with Docker, tagged IMAGE (default idemproxy
 
 run: bin/idemproxy ## build and run the demo, a sample payments API behind the proxy
 	bin/idemproxy demo
+
+CHART := deploy/helm/idemproxy
+
+# Run only the tests that write files. Others would fail, because they were compiled with the old schema.
+generate: ## update the schemas, reference pages, golden files, and the chart's README and copies (needs only Go)
+	UPDATE_GOLDEN=1 CGO_ENABLED=0 go test -trimpath -tags grpcnotrace -count=1 -vet=off \
+		-run '^Test(Schema|ChartSchema|Fixtures|Reference|MetricsReference|Dashboard)$$' ./internal/config ./internal/metrics ./cmd/idemproxy
+	cp deploy/prometheus/rules.yaml $(CHART)/files/rules.yaml
+	cp deploy/grafana/idemproxy.json $(CHART)/files/dashboard.json
+	go -C test/deploy tool helm-docs --log-level warning --chart-search-root ../../$(CHART)
 
 SUITE := # set on the command line; CONTRIBUTING.md lists the suites
 
@@ -125,9 +135,6 @@ check-deploy: ## check the alerts and dashboard queries with promtool
 
 docker-e2e: ## build the image and run the Compose files under load (needs root; FULL=1 adds longer scenarios)
 	test/rigs/docker-e2e.sh
-
-chart-sync: ## regenerate the chart's README, schema and copied files
-	UPDATE_GOLDEN=1 scripts/release-tools.sh go -C test/deploy test -count=1 -run 'TestCopies|TestSchemaEmbeds|TestReadme' ./chart
 
 kube-e2e: ## test the chart and manifests on a temporary Kubernetes cluster; FULL=1 adds long scenarios (needs root)
 	test/rigs/kube-e2e.sh

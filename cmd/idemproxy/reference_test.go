@@ -14,7 +14,7 @@ import (
 
 const referenceIntroduction = `# Command line
 
-<!-- Generated from the commands' help texts: UPDATE_GOLDEN=1 go test ./cmd/idemproxy -run Reference -->
+<!-- Generated from the commands' help texts: make generate -->
 
 This page lists every command and flag. To read the same text in a terminal, add --help to a command.
 `
@@ -53,7 +53,7 @@ func TestReference(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(file); err != nil || string(got) != want {
-		t.Errorf("%s is out of date (%v); run UPDATE_GOLDEN=1 go test ./cmd/idemproxy -run Reference", file, err)
+		t.Errorf("%s is out of date (%v); run make generate", file, err)
 	}
 }
 

@@ -107,10 +107,10 @@ func TestReferenceListsEverySetting(t *testing.T) {
 			path == "routes[0].redact_path", path == "routes[0].errors.page_file", within("routes[0].reference", path), within("routes[0].reconcile", path),
 			within("migrate", path):
 			if !regexp.MustCompile(`  # +` + name + ": ").Match(text) {
-				t.Errorf("reference has no commented-out example of %s", path)
+				t.Errorf("configs/idemproxy.yaml has no commented-out example of %s", path)
 			}
 		case cfg.Origin(path) == "default":
-			t.Errorf("reference does not set %s", path)
+			t.Errorf("configs/idemproxy.yaml does not set %s; add it with its default value and a comment", path)
 		}
 	})
 }

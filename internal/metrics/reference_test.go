@@ -84,7 +84,7 @@ func entries() [][2]string {
 }
 
 const pageHead = "# Metrics\n\n" +
-	"<!-- Generated from the registered metrics: UPDATE_GOLDEN=1 go test ./internal/metrics -run Reference -->\n\n" +
+	"<!-- Generated from the registered metrics: make generate -->\n\n" +
 	"The proxy serves Prometheus metrics at `/metrics` on the admin listener (`admin.listen`, `:9090` by default).\n\n" +
 	"The `route` label is the name of the matching route, and is empty for requests that match no route. Clients cannot influence label values.\n\n" +
 	"To monitor the proxy, start with the included [alerting rules](../../deploy/prometheus/rules.yaml) and [Grafana dashboard](../../deploy/grafana/idemproxy.json).\n" +
@@ -175,7 +175,7 @@ func TestMetricsReference(t *testing.T) {
 	golden(t, "../../docs/reference/metrics.md", b.String())
 }
 
-// golden compares the contents of file with want. Set UPDATE_GOLDEN=1 to rewrite the file.
+// golden compares the contents of file with want. `make generate` sets UPDATE_GOLDEN to rewrite the file.
 func golden(t *testing.T, file, want string) {
 	t.Helper()
 	if os.Getenv("UPDATE_GOLDEN") != "" {
@@ -188,6 +188,6 @@ func golden(t *testing.T, file, want string) {
 		t.Fatal(err)
 	}
 	if string(got) != want {
-		t.Errorf("%s is out of date; rerun with UPDATE_GOLDEN=1 and review the diff", file)
+		t.Errorf("%s is out of date; run make generate and review the diff", file)
 	}
 }

@@ -2,21 +2,14 @@ package chart
 
 import (
 	"bytes"
-	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
 	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
-
-	"idemproxy/test/testenv"
 )
-
-// update makes the tests rewrite generated files. `make chart-sync` sets it.
-var update = os.Getenv("UPDATE_GOLDEN") != ""
 
 func read(t *testing.T, name string) []byte {
 	t.Helper()
@@ -27,16 +20,11 @@ func read(t *testing.T, name string) []byte {
 	return content
 }
 
-// checkGolden compares the named file with want. If update is set, it rewrites the file first.
+// checkGolden compares the named file with want.
 func checkGolden(t *testing.T, name string, want []byte) {
 	t.Helper()
-	if update {
-		if err := os.WriteFile(name, want, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
 	if !bytes.Equal(read(t, name), want) {
-		t.Errorf("%s is out of date; run make chart-sync", name)
+		t.Errorf("%s is out of date; run make generate", name)
 	}
 }
 
@@ -45,37 +33,6 @@ func checkGolden(t *testing.T, name string, want []byte) {
 func TestCopies(t *testing.T) {
 	checkGolden(t, chartDir+"/files/rules.yaml", read(t, root+"/deploy/prometheus/rules.yaml"))
 	checkGolden(t, chartDir+"/files/dashboard.json", read(t, root+"/deploy/grafana/idemproxy.json"))
-}
-
-// The chart's schema embeds the configuration schema so that Helm reports errors in `config` at
-// install time.
-func TestSchemaEmbedsConfigSchema(t *testing.T) {
-	out, err := testenv.Command(testenv.RequireBinary(t), "schema", "config").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	own, values := map[string]any{}, map[string]any{}
-	if err := json.Unmarshal(out, &own); err != nil {
-		t.Fatal(err)
-	}
-	if err := json.Unmarshal(read(t, chartDir+"/values.schema.json"), &values); err != nil {
-		t.Fatal(err)
-	}
-	delete(own, "$schema")
-	delete(own, "title")
-	properties := values["properties"].(map[string]any)
-	if reflect.DeepEqual(properties["config"], any(own)) {
-		return
-	}
-	properties["config"] = own
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	encoder.SetIndent("", " ")
-	if err := encoder.Encode(values); err != nil {
-		t.Fatal(err)
-	}
-	checkGolden(t, chartDir+"/values.schema.json", text.Bytes())
 }
 
 // TestReadme checks that the README matches the output of helm-docs.
