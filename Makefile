@@ -14,9 +14,8 @@ TOOL    := go tool -modfile=tools/go.mod
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-# Leave out debug symbols and golang.org/x/net/trace, which gRPC imports. That package uses
-# text/template, which makes the linker keep every method. The binary shrinks to about half its size.
-BUILD := -trimpath -tags grpcnotrace -ldflags '-s -w -X main.version=$(VERSION)'
+# Leave out local paths and debug symbols.
+BUILD := -trimpath -ldflags '-s -w -X main.version=$(VERSION)'
 
 build: ## build the static binary bin/idemproxy
 	CGO_ENABLED=0 go build $(BUILD) -o bin/idemproxy ./cmd/idemproxy
@@ -49,7 +48,7 @@ CHART := deploy/helm/idemproxy
 
 # Run only the tests that write files. Others would fail, because they were compiled with the old schema.
 generate: ## update the schemas, reference pages, golden files, and the chart's README and copies (needs only Go)
-	UPDATE_GOLDEN=1 CGO_ENABLED=0 go test -trimpath -tags grpcnotrace -count=1 -vet=off \
+	UPDATE_GOLDEN=1 CGO_ENABLED=0 go test -trimpath -count=1 -vet=off \
 		-run '^Test(Schema|ChartSchema|Fixtures|Reference|MetricsReference|Dashboard)$$' ./internal/config ./internal/metrics ./cmd/idemproxy
 	cp deploy/prometheus/rules.yaml $(CHART)/files/rules.yaml
 	cp deploy/grafana/idemproxy.json $(CHART)/files/dashboard.json
@@ -112,7 +111,7 @@ fmt-check: ## fail with a diff if the Go code is not formatted
 vet: ## run go vet, also for a 32-bit platform
 	go vet ./...
 	go -C test/deploy vet ./...
-	CGO_ENABLED=0 GOOS=linux GOARCH=386 go vet -tags grpcnotrace -gcflags 'all=-N -l -dwarf=false' ./cmd/... ./internal/...
+	CGO_ENABLED=0 GOOS=linux GOARCH=386 go vet -gcflags 'all=-N -l -dwarf=false' ./cmd/... ./internal/...
 
 lint: ## run the linters in .golangci.yml (the first run takes minutes to build them)
 	$(TOOL) golangci-lint run

@@ -9,7 +9,7 @@ permissive='Permission is hereby granted, free of charge|Redistribution and use 
 restrictive='GNU |Mozilla Public|Eclipse Public|Common Development|Server Side Public|Business Source|Commons Clause|Elastic License|Creative Commons'
 
 # The Linux build uses a superset of the macOS build's modules.
-modules=$(GOOS=linux CGO_ENABLED=0 go list -tags grpcnotrace -deps \
+modules=$(GOOS=linux CGO_ENABLED=0 go list -deps \
 	-f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}}{{"\t"}}{{.Dir}}{{end}}{{end}}' ./cmd/idemproxy)
 
 echo 'idemproxy contains the software below, under these licenses.'

@@ -25,7 +25,7 @@ suites='
   abuse         attacks and heavy legitimate load against a proxy with limited memory'
 
 # By default, the binary and the tests are compiled like `make build`, so that they share its build cache.
-cgo=0 flags='-trimpath -tags grpcnotrace'
+cgo=0 flags=-trimpath
 
 # use_race turns on the race detector. It fails if there is no C compiler.
 use_race() {

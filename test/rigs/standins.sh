@@ -67,7 +67,7 @@ make_golang() {
 		find "$downloads" -name '*.mod'
 	} | copy_files "$downloads" "$root/proxy"
 	for arch in ${ARCHITECTURES:-$(go env GOARCH)}; do
-		GOARCH=$arch CGO_ENABLED=0 go list -trimpath -tags grpcnotrace -deps -export -f '{{if not (and .Module .Module.Main)}}{{.Export}}{{end}}' ./cmd/idemproxy
+		GOARCH=$arch CGO_ENABLED=0 go list -trimpath -deps -export -f '{{if not (and .Module .Module.Main)}}{{.Export}}{{end}}' ./cmd/idemproxy
 	done | grep . >"$work/outputs"
 	{
 		cat "$work/outputs"

@@ -24,7 +24,7 @@ if [ ! -x "$TEST_OLD_PROGRAM" ]; then
 	mkdir -p "$source"
 	git archive "$commit" | tar -x -C "$source"
 	echo "test-compat: building 0.4.0 from commit ${commit:0:8}"
-	CGO_ENABLED=0 go -C "$source" build -buildvcs=false -trimpath -tags grpcnotrace \
+	CGO_ENABLED=0 go -C "$source" build -buildvcs=false -trimpath \
 		-ldflags '-s -w -X main.version=0.4.0' -o "$TEST_OLD_PROGRAM" ./cmd/idemproxy
 fi
 

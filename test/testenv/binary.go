@@ -48,7 +48,7 @@ func RequireBinary(t testing.TB) string {
 // Build compiles idemproxy as `make build` does, with additional flags for go build. The path of
 // the binary must be absolute.
 func Build(ctx context.Context, binary string, flags ...string) (err error) {
-	args := slices.Concat([]string{"build", "-trimpath", "-tags", "grpcnotrace", "-ldflags", "-s -w", "-o", binary}, flags, []string{"./cmd/idemproxy"})
+	args := slices.Concat([]string{"build", "-trimpath", "-ldflags", "-s -w", "-o", binary}, flags, []string{"./cmd/idemproxy"})
 	cmd := exec.CommandContext(ctx, "go", args...)
 	if cmd.Dir, err = repository(); err != nil {
 		return err
