@@ -144,9 +144,10 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 `,
 	// This script makes Redis lose the payment's key, so that the page repairs a real loss.
-	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>logs/proxy.log", 1) + `
+	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>proxy.log", 1) + `
 echo '{"amount": 1}' >payment.json
-until grep -q key_hash logs/proxy.log && redis-cli -u redis://127.0.0.1:6379 keys '*.marker.*' | grep marker; do sleep 0.1; done
+until grep -q key_hash proxy.log && redis-cli -u redis://127.0.0.1:6379 keys '*.marker.*' | grep marker; do sleep 0.1; done
+jq -Rc '{container: "idemproxy", message: .}, {container: "app", message: "unusable key_hash"}' proxy.log >export.json
 redis-cli -u redis://127.0.0.1:6379 flushall
 until curl -s http://127.0.0.1:9090/metrics | grep '^idemproxy_store_data_loss_unacknowledged 1'; do sleep 0.1; done
 `,
@@ -197,6 +198,9 @@ var diagramRE = regexp.MustCompile(`^(flowchart (LR|TD)|sequenceDiagram|stateDia
 
 // runDocument runs the code blocks of a document in a new session.
 func runDocument(t *testing.T, name string) {
+	if name == "docs/operations/troubleshooting.md" {
+		testenv.RequireProgram(t, "jq")
+	}
 	s := newSession(t)
 	if name == "docs/operations/migrate.md" { // a migration rejects overrides, so set the timeout in the files
 		s.env, s.replacements["type: file,"], s.replacements["  type: postgres\n"] = nil, "type: file, timeout: 5s,", "  type: postgres\n  timeout: 5s\n"

@@ -34,8 +34,8 @@ func (p *project) testRedeployProxies(t *testing.T) {
 	for _, file := range saved {
 		info, err := os.Stat(file)
 		check(t, err)
-		if n := strings.Count(read(t, file), `"log checkpoint"`); info.Mode() != 0o600 || n < 2 {
-			t.Errorf("%s: got mode %v and %d checkpoints, want a private file with the first and the final one", file, info.Mode(), n)
+		if log := read(t, file); info.Mode() != 0o600 || !strings.Contains(log, `"msg":"serving"`) || !strings.Contains(log, `"msg":"stopped"`) {
+			t.Errorf("%s: got mode %v, want a private file that reaches from the start to the stop:\n%s", file, info.Mode(), log)
 		}
 	}
 }

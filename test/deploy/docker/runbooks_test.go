@@ -5,7 +5,6 @@ package docker
 import (
 	"crypto/rand"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -145,15 +144,7 @@ func (p *project) testDataLoss(t *testing.T, loseData string) {
 	awaitAlert("1")
 
 	run(t, step("docker compose logs"))
-	saved := p.savedLogs(t)
-	for _, file := range saved {
-		check(t, os.Rename(file, file+".hidden"))
-	}
-	wantExit(t, step("| idemproxy keys restore"), 1, "The keys of these requests are still at risk")
-	for _, file := range saved {
-		check(t, os.Rename(file+".hidden", file))
-	}
-	wantExit(t, step("| idemproxy keys restore"), 0, "They cover every instance")
+	wantExit(t, step("| idemproxy keys restore"), 0, "cannot verify that the logs are complete")
 
 	wantHeld := func(key, code string) {
 		res := traffic.Pay(t.Context(), client, p.url, key, 0)
