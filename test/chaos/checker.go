@@ -106,12 +106,16 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 		}
 		received[e.key] = append(received[e.key], e)
 	}
+	evidence := newEvidenceLog(c, events, r.forgets)
 	for key, attempts := range c.attempts {
 		op := c.operation(key)
 		executions := slices.DeleteFunc(slices.Clone(received[key]), func(e execution) bool { return !e.executed() })
 		h := &history{
 			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
 			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend, patient: op.patient,
+		}
+		if op.resend && h.gaveUp() {
+			h.lackedEvidence = slices.ContainsFunc(attempts, func(a attempt) bool { return evidence.mayHaveClaimedWithout(op.inFlight, a) })
 		}
 		v.reattaching.add(h)
 		if err := v.add(key, h); err != nil {
@@ -155,7 +159,8 @@ func (v *result) tally(h *history) (keep bool) {
 	count(&v.chains, h.last().hop > 0 && h.last().replay)
 	count(&v.repeated, h.fingerprint && len(h.executions) > 1)
 	count(&v.raced, h.raced())
-	missed, unknown, abandoned := v.reconciliation.missed, v.resending.unknown, v.resending.abandoned
+	missed := v.reconciliation.missed
+	unexplained := v.resending.unexplained
 	if h.reconciles {
 		v.reconciliation.add(h)
 	}
@@ -163,7 +168,7 @@ func (v *result) tally(h *history) (keep bool) {
 		v.resending.add(h)
 	}
 	early := func(before, after int) bool { return before < after && after <= 10 }
-	return early(missed, v.reconciliation.missed) || early(unknown, v.resending.unknown) || early(abandoned, v.resending.abandoned)
+	return early(missed, v.reconciliation.missed) || early(unexplained, v.resending.unexplained)
 }
 
 // add checks one key's history and adds the findings to the run's result.

@@ -21,6 +21,8 @@ type history struct {
 	reconciles  bool        // on_unknown_outcome is set to "reconcile"
 	resends     bool        // on_unknown_outcome is set to "resend"
 	patient     bool        // see patientLease
+
+	lackedEvidence bool // see evidenceLog.mayHaveClaimedWithout
 }
 
 // An anomaly is a kind of guarantee violation. test/chaos/README.md defines each one.

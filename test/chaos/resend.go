@@ -65,7 +65,7 @@ func (c *clients) convergeResending(ctx context.Context, key int, deadline time.
 
 // checkResending is the variant of history.check for a key on a resending route. It covers all hops,
 // because only the last one has an effect. The request may be forwarded any number of times, so effects are
-// counted in the service's database. Keys that remain unknown are not anomalies; resending.err limits their share.
+// counted in the service's database. Keys that remain unknown are not anomalies; resending.err requires a cause.
 func (h *history) checkResending() (found [anomalyCount]bool) {
 	found[executedTwice] = h.charges() > 1
 	found[stuck] = !h.last().committed() && !h.last().rejected() && !h.last().abandoned()
@@ -102,6 +102,11 @@ func (h *history) agreesWithDatabase(a attempt) bool {
 	}
 }
 
+// gaveUp reports whether the key has no result at the end, or had a client that was told not to retry.
+func (h *history) gaveUp() bool {
+	return !h.last().committed() || slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.abandoned() && !a.otherBody })
+}
+
 func (h *history) charges() (n int) {
 	for _, p := range h.payments {
 		count(&n, p.status == http.StatusCreated)
@@ -117,6 +122,49 @@ func (h *history) overtookStall() bool {
 	})
 }
 
+// An evidenceLog tells from the clients' attempts when an instance may have lacked the evidence that a route's
+// service deduplicates. A running instance never forgets its evidence.
+type evidenceLog struct {
+	events        []event
+	storeForgets  bool
+	confirmations map[inFlight][]attempt // by route: results that came from the service, and so repeated the ID
+}
+
+func newEvidenceLog(c *clients, events []event, storeForgets bool) evidenceLog {
+	l := evidenceLog{events: events, storeForgets: storeForgets, confirmations: map[inFlight][]attempt{}}
+	for key, attempts := range c.attempts {
+		op := c.operation(key)
+		for _, a := range attempts {
+			if op.resend && a.hop == 0 && a.committed() && !a.replay {
+				l.confirmations[op.inFlight] = append(l.confirmations[op.inFlight], a)
+			}
+		}
+	}
+	return l
+}
+
+// mayHaveClaimedWithout reports whether a may have claimed its key without evidence: the store had lost its data,
+// and the instance had not received a result on the route since it started.
+func (l evidenceLog) mayHaveClaimedWithout(route inFlight, a attempt) bool {
+	if !l.storeForgets || a.unsent || a.replay || a.committed() || a.rejected() || a.code == "in_progress" {
+		return false
+	}
+	lost := false
+	var restarted int64
+	for _, e := range l.events {
+		if e.from > a.end {
+			continue
+		}
+		lost = lost || e.name == "store killed" || e.name == "store full"
+		if e.effect == stopsInstance && e.instance == a.instance {
+			restarted = max(restarted, e.to)
+		}
+	}
+	return lost && !slices.ContainsFunc(l.confirmations[route], func(b attempt) bool {
+		return b.instance == a.instance && restarted < b.begin && b.end < a.begin
+	})
+}
+
 // A resending counts the keys on resending routes.
 type resending struct {
 	keys         int
@@ -126,18 +174,19 @@ type resending struct {
 	falseDecline int // a client was told that the payment was declined, but it was charged
 	unknown      int // the last attempt got no result
 	abandoned    int // a client had to give up, but the last attempt got the result
+	unexplained  int // unknown or abandoned, although the key was claimed with evidence
 }
 
 func (r *resending) add(h *history) {
 	declined := slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.status == http.StatusPaymentRequired })
-	abandoned := slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.abandoned() && !a.otherBody })
 	r.keys++
 	count(&r.declined, declined)
 	count(&r.resent, h.forwardedAfterUnknown())
 	count(&r.overtaken, h.overtookStall())
 	count(&r.falseDecline, declined && h.charges() > 0)
 	count(&r.unknown, !h.last().committed())
-	count(&r.abandoned, abandoned && h.last().committed())
+	count(&r.abandoned, h.gaveUp() && h.last().committed())
+	count(&r.unexplained, h.gaveUp() && !h.lackedEvidence)
 }
 
 func (r *resending) String() string {
@@ -145,11 +194,11 @@ func (r *resending) String() string {
 		r.keys, r.declined, r.resent, r.overtaken, r.falseDecline, r.unknown, r.abandoned)
 }
 
-// err fails a run that left too many keys unknown, or that did not exercise resending.
+// err fails a run that left a key unknown despite evidence, or that did not exercise resending.
 func (r *resending) err() error {
 	switch {
-	case (r.unknown+r.abandoned)*10_000 > r.keys:
-		return fmt.Errorf("%d of %d resending keys are left unknown, which is more than 0.01%%", r.unknown+r.abandoned, r.keys)
+	case r.unexplained > 0:
+		return fmt.Errorf("%d of %d resending keys are left unknown, although they were claimed with evidence", r.unexplained, r.keys)
 	case r.keys > 0 && (r.resent == 0 || r.declined == 0), r.keys >= 5000 && r.overtaken == 0:
 		return errors.New("inconclusive run: nothing was resent or declined, or no resend overtook a stalled request; increase -time")
 	default:

@@ -56,16 +56,48 @@ func TestResendingAnomalies(t *testing.T) {
 
 func TestResendingRunRequirements(t *testing.T) {
 	for r, passes := range map[resending]bool{
-		{keys: 50_000, declined: 1, resent: 1, overtaken: 1, unknown: 5}: true,
-		{keys: 50_000, declined: 1, resent: 1, overtaken: 1, unknown: 6}: false,
-		{keys: 50_000, declined: 1, resent: 1}:                           false,
-		{keys: 500, declined: 1, resent: 1}:                              true,
-		{keys: 500, declined: 1}:                                         false,
-		{keys: 500, resent: 1}:                                           false,
-		{}:                                                               true,
+		{keys: 50_000, declined: 1, resent: 1, overtaken: 1, unknown: 35}:    true,
+		{keys: 50_000, declined: 1, resent: 1, overtaken: 1, unexplained: 1}: false,
+		{keys: 50_000, declined: 1, resent: 1}:                               false,
+		{keys: 500, declined: 1, resent: 1}:                                  true,
+		{keys: 500, declined: 1}:                                             false,
+		{keys: 500, resent: 1}:                                               false,
+		{}:                                                                   true,
 	} {
 		if err := r.err(); (err == nil) != passes {
 			t.Errorf("%v: got error %v", &r, err)
+		}
+	}
+}
+
+func TestKeyIsHeldOnlyWithoutEvidence(t *testing.T) {
+	loss := event{fault: fault{name: "store full"}, from: 30, to: 40}
+	restart := event{fault: fault{effect: stopsInstance}, instance: 1, from: 20, to: 50}
+	claim := attempt{instance: 1, begin: 100, end: 110}
+	before := attempt{instance: 1, begin: 1, end: 2}
+	for name, c := range map[string]struct {
+		events       []event
+		forgets      bool
+		confirmation attempt
+		excused      bool
+	}{
+		"new instance after a loss": {[]event{loss, restart}, true, before, true},
+		"another instance's result": {[]event{loss, restart}, true, attempt{instance: 2, begin: 60, end: 70}, true},
+		"result after the claim":    {[]event{loss, restart}, true, attempt{instance: 1, begin: 60, end: 105}, true},
+		"result before the claim":   {[]event{loss, restart}, true, attempt{instance: 1, begin: 60, end: 70}, false},
+		"instance kept running":     {[]event{loss}, true, before, false},
+		"nothing lost":              {[]event{restart}, true, before, false},
+		"later loss":                {[]event{restart, {fault: loss.fault, from: 120, to: 130}}, true, before, false},
+		"durable store":             {[]event{loss, restart}, false, before, false},
+	} {
+		l := evidenceLog{c.events, c.forgets, map[inFlight][]attempt{inFlightWait: {c.confirmation}}}
+		var r resending
+		r.add(&history{
+			attempts:       []attempt{claim, {status: 409, code: "outcome_unknown"}},
+			lackedEvidence: l.mayHaveClaimedWithout(inFlightWait, claim),
+		})
+		if excused := r.unexplained == 0; excused != c.excused {
+			t.Errorf("%s: excused is %v, want %v", name, excused, c.excused)
 		}
 	}
 }
