@@ -1,7 +1,6 @@
 package dedup
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"reflect"
@@ -38,7 +37,7 @@ func TestEveryItem(t *testing.T) {
 	}
 	for _, v := range []reflect.Value{reflect.ValueOf(*r), reflect.ValueOf(r.Request)} {
 		for field, value := range v.Fields() {
-			if value.IsZero() && field.Name != "scopeV3" {
+			if value.IsZero() {
 				t.Errorf("add %s to Record.items and to this test", field.Name)
 			}
 		}
@@ -61,20 +60,6 @@ func TestCommonFieldsAreFrozen(t *testing.T) {
 		if got, err := DecodeRecord(r.Encode()); err != nil || !reflect.DeepEqual(got, r) {
 			t.Errorf("%v decodes to %+v, %v", r.Header, got, err)
 		}
-	}
-}
-
-func TestMetadataV3(t *testing.T) {
-	got := Record{Header: Fields{
-		"Location": {"/b"}, ":hold=60000": nil, ":ttl=1000": nil, ":evidence=-5": nil, ":quota=.live.q": nil, ":bucket=7": nil, ":from=a": nil, ":to=b": nil,
-		":method=POST": nil, ":path=/a=b": nil, ":request=0": nil, ":ref=:hold=1": nil, ":inexact=1": nil, ":source=json:/ref": nil,
-	}}
-	want := Record{
-		Header: Fields{"Location": {"/b"}}, hold: time.Minute, ttl: time.Second, evidence: -5, slot: quotaSlot{".live.q", 7}, redirect: redirectLink{"a", "b"},
-		Request: policy.RequestInfo{Method: "POST", Path: "/a=b", RequestID: "0", Reference: ":hold=1", ReferenceUnreliable: true, ReferenceSource: "json:/ref"},
-	}
-	if got.extractMetadataV3(); !bytes.Equal(got.Encode(), want.Encode()) {
-		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"hash/crc32"
 	"maps"
-	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -19,8 +17,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// goldenRecords returns the contents of the files in testdata/v3, which have the format of 0.3.0.
-func goldenRecords() map[string]*dedup.Record {
+// sampleRecords returns a response, a response that was not stored, and a claim.
+func sampleRecords() map[string]*dedup.Record {
 	at := time.Date(2026, 3, 1, 12, 34, 56, 789e6, time.UTC)
 	full := &dedup.Record{
 		Time: at, Status: 201, Route: "payments", Instance: "idemproxy-7d9f-x2x",
@@ -41,22 +39,13 @@ func goldenRecords() map[string]*dedup.Record {
 		full.Fingerprint[i], full.ReplayScope[i], notStored.Fingerprint[i] = byte(i), byte(0xe0+i), 0xab
 	}
 	return map[string]*dedup.Record{
-		"record-full.bin":       full,
-		"record-not-stored.bin": notStored,
-		"record-claim.bin": {
+		"full":       full,
+		"not-stored": notStored,
+		"claim": {
 			Fingerprint: full.Fingerprint, ReplayScope: full.ReplayScope, Time: at,
 			Route: "orders", Instance: "b", Cause: "timeout",
 		},
 	}
-}
-
-func golden(t testing.TB, name string) []byte {
-	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", "v3", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return b
 }
 
 // equalRecords reports whether two records are equivalent. It treats nil and empty slices as equal.
@@ -68,18 +57,9 @@ func equalRecords(a, b *dedup.Record) bool {
 		fields(a.Header, b.Header) && fields(a.Trailer, b.Trailer) && bytes.Equal(a.Body, b.Body)
 }
 
-func TestDecodeV3(t *testing.T) {
-	for name, want := range goldenRecords() {
-		b := golden(t, name)
-		got, err := dedup.DecodeRecord(bytes.Clone(b))
-		if err != nil {
-			t.Errorf("%s: %v", name, err)
-			continue
-		}
-		if !equalRecords(got, want) {
-			t.Errorf("%s decodes to\n%+v, want\n%+v", name, got, want)
-		}
-		wantRoundTrip(t, got)
+func TestRecordsSurviveARoundTrip(t *testing.T) {
+	for _, r := range sampleRecords() {
+		wantRoundTrip(t, r)
 	}
 }
 
@@ -92,7 +72,7 @@ func wantUnreadable(t *testing.T, what string, b []byte) {
 }
 
 func TestDecodeCorruptRecord(t *testing.T) {
-	for name, r := range goldenRecords() {
+	for name, r := range sampleRecords() {
 		whole := r.Encode()
 		for n := range whole {
 			wantUnreadable(t, name+" truncated", bytes.Clone(whole[:n]))
@@ -122,9 +102,6 @@ const (
 	maxUint64   = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01" // 2^64-1
 )
 
-// startV3 is a record of 0.3.0 up to its status.
-var startV3 = "IDR\x03\x01" + strings.Repeat("\x00", 70) + "\xc8\x01"
-
 func TestUnknownItemsAreSkipped(t *testing.T) {
 	for _, item := range []string{"", "\xf8\x07\x05", "\xfa\x07\x03new", "\xf9\x0712345678"} {
 		r, err := dedup.DecodeRecord(withChecksum(validRecord[:1] + item + validRecord[1:] + item))
@@ -135,28 +112,22 @@ func TestUnknownItemsAreSkipped(t *testing.T) {
 }
 
 func TestDecodeMalformedRecord(t *testing.T) {
-	if _, err := dedup.DecodeRecord(withChecksum(startV3 + "\x00\x00\x02ok")); err != nil {
+	if _, err := dedup.DecodeRecord(withChecksum(validRecord)); err != nil {
 		t.Fatal(err)
 	}
 	for name, s := range map[string]string{
-		"unsupported version":       "\x05" + validRecord[1:],
-		"tag 0":                     validRecord + "\x00\x00",
-		"a tag without a value":     validRecord + "\x12",
-		"a route of 2^64-1":         validRecord + "\x12" + maxUint64,
-		"a number as the route":     validRecord + "\x10\x01",
-		"a string as the status":    validRecord + "\x2a\x01x",
-		"status 1000":               "\x04\x28\xe8\x07",
-		"status 2^64-1":             "\x04\x28" + maxUint64,
-		"parts without a length":    validRecord + "\x90\x01\x01",
-		"unknown field code":        validRecord + "\x3a\x01\x7f",
-		"truncated header":          validRecord + "\x3a\x03\x00\x01n",
-		"truncated trailer":         validRecord + "\x42\x01\x02",
-		"v3, only the prefix":       startV3[:5],
-		"v3, unknown flag":          startV3[:5] + "\x02" + startV3[6:] + "\x00\x00\x00",
-		"v3, truncated body":        startV3 + "\x00\x00\x03ok",
-		"v3, a byte after the body": startV3 + "\x00\x00\x01ok",
-		"v3, 2^64-1 names":          startV3 + maxUint64,
-		"v3, 2^64-1 values":         startV3 + "\x01\x01n" + maxUint64,
+		"unsupported version":    "\x05" + validRecord[1:],
+		"tag 0":                  validRecord + "\x00\x00",
+		"a tag without a value":  validRecord + "\x12",
+		"a route of 2^64-1":      validRecord + "\x12" + maxUint64,
+		"a number as the route":  validRecord + "\x10\x01",
+		"a string as the status": validRecord + "\x2a\x01x",
+		"status 1000":            "\x04\x28\xe8\x07",
+		"status 2^64-1":          "\x04\x28" + maxUint64,
+		"parts without a length": validRecord + "\x90\x01\x01",
+		"unknown field code":     validRecord + "\x3a\x01\x7f",
+		"truncated header":       validRecord + "\x3a\x03\x00\x01n",
+		"truncated trailer":      validRecord + "\x42\x01\x02",
 	} {
 		wantUnreadable(t, name, withChecksum(s))
 	}
@@ -166,10 +137,8 @@ func TestDecodeMalformedRecord(t *testing.T) {
 // that the input declares.
 func TestDecodeRecordLimitsAllocations(t *testing.T) {
 	for name, s := range map[string]string{
-		"long body":       "\x04\x32\xff\xff\xff\xff\x0f",
-		"many values":     "\x04\x3a\x81\x80\x40" + strings.Repeat("\x04", 1<<20) + "\x7f",
-		"v3, many names":  startV3 + "\xff\xff\xff\xff\x0f",
-		"v3, many values": startV3 + "\x01\x01n\xff\xff\xff\xff\x0f",
+		"long body":   "\x04\x32\xff\xff\xff\xff\x0f",
+		"many values": "\x04\x3a\x81\x80\x40" + strings.Repeat("\x04", 1<<20) + "\x7f",
 	} {
 		b := withChecksum(s)
 		var before, after runtime.MemStats
@@ -187,7 +156,7 @@ func TestDecodeRecordLimitsAllocations(t *testing.T) {
 // The decoded body shares memory with the input. Appending to the body must not overwrite the input
 // bytes that follow it.
 func TestAppendToDecodedBodyIsSafe(t *testing.T) {
-	b := goldenRecords()["record-full.bin"].Encode()
+	b := sampleRecords()["full"].Encode()
 	r, err := dedup.DecodeRecord(b)
 	if err != nil {
 		t.Fatal(err)
@@ -199,7 +168,7 @@ func TestAppendToDecodedBodyIsSafe(t *testing.T) {
 }
 
 func TestRecordEncodingIsDeterministic(t *testing.T) {
-	r := goldenRecords()["record-full.bin"]
+	r := sampleRecords()["full"]
 	first := r.Encode()
 	for range 50 {
 		if !bytes.Equal(r.Encode(), first) {
@@ -211,10 +180,9 @@ func TestRecordEncodingIsDeterministic(t *testing.T) {
 // FuzzRecord checks that DecodeRecord never panics, and that both decoded and generated records
 // survive a round trip.
 func FuzzRecord(f *testing.F) {
-	for name, r := range goldenRecords() {
-		for _, b := range [][]byte{golden(f, name), r.Encode()} {
-			f.Add(b[:len(b)-4], uint16(200), int64(1), "n", "v", []byte("body"))
-		}
+	for _, r := range sampleRecords() {
+		b := r.Encode()
+		f.Add(b[:len(b)-4], uint16(200), int64(1), "n", "v", []byte("body"))
 	}
 	// Date and Content-Length may be derived only from their canonical spelling.
 	for _, value := range []string{

@@ -272,8 +272,8 @@ func (c *Claim) shortenAncestors(ctx context.Context) {
 
 // challengeID returns the ID of the entry that is stored when the upstream rejects credentials on
 // a hop in root's chain.
-func challengeID(root driver.Entry, replayScope []byte) driver.ID {
-	sum := sha256.Sum256(append([]byte(root.Token), replayScope...))
+func challengeID(root driver.Entry, scope policy.ReplayScope) driver.ID {
+	sum := sha256.Sum256(append([]byte(root.Token), scope[:]...))
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))
 }
 
@@ -285,7 +285,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.IsHop() {
 		root := c.op.Ancestors[0]
 		challenge := driver.Entry{State: driver.Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope[:]), driver.Version{}, challenge); err != nil && !errors.Is(err, driver.ErrFull) {
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), driver.Version{}, challenge); err != nil && !errors.Is(err, driver.ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}
@@ -295,7 +295,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 // requireChallenge checks whether a request may follow a redirect that was recorded for other
 // credentials. It returns a rejection unless the upstream has since rejected those credentials.
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
-	switch challenge, err := l.getChallenge(ctx, root, redirect); {
+	switch challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
 		return StoreFailure(err).Rejection
 	case challenge.State == driver.Free:

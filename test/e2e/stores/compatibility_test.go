@@ -85,13 +85,13 @@ func releasedRequest(key string) harness.Request {
 }
 
 // withEachEncoding runs the callback twice: first with a proxy that doesn't encrypt records, and
-// then with one that does. The proxies use different scopes, so their keys don't collide.
-func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, use func(*harness.Proxy)) {
+// then with one that does. The proxies use different scopes, so their keys don't collide. settings is added to their defaults.
+func (s snapshot) withEachEncoding(t *testing.T, up *harness.Upstream, settings string, use func(*harness.Proxy)) {
 	t.Helper()
 	for _, more := range []string{"", ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}"} {
 		p := harness.Start(t, harness.Config{
 			Store: harness.Store{YAML: s.YAML + more}, UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
-			Defaults: fmt.Sprintf("identity_header: X-Account, max_response_body: 2MiB, ttl: %v, scope_by_route: %v", century, more != ""),
+			Defaults: fmt.Sprintf("identity_header: X-Account, max_response_body: 2MiB, ttl: %v, scope_by_route: %v, %s", century, more != "", settings),
 		})
 		use(p)
 		p.Stop()
@@ -111,7 +111,7 @@ func (s snapshot) create(t *testing.T, file string) {
 			harness.DropConnection()(w, r)
 		}
 	})
-	s.withEachEncoding(t, up, func(p *harness.Proxy) {
+	s.withEachEncoding(t, up, "", func(p *harness.Proxy) {
 		for key := range releasedResponses {
 			p.Send(t, releasedRequest(key)).WantFresh(t, 201)
 		}
@@ -124,9 +124,7 @@ func (s snapshot) create(t *testing.T, file string) {
 	harness.WriteFile(t, file, string(content))
 }
 
-// verify loads the snapshot from file, retries the saved requests, and checks that none is executed
-// again.
-func (s snapshot) verify(t *testing.T, file string) {
+func (s snapshot) loadFile(t *testing.T, file string) {
 	t.Helper()
 	content, err := os.ReadFile(file)
 	if err == nil {
@@ -135,8 +133,15 @@ func (s snapshot) verify(t *testing.T, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// verify loads the snapshot from file, retries the saved requests, and checks that none is executed
+// again.
+func (s snapshot) verify(t *testing.T, file string) {
+	t.Helper()
+	s.loadFile(t, file)
 	up := harness.NewUpstream(t, harness.Created)
-	s.withEachEncoding(t, up, func(p *harness.Proxy) {
+	s.withEachEncoding(t, up, "", func(p *harness.Proxy) {
 		for key, body := range releasedResponses {
 			if res := p.Send(t, releasedRequest(key)); res.Status != 201 || string(res.Body) != body {
 				t.Errorf("%s: retry of %q: got %d %.200s, want the recorded response", file, key, res.Status, res.Body)
@@ -144,6 +149,23 @@ func (s snapshot) verify(t *testing.T, file string) {
 		}
 		p.Send(t, releasedRequest("unknown")).WantRejected(t, 409, "outcome_unknown")
 	})
+	up.WantExecutions(t, 0)
+}
+
+// Entries in a format that is no longer read must block their keys, even on the most permissive routes.
+func TestUnsupportedFormatBlocksItsKeys(t *testing.T) {
+	t.Parallel()
+	s := fileSnapshot(t)
+	s.loadFile(t, "testdata/unsupported/0.3.0-file.db")
+	up := harness.NewUpstream(t, harness.Created)
+	for _, onUnknown := range []string{"hold", "release", "resend"} {
+		s.withEachEncoding(t, up, "on_store_failure: pass-through, on_unknown_outcome: "+onUnknown, func(p *harness.Proxy) {
+			for key := range releasedResponses {
+				p.Send(t, releasedRequest(key)).WantRejected(t, 503, "record_unreadable")
+			}
+			p.Send(t, releasedRequest("unknown")).WantRejected(t, 409, "outcome_unknown")
+		})
+	}
 	up.WantExecutions(t, 0)
 }
 
