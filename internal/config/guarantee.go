@@ -28,7 +28,7 @@ func (c *Config) Guarantees() []Guarantee {
 // RouteGuarantee returns the guarantee of route i.
 func (c *Config) RouteGuarantee(i int) Guarantee {
 	r := &c.Routes[i]
-	g := Guarantee{Name: r.Name, Match: strings.Join(r.GuardedMethods(), ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes)}
+	g := Guarantee{Name: r.Name, Match: strings.Join(r.Methods, ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes)}
 	if c.other != nil && r.Mode == policy.ModeEnforce && r.OnUnknownOutcome == policy.UnknownResend {
 		g.CanRunTwiceIf = append(g.CanRunTwiceIf, "a store forgets a key whose operation ID differs between the migration's files")
 	}

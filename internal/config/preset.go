@@ -28,6 +28,7 @@ func (d *decoder) applyPreset(route *policy.Rule, prefix string) {
 		}
 	}
 	apply(root, "")
+	route.MethodsFromPreset = setByPreset(d.origins, prefix+"methods")
 }
 
 // setOrigin sets the origin of n and its descendants.

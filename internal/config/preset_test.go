@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"idemproxy/internal/migrate/keysettings"
 )
 
 // TestPresetPrecedence checks the value and the source of settings on a route with a preset.
@@ -56,6 +58,7 @@ routes:
 	}
 	for i := range cfg.Routes {
 		cfg.Routes[i].Preset = ""
+		cfg.Routes[i].MethodsFromPreset = false
 	}
 	var text bytes.Buffer
 	if err := cfg.Print(&text); err != nil {
@@ -79,5 +82,19 @@ func TestPresetErrors(t *testing.T) {
 		if _, err := Load(Sources{Text: text}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
+	}
+}
+
+// In 0.4.0, a webhook route had the default methods. If its digests changed, an upgrade would interrupt a migration.
+func TestWebhookMethodsKeepTheirDigests(t *testing.T) {
+	const route = "routes: [{name: a, path: /a, preset: webhook, key_from: [{json: /id}]"
+	implied := load(t, route+"}]").Routes
+	listed := load(t, route+", methods: [POST, PUT, PATCH, DELETE]}]").Routes
+	onlyPost := load(t, route+", methods: [POST]}]").Routes
+	if keysettings.Digest(implied) != keysettings.Digest(listed) || implied[0].EvidenceID() != listed[0].EvidenceID() {
+		t.Error("the preset's methods changed the route's digests")
+	}
+	if keysettings.Digest(implied) == keysettings.Digest(onlyPost) {
+		t.Error("a route that lists POST has the digest of the default methods")
 	}
 }

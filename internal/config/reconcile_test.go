@@ -24,7 +24,7 @@ routes:
   - {name: held, path: /c, on_unknown_outcome: hold}
 `)
 	same, own, held := cfg.Routes[0], cfg.Routes[1], cfg.Routes[2]
-	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, DoneIf: policy.ValueCondition{JSON: "/paid", Equals: "true"}, Wrap: "/payment"}
+	want := policy.Reconcile{URL: "/p?ref={reference}", Items: "/data", Match: "/ref", Status: 201, DoneIf: policy.ItemCondition{JSON: "/paid", Equals: "true"}, Wrap: "/payment"}
 	if same.Reconcile != want || same.Reference != (selector.Selector{JSON: "/ref"}) {
 		t.Errorf("got %+v and %+v, want the defaults", same.Reference, same.Reconcile)
 	}

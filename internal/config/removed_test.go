@@ -12,6 +12,8 @@ func TestRemovedSettings(t *testing.T) {
 		{name: "former default", text: "store:\n  compress_above: 0", want: ":2:3: store.compress_above: " + advice},
 		{name: "no value", text: "store:\n  compress_above:", want: ":2:3: store.compress_above: " + advice},
 		{name: "variable", variable: "IDEMPROXY_STORE_COMPRESS_ABOVE", want: "environment IDEMPROXY_STORE_COMPRESS_ABOVE: " + advice},
+		{name: "route setting", text: "routes: [{name: a, path: /a, reconcile: {done_if: {header: X-State}}}]", want: "routes[0].reconcile.done_if.header: this setting was removed"},
+		{name: "route default", text: "defaults: {reconcile: {done_if: {header: X-State}}}", want: "instead, set reconcile.done_if.json"},
 		{name: "other section", text: "admin:\n  compress_above: 1KiB", want: "admin.compress_above: unknown setting"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

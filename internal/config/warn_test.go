@@ -107,6 +107,8 @@ func TestWarnings(t *testing.T) {
 		"forms that update":           {"routes: [{name: a, path: /a, methods: [PUT], preset: form, identity: {from: [{cookie: s}]}}]", []string{"1:39: warning: routes[0].methods: applies fingerprint keys to PUT"}},
 		"webhook without an ID":       {"routes: [{name: a, host: h, path: /a, preset: webhook, key_from: [{fingerprint: 1h}]}]", nil},
 		"webhook":                     {"routes: [{name: a, host: h, path: /, preset: webhook, key_from: [{json: /id}]}]", nil},
+		"webhook with all methods":    {"routes: [{name: a, host: h, path: /, methods: [PUT, POST, DELETE, PATCH], preset: webhook, key_from: [{json: /id}]}]", []string{"1:47: warning: routes[0].methods: lists POST, PUT"}},
+		"webhook with two methods":    {"routes: [{name: a, host: h, path: /, methods: [POST, PUT], preset: webhook, key_from: [{json: /id}]}]", nil},
 		"webhook without a host":      {"routes: [{name: a, path: /, preset: webhook, key_from: [{json: /id}]}]", []string{"1:10: warning: routes[0].host: is not set"}},
 		"address as the identity":     {"routes: [{name: a, path: /a, identity_header: X-Forwarded-For}]", []string{"1:47: warning: routes[0].identity_header: is an address"}},
 		"lookup without the identity": {lookup("/l?ref={reference}"), []string{"1:184: warning: routes[0].reconcile.url: does not carry the path account"}},

@@ -137,7 +137,7 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 		full = r.FingerprintOf(req)
 		op.Fingerprint = Fingerprint(full[:])
 	}
-	op.ReplayOnly = r.mayReachAnotherHandler(req)
+	op.ReplayOnly = r.RequiresLiteralMatch() && req.OverridesMethod() // another handler may answer it
 	if key != "" {
 		op.ID = scope.ID(key)
 	} else {
@@ -165,14 +165,6 @@ func (r *Rule) operation(scope Scope, key Key, req selector.Request) (Operation,
 		op.QuotaID = quotaPrefix + r.storeID(op.QuotaID)
 	}
 	return op, nil
-}
-
-// mayReachAnotherHandler reports whether req must not claim its key because of its method.
-func (r *Rule) mayReachAnotherHandler(req selector.Request) bool {
-	if r.guardsOnlyPost() && req.Method != methodPost {
-		return true
-	}
-	return r.RequiresLiteralMatch() && req.OverridesMethod()
 }
 
 // FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query

@@ -3,7 +3,7 @@ package policy
 import "embed"
 
 // A Preset names a bundle of route settings. A preset overrides the defaults section, and a route's
-// own settings override its preset. Package config applies it. Only GuardedMethods and one warning depend on its name.
+// own settings override its preset. Package config applies it. Only warnings and MethodsForDigest depend on its name.
 type Preset string
 
 // Built-in presets.

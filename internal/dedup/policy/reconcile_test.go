@@ -160,7 +160,7 @@ func TestFindItem(t *testing.T) {
 }
 
 func TestIsDone(t *testing.T) {
-	c := policy.Reconcile{DoneIf: policy.ValueCondition{JSON: "/charge/paid", Equals: "true"}}
+	c := policy.Reconcile{DoneIf: policy.ItemCondition{JSON: "/charge/paid", Equals: "true"}}
 	for item, want := range map[string]bool{
 		`{"charge": {"paid": true}}`:                true,
 		`{"charge": {"paid": false}}`:               false,
@@ -203,9 +203,6 @@ func reconcileChecks() []ruleCheck {
 		{func(r *policy.Rule) { r.Reconcile.Wrap = "issue" }, "reconcile.wrap", "JSON pointer"},
 		{func(r *policy.Rule) { r.Reconcile.DoneIf.Equals = "paid" }, "reconcile.done_if", "requires json"},
 		{func(r *policy.Rule) { r.Reconcile.DoneIf.JSON = "/state" }, "reconcile.done_if.equals", "is required"},
-		{func(r *policy.Rule) {
-			r.Reconcile.DoneIf = policy.ValueCondition{JSON: "/state", Header: "X-State", Equals: "paid"}
-		}, "reconcile.done_if", "does not support header"},
 	}
 	for _, template := range []string{
 		"", "{reference}", "p/{reference}", "http://app/{reference}", "//app/{reference}", `/\app/{reference}`, "/p#{reference}",

@@ -27,20 +27,21 @@ func TestStrangerCannotSuppressWebhookWithAnotherMethod(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(200, ""), `
   - {name: hooks, path: /hooks, preset: webhook, key_from: [{json: /id}]}
-  - {name: put, path: /put, methods: [PUT], preset: webhook, key_from: [{json: /id}]}`)
+  - {name: listed, path: /listed, methods: [POST, PUT, PATCH, DELETE], preset: webhook, key_from: [{json: /id}]}
+  - {name: reordered, path: /reordered, methods: [PUT, POST, PATCH, DELETE], preset: webhook, key_from: [{json: /id}]}`)
 	deliver := func(method, path string) *harness.Response {
 		return p.Send(t, harness.Request{Method: method, Target: path, Body: `{"id":1}`})
 	}
 	for _, method := range []string{"DELETE", "PUT", "PATCH", "POST"} {
 		deliver(method, "/hooks").WantFresh(t, 200)
 	}
-	p.AwaitMetrics(t, map[string]float64{`bypasses_total{reason="inexact_match",route="hooks"}`: 3})
-	p.AwaitLog(t, "request bypassed its route", "list its method")
 	deliver("POST", "/hooks")
-	deliver("PUT", "/hooks") // an event that an earlier version recorded for a PUT is still recognized
-	deliver("PUT", "/put")
-	deliver("PUT", "/put")
-	up.WantExecutions(t, 5)
+	up.WantExecutions(t, 4)
+	for i, path := range []string{"/listed", "/reordered"} {
+		deliver("PUT", path).WantFresh(t, 200)
+		deliver("PUT", path)
+		up.WantExecutions(t, 5+i)
+	}
 }
 
 func TestReleaseConditionDespiteCompression(t *testing.T) {

@@ -161,7 +161,7 @@ func TestGzipBody(t *testing.T) {
 
 	p.Send(t, gzipped("/id", largest+" ")).WantFresh(t, 200) // too large to read
 
-	// 0.2.0 took the key of a compressed request from a later source, and that key must not change.
+	// A compressed request takes its key from a later source if it can, and that key must not change.
 	req := gzipped("/header", `{"id":1}`)
 	req.Header = append(req.Header, "X-Id: a")
 	p.Send(t, req).WantFresh(t, 200)

@@ -1,3 +1,6 @@
+# A catch-all page may answer any other method with 200, which would record the event as handled.
+methods: [POST]
+
 # The event ID from the route's key_from is the only key. Handshakes have none and pass through.
 header_name: []
 missing_header: pass-through
