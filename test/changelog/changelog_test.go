@@ -39,9 +39,9 @@ func TestRemovedSettingsAreListed(t *testing.T) {
 	}
 }
 
-// documentWith returns YAML that sets only the setting at path, to the empty string.
+// documentWith returns YAML that sets only the setting at path, to an arbitrary value.
 func documentWith(path string) string {
-	text := `""`
+	text := "x"
 	for _, name := range slices.Backward(strings.Split(path, ".")) {
 		name, isList := strings.CutSuffix(name, "[]")
 		if isList {

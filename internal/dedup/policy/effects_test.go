@@ -36,7 +36,7 @@ var settingEffects = map[string]effect{
 	"query":                    {"{action: pay}", changesKeys, sameReport},
 	"headers":                  {"{X-Action: pay}", changesKeys, sameReport},
 	"mode":                     {"observe", sameKeys, changesReport},
-	"preset":                   {"webhook", sameKeys, changesReport},
+	"preset":                   {"webhook", sameKeys, sameReport},
 	"header_name":              {"[X-Key]", changesKeys, changesReport},
 	"ttl":                      {"1h", sameKeys, changesReport},
 	"unknown_ttl":              {"1h", sameKeys, sameReport},
@@ -88,7 +88,6 @@ var settingEffects = map[string]effect{
 	"reconcile.items":          {"/data", sameKeys, sameReport},
 	"reconcile.match":          {"/ref", sameKeys, sameReport},
 	"reconcile.done_if.json":   {"/state", sameKeys, changesReport},
-	"reconcile.done_if.header": {"X-State", sameKeys, sameReport},
 	"reconcile.done_if.equals": {"paid", sameKeys, sameReport},
 	"reconcile.wrap":           {"/payment", sameKeys, sameReport},
 	"reconcile.status":         {"201", sameKeys, changesReport},
@@ -219,7 +218,9 @@ func settingsOf(r *policy.Rule) map[string]reflect.Value {
 		case v.Kind() == reflect.Struct && v.Type() != reflect.TypeFor[selector.Selector]():
 			for i := range v.NumField() {
 				name, _, _ := strings.Cut(v.Type().Field(i).Tag.Get("yaml"), ",")
-				walk(v.Field(i), strings.Trim(path+"."+name, "."))
+				if name != "-" {
+					walk(v.Field(i), strings.Trim(path+"."+name, "."))
+				}
 			}
 		case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
 			if v.Len() == 0 {
