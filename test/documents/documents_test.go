@@ -239,6 +239,8 @@ func runDocument(t *testing.T, name string) {
 			s.runProgram(b)
 		case b.info == "redis":
 			s.runRedisCommands(b)
+		case b.info == "nginx":
+			s.startNginx(b)
 		default:
 			t.Errorf("%s: unknown info string %q; see CONTRIBUTING.md for the supported ones", b.pos, b.info)
 		}

@@ -5,6 +5,9 @@ package documents
 import (
 	"bytes"
 	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,13 +39,18 @@ type session struct {
 	env          []string          // added to the environment of every command
 	output       string            // output of the most recent block
 	proxy        *process          // the proxy on documented port 8080
+	api          *process          // the sample API, if the document starts one
 	serveCommand string            // the proxy's command line, if it uses idemproxy.yaml
 }
 
 func newSession(t *testing.T) *session {
 	s := &session{t: t, dir: t.TempDir(), ports: map[string]int{}, payments: map[string]string{}}
-	s.replacements = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/", "systemctl restart shop": "true"}
-	s.env = []string{"IDEMPROXY_STORE_TIMEOUT=5s"} // avoids timeouts on a busy machine
+	s.replacements = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/"}
+	restarter := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { s.restartAPI() }))
+	t.Cleanup(restarter.Close)
+	s.env = append(s.env, "RESTART_URL="+restarter.URL) // substitute would replace the port
+	s.replacements["systemctl restart shop"] = `curl -fs "$RESTART_URL"`
+	s.env = append(s.env, "IDEMPROXY_STORE_TIMEOUT=5s") // avoids timeouts on a busy machine
 	for name, to := range map[string]string{"bin": binDir, "configs": filepath.Join(root, "configs")} {
 		if err := os.Symlink(to, filepath.Join(s.dir, name)); err != nil {
 			t.Fatal(err)
@@ -101,6 +109,26 @@ func (s *session) startRedis(port int, args ...string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+// restartAPI stands in for systemctl, and restarts the sample API while a command waits for it.
+func (s *session) restartAPI() {
+	s.api.stop()
+	s.api = s.start(s.api.line, s.api.port)
+}
+
+// startNginx runs nginx with a block that holds a server on documented port 8081.
+func (s *session) startNginx(b block) {
+	const config = `daemon off; master_process off; pid nginx.pid; events {}
+http {
+  access_log off; client_body_temp_path 1; proxy_temp_path 2; fastcgi_temp_path 3; uwsgi_temp_path 4; scgi_temp_path 5;
+  %s
+}`
+	program := testenv.RequireProgram(s.t, "nginx")
+	if err := os.WriteFile(filepath.Join(s.dir, "nginx.conf"), fmt.Appendf(nil, config, s.substitute(b.text)), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	s.start(program+" -e stderr -p . -c nginx.conf", s.port("8081"))
 }
 
 // command returns a command that runs line with bash in the session's directory.
@@ -181,7 +209,8 @@ func (s *session) proxyLog() string {
 func (s *session) background(line string) *process {
 	if m := apiFlagRE.FindStringSubmatch(line); m != nil {
 		port, _ := strconv.Atoi(m[1])
-		return s.start(line, port)
+		s.api = s.start(line, port)
+		return s.api
 	}
 	if line == "make run" {
 		s.proxy = s.start("cd '"+root+"'; "+line, 0)
