@@ -88,7 +88,11 @@ func (m *Migration) stamp(ctx context.Context) {
 			return old.Data, nil
 		})
 	}
-	if errors.Join(write(source, sourceID), write(target, targetID), marker.SetPartner(ctx, m.Other.Store, m.Own.Keyspace)) == nil {
+	err := write(source, sourceID)
+	if err != nil && !errors.Is(err, driver.ErrFull) {
+		return // if the old store is gone, the mark would only block the end of the migration
+	}
+	if errors.Join(err, write(target, targetID), marker.SetPartner(ctx, m.Other.Store, m.Own.Keyspace)) == nil {
 		m.stamped = time.Now()
 	}
 }

@@ -79,7 +79,7 @@ func TestRestoreReportsKeysByRouteAndHour(t *testing.T) {
 			hour(line.hour).Add(time.Minute).Format(time.RFC3339), line.route, i)
 	}
 	const layout = "2006-01-02 15:04"
-	wantRestore(t, p.ConfigFile, log, 0, "4 restored, 0 already stored\n",
+	wantRestore(t, p.ConfigFile, log, 1, "4 restored, 0 already stored\n",
 		fmt.Sprintf("Keys of route orders, by hour (UTC):\n  %s  2\n  no keys for 2h\n  %s  1\n  no keys for ", hour(0).Format(layout), hour(3).Format(layout)),
 		fmt.Sprintf("Keys of route refunds, by hour (UTC):\n  %s  1\n", hour(1).Format(layout)),
 		"dropped 7 lines", "cannot verify that the logs are complete")
