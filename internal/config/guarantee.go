@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"idemproxy/internal/dedup/policy"
@@ -54,22 +55,50 @@ func (g Guarantee) Summary() string {
 // reportWidth is the number of columns after which an answer continues on the next line.
 const reportWidth = 120
 
-// PrintGuarantees writes the report of each guarantee.
+// PrintGuarantees writes the report. Routes with the same guarantee are listed together, above their answers.
 func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
 	var out strings.Builder
 	width := 0
 	for _, g := range guarantees {
 		width = max(width, len(g.Name))
 	}
-	for _, g := range guarantees {
-		fmt.Fprintf(&out, "%-*s  %s\n", width, g.Name, g.Summary())
-		writeAnswer(&out, "can run twice if", ";", g.CanRunTwiceIf)
-		writeAnswer(&out, "may never run if", ";", g.MayNeverRunIf)
-		writeAnswer(&out, "replays go to", ";", g.ReplaysGoTo)
-		writeAnswer(&out, "shares keys with", ",", g.SharesKeysWith)
+	for _, group := range groupGuarantees(guarantees) {
+		first := group[0]
+		shared := slices.Clone(first.SharesKeysWith)
+		for _, g := range group {
+			fmt.Fprintf(&out, "%-*s  %s\n", width, g.Name, g.Summary())
+			shared = slices.DeleteFunc(shared, func(name string) bool { return name == g.Name })
+		}
+		if len(shared) < len(first.SharesKeysWith) {
+			shared = slices.Insert(shared, 0, "each other")
+		}
+		writeAnswer(&out, "can run twice if", ";", first.CanRunTwiceIf)
+		writeAnswer(&out, "may never run if", ";", first.MayNeverRunIf)
+		writeAnswer(&out, "replays go to", ";", first.ReplaysGoTo)
+		writeAnswer(&out, "shares keys with", ",", shared)
 	}
 	_, err := io.WriteString(w, out.String())
 	return err
+}
+
+// groupGuarantees groups equal guarantees, in the order of their first appearance. The routes of a group either
+// share no keys, or share them with each other and with the same other routes.
+func groupGuarantees(guarantees []Guarantee) (groups [][]Guarantee) {
+	index := map[string]int{}
+	for _, g := range guarantees {
+		common := g.Guarantee
+		if len(common.SharesKeysWith) > 0 {
+			common.SharesKeysWith = slices.Concat(common.SharesKeysWith, []string{g.Name})
+			slices.Sort(common.SharesKeysWith)
+		}
+		key := fmt.Sprintf("%q", common)
+		if _, ok := index[key]; !ok {
+			index[key] = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[index[key]] = append(groups[index[key]], g)
+	}
+	return groups
 }
 
 // writeAnswer writes a label and its clauses, unless there are none. It never breaks a clause.
