@@ -20,7 +20,7 @@ func (c Config) Durability() (summary string, risks []string) {
 	case "file":
 		return "durable, for one instance only", []string{unshared}
 	default:
-		return "durability not checked; use validate --check-store", []string{forgets}
+		return "shared, and as durable as the server's settings, which validate --check-store shows", []string{forgets}
 	}
 }
 

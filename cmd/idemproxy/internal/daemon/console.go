@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"text/tabwriter"
 	"time"
 
 	"go.uber.org/zap/zapcore"
@@ -106,10 +107,17 @@ func (d *Daemon) printAddresses(controlAddr net.Addr) {
 	}
 }
 
-// printConfig prints the guarantee report and the warnings in one piece, so that no log line interrupts them.
+// printConfig prints one line for each guarantee, and the warnings, in one piece so that no log line interrupts them.
 func (d *Daemon) printConfig(warnings []config.Diagnostic, guarantees []config.Guarantee) {
 	var report, remarks strings.Builder
-	_ = config.PrintGuarantees(&report, guarantees...) // a Builder never fails
+	table := tabwriter.NewWriter(&report, 0, 0, 2, ' ', 0)
+	for _, g := range guarantees {
+		fmt.Fprintf(table, "%s\t%s\n", g.Name, g.Summary())
+	}
+	_ = table.Flush() // a Builder never fails
+	if d.config.flags.Path() != "" {
+		fmt.Fprintln(&report, "To see when an operation can run twice or never, run `idemproxy validate` on the configuration file.")
+	}
 	for _, w := range warnings {
 		printWrapped(&remarks, strings.TrimPrefix(w.Warning(), builtinSource+": "))
 	}
