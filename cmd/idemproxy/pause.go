@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,8 +29,10 @@ If the restart has to run elsewhere, such as outside the proxy's container, pass
 instead of COMMAND. It prints "paused" when the upstream can be restarted, and continues
 when standard input is closed.
 
-On Linux, root and the proxy's user can pause the local instance without any flags. For
-other instances, pass --control and --token-file.
+On Linux, root and the proxy's user can pause the local instance without any flags. With
+--config, the command uses the file's control.listen and control.token_file if both are set,
+and otherwise selects the local instance by server.listen. For other instances, pass
+--control and --token-file.
 
 By default, the upstream is ready when a connection to it stays open for one second and
 upstream.health_path passes the probe. Without that setting, / must respond if it did before.
@@ -46,7 +49,8 @@ const pauseExample = `  # Restart a local service
   idemproxy pause --control http://127.0.0.1:9091 --token-file token --ready /health -- docker compose restart shop`
 
 func newPause() *cobra.Command {
-	var listen, address, tokenFile, ready string
+	var instance instanceFlags
+	var ready string
 	limit := time.Minute
 	var stdin bool
 	cmd := &cobra.Command{
@@ -63,13 +67,8 @@ func newPause() *cobra.Command {
 			}
 			return nil
 		},
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			var c *cli.Client
-			if address != "" {
-				c, err = cli.NewClient(address, tokenFile)
-			} else {
-				c, err = cli.NewLocalClient(listen)
-			}
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c, err := instance.client()
 			if err != nil {
 				return err
 			}
@@ -81,13 +80,39 @@ func newPause() *cobra.Command {
 		},
 	}
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
-	cmd.Flags().StringVar(&listen, "listen", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
-	cmd.Flags().StringVar(&address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
-	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` containing the control API token")
+	cmd.Flags().StringVarP(&instance.File, "config", "c", "", "select the instance by its configuration `file`, unless --listen or --control is set")
+	cmd.Flags().StringVar(&instance.listen, "listen", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
+	cmd.Flags().StringVar(&instance.address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
+	cmd.Flags().StringVar(&instance.tokenFile, "token-file", "", "`file` containing the control API token")
 	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")
 	cmd.Flags().Var((*cli.Duration)(&limit), "for", "maximum `duration` of the pause, up to 5m")
 	cmd.Flags().BoolVar(&stdin, "stdin", false, "instead of running a command, print \"paused\" and wait until standard input is closed")
 	return cmd
+}
+
+// instanceFlags holds the flags that select the instance to pause.
+type instanceFlags struct {
+	cli.ConfigFlags
+	listen, address, tokenFile string
+}
+
+// client returns a client for the selected instance. It ignores $IDEMPROXY_CONFIG, which the image always sets,
+// because a flag of serve may have overridden that file's server.listen.
+func (f *instanceFlags) client() (*cli.Client, error) {
+	if f.address != "" {
+		return cli.NewClient(f.address, f.tokenFile)
+	}
+	if f.listen != "" || f.File == "" {
+		return cli.NewLocalClient(f.listen)
+	}
+	cfg, err := f.LoadIgnoring(func(path string) bool { return path == "upstream.url" })
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Control.Listen != "" && cfg.Control.TokenFile != "" {
+		return cli.NewClient(cli.DialAddr(cfg.Control.Listen), cmp.Or(f.tokenFile, cfg.Control.TokenFile))
+	}
+	return cli.NewLocalClient(cfg.Server.Listen)
 }
 
 // restartFunc returns a function that runs the command line args. If args is empty, the function
