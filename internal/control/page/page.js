@@ -171,8 +171,11 @@ function upstreamState() {
   const executed = secondsSince("executed"), failed = secondsSince("failed");
   if (failed < recent) return ["warn", "recent failures", (executed < recent ? "Some guarded" : "Guarded") + " requests failed in the last 20s."];
   if (executed < recent) return ["good", "responding", "It responded to a guarded request in the last 20s."];
-  if (failed < executed) return ["neutral", "not verified", "A guarded request failed about " + formatDuration(failed) + " ago."];
-  return ["neutral", "not verified", executed < Infinity ? "It last executed a guarded request about " + formatDuration(executed) + " ago." : "Waiting for a guarded request to be executed."];
+  if (failed < executed) return ["neutral", "last request failed", "A guarded request failed about " + formatDuration(failed) + " ago."];
+  const total = status.routes.reduce((n, r) => n + (r.requests?.executed || 0), 0);
+  if (total === 0) return ["neutral", "no executions yet", "Waiting for a guarded request to be executed."];
+  const when = executed < Infinity ? formatDuration(executed) + " ago" : "earlier";
+  return ["neutral", "responded " + when, "It has executed " + count(total) + (total === 1 ? " guarded request." : " guarded requests.")];
 }
 
 function showUpstream(tone, state, evidence) {
@@ -224,7 +227,7 @@ function showHealth() {
 
 function showUnreachable() {
   lostSince ??= new Date();
-  showUpstream("neutral", "not verified", "The proxy is not responding.");
+  showUpstream("neutral", "unknown", "The proxy is not responding.");
   health("bad", "unreachable");
   notices([{ tone: "bad", text: "The proxy has not responded since " + lostSince.toLocaleTimeString() + ". The data below is stale. Retrying every two seconds." }]);
 }

@@ -65,15 +65,40 @@ func TestOpenAfterIncident(t *testing.T) {
 	b.checkAccessibility("incident")
 }
 
+// The number of routes does not push the unknown outcomes down the page.
+func TestManyRoutes(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	var many string
+	for i := range 13 {
+		many += fmt.Sprintf("\n  - {name: route-%d, path: /api/%d, identity_header: X-Account}", i, i)
+	}
+	p := start(t, setup{upstream: u.URL, routes: many})
+	p.unknownOutcomes(t, 3, "/api/12", "drop")
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitRows(3)
+	for _, width := range []int64{1280, 375} {
+		b.resize(width, 900)
+		top := js[float64](b, "document.querySelector('#unknown').getBoundingClientRect().top + scrollY")
+		t.Logf("width %d: the unknown outcomes begin at %.0f px", width, top)
+		if top > 1000 {
+			t.Errorf("width %d: got an offset of %.0f px, want at most 1000", width, top)
+		}
+	}
+}
+
 func TestUpstreamState(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
 	p := start(t, setup{upstream: u.URL, routes: routes, readOnly: true})
 	b := open(t, p.control, "/", "")
 	b.waitText("#upstream-url", u.URL)
-	b.waitText("#upstream-state", "not verified")
+	b.waitText("#upstream-state", "no executions yet")
 	p.mustSend(t, 201, "/api/payments", "pay-1", "{}")
 	b.waitText("#upstream-state", "responding")
+	b.waitText("#upstream-note", "It has executed 1 guarded request.") // once the request is no longer recent
+	b.waitText("#upstream-state", " ago")
 	u.Close()
 	p.mustSend(t, 502, "/api/payments", "pay-2", "{}")
 	b.until("/unreachable|down/.test(document.querySelector('#upstream-state').textContent)")

@@ -79,10 +79,12 @@ func TestTrafficOverview(t *testing.T) {
 	b.waitText("#keys", "ago")
 	b.waitText("#summary-unknown", "2")
 
-	// Updates cause no noticeable layout shift.
+	// Updates cause no noticeable layout shift, except that new unknown outcomes push down the sections below them.
 	if shift := js[float64](b, `new Promise((done) => {
 		let sum = 0;
-		new PerformanceObserver((list) => { for (const e of list.getEntries()) if (!e.hadRecentInput) sum += e.value; }).observe({type: "layout-shift", buffered: true});
+		const moved = (e, selector) => e.sources.some((s) => s.node === document.querySelector(selector));
+		const listGrew = (e) => moved(e, "#unknown + *") && !moved(e, "#unknown");
+		new PerformanceObserver((list) => { for (const e of list.getEntries()) if (!e.hadRecentInput && !listGrew(e)) sum += e.value; }).observe({type: "layout-shift", buffered: true});
 		setTimeout(() => done(sum), 200);
 	})`); shift > 0.02 {
 		t.Errorf("got cumulative layout shift %v, want at most 0.02", shift)

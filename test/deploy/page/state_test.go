@@ -75,7 +75,7 @@ func TestKeyboardAndNames(t *testing.T) {
 		order = append(order, at)
 	}
 	// Each route card has one tab stop, for its settings. The list of keys is a single tab stop.
-	want := []string{"undefined button", "undefined button", "undefined button", "undefined button", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button"}
+	want := []string{"undefined button", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button", "undefined button", "undefined button", "undefined button"}
 	if !slices.Equal(order, want) {
 		t.Errorf("tab order:\n%q, want\n%q", order, want)
 	}
