@@ -171,7 +171,7 @@ function upstreamState() {
   const executed = secondsSince("executed"), failed = secondsSince("failed");
   if (failed < recent) return ["warn", "recent failures", (executed < recent ? "Some guarded" : "Guarded") + " requests failed in the last 20s."];
   if (executed < recent) return ["good", "responding", "It responded to a guarded request in the last 20s."];
-  if (failed < executed) return ["neutral", "last request failed", "A guarded request failed about " + formatDuration(failed) + " ago."];
+  if (failed < executed) return ["neutral", "failed " + formatDuration(failed) + " ago", "A guarded request failed, and none has been executed since."];
   const total = status.routes.reduce((n, r) => n + (r.requests?.executed || 0), 0);
   if (total === 0) return ["neutral", "no executions yet", "Waiting for a guarded request to be executed."];
   const when = executed < Infinity ? formatDuration(executed) + " ago" : "earlier";
