@@ -9,7 +9,7 @@ TOOL    := go tool -modfile=tools/go.mod
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help build install image run generate test cover abuse clients lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist kube-e2e bench restart-table chaos soak chaos-selftest fuzz clean
+.PHONY: help build install image run generate test cover abuse clients lint fmt fmt-check vet vuln tidy-check check-deploy check-release release-snapshot release release-e2e docker-e2e dist kube-e2e bench fault-table chaos soak chaos-selftest fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -79,10 +79,10 @@ CADDY := 2.11.9
 bench: .cache/caddy-$(CADDY)/caddy ## benchmark against other proxies and write docs/concepts/performance.md (ten minutes, after building Caddy)
 	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh performance go run ./bench $(BENCH)
 
-RESTART ?= -write
+FAULTS ?= -write
 
-restart-table: .cache/caddy-$(CADDY)/caddy ## count the operations that restarts duplicate or fail, and write the README's table (30 seconds, after building Caddy)
-	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh nginx go run ./bench/restart $(RESTART)
+fault-table: .cache/caddy-$(CADDY)/caddy ## count the operations that faults duplicate or fail, and write the fault table (two minutes, after building Caddy)
+	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh bench go run ./bench/faults $(FAULTS)
 
 .cache/caddy-$(CADDY)/caddy: # if this fails, the benchmarks report Caddy as missing
 	-GOBIN=$(CURDIR)/$(@D) CGO_ENABLED=0 go install -trimpath -ldflags '-X github.com/caddyserver/caddy/v2.CustomVersion=$(CADDY)' github.com/caddyserver/caddy/v2/cmd/caddy@v$(CADDY)

@@ -24,7 +24,6 @@ requirements() {
 	case $1 in
 	stores) printf '%s\n' 'redis-server redis-server' 'initdb postgresql' ;;
 	promtool) echo promtool prometheus ;;
-	nginx) echo nginx nginx-light ;;
 	chaos)
 		requirements stores
 		echo pgbouncer pgbouncer

@@ -1,0 +1,250 @@
+package main
+
+import (
+	"context"
+	"embed"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"idemproxy/test/testenv"
+)
+
+// A subject is what the client connects to, and a column of the table.
+type subject struct {
+	title  string
+	proxy  *proxy // nil for none
+	policy string // idemproxy's on_unknown_outcome
+}
+
+var (
+	direct    = subject{title: "No proxy"}
+	retrying  = subject{title: "Caddy, retrying", proxy: caddy}
+	holding   = subject{title: "idemproxy", proxy: idemproxy, policy: "hold"} // the default
+	resending = subject{title: "idemproxy with `resend` (needs a changed service)", proxy: idemproxy, policy: "resend"}
+)
+
+// A proxy is a program that forwards requests.
+type proxy struct {
+	program, config string
+	args            []string // followed by the path of the configuration file
+}
+
+var (
+	nginx     = &proxy{"nginx", "nginx.conf", []string{"-e", "stderr", "-c"}}
+	caddy     = &proxy{"caddy", "Caddyfile", []string{"run", "--config"}}
+	idemproxy = &proxy{"idemproxy", "idemproxy.yaml", []string{"serve", "-c"}}
+)
+
+//go:embed proxies
+var configs embed.FS
+
+func (p *proxy) path() (string, error) {
+	if p == idemproxy {
+		return testenv.Binary()
+	}
+	return testenv.FindProgram(p.program)
+}
+
+// patience limits a later retry. It is longer than the default lease.
+const patience = 45 * time.Second
+
+// A cell is one fault with one subject. It has its own service, table, proxies and store.
+type cell struct {
+	fault              fault
+	subject            subject
+	databaseURL, table string
+
+	dir                                  string
+	serviceAddr, upstreamAddr, proxyAddr string
+	service, gateway, proxy              *testenv.Process
+	store                                *testenv.Redis
+	storeLink, clientLink                *testenv.Shim // from idemproxy to its store, and from the client to the subject
+	client                               *client
+
+	operations []operation // by number
+	crashes    []span      // from each SIGKILL to the exit of the process
+}
+
+// String returns the titles of the cell's row and column.
+func (c *cell) String() string { return c.fault.title + " / " + c.subject.title }
+
+// start starts the cell's processes. The caller must call stop, even after an error.
+func (c *cell) start(ctx context.Context, retries int64) (err error) {
+	if c.dir, err = os.MkdirTemp("", "idemproxy-faults"); err != nil {
+		return err
+	}
+	addr, err := c.startServers()
+	if err != nil {
+		return err
+	}
+	if c.fault.losesResponses {
+		c.clientLink = testenv.NewShim(testenv.FreeAddr(), addr)
+		if err := c.clientLink.Listen(); err != nil {
+			return err
+		}
+		addr = c.clientLink.Addr()
+	}
+	c.client = &client{addr: addr, retries: retries, timeout: defaultTimeout, transport: &http.Transport{}}
+	// This payment is not counted. It also gives a resend route its evidence that the service deduplicates.
+	if !c.client.payAgain(ctx, -1, false, patience) {
+		return fmt.Errorf("make a first payment:%s", c.client.pay(ctx, -1, false).history())
+	}
+	if c.fault.slowRequests {
+		c.client.timeout = shortTimeout
+	}
+	return nil
+}
+
+// startServers starts the service and everything in front of it, and returns the subject's address.
+func (c *cell) startServers() (addr string, err error) {
+	c.serviceAddr = testenv.FreeAddr()
+	if err := c.startService(); err != nil {
+		return "", err
+	}
+	c.upstreamAddr = c.serviceAddr
+	if c.fault.behindNginx {
+		c.upstreamAddr = testenv.FreeAddr()
+		if c.gateway, err = c.startProxy(nginx, c.upstreamAddr, c.serviceAddr); err != nil {
+			return "", err
+		}
+	}
+	if c.subject.proxy == nil {
+		return c.upstreamAddr, nil
+	}
+	if c.subject.proxy == idemproxy {
+		if c.store, err = testenv.LaunchRedis(); err != nil {
+			return "", err
+		}
+		c.storeLink = testenv.NewShim(testenv.FreeAddr(), c.store.Addr())
+		if err := c.storeLink.Listen(); err != nil {
+			return "", err
+		}
+	}
+	c.proxyAddr = testenv.FreeAddr()
+	return c.proxyAddr, c.startSubject()
+}
+
+func (c *cell) startService() error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	deduplicates := strconv.FormatBool(c.subject == resending)
+	if c.service, err = testenv.Spawn(testenv.Command(self, "service", c.serviceAddr, c.databaseURL, c.table, deduplicates)); err != nil {
+		return err
+	}
+	return c.service.Await(testenv.Listens(c.serviceAddr))
+}
+
+func (c *cell) startSubject() (err error) {
+	c.proxy, err = c.startProxy(c.subject.proxy, c.proxyAddr, c.upstreamAddr)
+	return err
+}
+
+// startProxy starts p at addr, in front of upstream. It may return a process together with an error.
+func (c *cell) startProxy(p *proxy, addr, upstream string) (*testenv.Process, error) {
+	program, err := p.path()
+	if err != nil {
+		return nil, err
+	}
+	template, err := configs.ReadFile("proxies/" + p.config)
+	if err != nil {
+		return nil, err
+	}
+	values := []string{
+		"LISTEN", addr, "PORT", strconv.Itoa(testenv.Port(addr)), "ADMIN", testenv.FreeAddr(),
+		"UPSTREAM", upstream, "POLICY", c.subject.policy, "DIR", c.dir,
+	}
+	if c.storeLink != nil {
+		values = append(values, "STORE", c.storeLink.Addr())
+	}
+	config := filepath.Join(c.dir, p.config)
+	if err := os.WriteFile(config, []byte(strings.NewReplacer(values...).Replace(string(template))), 0o600); err != nil {
+		return nil, err
+	}
+	cmd := testenv.Command(program, append(slices.Clone(p.args), config)...)
+	cmd.Env = append(cmd.Env, "XDG_CONFIG_HOME="+c.dir, "XDG_DATA_HOME="+c.dir) // for Caddy's state
+	process, err := testenv.Spawn(cmd)
+	if err != nil {
+		return nil, err
+	}
+	return process, process.Await(testenv.Listens(addr))
+}
+
+func (c *cell) stop() {
+	for _, p := range []*testenv.Process{c.proxy, c.gateway, c.service} {
+		if p != nil {
+			p.Kill()
+		}
+	}
+	for _, link := range []*testenv.Shim{c.storeLink, c.clientLink} {
+		if link != nil {
+			link.Close()
+		}
+	}
+	if c.store != nil {
+		c.store.Close()
+	}
+	_ = os.RemoveAll(c.dir)
+}
+
+// restart signals p, and calls start when the downtime has passed since the signal.
+func (c *cell) restart(ctx context.Context, p *testenv.Process, signal syscall.Signal, start func() error) error {
+	signaled := time.Now()
+	p.Stop(signal, downtime)
+	if c.fault.crash {
+		c.crashes = append(c.crashes, span{signaled, time.Now()})
+	}
+	if !sleep(ctx, time.Until(signaled.Add(downtime))) {
+		return ctx.Err()
+	}
+	return start()
+}
+
+// load makes n payments at a constant rate, without waiting for earlier ones.
+func (c *cell) load(ctx context.Context, began time.Time, n int) {
+	c.operations = make([]operation, n)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for number := range n {
+		if !sleep(ctx, time.Until(began.Add(time.Duration(number)*interval))) {
+			return
+		}
+		if c.fault.losesResponses && number%oneIn == 0 {
+			c.clientLink.LoseReplies(key(number)+"\r\n", 1)
+		}
+		wg.Go(func() { c.operations[number] = c.client.pay(ctx, number, c.slow(number)) })
+	}
+}
+
+func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }
+
+// retryLater repeats the operations that failed behind idemproxy, with their keys. An operation that was in
+// flight at a crash may have to wait for its lease, so it gets only one call unless awaitLease is true.
+func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
+	if c.subject.proxy != idemproxy {
+		return
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for number := range c.operations {
+		o := &c.operations[number]
+		if o.err == nil {
+			continue
+		}
+		limit := patience
+		if !awaitLease && o.inFlight(c.crashes) {
+			limit = 0
+		}
+		wg.Go(func() { o.recovered = c.client.payAgain(ctx, number, c.slow(number), limit) })
+		sleep(ctx, interval)
+	}
+}

@@ -1,0 +1,106 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/stripe/stripe-go/v82"
+)
+
+// library names the client in the generated text.
+const library = "stripe-go " + stripe.ClientVersion
+
+// defaultTimeout is the timeout of the library's own HTTP client, which the client replaces to record attempts.
+const defaultTimeout = 80 * time.Second
+
+// An attempt is one request, as the client saw it.
+type attempt struct {
+	sent, ended time.Time
+	succeeded   bool
+	final       bool   // the response has X-Should-Retry: false
+	response    string // the status, or the error
+}
+
+// An operation is one call of the library, which sends the same key with each attempt.
+type operation struct {
+	attempts  []attempt
+	err       error // set if the library gave up
+	recovered bool  // the library gave up, but a later call with the same key succeeded
+}
+
+// A client makes payments with Stripe's library, which decides whether and when to retry.
+type client struct {
+	addr      string
+	retries   int64
+	timeout   time.Duration // of each attempt
+	transport http.RoundTripper
+}
+
+func key(number int) string { return fmt.Sprint("payment-", number) }
+
+// pay calls the library once. If slow is true, the service delays its first response.
+func (c *client) pay(ctx context.Context, number int, slow bool) operation {
+	r := &recorder{next: c.transport}
+	backend := stripe.GetBackendWithConfig(stripe.APIBackend, &stripe.BackendConfig{
+		URL:               stripe.String("http://" + c.addr),
+		HTTPClient:        &http.Client{Transport: r, Timeout: c.timeout},
+		MaxNetworkRetries: stripe.Int64(c.retries),
+		LeveledLogger:     &stripe.LeveledLogger{Level: stripe.LevelNull},
+	})
+	params := &stripe.Params{Context: ctx}
+	params.SetIdempotencyKey(key(number))
+	params.AddExtra("number", strconv.Itoa(number))
+	params.AddExtra("slow", strconv.FormatBool(slow))
+	err := backend.Call(http.MethodPost, paymentsPath, "sk_test_faults", params, &stripe.APIResource{})
+	return operation{attempts: r.attempts, err: err}
+}
+
+// payAgain repeats a payment until it succeeds, the proxy says not to retry, or patience runs out.
+// It reports whether the payment succeeded.
+func (c *client) payAgain(ctx context.Context, number int, slow bool, patience time.Duration) bool {
+	for deadline := time.Now().Add(patience); ; {
+		o := c.pay(ctx, number, slow)
+		if o.err == nil {
+			return true
+		}
+		final := len(o.attempts) > 0 && o.attempts[len(o.attempts)-1].final
+		if final || time.Now().After(deadline) || !sleep(ctx, time.Second) {
+			return false
+		}
+	}
+}
+
+// A recorder observes the attempts of one operation, without changing them.
+type recorder struct {
+	next     http.RoundTripper
+	attempts []attempt
+}
+
+// RoundTrip implements http.RoundTripper.
+func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
+	a := attempt{sent: time.Now()}
+	res, err := r.next.RoundTrip(req)
+	a.ended = time.Now()
+	if err != nil {
+		a.response = err.Error()
+	} else {
+		a.succeeded = res.StatusCode == http.StatusCreated
+		a.final = res.Header.Get("X-Should-Retry") == "false"
+		a.response = res.Status
+	}
+	r.attempts = append(r.attempts, a)
+	return res, err
+}
+
+// sleep reports whether d has passed before ctx was done.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"errors"
+	"testing"
+	"time"
+)
+
+func TestDocumentsHaveMarkers(t *testing.T) {
+	for _, file := range []string{readme, guarantees} {
+		if _, _, err := cut("../../" + file); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestCount(t *testing.T) {
+	at := time.UnixMilli
+	failure := func(sent, ended int64, recovered bool) operation {
+		return operation{attempts: []attempt{{sent: at(sent), ended: at(ended)}}, err: errors.New("gave up"), recovered: recovered}
+	}
+	// The crash is at 100, and this operation gets the first error at 110.
+	retried := operation{attempts: []attempt{{sent: at(50), ended: at(110)}, {sent: at(600), ended: at(650), succeeded: true}}}
+	type counts struct{ duplicated, failed, inFlight, unrecovered, committed int }
+	for _, test := range []struct {
+		name      string
+		subject   subject
+		operation operation
+		commits   int
+		want      counts
+		violates  bool
+	}{
+		{"duplicate without a proxy", direct, retried, 2, counts{duplicated: 1}, false},
+		{"duplicate with hold", holding, retried, 2, counts{duplicated: 1}, true},
+		{"duplicate with resend", resending, retried, 2, counts{duplicated: 1}, true},
+		{"duplicate by a later retry", holding, failure(90, 120, true), 2, counts{1, 1, 1, 0, 0}, true},
+		{"success without a commit", direct, retried, 0, counts{}, true},
+		{"lost in flight at the crash", holding, failure(90, 120, false), 1, counts{0, 1, 1, 1, 1}, false},
+		{"lost in flight at the first error", holding, failure(105, 120, false), 0, counts{0, 1, 1, 1, 0}, true},
+		{"lost after the crash", holding, failure(115, 120, false), 0, counts{0, 1, 0, 1, 0}, true},
+		{"recovered after the crash", holding, failure(115, 120, true), 1, counts{failed: 1}, false},
+	} {
+		c := &cell{
+			fault:      fault{crash: true, failsClosed: true},
+			subject:    test.subject,
+			operations: []operation{retried, test.operation},
+			crashes:    []span{{at(100), at(101)}},
+		}
+		r := c.count(map[int]int{0: 1, 1: test.commits}, []time.Time{at(100)})
+		got := counts{r.duplicated, r.failed, r.inFlight, r.unrecovered, r.committed}
+		if got != test.want || (r.violations != nil) != test.violates {
+			t.Errorf("%s: got %+v and violations %v, want %+v", test.name, got, r.violations, test.want)
+		}
+	}
+}
+
+func TestVerdict(t *testing.T) {
+	baseline := result{failed: 2}
+	for want, results := range map[string][]result{
+		"met":        {{failed: 2}, {failed: 5, inFlight: 3}},
+		"**missed**": {{duplicated: 1}, {failed: 5, inFlight: 2}},
+	} {
+		for _, r := range results {
+			if got := r.verdict(baseline); got != want {
+				t.Errorf("%+v: got %s, want %s", r, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,5 @@
+server: {listen: "LISTEN"}
+admin: {listen: "ADMIN"}
+upstream: {url: "http://UPSTREAM", health_path: /health}
+store: {type: redis, redis: {url: "redis://STORE"}}
+routes: [{name: payments, path: /v1/payments, on_unknown_outcome: POLICY}]

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"time"
+)
+
+// A span is a period of time, including both ends.
+type span struct{ from, to time.Time }
+
+// A result counts the operations of one cell.
+type result struct {
+	fault   fault
+	subject subject
+
+	operations int
+	duplicated int // committed more than once
+	failed     int // the library gave up
+
+	// These count subsets of the failed operations.
+	inFlight    int // at a crash, or when an outage's first error reached the client
+	unrecovered int // a later retry failed too; counted only for idemproxy
+	committed   int // of the unrecovered ones
+
+	reasons    map[string]int // the failed operations, by their last response
+	violations error          // of idemproxy's promises, or of the test's own assumptions
+}
+
+// count compares what the client saw with the payments that the service committed.
+func (c *cell) count(commits map[int]int, outages []time.Time) result {
+	r := result{fault: c.fault, subject: c.subject, operations: len(c.operations), reasons: map[string]int{}}
+	excused := slices.Concat(c.crashes, firstErrors(c.operations, outages))
+	for number, o := range c.operations {
+		if commits[number] > 1 {
+			r.duplicated++
+		}
+		if o.err != nil {
+			r.failed++
+			r.reasons[o.reason()]++
+			if o.inFlight(excused) {
+				r.inFlight++
+			}
+			if c.subject.proxy == idemproxy && !o.recovered {
+				r.unrecovered++
+				r.committed += min(commits[number], 1)
+			}
+		}
+		if problem := c.violation(o, commits[number]); problem != "" {
+			r.violations = errors.Join(r.violations, fmt.Errorf("%v: payment %d %s%s", c, number, problem, o.history()))
+		}
+	}
+	if c.subject == direct && (c.fault.losesResponses || c.fault.slowRequests) && r.duplicated == 0 {
+		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was duplicated, so the fault was not injected", c))
+	}
+	return r
+}
+
+// violation describes what is unacceptable about an operation, or returns "".
+func (c *cell) violation(o operation, commits int) string {
+	succeeded := o.err == nil || o.recovered
+	switch {
+	case succeeded && commits == 0:
+		return "succeeded but was not committed"
+	case c.subject.proxy != idemproxy:
+		return ""
+	case commits > 1:
+		return fmt.Sprintf("was committed %d times", commits)
+	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
+		return "failed again in a later retry, although it was not in flight at a crash"
+	default:
+		return ""
+	}
+}
+
+// firstErrors returns when the first error of each outage reached the client, if any did.
+func firstErrors(operations []operation, outages []time.Time) (first []span) {
+	var all []time.Time
+	for _, o := range operations {
+		for _, a := range o.attempts {
+			if !a.succeeded {
+				all = append(all, a.ended)
+			}
+		}
+	}
+	slices.SortFunc(all, time.Time.Compare)
+	for _, began := range outages {
+		if i := slices.IndexFunc(all, began.Before); i >= 0 {
+			first = append(first, span{all[i], all[i]})
+		}
+	}
+	return first
+}
+
+// inFlight reports whether an attempt overlaps one of the spans.
+func (o operation) inFlight(spans []span) bool {
+	for _, s := range spans {
+		if slices.ContainsFunc(o.attempts, func(a attempt) bool { return !a.sent.After(s.to) && !a.ended.Before(s.from) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// reason returns the proxy's error code for a failed operation, or else its last status.
+func (o operation) reason() string {
+	var problem struct{ Code string }
+	if json.Unmarshal([]byte(o.err.Error()), &problem) == nil && problem.Code != "" { // the library's error is the body
+		return problem.Code
+	}
+	if errors.As(o.err, new(*url.Error)) || len(o.attempts) == 0 {
+		return "no response"
+	}
+	return o.attempts[len(o.attempts)-1].response
+}
+
+// history lists the attempts, and the error with which the library gave up.
+func (o operation) history() (text string) {
+	const layout = "15:04:05.000"
+	for _, a := range o.attempts {
+		text += fmt.Sprintf("\n  %s to %s: %s", a.sent.Format(layout), a.ended.Format(layout), a.response)
+	}
+	if o.err != nil {
+		text += fmt.Sprintf("\n  %.300q", o.err)
+	}
+	return text
+}

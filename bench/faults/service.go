@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"idemproxy/test/testenv"
+)
+
+const paymentsPath = "/v1/payments"
+
+// A service commits each payment to a PostgreSQL table.
+type service struct {
+	db           *pgxpool.Pool
+	table        string
+	deduplicates bool     // by operation ID, as resend requires
+	delayed      sync.Map // the numbers of the slow payments that have had their delay
+}
+
+// serve runs the service until ctx is done, and then finishes the requests in flight.
+func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool) error {
+	db, err := pgxpool.New(context.WithoutCancel(ctx), databaseURL)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if _, err := db.Exec(ctx, "CREATE TABLE IF NOT EXISTS "+table+" (number int NOT NULL, operation_id text UNIQUE)"); err != nil {
+		return err
+	}
+	s := &service{db: db, table: table, deduplicates: deduplicates}
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST "+paymentsPath, s.pay)
+	mux.HandleFunc("GET /health", s.health)
+	server := &http.Server{Addr: addr, Handler: mux}
+	failed := make(chan error, 1)
+	go func() { failed <- server.ListenAndServe() }()
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+		return server.Shutdown(context.WithoutCancel(ctx))
+	}
+}
+
+func (s *service) health(w http.ResponseWriter, r *http.Request) {
+	if err := s.db.Ping(r.Context()); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
+}
+
+// pay takes 50 to 100 ms and commits halfway, even if the client has disconnected. A payment takes the
+// same time in every cell. A slow payment is slow only once, so a retry that is executed succeeds.
+func (s *service) pay(w http.ResponseWriter, r *http.Request) {
+	number, err := strconv.Atoi(r.PostFormValue("number"))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	var operationID string
+	if s.deduplicates {
+		operationID = r.Header.Get("Idempotency-Operation")
+	}
+	half := time.Duration(25+rand.New(rand.NewPCG(uint64(number), 0)).IntN(26)) * time.Millisecond
+	time.Sleep(half)
+	insert := "INSERT INTO " + s.table + " VALUES ($1, NULLIF($2, '')) ON CONFLICT DO NOTHING"
+	if _, err := s.db.Exec(context.WithoutCancel(r.Context()), insert, number, operationID); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	time.Sleep(half)
+	if r.PostFormValue("slow") == "true" {
+		if _, again := s.delayed.LoadOrStore(number, true); !again {
+			time.Sleep(slowRequest)
+		}
+	}
+	if s.deduplicates {
+		w.Header().Set("Idempotency-Operation", operationID)
+	}
+	w.WriteHeader(http.StatusCreated)
+	fmt.Fprintf(w, `{"number":%d}`, number)
+}
+
+// readCommits returns how often the service has committed each payment, by number.
+func readCommits(databaseURL, table string) (map[int]int, error) {
+	commits := map[int]int{}
+	err := testenv.WithConn(databaseURL, func(ctx context.Context, conn *pgx.Conn) error {
+		rows, err := conn.Query(ctx, "SELECT number FROM "+table)
+		if err != nil {
+			return err
+		}
+		var number int
+		_, err = pgx.ForEachRow(rows, []any{&number}, func() error {
+			commits[number]++
+			return nil
+		})
+		return err
+	})
+	return commits, err
+}
