@@ -62,12 +62,13 @@ type cell struct {
 	subject            subject
 	databaseURL, table string
 
-	dir                                  string
-	serviceAddr, upstreamAddr, proxyAddr string
-	service, gateway, proxy              *testenv.Process
-	store                                *testenv.Redis
-	storeLink, clientLink                *testenv.Shim // from idemproxy to its store, and from the client to the subject
-	client                               *client
+	dir                       string
+	serviceAddr, upstreamAddr string
+	proxyAddr, storeAddr      string
+	service, gateway, proxy   *testenv.Process
+	store                     *testenv.Redis
+	storeLink, clientLink     *testenv.Shim // from idemproxy to its store, and from the client to the subject
+	client                    *client
 
 	operations []operation // by number
 	crashes    []span      // from each SIGKILL to the exit of the process
@@ -86,7 +87,7 @@ func (c *cell) start(ctx context.Context, retries int64) (err error) {
 		return err
 	}
 	if c.fault.losesResponses {
-		c.clientLink = testenv.NewShim(testenv.FreeAddr(), addr)
+		c.clientLink = testenv.NewShim("127.0.0.1:0", addr)
 		if err := c.clientLink.Listen(); err != nil {
 			return err
 		}
@@ -120,16 +121,26 @@ func (c *cell) startServers() (addr string, err error) {
 		return c.upstreamAddr, nil
 	}
 	if c.subject.proxy == idemproxy {
-		if c.store, err = testenv.LaunchRedis(); err != nil {
-			return "", err
-		}
-		c.storeLink = testenv.NewShim(testenv.FreeAddr(), c.store.Addr())
-		if err := c.storeLink.Listen(); err != nil {
+		if err := c.startStore(); err != nil {
 			return "", err
 		}
 	}
 	c.proxyAddr = testenv.FreeAddr()
 	return c.proxyAddr, c.startSubject()
+}
+
+func (c *cell) startStore() (err error) {
+	if c.store, err = testenv.LaunchRedis(); err != nil {
+		return err
+	}
+	c.storeAddr = c.store.Addr()
+	if !c.fault.slowsStore {
+		return nil
+	}
+	c.storeLink = testenv.NewShim("127.0.0.1:0", c.store.Addr())
+	err = c.storeLink.Listen()
+	c.storeAddr = c.storeLink.Addr()
+	return err
 }
 
 func (c *cell) startService() error {
@@ -161,10 +172,7 @@ func (c *cell) startProxy(p *proxy, addr, upstream string) (*testenv.Process, er
 	}
 	values := []string{
 		"LISTEN", addr, "PORT", strconv.Itoa(testenv.Port(addr)), "ADMIN", testenv.FreeAddr(),
-		"UPSTREAM", upstream, "POLICY", c.subject.policy, "DIR", c.dir,
-	}
-	if c.storeLink != nil {
-		values = append(values, "STORE", c.storeLink.Addr())
+		"UPSTREAM", upstream, "POLICY", c.subject.policy, "STORE", c.storeAddr, "DIR", c.dir,
 	}
 	config := filepath.Join(c.dir, p.config)
 	if err := os.WriteFile(config, []byte(strings.NewReplacer(values...).Replace(string(template))), 0o600); err != nil {

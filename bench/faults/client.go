@@ -20,7 +20,7 @@ const defaultTimeout = 80 * time.Second
 type attempt struct {
 	sent, ended time.Time
 	succeeded   bool
-	final       bool   // the response has X-Should-Retry: false
+	final       bool   // the response is a replay, or has X-Should-Retry: false
 	response    string // the status, or the error
 }
 
@@ -58,7 +58,7 @@ func (c *client) pay(ctx context.Context, number int, slow bool) operation {
 	return operation{attempts: r.attempts, err: err}
 }
 
-// payAgain repeats a payment until it succeeds, the proxy says not to retry, or patience runs out.
+// payAgain repeats a payment until it succeeds, gets a final error, or patience runs out.
 // It reports whether the payment succeeded.
 func (c *client) payAgain(ctx context.Context, number int, slow bool, patience time.Duration) bool {
 	for deadline := time.Now().Add(patience); ; {
@@ -88,7 +88,7 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 		a.response = err.Error()
 	} else {
 		a.succeeded = res.StatusCode == http.StatusCreated
-		a.final = res.Header.Get("X-Should-Retry") == "false"
+		a.final = res.Header.Get("X-Should-Retry") == "false" || res.Header.Get("X-Idempotent-Replay") == "true"
 		a.response = res.Status
 	}
 	r.attempts = append(r.attempts, a)

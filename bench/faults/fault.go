@@ -34,6 +34,7 @@ type fault struct {
 
 	losesResponses bool
 	slowRequests   bool
+	slowsStore     bool
 	behindNginx    bool // nginx runs between the subject and the service
 	ownDatabase    bool // the fault would disturb other rows on a shared server
 	crash          bool // a process is killed
@@ -47,7 +48,7 @@ var faults = []fault{
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM)), behindNginx: true},
 	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL)), crash: true},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
-	{title: "Proxy's store is slow", inject: inEachCell(slowStore), failsClosed: true},
+	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "`kill -9` of the proxy", inject: inEachCell(killProxy), crash: true, failsClosed: true},
 }
 

@@ -21,27 +21,31 @@ func TestCount(t *testing.T) {
 	}
 	// The crash is at 100, and this operation gets the first error at 110.
 	retried := operation{attempts: []attempt{{sent: at(50), ended: at(110)}, {sent: at(600), ended: at(650), succeeded: true}}}
+	serviceCrash := fault{crash: true}
+	proxyCrash := fault{crash: true, failsClosed: true}
 	type counts struct{ duplicated, failed, inFlight, unrecovered, committed int }
 	for _, test := range []struct {
 		name      string
+		fault     fault
 		subject   subject
 		operation operation
 		commits   int
 		want      counts
 		violates  bool
 	}{
-		{"duplicate without a proxy", direct, retried, 2, counts{duplicated: 1}, false},
-		{"duplicate with hold", holding, retried, 2, counts{duplicated: 1}, true},
-		{"duplicate with resend", resending, retried, 2, counts{duplicated: 1}, true},
-		{"duplicate by a later retry", holding, failure(90, 120, true), 2, counts{1, 1, 1, 0, 0}, true},
-		{"success without a commit", direct, retried, 0, counts{}, true},
-		{"lost in flight at the crash", holding, failure(90, 120, false), 1, counts{0, 1, 1, 1, 1}, false},
-		{"lost in flight at the first error", holding, failure(105, 120, false), 0, counts{0, 1, 1, 1, 0}, true},
-		{"lost after the crash", holding, failure(115, 120, false), 0, counts{0, 1, 0, 1, 0}, true},
-		{"recovered after the crash", holding, failure(115, 120, true), 1, counts{failed: 1}, false},
+		{"duplicate without a proxy", serviceCrash, direct, retried, 2, counts{duplicated: 1}, false},
+		{"duplicate with hold", proxyCrash, holding, retried, 2, counts{duplicated: 1}, true},
+		{"duplicate with resend", serviceCrash, resending, retried, 2, counts{duplicated: 1}, true},
+		{"duplicate by a later retry", proxyCrash, holding, failure(90, 120, true), 2, counts{1, 1, 1, 0, 0}, true},
+		{"success without a commit", serviceCrash, direct, retried, 0, counts{}, true},
+		{"lost in flight at the crash", proxyCrash, holding, failure(90, 120, false), 1, counts{0, 1, 1, 1, 1}, false},
+		{"lost in flight at the first error", serviceCrash, holding, failure(105, 120, false), 0, counts{0, 1, 1, 1, 0}, false},
+		{"lost after the first error", serviceCrash, holding, failure(115, 120, false), 0, counts{0, 1, 0, 1, 0}, false},
+		{"lost after the crash", proxyCrash, holding, failure(115, 120, false), 0, counts{0, 1, 0, 1, 0}, true},
+		{"recovered after the crash", proxyCrash, holding, failure(115, 120, true), 1, counts{failed: 1}, false},
 	} {
 		c := &cell{
-			fault:      fault{crash: true, failsClosed: true},
+			fault:      test.fault,
 			subject:    test.subject,
 			operations: []operation{retried, test.operation},
 			crashes:    []span{{at(100), at(101)}},

@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"github.com/stripe/stripe-go/v82"
 
@@ -80,12 +81,15 @@ func run(ctx context.Context, o options) error {
 	defer database.Close()
 	rows := make(table, len(faults))
 	slots := make(chan struct{}, parallelRows)
-	err = concurrently(faults, func(i int, _ fault) (err error) {
+	err = concurrently(faults, func(i int, f fault) (err error) {
 		slots <- struct{}{}
 		defer func() { <-slots }()
-		if ctx.Err() == nil {
-			rows[i], err = measure(ctx, i, database, o)
+		if ctx.Err() != nil {
+			return ctx.Err()
 		}
+		began := time.Now()
+		rows[i], err = measure(ctx, i, database, o)
+		fmt.Printf("%s: %.0f s\n", f.title, time.Since(began).Seconds())
 		return err
 	})
 	if ctx.Err() != nil {

@@ -1,10 +1,10 @@
 package main
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"time"
 )
@@ -33,7 +33,10 @@ type result struct {
 // count compares what the client saw with the payments that the service committed.
 func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	r := result{fault: c.fault, subject: c.subject, operations: len(c.operations), reasons: map[string]int{}}
-	excused := slices.Concat(c.crashes, firstErrors(c.operations, outages))
+	excused := c.crashes
+	if !c.fault.failsClosed { // there, the first error is the proxy's own
+		excused = slices.Concat(excused, firstErrors(c.operations, outages))
+	}
 	for number, o := range c.operations {
 		if commits[number] > 1 {
 			r.duplicated++
@@ -105,11 +108,13 @@ func (o operation) inFlight(spans []span) bool {
 	return false
 }
 
+// errorCode finds the proxy's code in an error of the library, which quotes the body.
+var errorCode = regexp.MustCompile(`"code": ?"(\w+)"`)
+
 // reason returns the proxy's error code for a failed operation, or else its last status.
 func (o operation) reason() string {
-	var problem struct{ Code string }
-	if json.Unmarshal([]byte(o.err.Error()), &problem) == nil && problem.Code != "" { // the library's error is the body
-		return problem.Code
+	if match := errorCode.FindStringSubmatch(o.err.Error()); match != nil {
+		return match[1]
 	}
 	if errors.As(o.err, new(*url.Error)) || len(o.attempts) == 0 {
 		return "no response"
