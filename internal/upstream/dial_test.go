@@ -11,11 +11,11 @@ import (
 // WaitReady keeps polling while the upstream starts. The test server first closes new connections,
 // as Docker's port forwarder does while a container is down, and then returns error statuses.
 func TestWaitReady(t *testing.T) {
-	for path, want := range map[string]int32{"": 3, "/health": 6} {
+	for path, want := range map[string]int32{"": 3, "/health": 7} {
 		var conns atomic.Int32
 		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Connection", "close")
-			w.WriteHeader([]int{404, 502, 503, 500}[conns.Load()-3])
+			w.WriteHeader([]int{404, 502, 503, 500, 200}[min(conns.Load()-3, 4)])
 		}))
 		s.Config.ConnState = func(c net.Conn, state http.ConnState) {
 			if state == http.StateNew && conns.Add(1) < 3 {

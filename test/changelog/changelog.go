@@ -1,4 +1,4 @@
-// Package changelog checks that CHANGELOG.md lists the settings in which this version differs from the
+// Package changelog helps tests check that CHANGELOG.md lists the settings in which this version differs from the
 // previous one. It reads a copy of that version's schema, so it needs neither a binary nor the git history.
 package changelog
 
@@ -40,8 +40,8 @@ func CheckRollbackTable(t *testing.T, want []string, combinations bool) {
 	}
 }
 
-// section returns the text under a heading of CHANGELOG.md, for all versions after the old one.
-func section(t *testing.T, heading string) string {
+// Section returns the text under a heading of CHANGELOG.md, for all versions after the old one.
+func Section(t *testing.T, heading string) string {
 	t.Helper()
 	changelog, err := os.ReadFile("../../CHANGELOG.md")
 	if err != nil {
@@ -62,7 +62,7 @@ func section(t *testing.T, heading string) string {
 // listedSettings returns the comma-separated items in the first column of the rollback table.
 func listedSettings(t *testing.T) map[string]bool {
 	t.Helper()
-	table := section(t, rollbackHeading)
+	table := Section(t, rollbackHeading)
 	listed := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(table, -1) {
 		for item := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
@@ -98,10 +98,11 @@ func (s *Schema) Values() (values []string) {
 // PreviousSchema returns the configuration schema of PreviousVersion.
 func PreviousSchema(t *testing.T) *Schema {
 	t.Helper()
-	return parseSchema(t, previousSchema)
+	return ParseSchema(t, previousSchema)
 }
 
-func parseSchema(t *testing.T, text []byte) (s *Schema) {
+// ParseSchema decodes a JSON Schema, and fails the test if it is invalid.
+func ParseSchema(t *testing.T, text []byte) (s *Schema) {
 	t.Helper()
 	if err := json.Unmarshal(text, &s); err != nil {
 		t.Fatal(err)

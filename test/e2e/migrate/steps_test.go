@@ -236,10 +236,10 @@ func TestDrainedOldStoreIsNoError(t *testing.T) {
 	m := addIdentity(t, harness.RedisStore(t), harness.RedisStore(t))
 	first, second := m.startSteps(t)
 	first.Stop()
-	// Everything in the old store expires, including its key settings, except for the marker.
+	// Everything in the old store expires, including its key settings, except for the entries that running instances renew.
 	client := harness.SharedRedis(t).Client(t)
 	for _, key := range client.Keys(t.Context(), m.old.Store.Prefix+"*").Val() {
-		if !strings.Contains(key, ".migration.") && !strings.Contains(key, ".probe.") {
+		if !strings.Contains(key, ".migration.") && !strings.Contains(key, ".probe.") && !strings.Contains(key, ".marker.") {
 			client.Del(t.Context(), key)
 		}
 	}

@@ -45,7 +45,7 @@ func TestNewInstanceHoldsUntilLostEvidenceIsRestored(t *testing.T) {
 	running.Send(t, failed).WantReplayOf(t, first)
 	s.want(t, unknown, 1, 1)
 	s.want(t, later, 2, 1)
-	fresh.AwaitLog(t, "may_never_run_if", "after the store loses its data")
+	fresh.AwaitLog(t, "may_never_run_if", "after data loss")
 }
 
 func TestSuccessWithoutIDWithdrawsEvidence(t *testing.T) {

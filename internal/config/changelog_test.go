@@ -1,4 +1,4 @@
-package changelog
+package config_test
 
 import (
 	"slices"
@@ -6,21 +6,22 @@ import (
 	"testing"
 
 	"idemproxy/internal/config"
+	"idemproxy/test/changelog"
 )
 
 const removedHeading = "### Removed"
 
 func TestNewSettingsAreListed(t *testing.T) {
-	CheckRollbackTable(t, additions(PreviousSchema(t), parseSchema(t, config.Schema()), ""), false)
+	changelog.CheckRollbackTable(t, additions(changelog.PreviousSchema(t), changelog.ParseSchema(t, config.Schema()), ""), false)
 }
 
 // TestRemovedSettingsAreListed checks that CHANGELOG.md lists each setting and value that only the previous
 // version has, and that the error for a removed setting names its replacement.
 func TestRemovedSettingsAreListed(t *testing.T) {
-	old := PreviousSchema(t)
-	removed := additions(parseSchema(t, config.Schema()), old, "")
+	old := changelog.PreviousSchema(t)
+	removed := additions(changelog.ParseSchema(t, config.Schema()), old, "")
 	slices.Sort(removed)
-	notes := section(t, removedHeading)
+	notes := changelog.Section(t, removedHeading)
 	for _, setting := range slices.Compact(removed) {
 		if !strings.Contains(notes, "`"+setting+"`") {
 			t.Errorf("this version lacks %q; list it under %q in CHANGELOG.md", setting, removedHeading)
@@ -54,7 +55,7 @@ func documentWith(path string) string {
 
 // additions returns the settings and values below path that are in current but not in old. A new
 // section counts as one setting. Route settings are named relative to the route.
-func additions(old, current *Schema, path string) (added []string) {
+func additions(old, current *changelog.Schema, path string) (added []string) {
 	if path == ".defaults" || path == ".routes[]" {
 		path = ""
 	}
