@@ -66,8 +66,10 @@ func TestSlowHomePageAfterCrash(t *testing.T) {
 	t.Parallel()
 	s := startShop(t)
 	// The trial follows after 4 seconds. If probes occupied all workers, it would take more than 12.
-	p, c := startProxy(t, harness.Config{UpstreamURL: s.url, Upstream: "connect_timeout: 11s",
-		Routes: harness.PaymentsRoute + "\n  - {name: crash, path: /crash}"}, "/pay")
+	p, c := startProxy(t, harness.Config{
+		UpstreamURL: s.url, Upstream: "connect_timeout: 11s",
+		Routes: harness.PaymentsRoute + "\n  - {name: crash, path: /crash}",
+	}, "/pay")
 	c.Send(t, 1)
 	crasher := &Client{URL: "http://" + p.Addr + "/crash"}
 	crasher.Send(t, 1)
