@@ -87,7 +87,7 @@ func (t table) failures() string {
 	for _, results := range t {
 		for _, r := range results {
 			if r.subject.proxy == idemproxy && r.duplicated+r.failed > 0 {
-				text += fmt.Sprintf("| %s | `%s` | %d | %d | %d | %d | %s |\n",
+				text += fmt.Sprintf("| %s | %#q | %d | %d | %d | %d | %s |\n",
 					r.fault.title, r.subject.policy, r.failed, r.inFlight, r.unrecovered, r.committed, r.verdict(results[0]))
 			}
 		}

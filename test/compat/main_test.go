@@ -10,11 +10,8 @@ import (
 	"os"
 	"testing"
 
-	"idemproxy/test/changelog"
 	"idemproxy/test/e2e/harness"
 )
-
-const oldVersion = changelog.PreviousVersion
 
 func TestMain(m *testing.M) {
 	if oldBinary() == "" {

@@ -69,11 +69,11 @@ func TestRestoreReportsKeysByRouteAndHour(t *testing.T) {
   - {name: refunds, path: /refunds}`})
 	srv.Do("FLUSHALL")
 	start := time.Now().UTC().Truncate(time.Hour).Add(-5 * time.Hour)
-	hour := func(n time.Duration) time.Time { return start.Add(n * time.Hour) }
+	hour := func(n int) time.Time { return start.Add(time.Duration(n) * time.Hour) }
 	log := `{"level":"warn","msg":"log lines dropped","lines":7}` + "\n"
 	for i, line := range []struct {
 		route string
-		hour  time.Duration
+		hour  int
 	}{{"refunds", 1}, {"orders", 3}, {"orders", 0}, {"orders", 0}, {"orders", -30}} {
 		log += fmt.Sprintf(`{"level":"info","time":%q,"msg":"request","route":%q,"key_hash":"%042dA","outcome":"executed","status":201}`+"\n",
 			hour(line.hour).Add(time.Minute).Format(time.RFC3339), line.route, i)
