@@ -46,13 +46,14 @@ func TestDefaultStoreWarning(t *testing.T) {
 
 func TestRotatingIdentityWarning(t *testing.T) {
 	for settings, want := range map[string]string{
-		"identity_header: authorization":                                                                         "identity_header",
-		"tenant_header: X-Tenant-Token":                                                                          "tenant_header",
-		"identity: {headers: [X-Account, Proxy-Authorization]}":                                                  "identity.headers[1]",
-		"identity: {headers: [Cookie]}":                                                                          "identity.headers[0]",
-		"identity: {from: [{cookie: connect.sid}]}":                                                              "identity.from[0]",
-		"identity: {from: [{form: csrfmiddlewaretoken}]}":                                                        "identity.from[0]",
-		"identity: {jwt: {claim: jti, jwks_file: f, audience: a}}":                                               "identity.jwt.claim",
+		"identity_header: authorization":                           "identity_header",
+		"tenant_header: X-Tenant-Token":                            "tenant_header",
+		"identity: {headers: [X-Account, Proxy-Authorization]}":    "identity.headers[1]",
+		"identity: {headers: [Cookie]}":                            "identity.headers[0]",
+		"identity: {from: [{cookie: connect.sid}]}":                "identity.from[0]",
+		"identity: {from: [{form: csrfmiddlewaretoken}]}":          "identity.from[0]",
+		"identity: {jwt: {claim: jti, jwks_file: f, audience: a}}": "identity.jwt.claim",
+
 		"identity_header: Authorization, methods: [POST], missing_header: derive, key_from: [{fingerprint: 9s}]": "identity_header",
 		"identity_header: Authorization, identity: {permanent: true}":                                            "",
 		"identity_header: Authorization, preset: form":                                                           "",
